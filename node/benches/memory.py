@@ -3,15 +3,19 @@
 
 Light load is 10 invocations, one admin write and one linearizable read per second. By default it runs ten times as fast for one
 minute; `--speed 1` takes ten minutes. The values are RSS and PSS of each node, as reported by the kernel.
+
+With `--calls N`, it measures instead how much memory N waiting calls in the background take.
 """
 
 import argparse
 import threading
 import time
 
+import calls
 from support import report
+from support.load import closed_loop
 from support.memory import resident
-from support.muster import Muster, binary
+from support.muster import Muster, bench_binary, binary
 from support.scope import Scope, wait_for
 
 LOAD_SECS = 600
@@ -41,11 +45,39 @@ def light_load(muster, n, speed, errors):
         errors.append(f"node {n}: {error}")
 
 
+def waiting_calls(muster):
+    status, _, body = muster.api(1).call("GET", "/metrics")
+    lines = [line.split() for line in body.decode().splitlines()]
+    return next(int(line[1]) for line in lines if line[0] == "muster_calls_waiting")
+
+
+def queue_calls(run, number):
+    """The functions never answer, so the calls stay in their queues."""
+    program = bench_binary("load")
+    with Scope() as scope:
+        muster = Muster(scope).start()
+        calls.deploy(muster)
+        time.sleep(SETTLE_SECS)
+        measure = lambda: {n: resident(process.pid)[0] for n, process in muster.process.items()}
+        before = measure()
+        while (waiting := waiting_calls(muster)) < number:
+            report.say(f"{waiting} calls wait")
+            closed_loop(program, "calls", muster, 256, 10, muster.dir / "root.key", 200)
+        time.sleep(SETTLE_SECS)
+        after = measure()
+        rows = [[n, f"{before[n]} MiB", f"{after[n]} MiB", round((after[n] - before[n]) * 2**20 / waiting)] for n in muster.ids]
+        report.table(f"Memory of a node with {waiting} waiting calls of 200 bytes", ["node", "before", "after", "bytes per call"], rows)
+        run.finish(scope, {"waiting": waiting, "before_mib": before, "after_mib": after})
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--speed", type=float, default=10.0, help="speed of the load; 1 is real time")
+    parser.add_argument("--calls", type=int, help="queue so many calls, and measure the memory that they take")
     arguments = parser.parse_args()
     run = report.Run("memory", arguments)
+    if arguments.calls:
+        return queue_calls(run, arguments.calls)
     with Scope() as scope:
         muster = Muster(scope).start()
         time.sleep(SETTLE_SECS)

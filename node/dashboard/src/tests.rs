@@ -29,12 +29,12 @@ fn api() -> Api {
 }
 
 async fn answer(
-    settings: Settings,
+    settings: &Settings,
     request: http::request::Builder,
     body: &'static str,
 ) -> (StatusCode, HeaderMap, String) {
     let request = request.body(Body::from(body)).unwrap();
-    let response = router(api(), settings).oneshot(request).await.unwrap();
+    let response = router(api(), settings.clone()).oneshot(request).await.unwrap();
     let (head, body) = response.into_parts();
     let text = String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap();
     (head.status, head.headers, text)
@@ -54,7 +54,7 @@ fn token_of(page: &str) -> &str {
 async fn a_person_signs_in_with_a_key() {
     let settings = Settings::default();
     let (status, headers, _) =
-        answer(settings, Request::get("/ui/").header(HOST, "dashboard.localhost"), "").await;
+        answer(&settings, Request::get("/ui/").header(HOST, "dashboard.localhost"), "").await;
     assert_eq!(
         (status, &headers[LOCATION]),
         (StatusCode::SEE_OTHER, &HeaderValue::from_static("/ui/sign-in"))
@@ -64,23 +64,23 @@ async fn a_person_signs_in_with_a_key() {
             .header(HOST, "127.0.0.1:1")
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
     };
-    let (status, _, page) = answer(settings, form(), "key=mk_2_wrong").await;
+    let (status, _, page) = answer(&settings, form(), "key=mk_2_wrong").await;
     assert!(status == StatusCode::UNAUTHORIZED && page.contains("not valid"), "{status}: {page}");
-    let (status, headers, _) = answer(settings, form(), "key=+mk_1_secret").await;
+    let (status, headers, _) = answer(&settings, form(), "key=+mk_1_secret").await;
     let cookie = headers[SET_COOKIE].to_str().unwrap();
     assert!(
         status == StatusCode::SEE_OTHER && cookie.starts_with("muster_key=mk_1_secret; Path=/; HttpOnly"),
         "{cookie}"
     );
-    let (status, headers, page) = answer(settings, signed_in("/ui/"), "").await;
-    assert!(status == StatusCode::OK && page.contains("There are no functions yet"), "{status}: {page}");
+    let (status, headers, page) = answer(&settings, signed_in("/ui/"), "").await;
+    assert!(status == StatusCode::OK && page.contains("none that you may see"), "{status}: {page}");
     assert!(headers[CONTENT_SECURITY_POLICY].to_str().unwrap().contains("frame-ancestors 'none'"));
 }
 
 #[tokio::test]
 async fn a_change_needs_the_token_of_a_page() {
     let settings = Settings::default();
-    let (_, _, page) = answer(settings.clone(), signed_in("/ui/"), "").await;
+    let (_, _, page) = answer(&settings, signed_in("/ui/"), "").await;
     let token = token_of(&page);
     let change = |body: String, site: &'static str| {
         let request = signed_in("/ui/calls/7").method("POST").header("sec-fetch-site", site);
@@ -99,8 +99,8 @@ async fn a_change_needs_the_token_of_a_page() {
 #[tokio::test]
 async fn programs_send_the_key_themselves() {
     let request = |key: &str| Request::get("/ui/").header(AUTHORIZATION, format!("Bearer {key}"));
-    assert_eq!(answer(Settings::default(), request(KEY), "").await.0, StatusCode::OK);
-    assert_eq!(answer(Settings::default(), request("mk_2_wrong"), "").await.0, StatusCode::SEE_OTHER);
+    assert_eq!(answer(&Settings::default(), request(KEY), "").await.0, StatusCode::OK);
+    assert_eq!(answer(&Settings::default(), request("mk_2_wrong"), "").await.0, StatusCode::SEE_OTHER);
 }
 
 #[tokio::test]
@@ -130,12 +130,12 @@ async fn browsers_use_a_host_name_of_its_own() {
         (proxied.clone(), "muster.example", StatusCode::OK, None),
         (own, "functions.example", StatusCode::TEMPORARY_REDIRECT, Some("https://muster.example/ui/sign-in")),
     ] {
-        let (found, headers, _) = answer(settings, browser(host), "").await;
+        let (found, headers, _) = answer(&settings, browser(host), "").await;
         let location = headers.get(LOCATION).map(|to| to.to_str().unwrap());
         assert_eq!((found, location), (status, to), "{host}");
     }
     assert_eq!(
-        answer(Settings::default(), Request::get("/ui/sign-in").header(HOST, "127.0.0.1"), "").await.0,
+        answer(&Settings::default(), Request::get("/ui/sign-in").header(HOST, "127.0.0.1"), "").await.0,
         StatusCode::OK
     );
     let uri = http::Uri::from_static("/function/a");
@@ -152,7 +152,7 @@ async fn browsers_use_a_host_name_of_its_own() {
 #[tokio::test]
 async fn names_cannot_lead_to_other_parts_of_the_api() {
     for path in ["/ui/functions/a%2Fb", "/ui/functions/a%3Fb", "/ui/functions/..", "/ui/calls?state=x%26y"] {
-        let (status, _, page) = answer(Settings::default(), signed_in(path), "").await;
+        let (status, _, page) = answer(&Settings::default(), signed_in(path), "").await;
         assert!(
             status == StatusCode::BAD_REQUEST || status == StatusCode::NOT_FOUND,
             "{path}: {status} {page}"

@@ -47,8 +47,10 @@ use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::body::Body;
+use axum::response::{IntoResponse, Redirect};
 use futures_util::FutureExt;
-use http::{Method, Request, Uri};
+use http::header::ACCEPT;
+use http::{HeaderMap, Method, Request, Uri};
 use muster_consensus::Consensus;
 use muster_engine::disk::Disk;
 use muster_gateway::Gateway;
@@ -193,7 +195,13 @@ fn api(app: App) -> Router {
         .clone()
         .route_layer(show_applied)
         .merge(API.open.clone())
-        .fallback(|uri: Uri| async move { ApiError::no_such_path(&uri) })
+        .fallback(|uri: Uri, headers: HeaderMap| async move {
+            let accepts = headers.get(ACCEPT).and_then(|kinds| kinds.to_str().ok()).unwrap_or_default();
+            match uri.path() == "/" && accepts.contains("text/html") {
+                true => Redirect::temporary("/ui/").into_response(),
+                false => ApiError::no_such_path(&uri).into_response(),
+            }
+        })
         .method_not_allowed_fallback(|method: Method, uri: Uri| async move {
             ApiError::method_not_allowed(&method, &uri)
         })
