@@ -6,10 +6,12 @@ usage() {
     cat <<'USAGE'
 usage: local-cluster.sh COMMAND
 
-  up [--nodes N] [--engine docker|process]   build, start and wait until ready; starts dead nodes again
+  up [--nodes N] [--engine ENGINE]           build, start and wait until ready; starts dead nodes again
   down | status | wipe                       stop all nodes; show them; stop them and remove all state
   kill N | restart N | pause N | resume N    end (SIGKILL), restart, pause or resume a node
   logs N [-f]                                a node's log; -f follows it
+
+engines: sandbox, docker or process; by default the first that works here
 
 environment: MUSTER_LOCAL_DIR (state; .local-cluster), MUSTER_LOCAL_PORT_BASE (8080: node N listens at this + N),
              MUSTER_BIN_DIR (a folder with built programs)
@@ -37,13 +39,10 @@ esac
 
 if [[ " $* " =~ \ --engine[\ =]([a-z]+)\  ]]; then
     engine=${BASH_REMATCH[1]}
+    [[ $engine =~ ^(sandbox|docker|process)$ ]] || bad_usage
 else
     engine=$(saved engine)
-    [[ -n $engine ]] || ! timeout 20 docker version >/dev/null 2>&1 || engine=docker
-    engine=${engine:-process}
-    set -- "$@" --engine "$engine"
 fi
-[[ -f $root/deploy/functions/alpha.$engine.toml ]] || bad_usage
 
 bin=$built
 if [[ -n ${MUSTER_BIN_DIR:-} ]]; then
@@ -52,13 +51,22 @@ else
     [[ -x $bin/muster-node ]] || say "the first build takes about ten minutes on two cores"
     (cd "$root" && cargo build --release -p muster-node -p muster-client -p muster-adapter -p alpha -p beta)
 fi
+if [[ -z $engine ]]; then
+    engine=process
+    if "$bin/muster-node" check-sandbox >/dev/null 2>&1; then
+        engine=sandbox
+    elif timeout 20 docker version >/dev/null 2>&1; then
+        engine=docker
+    fi
+    set -- "$@" --engine "$engine"
+fi
 has_images() { [[ -n ${MUSTER_BIN_DIR:-} ]] && docker image inspect muster/alpha muster/beta >/dev/null 2>&1; }
 if [[ $engine == docker ]] && ! has_images; then
     "$root/runtime/images/build.sh" --function alpha --function beta >/dev/null
 fi
 
-file() { # of a function; the process engine gets the path of the program just built
-    local text; text=$(<"$root/deploy/functions/$1.$engine.toml")
+file() { # of a function; a command gets the path of the program just built
+    local text; text=$(<"$root/deploy/functions/$1.${engine/sandbox/process}.toml")
     echo "${text/"/usr/local/lib/muster/functions/$1"/"$bin/$1"}"
 }
 "$bin/muster" dev up "$@" --deploy <(file alpha) --deploy <(file beta) \

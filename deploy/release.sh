@@ -12,7 +12,7 @@ usage: release.sh [--out DIR]
   --out DIR   where the archives go (target/dist)
 
 Builds `muster-node`, `muster` and `muster-adapter` for x86-64 and, where its Rust target and linker are installed, for arm64. Writes
-muster-VERSION-linux-ARCH.tar.gz, muster-VERSION-sbom.json (CycloneDX) and SHA256SUMS.
+muster-VERSION-linux-ARCH.tar.gz, muster_VERSION_ARCH.deb, muster-VERSION-sbom.json (CycloneDX) and SHA256SUMS.
 USAGE
 }
 
@@ -63,6 +63,11 @@ build() { # architecture, its name in the archive
     cp "$folder/muster-node" "$folder/muster" "$folder/muster-adapter" "$root/README.md" "$root/LICENSE" "$root/CHANGELOG.md" "$staging/$name/"
     tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$epoch" -cf - "$name" \
         | gzip -n >"$out/$name.tar.gz"
+    if command -v dpkg-deb >/dev/null; then
+        SOURCE_DATE_EPOCH=$epoch "$root/deploy/debian/build.sh" "$folder" "$out" "${2/x86-64/amd64}" >/dev/null
+    else
+        say "skipped the Debian package: dpkg-deb is not installed"
+    fi
 }
 
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml")
@@ -73,7 +78,7 @@ staging=$(mktemp -d)
 trap 'rm -rf "$staging"' EXIT
 mkdir -p "$out"
 out=$(cd "$out" && pwd)
-rm -f "$out"/muster-*.tar.gz "$out"/muster-*-sbom.json "$out/SHA256SUMS"
+rm -f "$out"/muster-*.tar.gz "$out"/muster_*.deb "$out"/muster-*-sbom.json "$out/SHA256SUMS"
 
 built=0
 for pair in x86_64:x86-64 aarch64:arm64; do
@@ -88,6 +93,6 @@ command -v cargo-sbom >/dev/null || {
     cargo install --quiet --locked cargo-sbom
 }
 (cd "$root" && cargo sbom --output-format cyclone_dx_json_1_6) >"$out/muster-$version-sbom.json"
-(cd "$out" && sha256sum muster-* >SHA256SUMS)
+(cd "$out" && sha256sum muster[-_]* >SHA256SUMS)
 say "done: $out"
 cat "$out/SHA256SUMS"

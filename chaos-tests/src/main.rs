@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use muster_chaos::Engine;
 use muster_chaos::chaos::evidence::{Bounds, Evidence};
 use muster_chaos::chaos::plan::Plan;
@@ -54,8 +54,8 @@ struct Chaos {
     /// Comma-separated names, `none`, or `all` that work with the engine and this machine
     #[arg(long, value_delimiter = ',', default_value = "kill,pause", value_parser = fault)]
     faults: Vec<String>,
-    #[arg(long, value_enum, default_value_t = EngineName::Process)]
-    engine: EngineName,
+    #[arg(long, value_enum, default_value_t = Engine::Process)]
+    engine: Engine,
     /// Print the faults that work with this engine on this machine, and why the others do not
     #[arg(long)]
     list_faults: bool,
@@ -77,8 +77,8 @@ struct Soaking {
     /// The faults to choose from
     #[arg(long, value_delimiter = ',', default_value = "all", value_parser = fault)]
     faults: Vec<String>,
-    #[arg(long, value_enum, default_value_t = EngineName::Process)]
-    engine: EngineName,
+    #[arg(long, value_enum, default_value_t = Engine::Process)]
+    engine: Engine,
     /// Folder for the pages, and for the evidence of runs that did not pass. Earlier runs in it are included
     #[arg(long, default_value = "target/chaos/soak")]
     report: PathBuf,
@@ -92,21 +92,6 @@ struct BoundArguments {
     /// The longest time without an acknowledged write while a majority of nodes has no fault.
     #[arg(long, default_value_t = Bounds::default().recovery_ms)]
     recovery_bound_ms: u64,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum EngineName {
-    Process,
-    Docker,
-}
-
-impl From<EngineName> for Engine {
-    fn from(name: EngineName) -> Self {
-        match name {
-            EngineName::Process => Engine::Process,
-            EngineName::Docker => Engine::Docker,
-        }
-    }
 }
 
 /// The exit status of a run without a violation that tested too little.
@@ -177,7 +162,7 @@ fn new_seed() -> Result<u64> {
 }
 
 async fn break_many(soaking: Soaking) -> Result<Verdict> {
-    let engine = soaking.engine.into();
+    let engine = soaking.engine;
     let recovery_bound_ms = soaking.bound_arguments.recovery_bound_ms.to_string();
     let total = soak::soak(&soak::Soak {
         // The running program itself, even if its file was rebuilt meanwhile.
@@ -195,7 +180,7 @@ async fn break_many(soaking: Soaking) -> Result<Verdict> {
 }
 
 async fn break_a_cluster(chaos: Chaos) -> Result<Verdict> {
-    let engine = chaos.engine.into();
+    let engine = chaos.engine;
     if chaos.list_faults {
         list_faults(engine);
         return Ok(Verdict::Passed);

@@ -127,7 +127,7 @@ async fn admin_requests(cluster: &Cluster) {
         (Method::GET, "/v1/usage?by=week".into(), "", 400, "week"),
         (Method::GET, "/v1/usage?from=yesterday".into(), "", 400, "from"),
         (Method::GET, "/v1/nothing".into(), "", 404, "/v1/nothing"),
-        (Method::GET, "/".into(), "", 404, ""),
+        (Method::GET, "/nothing".into(), "", 404, ""),
         (Method::POST, "/v1/functions/echo".into(), spec, 405, "POST"),
         (Method::PATCH, "/v1/accounts".into(), "", 405, "PATCH"),
         (Method::DELETE, "/readyz".into(), "", 405, "DELETE"),

@@ -10,6 +10,11 @@ impl Client {
         self.get(&["v1", "cluster"], &[]).await
     }
 
+    /// The host names of routes, with the state of their certificates.
+    pub async fn domains(&self) -> Result<Vec<muster_api::Domain>, Error> {
+        self.get(&["v1", "domains"], &[]).await
+    }
+
     /// The nodes with their capacity, reserved resources and condition.
     pub async fn nodes(&self) -> Result<Vec<Node>, Error> {
         self.get(&["v1", "nodes"], &[]).await

@@ -99,6 +99,7 @@ impl World {
                 change: ChangeId(number),
                 image: None,
                 restart: false,
+                if_version: None,
             };
             self.apply(vec![Command::Functions(put)]);
             let place = instances::Command::Place {

@@ -11,6 +11,7 @@ use muster_consensus::Member;
 use muster_core::ids::NodeId;
 #[cfg(debug_assertions)]
 use muster_core::version::{NEXT_RELEASE, Range, Version};
+use muster_engine::SandboxEngine;
 use nix::sys::prctl::set_dumpable;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::stat::{Mode, umask};
@@ -37,6 +38,16 @@ struct Arguments {
 /// Commands that work on a node's data. The node must be stopped, except for `admin-key`.
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Set up this host: a user, folders, a configuration and a systemd unit
+    Install(crate::install::Install),
+    /// Check whether this host and user can run sandboxes, and print what they would lack
+    CheckSandbox,
+    /// End the sandboxes of a stopped node, and remove their network and firewall rules
+    RemoveSandboxes {
+        /// The node's configuration
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
     /// Create a new cluster from a backup. This node is its only member
     Restore {
         /// A file that `muster cluster backup` wrote
@@ -105,6 +116,7 @@ impl NodeArguments {
 
 /// Parses the command line and does what it says.
 pub fn run() -> ExitCode {
+    muster_sandbox::run_if_asked();
     let arguments = Arguments::parse();
     // Other users of this host must not read the store, logs and packages, even if the data directory allows it.
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
@@ -179,6 +191,24 @@ async fn run_command(command: Command) -> anyhow::Result<String> {
         Command::Restore { archive, node } => offline::restore(&archive, &node.stopped_node()?).await,
         Command::Recover { node, accept_data_loss } => {
             offline::recover(&node.stopped_node()?, accept_data_loss).await
+        }
+        Command::Install(install) => install.run(),
+        Command::CheckSandbox => {
+            let limitations = SandboxEngine::check().await.context("this host cannot run sandboxes")?;
+            Ok(["sandboxes work".to_owned()]
+                .into_iter()
+                .chain(limitations)
+                .collect::<Vec<_>>()
+                .join("\nbut "))
+        }
+        Command::RemoveSandboxes { config } => {
+            let config = Config::load(&config)?;
+            let is_running = std::net::TcpStream::connect_timeout(&config.peer.listen, EXIT_LIMIT).is_ok();
+            anyhow::ensure!(!is_running, "the node still listens at {}: stop it first", config.peer.listen);
+            if config.sandbox_dir().exists() {
+                SandboxEngine::remove_all(&config.sandbox_dir()).await?;
+            }
+            Ok("the node has no sandboxes now".to_owned())
         }
         Command::Verify { archive } => offline::verify(&archive),
         Command::AdminKey { config } => admin_key::request(&Config::load(&config)?).await,

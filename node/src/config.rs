@@ -16,8 +16,10 @@ use muster_net::{CONNECTIONS_MAX, Limits};
 use serde::Deserialize;
 
 pub(crate) use self::capacity::Capacity;
+use crate::acme::AcmeConfig;
 use crate::oidc::config::ProviderConfig;
 use crate::open_files::OpenFiles;
+use crate::telemetry::TelemetryConfig;
 
 /// The file given by `--config`. Relative paths in it are relative to the folder of the file.
 #[derive(Clone, Debug, Deserialize)]
@@ -59,6 +61,10 @@ pub struct Config {
     pub secrets: Secrets,
     #[serde(default)]
     pub callbacks: Callbacks,
+    #[serde(default)]
+    pub telemetry: TelemetryConfig,
+    /// If absent, the cluster orders no certificates.
+    pub acme: Option<AcmeConfig>,
     /// Identity providers through which people and services sign in.
     #[serde(default)]
     pub oidc: Vec<ProviderConfig>,
@@ -168,7 +174,7 @@ pub struct Engine {
     pub kind: EngineChoice,
     /// The path of Docker's socket. Docker's default if absent.
     pub docker_socket: Option<String>,
-    /// How many network namespaces are prepared for future containers, at most 32.
+    /// How many sandboxes, or network namespaces for Docker, are prepared for future instances, at most 32.
     pub prepared_namespaces: usize,
     /// Whether `iptables` prevents containers from reaching this host, the nodes' ports and link-local addresses.
     pub firewall: bool,
@@ -186,6 +192,10 @@ pub struct Engine {
     pub images: Vec<muster_engine::images::ImageRule>,
     /// The path of `muster-adapter`, which runs functions without a server. If absent, it is beside this program.
     pub adapter: Option<PathBuf>,
+    /// The addresses of sandboxes. No network that the host or its functions need may use them.
+    pub sandbox_network: muster_engine::SandboxNetwork,
+    /// Folders that all functions with a `command` can read in their sandboxes, besides those of the system.
+    pub host_paths: Vec<PathBuf>,
 }
 
 impl Engine {
@@ -211,6 +221,8 @@ impl Default for Engine {
             registries: Vec::new(),
             images: Vec::new(),
             adapter: None,
+            sandbox_network: muster_engine::SandboxNetwork::default(),
+            host_paths: Vec::new(),
         }
     }
 }
@@ -221,7 +233,9 @@ pub enum EngineChoice {
     Docker,
     #[default]
     Process,
+    /// Docker for images, and processes for commands.
     Both,
+    Sandbox,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -398,6 +412,10 @@ impl Config {
         config.validate().with_context(|| format!("{} is not a valid configuration", path.display()))?;
         let path = std::path::absolute(path).context("cannot read the current folder")?;
         config.resolve_paths(path.parent().context("the configuration is a folder")?);
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        config.telemetry.complete(variables.collect())?;
+        config.telemetry.validate()?;
         ensure!(
             !config.secrets.key_file.as_ref().is_some_and(|file| file.starts_with(&config.data_dir)),
             "`secrets.key_file` must be outside of `data_dir`, so that a copy of the data reveals no secret"
@@ -407,7 +425,8 @@ impl Config {
 
     /// Makes paths absolute, because a service manager and a shell start the node in different folders.
     fn resolve_paths(&mut self, folder: &Path) {
-        let Config { data_dir, http, peer, engine, bootstrap, join, secrets, oidc, .. } = self;
+        let Config { data_dir, http, peer, engine, bootstrap, join, secrets, oidc, acme, telemetry, .. } =
+            self;
         secrets.key_file.get_or_insert_with(|| "secrets.key".into());
         let tls = http.tls.iter_mut().flat_map(|tls| [&mut tls.certificate_file, &mut tls.key_file]);
         let paths = [
@@ -415,19 +434,25 @@ impl Config {
             secrets.key_file.as_mut(),
             engine.registry_auth_file.as_mut(),
             engine.adapter.as_mut(),
+            acme.as_mut().and_then(|acme| acme.ca_file.as_mut()),
             bootstrap.as_mut().map(|bootstrap| &mut bootstrap.root_key_file),
             join.as_mut().and_then(|join| join.token_file.as_mut()),
         ];
         let registries = engine.registries.iter_mut().filter_map(|registry| registry.auth_file.as_mut());
         let providers =
             oidc.iter_mut().flat_map(|provider| [&mut provider.client_secret_file, &mut provider.ca_file]);
-        let others = registries.chain(providers.flatten());
+        let receivers = telemetry
+            .traces
+            .iter_mut()
+            .chain(telemetry.logs.values_mut())
+            .map(|endpoint| &mut endpoint.ca_file);
+        let others = registries.chain(providers.chain(receivers).flatten());
         for path in tls.chain(paths.into_iter().flatten()).chain(others).chain([data_dir]) {
             *path = folder.join(&*path);
         }
     }
 
-    fn validate(&self) -> anyhow::Result<()> {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
         ensure!(self.node_id != Some(0), "`node_id` must be above 0");
         ensure!(!self.data_dir.as_os_str().is_empty(), "`data_dir` must name a folder");
         if let Some(join) = &self.join {
@@ -446,6 +471,7 @@ impl Config {
         }
         self.raft.validate().map_err(anyhow::Error::msg)?;
         self.gateway.validate().context("`gateway`")?;
+        self.acme.iter().try_for_each(|acme| acme.validate(self.http.tls.is_some()))?;
         self.oidc.iter().try_for_each(ProviderConfig::validate).context("`oidc`")?;
         for (name, value) in [
             ("agent.report_every_ms", self.agent.report_every_ms),
@@ -467,6 +493,14 @@ impl Config {
             ensure!(value != Some(0), "`{name}` must be above 0");
         }
         ensure!(self.http.connection_idle_ms != Some(0), "`http.connection_idle_ms` must be above 0");
+        for path in &self.engine.host_paths {
+            let is_plain = path.parent().is_some() && path.canonicalize().is_ok_and(|real| real == *path);
+            ensure!(
+                is_plain,
+                "`engine.host_paths`: {} must be an existing absolute path without links",
+                path.display()
+            );
+        }
         let max = muster_engine::PREPARED_MAX;
         ensure!(self.engine.prepared_namespaces <= max, "`engine.prepared_namespaces` must be at most {max}");
         ensure!(
@@ -499,6 +533,11 @@ impl Config {
         self.http.advertise.clone().unwrap_or_else(|| self.http.listen.to_string())
     }
 
+    /// Whether the public listener speaks TLS.
+    pub(crate) fn is_https(&self) -> bool {
+        self.http.tls.is_some() || self.acme.is_some()
+    }
+
     /// The port at which containers invoke other functions.
     pub(crate) fn calls_port(&self) -> u16 {
         // Below the ports that Linux gives to outgoing connections.
@@ -522,6 +561,10 @@ impl Config {
     pub(crate) fn certificate_lasts(&self) -> Duration {
         let days = self.peer.certificate_days * 24 * 3600;
         Duration::from_secs(self.peer.certificate_seconds.unwrap_or(days))
+    }
+
+    pub(crate) fn sandbox_dir(&self) -> PathBuf {
+        self.data_dir.join("sandbox")
     }
 
     /// The folder with the node's certificate and key.

@@ -1,16 +1,14 @@
 //! This host's memory and processors.
 
-use std::collections::BTreeSet;
-
 use anyhow::Context;
-use muster_core::functions::EngineKind;
 use muster_core::nodes::{Profile, Resources};
 use muster_core::state::COST_LABEL;
 
+use crate::agent::Engines;
 use crate::config::Config;
 
 /// What the node registers about itself.
-pub(crate) fn profile(config: &Config, engines: BTreeSet<EngineKind>) -> anyhow::Result<Profile> {
+pub(crate) fn profile(config: &Config, engines: &Engines) -> anyhow::Result<Profile> {
     let capacity = Resources {
         memory_mb: match config.capacity.memory_mb {
             Some(memory_mb) => memory_mb,
@@ -23,13 +21,20 @@ pub(crate) fn profile(config: &Config, engines: BTreeSet<EngineKind>) -> anyhow:
     };
     let mut labels = config.labels.clone();
     labels.extend(config.cost_per_hour.clone().map(|cost| (COST_LABEL.to_owned(), cost)));
+    let limitations: Vec<String> = engines.values().flat_map(|engine| engine.limitations()).collect();
+    for limitation in &limitations {
+        tracing::warn!("{limitation}");
+    }
+    labels.extend(
+        (!limitations.is_empty()).then(|| (muster_api::LIMITATIONS_LABEL.to_owned(), limitations.join("; "))),
+    );
     let cpu_overcommit = config.capacity.cpu_overcommit;
     Ok(Profile {
         http: config.http_address(),
         peer: config.peer_address(),
         capacity,
         cpu_overcommit,
-        engines,
+        engines: engines.keys().copied().collect(),
         labels,
         version: env!("CARGO_PKG_VERSION").to_owned(),
     })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use muster_core::functions::EngineKind;
 use muster_core::ids::ClusterId;
-use muster_engine::{DockerEngine, Engine, ProcessEngine, logs};
+use muster_engine::{DockerEngine, Engine, ProcessEngine, SandboxEngine, SandboxSettings, logs};
 
 use crate::config::{Config, EngineChoice};
 use crate::error_text::with_causes;
@@ -29,6 +29,25 @@ impl Engines for HostEngines {
     async fn connect(&self, cluster: ClusterId) -> anyhow::Result<BTreeMap<EngineKind, Arc<dyn Engine>>> {
         let config = &self.0;
         let mut engines: BTreeMap<EngineKind, Arc<dyn Engine>> = BTreeMap::new();
+        if config.engine.kind == EngineChoice::Sandbox {
+            let (engine, defaults) = (&config.engine, SandboxSettings::new(config.sandbox_dir()));
+            let settings = SandboxSettings {
+                adapter: engine.adapter.clone().unwrap_or(defaults.adapter),
+                prepared: engine.prepared_namespaces,
+                network: engine.sandbox_network,
+                host_paths: engine.host_paths.clone(),
+                images: engine.image_rules(),
+                ..defaults
+            };
+            let engine = SandboxEngine::start(settings, self.logs("sandbox")?).await;
+            engines.insert(EngineKind::Sandbox, Arc::new(engine.context("set another `engine.kind`")?));
+            return Ok(engines);
+        }
+        if config.sandbox_dir().exists() {
+            SandboxEngine::remove_all(&config.sandbox_dir())
+                .await
+                .context("cannot remove the sandboxes of an earlier run")?;
+        }
         if config.engine.kind != EngineChoice::Docker {
             let (dir, logs) = (config.data_dir.join("instances"), self.logs("process")?);
             let engine = ProcessEngine::new(cluster, config.node(), dir, logs)

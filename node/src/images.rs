@@ -85,7 +85,7 @@ impl Images {
         Images { consensus, engine: Arc::default(), pulls: Arc::default() }
     }
 
-    /// Sets the Docker engine. Called once.
+    /// Sets the engine that runs images. Called once.
     pub(crate) fn serve(&self, engine: Arc<dyn Engine>, pulls: bool) {
         let _set_once = self.engine.set((engine, pulls));
     }
@@ -133,7 +133,7 @@ impl Images {
         name: &FunctionName,
         version: u64,
     ) -> Result<Option<ImageDigest>, Unready> {
-        let (engine, _) = self.engine.get().ok_or_else(|| "this host has no Docker engine".to_owned())?;
+        let (engine, _) = self.engine.get().ok_or_else(|| "this host has no engine for images".to_owned())?;
         loop {
             let found = self.consensus.with_state(|state| {
                 let function = state.functions.get(name.as_str())?;

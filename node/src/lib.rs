@@ -13,11 +13,14 @@
 //! * `secrets` encrypts what functions must keep secret; `function_calls` lets instances invoke other functions.
 //! * `bootstrap` creates a cluster, `join` adds this node to one, and `decommission` removes it.
 //! * `listeners`, `peer` and `credentials` connect the node with clients and other nodes.
+//! * `acme` obtains certificates for host names; `telemetry` exports traces and the output of functions.
 //! * `disk` and `open_files` reserve resources for the node itself.
 //!
-//! [`command_line`] is the program's entry point. `offline` and `admin_key` implement the commands that work on a
+//! [`command_line`] is the program's entry point. `install` sets up a host.
+//! `offline` and `admin_key` implement the commands that work on a
 //! node's data. Consensus, the store, the engines and the invocation path are separate crates.
 
+mod acme;
 mod admin_key;
 mod agent;
 mod bootstrap;
@@ -36,6 +39,7 @@ mod host;
 mod host_engines;
 mod http;
 mod images;
+mod install;
 mod join;
 mod key_uses;
 mod last_alive;
@@ -55,6 +59,8 @@ mod secrets;
 pub mod services;
 mod shares;
 mod signals;
+mod telemetry;
+mod web_client;
 mod while_allowed;
 
 pub use config::Config;

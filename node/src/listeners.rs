@@ -9,7 +9,7 @@ use axum::response::IntoResponse;
 use http::{Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use muster_api::headers;
-use muster_gateway::{Gateway, Refusal};
+use muster_gateway::{Gateway, Refusal, Routing};
 use muster_net::{Body, Caller, Limits, ListenerTls, LogLimiter, with_lingering_close};
 use muster_tls::{PeerTls, PublicTls};
 use tokio::net::{TcpListener, TcpSocket};
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use crate::config::Config;
-use crate::http::{ApiError, App, ClientAddress, answer_call, is_call};
+use crate::http::{ApiError, App, ClientAddress, answer_call, is_call, redirect_cancel};
 use crate::open_files::OpenFiles;
 use crate::peer::PeerService;
 
@@ -40,8 +40,13 @@ pub(crate) fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
 }
 
 pub(crate) fn public_tls(config: &Config) -> anyhow::Result<ListenerTls> {
-    let Some(files) = &config.http.tls else { return Ok(ListenerTls::None) };
-    let tls = PublicTls::load(&files.certificate_file, &files.key_file);
+    if !config.is_https() {
+        return Ok(ListenerTls::None);
+    }
+    let tls = match &config.http.tls {
+        Some(files) => PublicTls::load(&files.certificate_file, &files.key_file),
+        None => PublicTls::without_files(),
+    };
     tls.map(ListenerTls::Public).context("cannot use the certificate of `http.tls`")
 }
 
@@ -90,13 +95,21 @@ pub(crate) async fn serve_public(
         let (gateway, admin, log_limiter) = (Arc::clone(&gateway), admin.clone(), log_limiter.clone());
         let (app, identities) = (app.clone(), identities.clone());
         async move {
+            let is_dashboard = app.dashboard.is_own_host(request.uri(), request.headers());
+            let routing = match is_dashboard {
+                true => Routing::NoRoutes,
+                false => gateway.route(&mut request),
+            };
+            redirect_cancel(&app.calls, &mut request);
             let uri = request.uri().clone();
             let identified = identities.replace_token(request.headers_mut()).await;
             let response = if let Err(error) = identified {
                 ApiError::from(error).into_response().map(Body::stream)
-            } else if (is_call(&request) || muster_gateway::is_invocation(&request))
-                && app.dashboard.is_own_host(&uri, request.headers())
-            {
+            } else if routing == Routing::NoMatch {
+                ApiError::NotFound("no route of this host name matches the path".into())
+                    .into_response()
+                    .map(Body::stream)
+            } else if (is_call(&request) || muster_gateway::is_invocation(&request)) && is_dashboard {
                 let detail = "functions do not answer under the host name of the dashboard";
                 ApiError::NotFound(detail.into()).into_response().map(Body::stream)
             } else if is_call(&request) {

@@ -28,7 +28,7 @@ use crate::listeners::{keep_reloaded, listen, public_tls, serve_peers, serve_pub
 use crate::open_files::OpenFiles;
 use crate::peer::PeerService;
 use crate::services::{Dependencies, Engines, Services};
-use crate::{admin_key, decommission, join, last_alive, random};
+use crate::{acme, admin_key, decommission, join, last_alive, random};
 
 /// How long a stopping node waits until its usage is in the ledger. The rest stays in the journal.
 const SETTLE_LIMIT: Duration = Duration::from_secs(2);
@@ -64,6 +64,7 @@ impl Node {
         let limits = config.http.limits(OpenFiles::raise()?);
         let public_listener = listen(config.http.listen)?;
         let peer_listener = listen(config.peer.listen)?;
+        let plain_listener = config.acme.as_ref().map(|acme| listen(acme.listen)).transpose()?;
         let (store, identity) =
             open(&config).await.map_err(|error| disk::explain(error, &config.data_dir))?;
         let Identity { node: id, incarnation, .. } = identity;
@@ -98,6 +99,19 @@ impl Node {
         let (stop_public, public) = (CancellationToken::new(), TaskTracker::new());
         if let ListenerTls::Public(tls) = &public_tls {
             services.spawn_endless(keep_reloaded(tls.clone()));
+            if let Some((config, listener)) = services.acme.clone().zip(plain_listener) {
+                let Services { consensus, secrets, .. } = services.clone();
+                services.spawn_endless(
+                    acme::Orders::new(config.clone(), consensus.clone(), secrets.clone())?.run(),
+                );
+                services.spawn_endless(acme::show_certificates(consensus.clone(), secrets, tls.clone()));
+                services.spawn_critical(acme::serve_plain_http(
+                    listener,
+                    config,
+                    consensus,
+                    stop_public.clone(),
+                ));
+            }
         }
         let gateway = Arc::clone(&services.gateway);
         let app = services.app(stop_public.clone());

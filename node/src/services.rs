@@ -4,7 +4,7 @@
 //! [`crate::Node`] uses sled, HTTP and containers. The simulation uses a simulated disk, network and containers, and so
 //! runs the same code as a node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
+use crate::acme::AcmeConfig;
 use crate::agent::Agent;
 use crate::calls::Calls;
 use crate::config::Config;
@@ -43,6 +44,7 @@ use crate::oidc::Identities;
 use crate::packages::{Files, Packages};
 use crate::quotas::Quotas;
 use crate::secrets::Secrets;
+use crate::telemetry::{Telemetry, export_traces, forward_output};
 use crate::{bootstrap, decommission, host, key_uses};
 
 /// The pause before a proposal without a quorum is repeated.
@@ -85,6 +87,8 @@ impl std::fmt::Debug for Dependencies {
 #[derive(Clone, Debug)]
 pub struct Services {
     dashboard: muster_dashboard::Settings,
+    pub(crate) acme: Option<AcmeConfig>,
+    pub(crate) telemetry: Telemetry,
     pub consensus: Consensus,
     pub gateway: Arc<Gateway>,
     pub(crate) controller: Controller,
@@ -132,7 +136,7 @@ impl Services {
         let vital = CriticalTasks::default();
         let meter = Meter::spawn(node, incarnation, store.journal(), consensus.clone(), &vital);
         let gateway_config =
-            muster_gateway::Config { node, is_https: config.http.tls.is_some(), ..config.gateway.clone() };
+            muster_gateway::Config { node, is_https: config.is_https(), ..config.gateway.clone() };
         let dashboard = muster_dashboard::Settings {
             host: config.http.dashboard_host.clone(),
             is_https: gateway_config.is_https,
@@ -160,6 +164,8 @@ impl Services {
             FunctionCalls::new(calls.clone(), config.calls_port(), stop.clone(), tasks.clone());
         let services = Services {
             dashboard,
+            acme: config.acme.clone(),
+            telemetry: Telemetry::default(),
             secrets,
             function_calls,
             images: Images::new(consensus.clone()),
@@ -179,6 +185,7 @@ impl Services {
             tasks,
             vital,
         };
+        export_traces(&config.telemetry, &services)?;
         services.vital.spawn(services.gateway.recheck_queues());
         services.spawn_critical(services.controller.clone().run(services.stop.clone()));
         services.spawn_endless(quotas.run(services.meter.clone()));
@@ -243,6 +250,8 @@ impl Services {
             store: self.store.clone(),
             authority: self.peers.authority(),
             dashboard: self.dashboard.clone(),
+            acme: self.acme.clone(),
+            telemetry: self.telemetry.clone(),
             logs: self.logs.clone(),
             packages: self.packages.clone(),
             calls: self.calls.clone(),
@@ -308,9 +317,12 @@ async fn host_instances(
         return;
     };
     services.logs.serve(engines.clone());
+    if let Err(error) = forward_output(&config.telemetry, &services, &engines) {
+        tracing::error!("the output of functions is not forwarded: {error:#}");
+    }
     services.packages.serve(engines.clone());
-    if let Some(docker) = engines.get(&EngineKind::Docker) {
-        services.images.serve(Arc::clone(docker), config.engine.pull_images);
+    if let Some(engine) = engines.get(&EngineKind::Docker).or(engines.get(&EngineKind::Sandbox)) {
+        services.images.serve(Arc::clone(engine), config.engine.pull_images);
         if config.engine.pull_images {
             tokio::spawn(services.images.clone().pull_ahead(stop.clone()));
         }
@@ -363,7 +375,7 @@ async fn register_host(
         let ended = nodes::Command::EndPreviousRun { node, incarnation, run };
         propose_until_committed(consensus, Command::Nodes(ended)).await?;
     }
-    register(config, identity, consensus, engines.keys().copied().collect()).await?;
+    register(config, identity, consensus, &engines).await?;
     Ok((cluster, engines))
 }
 
@@ -398,7 +410,7 @@ async fn register(
     config: &Config,
     identity: Identity,
     consensus: &Consensus,
-    engines: BTreeSet<EngineKind>,
+    engines: &BTreeMap<EngineKind, Arc<dyn Engine>>,
 ) -> anyhow::Result<()> {
     let Identity { node, store, incarnation } = identity;
     let profile = host::profile(config, engines)?;

@@ -43,6 +43,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("*", "/function/f", "", "admin"),
     ("*", "/function/f/path", "", "admin"),
     ("GET", "/v1/functions", "", ALL),
+    ("GET", "/v1/domains", "", ALL),
     ("GET", "/v1/functions/f", "", "operator auditor admin"),
     ("PUT", "/v1/functions/f", FUNCTION, "admin"),
     ("PUT", "/v1/functions/free", FUNCTION, "developer admin"),

@@ -106,6 +106,7 @@ pub fn function() -> Command {
         change: ChangeId(u64::MAX),
         image: None,
         restart: false,
+        if_version: None,
     })
 }
 

@@ -338,8 +338,14 @@ async fn change(parts: Services, history: History, trace: Trace, function: u64, 
 
 async fn make_key(parts: Services, history: History, id: KeyId) {
     let hash = KeyHash::of("a simulated secret");
-    let command =
-        accounts::Command::CreateKey { account: account(OWNER), id, hash, expires_at: None, name: None };
+    let command = accounts::Command::CreateKey {
+        account: account(OWNER),
+        id,
+        hash,
+        expires_at: None,
+        name: None,
+        encrypted: None,
+    };
     if let Ok(Ok(_)) = parts.consensus.propose(Command::Accounts(command)).await {
         history.lock().keys.insert(id);
         acknowledged(&history, parts.consensus.state().applied_index());
@@ -468,5 +474,6 @@ fn put(name: &str, function: u64, change: u64, min: u64, text_bytes: usize) -> C
         change,
         image: None,
         restart: false,
+        if_version: None,
     })
 }

@@ -45,10 +45,10 @@ pub use clock::Clock;
 pub use docker_proxy::{DockerProxy, Trouble};
 pub use instances::{Blow, Body, Kind};
 pub use invoke::{Answer, Entry, send};
-pub use muster_local::Engine;
+
 pub use network::Network;
 pub use proxy::{Link, Proxy};
-pub use settings::Settings;
+pub use settings::{Engine, Settings};
 pub use turn::{CLUSTERS_MAX, Turn};
 
 use cleanup::Guard;

@@ -3,9 +3,25 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use muster_local::Engine;
 use muster_local::config::{self, Address};
 use toml::{Table, Value};
+
+/// The engines whose instances the harness can watch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Engine {
+    #[default]
+    Process,
+    Docker,
+}
+
+impl From<Engine> for muster_local::Engine {
+    fn from(engine: Engine) -> Self {
+        match engine {
+            Engine::Process => Self::Process,
+            Engine::Docker => Self::Docker,
+        }
+    }
+}
 
 /// What kind of cluster to start. The defaults suit correctness tests on a small machine: timings
 /// that a busy disk or a debug build do not upset.
@@ -136,7 +152,7 @@ impl Settings {
 
     /// The configuration file of a node. `members` are the first voters; the first of them starts the cluster.
     pub(super) fn config(&self, dir: &Path, address: &Address, members: &[Address]) -> Result<String> {
-        let mut config = config::founding(address, members, self.engine, &self.data_dir(address.id));
+        let mut config = config::founding(address, members, self.engine.into(), &self.data_dir(address.id));
         if self.docker_proxied {
             let engine =
                 config.get_mut("engine").and_then(Value::as_table_mut).context("it was just made")?;
@@ -149,7 +165,7 @@ impl Settings {
 
     /// The configuration file of a node that joins members at `addresses` with the token in a file beside it.
     pub(super) fn joining(&self, address: &Address, addresses: &[String], token_file: &str) -> String {
-        let mut config = config::common(address, self.engine, &self.data_dir(address.id));
+        let mut config = config::common(address, self.engine.into(), &self.data_dir(address.id));
         let mut join = Table::new();
         join.insert("addresses".into(), Value::Array(addresses.iter().cloned().map(Value::String).collect()));
         join.insert("token_file".into(), token_file.into());

@@ -34,6 +34,9 @@ enum Command {
         /// What the key is for, such as "build server"
         #[arg(long)]
         name: Option<String>,
+        /// Create a signing key for AWS clients, and print it as lines of ~/.aws/credentials
+        #[arg(long)]
+        signing: bool,
     },
     /// Replace a key by a new one and print it. The old key still works for a while: `muster keys rotate ci ID > ci.key`
     Rotate {
@@ -59,8 +62,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 client.keys(&account).await.doing(format_args!("list the keys of account `{account}`"))?;
             output.list(&keys, &format!("keys of account `{account}`"), || table(&keys))
         }
-        Command::Create { account, expires, name } => {
-            let create = CreateKey { expires_in_ms: expires.map(millis), name };
+        Command::Create { account, expires, name, signing } => {
+            let create = CreateKey { expires_in_ms: expires.map(millis), name, signing };
             let created = client.create_key(&account, &create).await;
             let created = created.changing(format_args!("create a key for account `{account}`"))?;
             let until = created
@@ -71,7 +74,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 "key {} of account `{account}` created, {until}; it cannot be shown again",
                 created.id
             ));
-            output.show(&created, || created.key.clone())
+            output.show(&created, || match signing {
+                true => {
+                    format!("aws_access_key_id = {}\naws_secret_access_key = {}", created.id, created.key)
+                }
+                false => created.key.clone(),
+            })
         }
         Command::Rotate { account, id, overlap } => {
             let created = client.rotate_key(&account, &id, Some(millis(overlap))).await;

@@ -8,6 +8,7 @@ mod alias;
 mod audit;
 mod backup;
 mod bench;
+mod build;
 mod calls;
 mod changes;
 mod cluster;
@@ -18,6 +19,7 @@ mod decisions;
 mod delete;
 mod deploy;
 mod dev;
+mod domains;
 mod examples;
 mod failure;
 mod function_file;
@@ -130,6 +132,7 @@ enum Command {
     New(new::Arguments),
     Run(run::Arguments),
     Up(up::Arguments),
+    Build(build::Arguments),
     Deploy(deploy::Arguments),
     Functions(functions::Arguments),
     Delete(delete::Arguments),
@@ -144,6 +147,7 @@ enum Command {
     Schedule(schedule::Arguments),
     Instances(instances::Arguments),
     Logs(logs::Arguments),
+    Domains(domains::Arguments),
     Nodes(nodes::Arguments),
     Packages(packages::Arguments),
     Secret(secrets::Arguments),
@@ -196,6 +200,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Completion(arguments) => completion::run(&arguments),
         Command::Logout(arguments) => login::logout(arguments),
         Command::Dev(arguments) => return dev::main(&output, arguments),
+        Command::Build(arguments) => build::run(&output, arguments),
         Command::New(arguments) => new::run(&output, arguments),
         Command::Run(arguments) => return run::main(&arguments),
         Command::Cluster(arguments) if arguments.backup_to_verify().is_some() => {
@@ -256,6 +261,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Cancel(arguments) => calls::cancel(context, arguments).await,
         Command::Instances(arguments) => instances::run(context, arguments).await,
         Command::Logs(arguments) => logs::run(context, arguments).await,
+        Command::Domains(arguments) => domains::run(context, arguments).await,
         Command::Nodes(arguments) => nodes::run(context, arguments).await,
         Command::Packages(arguments) => packages::run(context, arguments).await,
         Command::Secret(arguments) => secrets::run(context, arguments).await,
@@ -280,6 +286,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         | Command::Login(_)
         | Command::Logout(_)
         | Command::New(_)
+        | Command::Build(_)
         | Command::Run(_) => {
             unreachable!("done without a context")
         }

@@ -40,7 +40,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     match arguments.command {
         None => {
             let nodes = client.nodes().await.doing("list nodes")?;
-            output.list(&nodes, "nodes", || table(&nodes))
+            output.list(&nodes, "nodes", || table(&nodes)).inspect(|()| note_limitations(&nodes))
         }
         Some(Command::Drain { id, wait }) => {
             client.drain_node(id).await.changing(format_args!("drain node {id}"))?;
@@ -51,6 +51,15 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             client.undrain_node(id).await.changing(format_args!("undrain node {id}"))?;
             note(&format!("node {id} accepts instances again"));
             Ok(())
+        }
+    }
+}
+
+/// Says which protections the nodes' hosts do not allow.
+pub(super) fn note_limitations(nodes: &[Node]) {
+    for node in nodes {
+        if let Some(limitations) = node.labels.get(muster_client::api::LIMITATIONS_LABEL) {
+            note(&format!("warning: node {}: {limitations}", node.id));
         }
     }
 }

@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use crate::config::{self, Address, ROOT_KEY_FILE, SECRET_FILE};
 use crate::error::During;
 use crate::process::{self, Process};
-use crate::{Engine, Error, Folder, Settings, docker, find_program, ports, probe};
+use crate::{Engine, Error, Folder, Settings, docker, find_program, ports, probe, sandbox};
 
 /// The most nodes on one machine. The last digit of a port is the number of its node.
 pub const NODES_MAX: u64 = 9;
@@ -91,7 +91,11 @@ impl Cluster {
             cluster.check(requested)?;
         }
         let known = existing.map(|cluster| cluster.settings);
-        let engine = requested.engine.or(known.as_ref().map(|known| known.engine)).unwrap_or_default();
+        let engine = match requested.engine.or(known.as_ref().map(|known| known.engine)) {
+            Some(Engine::Sandbox) => sandbox::check(&program).map(|()| Engine::Sandbox)?,
+            Some(engine) => engine,
+            None => sandbox::check(&program).map_or(Engine::Process, |()| Engine::Sandbox),
+        };
         if engine == Engine::Docker && !docker::answers() {
             return Err(Error::refused(
                 "no Docker Engine answers: is it running, and may you use it? `--engine process` needs none",
@@ -404,6 +408,10 @@ impl Cluster {
             docker::remove_containers(&id)?;
         }
         for n in self.numbers() {
+            let config = self.folder.file(&format!("node{n}.toml"));
+            if self.settings.engine == Engine::Sandbox && config.exists() {
+                sandbox::remove_all(&find_program("muster-node")?, &config)?;
+            }
             // It may never have been started.
             let _missing = fs::remove_file(self.folder.file(&pid_file(n)));
         }

@@ -17,6 +17,7 @@ pub enum Engine {
     #[default]
     Process,
     Docker,
+    Sandbox,
 }
 
 impl fmt::Display for Engine {
@@ -24,6 +25,7 @@ impl fmt::Display for Engine {
         f.write_str(match self {
             Engine::Process => "process",
             Engine::Docker => "docker",
+            Engine::Sandbox => "sandbox",
         })
     }
 }
@@ -35,7 +37,8 @@ impl FromStr for Engine {
         match text {
             "process" => Ok(Engine::Process),
             "docker" => Ok(Engine::Docker),
-            _ => Err("expected `process` or `docker`".to_owned()),
+            "sandbox" => Ok(Engine::Sandbox),
+            _ => Err("expected `sandbox`, `docker` or `process`".to_owned()),
         }
     }
 }

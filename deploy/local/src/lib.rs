@@ -16,6 +16,7 @@ mod ports;
 mod probe;
 pub mod process;
 mod programs;
+pub mod sandbox;
 mod settings;
 
 pub use cluster::{Cluster, Condition, NODES_MAX, Requested};

@@ -181,6 +181,10 @@ pub struct CreateKey {
     /// What the key is for, such as `build server`. At most 100 characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// Whether AWS clients can sign requests with it: its id is the access key id, and the key is the secret access key. The
+    /// cluster keeps such a key encrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub signing: bool,
 }
 
 /// `POST /v1/accounts/{name}/keys/{id}/rotate`; the body may be empty.
@@ -198,7 +202,7 @@ pub struct RotateKey {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CreatedKey {
     pub id: String,
-    /// `mk_<id>_<secret>`. The cluster keeps only a hash of it.
+    /// `mk_<id>_<secret>`. The cluster keeps only a hash of it, unless it is a signing key.
     pub key: String,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub expires_at: Option<String>,

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// The label in which a node says which protections its engine cannot give on its host.
+pub const LIMITATIONS_LABEL: &str = "muster.limitations";
+
 /// The cluster's members, as the answering node knows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

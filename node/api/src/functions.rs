@@ -102,6 +102,66 @@ pub struct FunctionSpec {
     /// A service that may invoke the function without a key, because it signs its requests.
     #[serde(default)]
     pub webhook: Option<Webhook>,
+    #[serde(default)]
+    pub background: Background,
+    /// Host names and paths under which the function answers too.
+    #[serde(default, alias = "route")]
+    pub routes: Vec<Route>,
+    #[serde(default)]
+    pub container: Container,
+    /// Names and values for people and tools. Muster does not interpret them.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// Like labels, but only accounts that manage the function see them.
+    #[serde(default)]
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// The defaults of all fields. It still needs an `image` or a `command`.
+impl Default for FunctionSpec {
+    fn default() -> Self {
+        serde_json::from_str("{}").expect("every field has a default")
+    }
+}
+
+/// Limits on a function's calls in the background.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+pub struct Background {
+    /// The number of calls that run at the same time. If absent, as many as the instances can serve.
+    pub concurrency: Option<u32>,
+    /// How long after its acceptance a call may begin an attempt, in milliseconds. At most a day, which is the default.
+    pub max_age_ms: Option<u64>,
+}
+
+/// Sends requests for a host name to a function.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Route {
+    /// A host name without a port, such as `shop.example.com`.
+    pub host: String,
+    /// The beginning of the path, in whole segments. The longest match wins. The function gets the rest of the path.
+    #[serde(default = "defaults::path")]
+    #[cfg_attr(feature = "openapi", schema(default = defaults::path))]
+    pub path: String,
+    /// The alias that gets the requests. If absent, the current version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alias: Option<String>,
+}
+
+/// Replaces settings of the function's image.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+pub struct Container {
+    /// Replaces `ENTRYPOINT`.
+    pub entrypoint: Option<Vec<String>>,
+    /// Replaces `CMD`.
+    pub args: Option<Vec<String>>,
+    /// Replaces `WORKDIR`.
+    pub working_dir: Option<String>,
 }
 
 /// Lets another service invoke a function. Each request without an API key needs a valid signature, also if the function is
@@ -152,6 +212,8 @@ pub enum Protocol {
     Stdio,
     /// The `command` stays alive and exchanges one line of JSON with Muster for each request and answer.
     Lines,
+    /// The program asks for requests with the Runtime API of AWS Lambda.
+    Lambda,
 }
 
 /// Cross-origin resource sharing: which web pages may call the function from a browser. If `origins` is empty, the
@@ -435,6 +497,10 @@ pub struct DecisionInputs {
 }
 
 mod defaults {
+    pub(super) fn path() -> String {
+        "/".to_owned()
+    }
+
     pub(super) fn port() -> u16 {
         8080
     }

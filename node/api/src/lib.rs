@@ -6,6 +6,7 @@
 mod accounts;
 mod audit;
 mod cluster;
+mod domains;
 mod functions;
 mod invocations;
 mod logs;
@@ -22,6 +23,7 @@ mod versions;
 pub use accounts::*;
 pub use audit::*;
 pub use cluster::*;
+pub use domains::*;
 pub use functions::*;
 pub use invocations::*;
 pub use logs::*;
@@ -35,6 +37,9 @@ pub use statements::*;
 pub use usage::*;
 pub use versions::*;
 
+/// The only namespace that clients of OpenFaaS see. They append it to the names of functions, after a dot.
+pub const OPENFAAS_NAMESPACE: &str = "openfaas-fn";
+
 /// Headers of answers, and headers that functions receive.
 pub mod headers {
     pub const INVOCATION_ID: &str = "muster-invocation-id";
@@ -45,6 +50,8 @@ pub mod headers {
     pub const COLD_START: &str = "muster-cold-start";
     /// The caller's account. The function receives it instead of the caller's credentials.
     pub const ACCOUNT: &str = "muster-account";
+    /// Marks an error of the gateway, unlike one of the function. Clients of OpenFaaS know this name.
+    pub const INTERNAL: &str = "x-openfaas-internal";
     /// The API key, for requests whose `Authorization` header belongs to the function.
     pub const KEY: &str = "x-muster-key";
     /// Sent by a function with the value of `MUSTER_CONNECTION_TOKEN`, to declare that its server reads and writes

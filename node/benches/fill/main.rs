@@ -171,6 +171,7 @@ impl History {
                 change: ChangeId(number),
                 image: None,
                 restart: false,
+                if_version: None,
             };
             self.apply(vec![Command::Functions(command)])?;
         }

@@ -212,6 +212,11 @@ fn check_function_name(kind: &'static str, text: &str) -> Result<(), InvalidId> 
     })
 }
 
+/// Capital letters are allowed, because aliases at AWS often have names such as `PROD`.
+fn check_alias_name(kind: &'static str, text: &str) -> Result<(), InvalidId> {
+    check_name(kind, &text.to_ascii_lowercase())
+}
+
 /// Defines a name that `$check` validates.
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $kind:literal) => {
@@ -327,7 +332,7 @@ name!(
 );
 name!(
     /// The name of an alias of a function, such as `live` in `/function/alpha:live`.
-    AliasName, "alias name"
+    AliasName, "alias name", check_alias_name
 );
 name!(
     /// The name of an account: a person, a team or a program that owns functions or calls them.

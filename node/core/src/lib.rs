@@ -4,9 +4,7 @@
 //! Read [`state`] first: it shows what is replicated and how it changes. The modules are:
 //!
 //! * the parts of the state: [`functions`], [`packages`], [`secrets`], [`accounts`], [`nodes`], [`members`], [`instances`],
-//!   [`ledger`], [`calls`] and [`idle_histogram`];
-//! * the parts of the state: [`functions`], [`packages`], [`accounts`], [`nodes`], [`members`], [`instances`], [`ledger`],
-//!   [`idle_histogram`] and [`audit`];
+//!   [`ledger`], [`calls`], [`certificates`], [`idle_histogram`] and [`audit`];
 //! * scaling: [`planner`] computes the leader's next commands, with [`autoscaler`] (how many instances), [`scheduler`] (on
 //!   which node) and [`window`] (utilization) from the [`observation`]s that nodes report;
 //! * the cluster: [`membership`] computes the leader's next change to the Raft membership, and [`version`] decides when the
@@ -22,6 +20,7 @@ pub mod authority;
 pub mod autoscaler;
 pub mod billing;
 pub mod calls;
+pub mod certificates;
 pub mod functions;
 pub mod idle_histogram;
 pub mod ids;

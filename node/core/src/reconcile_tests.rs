@@ -68,6 +68,7 @@ fn placed_on(node: NodeId) -> ClusterState {
                 change: ChangeId(1),
                 image: None,
                 restart: false,
+                if_version: None,
             }),
             Command::Instances(instances::Command::Place {
                 instance: ID,

@@ -111,6 +111,13 @@ impl fmt::Debug for SecretName {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed(pub Arc<[u8]>);
 
+/// A value that the nodes keep for their own use, encrypted like a secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Encrypted {
+    pub key: SealingKeyId,
+    pub value: Sealed,
+}
+
 impl fmt::Debug for Sealed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Sealed({} bytes)", self.0.len())

@@ -47,6 +47,7 @@ use crate::accounts::{Accounts, Caller, Key, KeyHash, ROOT, Role};
 use crate::audit::Audit;
 use crate::authority::AuthoritySeed;
 use crate::calls::{CallId, Calls};
+use crate::certificates::Certificates;
 use crate::functions::{Functions, PutOutcome};
 use crate::idle_histogram::IdleHistories;
 use crate::ids::{AccountName, ClusterId, Generation, Incarnation, KeyId, NodeId};
@@ -119,6 +120,7 @@ pub enum Command {
     Secrets(crate::secrets::Command),
     Calls(crate::calls::Command),
     Plans(crate::plans::Command),
+    Certificates(crate::certificates::Command),
 }
 
 /// The result of a command that was accepted.
@@ -185,6 +187,7 @@ pub struct ClusterState {
     pub calls: Calls,
     pub plans: Plans,
     pub audit: Audit,
+    pub certificates: Certificates,
 }
 
 impl ClusterState {
@@ -227,6 +230,10 @@ impl ClusterState {
             Command::Secrets(command) => self.secrets_command(command),
             Command::Calls(command) => self.calls_command(command),
             Command::Plans(command) => self.plans_command(command),
+            Command::Certificates(command) => {
+                self.certificates.apply(command, self.clock);
+                Ok(Reply::Done)
+            }
             Command::By { caller, command, from: _ } => self.execute_by(caller, command),
         }
     }

@@ -61,6 +61,7 @@ pub fn router(api: Api, settings: Settings) -> Router {
     };
     let dashboard = Dashboard { api, settings, streams: Streams::default() };
     Router::new()
+        .route("/", get(|| async { Redirect::temporary("/ui/") }))
         .route("/ui", get(|| async { Redirect::temporary("/ui/") }))
         .route("/ui/", get(overview::show))
         .route("/ui/functions/{name}", get(functions::show))

@@ -1,5 +1,5 @@
-//! The adapter, which serves HTTP for functions whose program is no server (`protocol = "stdio"` or `"lines"`). It is a
-//! program of its own, so that it can run beside the function, in the function's container and with its limits.
+//! The adapter, which serves HTTP for functions whose program is no server (`protocol = "stdio"`, `"lines"` or `"lambda"`).
+//! It is a program of its own, so that it can run beside the function, in the function's container and with its limits.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,5 +44,47 @@ pub(crate) fn settings(spec: &Spec) -> BTreeMap<String, String> {
     BTreeMap::from([
         ("MUSTER_CONCURRENCY".to_owned(), spec.concurrency.to_string()),
         ("MUSTER_TIMEOUT_MS".to_owned(), spec.timeout.0.to_string()),
+        ("MUSTER_MEMORY_MB".to_owned(), spec.memory_mb.to_string()),
     ])
+}
+
+/// The adapter, for a container that does not have it. It brings its own libraries, because an image may have others, or none.
+#[derive(Debug)]
+pub(crate) struct MountedAdapter {
+    program: PathBuf,
+    /// With the loader. Empty for a static program.
+    libraries: Vec<PathBuf>,
+}
+
+impl MountedAdapter {
+    /// The folder of the container with the adapter's files.
+    const FOLDER: &str = "/.muster";
+
+    pub(crate) async fn find(program: PathBuf) -> io::Result<Self> {
+        let find = move || {
+            if !program.is_file() {
+                return Err(io::Error::other(missing(&program)));
+            }
+            let libraries =
+                crate::host_runtime::libraries(std::slice::from_ref(&program))?.into_iter().collect();
+            Ok(MountedAdapter { program, libraries })
+        };
+        tokio::task::spawn_blocking(find).await?
+    }
+
+    /// The files to mount: their paths in the container, and on this host.
+    pub(crate) fn files(&self) -> impl Iterator<Item = (String, &Path)> {
+        self.libraries.iter().chain([&self.program]).map(|file| (Self::inside(file), file.as_path()))
+    }
+
+    /// The words before the function's own command.
+    pub(crate) fn command(&self, protocol: &str) -> Vec<String> {
+        let loader = self.libraries.iter().map(|file| Self::inside(file)).find(|file| file.contains("/ld-"));
+        let loading = loader.map(|loader| [loader, "--library-path".to_owned(), Self::FOLDER.to_owned()]);
+        loading.into_iter().flatten().chain([Self::inside(&self.program), protocol.to_owned()]).collect()
+    }
+
+    fn inside(file: &Path) -> String {
+        format!("{}/{}", Self::FOLDER, file.file_name().unwrap_or_default().display())
+    }
 }

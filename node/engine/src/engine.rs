@@ -32,6 +32,11 @@ pub(crate) const OPEN_FILES_MAX: u64 = 4096;
 pub trait Engine: Send + Sync + Debug {
     fn kind(&self) -> EngineKind;
 
+    /// The protections that the engine usually gives and this host does not allow, for operators.
+    fn limitations(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Creates and starts an instance, and returns the address where it will listen. If the instance exists already,
     /// returns its address, so a launch can be repeated after a lost reply. Returns [`EngineError::Exited`] if the
     /// instance has ended.

@@ -147,13 +147,8 @@ impl HostRuntime {
         question: &[&str],
         binaries: &mut Vec<PathBuf>,
     ) -> io::Result<PathBuf> {
-        let asked = Command::new(program).args(question).stdin(Stdio::null()).output()?;
-        let answer = String::from_utf8_lossy(&asked.stdout).into_owned();
-        let mut paths = answer.lines().map(PathBuf::from);
-        let interpreter = paths.next().filter(|path| path.is_file());
-        let interpreter =
-            interpreter.ok_or_else(|| io::Error::other("it does not tell where its library is"))?;
-        for folder in paths.filter(|folder| folder.is_dir()).collect::<BTreeSet<_>>() {
+        let (interpreter, folders) = ask_interpreter(program, question)?;
+        for folder in folders {
             if let (true, Some(parent), Some(name)) =
                 (folder.is_symlink(), folder.parent(), folder.file_name())
             {
@@ -208,6 +203,41 @@ impl HostRuntime {
     }
 }
 
+/// A program of this host, for a sandbox that mounts what it needs.
+#[derive(Debug)]
+pub(crate) struct HostProgram {
+    pub(crate) path: PathBuf,
+    /// The program, its shared libraries, and the standard library of an interpreter.
+    pub(crate) needs: Vec<PathBuf>,
+}
+
+impl HostProgram {
+    pub(crate) fn examine(program: &Path) -> io::Result<HostProgram> {
+        if !program.is_file() {
+            return Err(io::Error::other("it is not a file"));
+        }
+        let name = program.file_name().unwrap_or_default().to_string_lossy();
+        let without_version = name.trim_end_matches(|last: char| last.is_ascii_digit() || last == '.');
+        let (path, mut needs) = match INTERPRETERS.iter().find(|(known, _)| *known == without_version) {
+            Some((_, question)) => ask_interpreter(program, question)?,
+            None => (program.canonicalize()?, BTreeSet::new()),
+        };
+        let plain = |file: PathBuf| Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?));
+        needs.extend(libraries(std::slice::from_ref(&path))?.into_iter().filter_map(plain));
+        Ok(HostProgram { needs: needs.into_iter().chain([path.clone()]).collect(), path })
+    }
+}
+
+/// The path of an interpreter, and the folders of its standard library.
+fn ask_interpreter(program: &Path, question: &[&str]) -> io::Result<(PathBuf, BTreeSet<PathBuf>)> {
+    let asked = Command::new(program).args(question).stdin(Stdio::null()).output()?;
+    let answer = String::from_utf8_lossy(&asked.stdout).into_owned();
+    let mut paths = answer.lines().map(PathBuf::from);
+    let interpreter = paths.next().filter(|path| path.is_file());
+    let interpreter = interpreter.ok_or_else(|| io::Error::other("it does not tell where its library is"))?;
+    Ok((interpreter, paths.filter(|folder| folder.is_dir()).collect()))
+}
+
 /// Writes a layer of an image. Docker makes missing folders unreadable for others than root, so each folder is written
 /// before its files.
 pub(crate) struct LayerWriter<W: Write> {
@@ -260,7 +290,7 @@ fn relative(path: &Path) -> &Path {
 }
 
 /// Looks a program up in the node's PATH.
-fn find(program: &str) -> Option<PathBuf> {
+pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let is_program = |path: &PathBuf| {
         path.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
@@ -269,7 +299,7 @@ fn find(program: &str) -> Option<PathBuf> {
 }
 
 /// The shared libraries of some binaries, as the host's loader finds them.
-fn libraries(binaries: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> {
+pub(crate) fn libraries(binaries: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> {
     // Its status tells only that a file is a script or static.
     let listed = Command::new("ldd").args(binaries).stdin(Stdio::null()).output();
     let listed = listed.map_err(|error| io::Error::other(format!("`ldd` cannot be run: {error}")))?;

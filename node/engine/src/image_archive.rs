@@ -1,6 +1,9 @@
-//! Image archives, as `docker save` writes them. They are not trusted, so Docker never gets one as it is. Instead, a
+//! Image archives, as `docker save` writes them or in the OCI layout.
+//! They are not trusted, so Docker never gets one as it is. Instead, a
 //! new archive is written for the wanted image, with one manifest, the image's layers, and the few settings that Muster
 //! uses.
+
+mod oci_layout;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader, Read, Write};
@@ -17,13 +20,13 @@ use crate::tarball::{self, Bounded, PackageError, Rationed, Unpacked};
 const MANIFEST: &str = "manifest.json";
 const CONFIG: &str = "config.json";
 /// Docker's storage driver supports 128 layers, and a container needs one of its own.
-const LAYERS_MAX: usize = 127;
+pub(crate) const LAYERS_MAX: usize = 127;
 /// The most images in one archive.
 const IMAGES_MAX: usize = 64;
 /// The most bytes of the manifest and of an image's configuration. Those of large images have some tens of kilobytes.
-const TEXT_MAX: u64 = 1 << 20;
+pub(crate) const TEXT_MAX: u64 = 1 << 20;
 /// The most files in all layers of an image. Each takes an inode on every host. Large images have 200,000.
-const FILES_MAX: u64 = 500_000;
+pub(crate) const FILES_MAX: u64 = 500_000;
 /// The most links to follow. `docker save` only makes links to files.
 const LINKS_MAX: usize = 4;
 /// The memory for reading a Zstandard layer, as a power of two: 16 MiB.
@@ -54,41 +57,44 @@ pub(crate) struct ImageArchive {
 struct Image {
     config: String,
     repo_tags: Option<Vec<String>>,
+    /// The only image of an OCI layout, which often has no name or only a tag.
+    #[serde(skip)]
+    has_any_name: bool,
     layers: Vec<String>,
 }
 
 /// The used part of an image's configuration.
 #[derive(Debug, Serialize, Deserialize)]
-struct Config {
-    architecture: String,
-    os: String,
+pub(crate) struct Config {
+    pub(crate) architecture: String,
+    pub(crate) os: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     variant: Option<String>,
     #[serde(default)]
-    config: Option<Settings>,
-    rootfs: RootFs,
+    pub(crate) config: Option<Settings>,
+    pub(crate) rootfs: RootFs,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Settings {
-    user: Option<String>,
-    env: Option<Vec<String>>,
-    entrypoint: Option<Vec<String>>,
-    cmd: Option<Vec<String>>,
-    working_dir: Option<String>,
+pub(crate) struct Settings {
+    pub(crate) user: Option<String>,
+    pub(crate) env: Option<Vec<String>>,
+    pub(crate) entrypoint: Option<Vec<String>>,
+    pub(crate) cmd: Option<Vec<String>>,
+    pub(crate) working_dir: Option<String>,
     /// Folders that the program may write to.
-    volumes: Option<BTreeMap<String, Volume>>,
+    pub(crate) volumes: Option<BTreeMap<String, Volume>>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Volume {}
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Volume {}
 
 #[derive(Debug, Serialize, Deserialize)]
-struct RootFs {
+pub(crate) struct RootFs {
     #[serde(rename = "type")]
     kind: String,
-    diff_ids: Vec<String>,
+    pub(crate) diff_ids: Vec<String>,
 }
 
 /// The parts of images, by their names in the archive.
@@ -116,10 +122,11 @@ impl ImageArchive {
             images: Vec::new(),
             links: BTreeMap::new(),
         };
-        let mut manifest = None;
+        let (mut manifest, mut is_oci) = (None, false);
         let (mut links, mut folder) = (BTreeMap::new(), Unpacked::default());
         archive.each_entry(|name, entry| {
             folder.count(entry.size());
+            is_oci |= name == oci_layout::MARKER;
             match entry.header().entry_type() {
                 EntryType::Symlink | EntryType::Link => {
                     let target = entry.link_name_bytes().unwrap_or_default();
@@ -139,6 +146,9 @@ impl ImageArchive {
         archive.images =
             manifest.and_then(|manifest| serde_json::from_slice(&manifest).ok()).unwrap_or_default();
         (archive.links, archive.folder) = (links, folder);
+        if is_oci && archive.images.is_empty() {
+            archive.images = oci_layout::images(&archive)?;
+        }
         if archive.images.len() > IMAGES_MAX {
             return Err(PackageError::TooMuch { max: IMAGES_MAX as u64, what: "images" });
         }
@@ -179,7 +189,8 @@ impl ImageArchive {
         }
         let is_wanted = |tag: &String| tag.parse::<ImageRef>().is_ok_and(|tag| tag == *wanted);
         let mut images = self.images.iter();
-        let image = images.find(|image| image.repo_tags.iter().flatten().any(is_wanted));
+        let image =
+            images.find(|image| image.has_any_name || image.repo_tags.iter().flatten().any(is_wanted));
         let Some(image) = image else { return Ok(None) };
         let parts = self.parts(&[image])?;
         let config = parts.configs.get(self.target(&image.config)).ok_or_else(|| missing(&image.config))?;
@@ -230,13 +241,13 @@ impl ImageArchive {
                 return Err(PackageError::TooMuch { max: tarball::ENTRIES_MAX as u64, what: "entries" });
             }
             let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-            visit(&name, entry)
+            visit(name.trim_start_matches("./"), entry)
         })
     }
 
     /// Follows links from a name in the manifest to a file.
     fn target<'a>(&'a self, name: &'a str) -> &'a str {
-        let mut name = name;
+        let mut name = name.trim_start_matches("./");
         for _step in 0..LINKS_MAX {
             let Some(next) = self.links.get(name) else { break };
             name = next;
@@ -258,6 +269,29 @@ pub(crate) struct SelectedImage {
 }
 
 impl SelectedImage {
+    /// The image's configuration in JSON.
+    pub(crate) fn config(&self) -> &[u8] {
+        &self.config
+    }
+
+    /// Gives `read` each different layer once, uncompressed and with its position. Returns its results for all positions.
+    pub(crate) fn map_layers<T: Clone>(
+        mut self,
+        mut read: impl FnMut(usize, &mut dyn Read) -> Result<T, PackageError>,
+    ) -> Result<Vec<T>, PackageError> {
+        let mut results = BTreeMap::new();
+        self.archive.each_entry(|name, entry| {
+            if is_file(entry)
+                && let Some((number, bytes)) = self.files.remove(name)
+                && let Some(position) = self.layers.iter().position(|layer| *layer == layer_name(number))
+            {
+                results.insert(layer_name(number), read(position, &mut uncompressed(entry)?.take(bytes))?);
+            }
+            Ok(())
+        })?;
+        self.layers.iter().map(|layer| results.get(layer).cloned().ok_or_else(|| missing(layer))).collect()
+    }
+
     /// The disk space that Docker needs to load the image. Docker writes all tars to a temporary folder before it
     /// unpacks them.
     pub(crate) fn bytes_to_load(&self) -> u64 {
@@ -350,7 +384,7 @@ fn measure_layer(layer: impl Read, bytes_max: u64) -> Result<Layer, PackageError
 }
 
 /// Uncompresses a layer. Docker gets no compressed layers, since it would unpack them without a limit.
-fn uncompressed<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>, PackageError> {
+pub(crate) fn uncompressed<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>, PackageError> {
     let magic = magic_of(&mut layer)?;
     let is = |of: &[u8]| magic.starts_with(of);
     let (gzip, zstd) = (is(GZIP), is(ZSTD));

@@ -33,6 +33,8 @@ pub struct Launch {
     pub secrets: SecretValues,
     /// How the instance invokes other functions, if it may.
     pub calls: Option<Calls>,
+    /// Whether an admin has chosen the program. Then it may be any file of the host.
+    pub by_admin: bool,
 }
 
 /// What an instance needs to invoke other functions.
@@ -93,7 +95,7 @@ pub struct Exit {
     /// The exit code; `None` if a signal ended it.
     pub code: Option<i64>,
     pub signal: Option<i32>,
-    /// Whether it was killed because it exceeded its memory limit. Only the Docker engine knows.
+    /// Whether it was killed because it exceeded its memory limit. The process engine has no such limit.
     pub oom_killed: bool,
     /// The last lines of its output, at most [`LAST_OUTPUT_MAX`] bytes, without control characters.
     pub last_output: String,

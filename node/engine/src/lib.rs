@@ -1,8 +1,9 @@
 //! Engines, which run the instances of functions on a host. A node's agent uses them to start and stop instances as the
 //! cluster's state says.
 //!
-//! Read in this order: the trait [`Engine`], [`instance`] (its arguments and results), [`error`], then the two
-//! engines. [`DockerEngine`] runs images as containers. They survive a restart of the node. [`ProcessEngine`] runs
+//! Read in this order: the trait [`Engine`], [`instance`] (its arguments and results), [`error`], then the
+//! engines. [`SandboxEngine`] runs images and commands in containers of its own, and [`DockerEngine`] in those of Docker.
+//! They survive a restart of the node. [`ProcessEngine`] runs
 //! commands as child processes, which end with the node. [`readiness`] waits until an instance can serve requests,
 //! [`listening`] finds out why one does not,
 //! `adapter` starts programs that are no servers, [`logs`] keeps the output of instances, [`images`] has the rules for images, [`package`] unpacks uploaded packages,
@@ -13,10 +14,12 @@
 //! repeats its calls.
 
 mod adapter;
+mod credentials;
 pub mod disk;
 mod docker;
 mod engine;
 pub mod error;
+mod firewall;
 mod host_runtime;
 mod image_archive;
 pub mod images;
@@ -28,6 +31,7 @@ pub mod package;
 mod process;
 mod program_image;
 pub mod readiness;
+mod sandbox;
 mod secrets;
 mod tarball;
 
@@ -38,4 +42,6 @@ pub use images::{ImageRules, WantedImage};
 pub use instance::{Calls, Exit, Launch, Progress, RunState, Running};
 pub use logs::{LogRead, LogStream, Origin};
 pub use process::ProcessEngine;
+pub use program_image::build_image;
+pub use sandbox::{SandboxEngine, SandboxNetwork, SandboxSettings};
 pub use secrets::{SecretValue, SecretValues};

@@ -87,7 +87,7 @@ pub(crate) fn open_sockets(group: Pid) -> BTreeSet<u64> {
     files.filter_map(inode).collect()
 }
 
-fn parse(table: &str) -> Vec<Socket> {
+pub(crate) fn parse(table: &str) -> Vec<Socket> {
     let socket = |line: &str| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let (address, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);

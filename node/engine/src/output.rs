@@ -1,11 +1,84 @@
-//! Keeps the last output of an instance in memory. All output is read, so that the program never blocks.
+//! Reads the output of instances, limits its rate, and keeps its end in memory.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+use tokio::time::{Instant, sleep_until};
 
 use crate::instance::LAST_OUTPUT_MAX;
+use crate::logs::splitting::Splitter;
+use crate::logs::{Nanos, Stream, Writer};
+
+const READ_BYTES: usize = 8 * 1024;
+/// The average time for a line, which allows 10,000 lines per second. dockerd needs about a microsecond for a line, so
+/// this is a hundredth of a core.
+const LINE_TIME: Duration = Duration::from_micros(100);
+/// The average time for a byte, which allows 4 MB per second.
+const BYTE_TIME: Duration = Duration::from_nanos(250);
+/// Shorter pauses are combined, since timers are only accurate to a millisecond.
+pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// How many of the last lines explain an exit: enough for a panic message and the hint below it.
 const LAST_LINES: usize = 3;
+
+/// Copies output to the logs, and its end to memory.
+pub(crate) struct Copier<'c> {
+    splitters: [Splitter; 2],
+    last: Nanos,
+    writer: &'c Writer,
+    tail: &'c Mutex<Tail>,
+}
+
+impl<'c> Copier<'c> {
+    pub(crate) fn new(writer: &'c Writer, tail: &'c Mutex<Tail>) -> Self {
+        Copier {
+            splitters: [Stream::Stdout, Stream::Stderr].map(Splitter::new),
+            last: Nanos::default(),
+            writer,
+            tail,
+        }
+    }
+
+    /// Reads until both pipes are closed. If both streams have output, stdout is read first, since programs usually
+    /// explain their exit on stderr at the end. While `is_paced`, a program that writes too fast has to wait.
+    pub(crate) async fn read(&mut self, outputs: [pipe::Receiver; 2], is_paced: impl Fn() -> bool) {
+        let [mut stdout, mut stderr] = outputs;
+        let (mut one, mut two) = (vec![0; READ_BYTES], vec![0; READ_BYTES]);
+        let (mut open, mut next) = ([true, true], Instant::now());
+        while open != [false, false] {
+            let (stream, chunk) = tokio::select! {
+                biased;
+                count = stdout.read(&mut one), if open[0] => (0, &one[..count.unwrap_or(0)]),
+                count = stderr.read(&mut two), if open[1] => (1, &two[..count.unwrap_or(0)]),
+            };
+            open[stream] = !chunk.is_empty();
+            self.tail.lock().push(chunk);
+            self.writer.offer(self.splitters[stream].push(chunk, &mut self.last));
+            if is_paced() {
+                next = next.max(Instant::now()) + time_for(chunk);
+                if next.duration_since(Instant::now()) >= PAUSE_MIN {
+                    sleep_until(next).await;
+                }
+            }
+        }
+    }
+
+    /// Writes the last lines if they have no newline.
+    pub(crate) fn finish(mut self) {
+        self.writer
+            .offer(self.splitters.iter_mut().filter_map(|splitter| splitter.rest(&mut self.last)).collect());
+    }
+}
+
+/// The least time in which a container may write this.
+pub(crate) fn time_for(chunk: &[u8]) -> Duration {
+    let times = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let lines = chunk.iter().filter(|byte| **byte == b'\n').count();
+    (LINE_TIME * times(lines)).max(BYTE_TIME * times(chunk.len()))
+}
 
 /// The last `limit` bytes of a stream.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use crate::host_runtime::{HostRuntime, LayerWriter};
 use crate::tarball::{self, PackageError};
 
 /// The folder with the package.
-const FOLDER: &str = "/function";
+pub(crate) const FOLDER: &str = "/function";
 const ADAPTER: &str = "/usr/local/bin/muster-adapter";
 /// A name is first looked up in the package, as the process engine does it.
 const PATH: &str = "PATH=/function:/usr/local/bin:/usr/bin:/bin";
@@ -25,6 +25,7 @@ pub(crate) struct ProgramImage {
     package: PathBuf,
     /// In the order in which they are applied.
     layers: [Layer; 2],
+    entrypoint: Option<Vec<String>>,
 }
 
 #[derive(Debug)]
@@ -35,11 +36,41 @@ struct Layer {
 
 /// The command of a function's container. `None` if the function has an image, which has one.
 pub(crate) fn command(spec: &Spec) -> Option<Vec<String>> {
-    let (program, arguments) = spec.source.command()?.split_first()?;
+    entrypoint(spec.source.command()?, spec.protocol.adapted())
+}
+
+fn entrypoint(command: &[String], protocol: Option<&str>) -> Option<Vec<String>> {
+    let (program, arguments) = command.split_first()?;
     let is_packaged = program.contains('/') && !program.starts_with('/');
     let program = if is_packaged { format!("{FOLDER}/{program}") } else { program.clone() };
-    let adapter = spec.protocol.adapted().map(|protocol| [ADAPTER.to_owned(), protocol.to_owned()]);
+    let adapter = protocol.map(|protocol| [ADAPTER.to_owned(), protocol.to_owned()]);
     Some(adapter.into_iter().flatten().chain([program]).chain(arguments.iter().cloned()).collect())
+}
+
+/// Writes an image archive with a package and this host's runtime for its command. `protocol`: what the adapter speaks with
+/// the program, if that is no server.
+///
+/// # Errors
+/// If the package, the runtime or the adapter cannot be read, or the archive cannot be written.
+pub fn build_image(
+    name: &str,
+    package: &Path,
+    command: &[String],
+    protocol: Option<&str>,
+    to: impl Write,
+) -> Result<(), PackageError> {
+    let image =
+        ProgramImage::new(command.first().map_or("", String::as_str), package, &adapter::default_path())?;
+    ProgramImage { entrypoint: entrypoint(command, protocol), ..image }.write(name, to)
+}
+
+/// This host's architecture, as images name it.
+pub(crate) fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
 }
 
 impl ProgramImage {
@@ -52,7 +83,12 @@ impl ProgramImage {
         let mut measured = [Measure::default(), Measure::default()];
         runtime.write(&mut measured[0])?;
         write_package(package, &mut measured[1])?;
-        Ok(ProgramImage { runtime, package: package.to_owned(), layers: measured.map(Measure::into_layer) })
+        Ok(ProgramImage {
+            runtime,
+            package: package.to_owned(),
+            layers: measured.map(Measure::into_layer),
+            entrypoint: None,
+        })
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -61,15 +97,10 @@ impl ProgramImage {
 
     /// Writes an archive for `docker load`, in which the image has the name `name`.
     pub(crate) fn write(self, name: &str, to: impl Write) -> Result<(), PackageError> {
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
         let config = json!({
-            "architecture": architecture,
+            "architecture": architecture(),
             "os": "linux",
-            "config": { "Env": [PATH], "WorkingDir": FOLDER },
+            "config": { "Env": [PATH], "WorkingDir": FOLDER, "Entrypoint": self.entrypoint },
             "rootfs": { "type": "layers", "diff_ids": self.layers.each_ref().map(|layer| &layer.digest) },
         });
         let files = ["runtime.tar", "package.tar"];
@@ -118,6 +149,8 @@ fn write_package(package: &Path, to: impl Write) -> Result<(), PackageError> {
     let packed = tarball::open(package, tarball::unpacked_max(package)?)?;
     let mut layer = LayerWriter::new(to);
     layer.folder(Path::new(FOLDER))?;
+    // Functions for AWS Lambda expect their files there.
+    layer.link(Path::new("/var/task"), EntryType::Symlink, Path::new(FOLDER))?;
     tarball::each_entry(packed, |entry| {
         let kind = entry.header().entry_type();
         if matches!(kind, EntryType::XGlobalHeader) {

@@ -23,6 +23,9 @@ use crate::error::EngineError;
 
 /// The environment variable that names the folder to an instance.
 pub(crate) const VARIABLE: &str = "MUSTER_SECRETS_DIR";
+/// The folder in a container, and where functions for OpenFaaS look for it.
+pub(crate) const IN_CONTAINER: &str = "/run/secrets";
+pub(crate) const FOR_OPENFAAS: &str = "/var/openfaas/secrets";
 /// File systems that are usually in memory. The first that the node may write to is used.
 const IN_MEMORY: [&str; 2] = ["/run", "/dev/shm"];
 /// The suffix of a folder that is not complete.

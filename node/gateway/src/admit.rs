@@ -8,6 +8,7 @@ use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Uri};
+use muster_api::OPENFAAS_NAMESPACE;
 use muster_core::accounts::{Action, Unauthenticated};
 use muster_core::functions::{Callee, Function, Spec, Version, Webhook};
 use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
@@ -300,8 +301,10 @@ pub(crate) fn called(path_and_query: &str) -> &str {
     rest.split(['/', '?']).next().unwrap_or_default()
 }
 
-/// Splits off the version or alias. Some clients encode the colon.
+/// Splits off the version or alias. Some clients encode the colon, and faas-cli appends a namespace.
 fn split_version(called: &str) -> (&str, Option<&str>) {
+    let called =
+        called.strip_suffix(OPENFAAS_NAMESPACE).and_then(|name| name.strip_suffix('.')).unwrap_or(called);
     let split = [":", "%3A", "%3a"].iter().find_map(|colon| called.split_once(colon));
     split.map_or((called, None), |(name, version)| (name, Some(version)))
 }
@@ -372,10 +375,17 @@ mod tests {
                 change,
                 image: None,
                 restart: false,
+                if_version: None,
             })
         };
-        let key_of_caller =
-            accounts::Command::CreateKey { account: name("caller"), id, hash, expires_at: None, name: None };
+        let key_of_caller = accounts::Command::CreateKey {
+            account: name("caller"),
+            id,
+            hash,
+            expires_at: None,
+            name: None,
+            encrypted: None,
+        };
         let mut state = ClusterState::default();
         let mut apply = |sequence, commands| {
             let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence };

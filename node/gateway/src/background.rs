@@ -130,10 +130,18 @@ impl Gateway {
         headers.remove(CONTENT_LENGTH);
         let is_https = self.config.is_https;
         let called = called(head.uri.path());
-        let arrival = Arrival { peer: remote.ip(), is_https, uri: &head.uri, called, proxies };
+        let arrival = Arrival {
+            peer: remote.ip(),
+            is_https,
+            uri: &head.uri,
+            called,
+            route: head.extensions.get(),
+            proxies,
+        };
         let mut values = ValueBuffer::new(VALUES_BYTES);
         arrival.describe(&mut headers, &mut values);
         trace_context::start_if_missing(&mut headers, invocation, &mut values);
+        headers::stamp(&mut headers, invocation, &mut values);
         let request = BackgroundRequest {
             account: admitted.account,
             callee: admitted.callee,
@@ -182,8 +190,9 @@ impl Gateway {
             let_callers_go_first(&pool).await;
         }
         let mut timer = InvocationTimer::start(&self.metrics);
+        pool.function_counts().started();
         timer.pool = Some(pool);
-        match invoke_in_background(self, invocation, request, body, may_send, timer.arrived).await {
+        match invoke_in_background(self, invocation, request, body, may_send, &mut timer).await {
             Ok((response, held)) => {
                 self.metrics.answered();
                 timer.answered(&response);

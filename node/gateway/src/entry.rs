@@ -41,6 +41,7 @@ use crate::remote::polling::{nodes_with_instances, start_polling};
 use crate::request_body::{BodyError, RequestBody, StreamedBody};
 use crate::response_body::ResponseBody;
 use crate::trace_context;
+use crate::traces::Recording;
 use crate::tunnel::Upgrade;
 use crate::unserved::queue_timeout;
 use crate::value_buffer::ValueBuffer;
@@ -49,14 +50,27 @@ use crate::webhook::BODY_MAX_BYTES;
 /// How often an idempotent function may run for one invocation.
 const RUNS_MAX: u32 = 3;
 /// Enough for the values of the headers that a function gets from Muster.
-pub(crate) const VALUES_BYTES: usize = 256;
+pub(crate) const VALUES_BYTES: usize = 320;
 /// `Retry-After` of errors that are likely to pass soon.
 const SOON_S: u64 = 1;
 
 impl Gateway {
     /// Answers a request of the public listener whose path starts with `/function/`.
     pub async fn handle(self: &Arc<Self>, request: Request<Incoming>, remote: SocketAddr) -> Response<Body> {
-        let (head, body) = request.into_parts();
+        self.answer(request.map(Unread::Body), remote).await
+    }
+
+    /// Like [`handle`](Self::handle), for a request whose body is in memory.
+    pub async fn handle_whole(
+        self: &Arc<Self>,
+        request: Request<Bytes>,
+        remote: SocketAddr,
+    ) -> Response<Body> {
+        self.answer(request.map(Unread::Whole), remote).await
+    }
+
+    async fn answer(self: &Arc<Self>, request: Request<Unread>, remote: SocketAddr) -> Response<Body> {
+        let (head, mut unread) = request.into_parts();
         let page = Page::of(&head);
         if let Some(answer) = page.preflight(&*self.control) {
             return answer;
@@ -65,7 +79,6 @@ impl Gateway {
         let invocation = self.ids.next();
         let expects_continue = head.headers.contains_key(EXPECT);
         let is_http1 = head.version < Version::HTTP_2;
-        let mut unread = Unread::Body(body);
         let served = invoke(self, &invocation, head, &mut unread, remote, &mut timer).await;
         let mut response = match served {
             Ok((response, held)) => {
@@ -105,6 +118,7 @@ impl Gateway {
 /// The part of a request's body that was not read, if the invocation fails before its end.
 enum Unread {
     Body(Incoming),
+    Whole(Bytes),
     Streamed(Arc<StreamedBody>),
     Nothing,
 }
@@ -128,7 +142,7 @@ impl Unread {
         match self {
             Unread::Body(body) => Some(body).filter(|body| !body.is_end_stream()),
             Unread::Streamed(body) => body.take_unread(),
-            Unread::Nothing => None,
+            Unread::Whole(_) | Unread::Nothing => None,
         }
     }
 }
@@ -154,6 +168,7 @@ async fn invoke(
     if let Some(key) = &key {
         gateway.key_uses.note(key);
     }
+    pool.function_counts().started();
     timer.pool = Some(Arc::clone(&pool));
     let client = head.extensions.get::<Arc<ClientConnection>>().cloned();
     let permit = match (&key, &client) {
@@ -167,7 +182,7 @@ async fn invoke(
     };
     let upgrade = Upgrade::take(&mut head, permit.clone());
     let mut held = Held { permit, limited: None };
-    let deadline = timer.arrived + spec.timeout.to_duration();
+    let deadline = timer.arrived + spec.time_limit().to_duration();
     let verified = match &unverified {
         Some(unverified) => {
             unverified.check_headers(&*gateway.control, &head.headers)?;
@@ -187,10 +202,19 @@ async fn invoke(
     headers::strip_from_client(&mut headers);
     let is_https = gateway.config.is_https;
     let called = called(head.uri.path());
-    let arrival = Arrival { peer: remote.ip(), is_https, uri: &head.uri, called, proxies };
+    let arrival = Arrival {
+        peer: remote.ip(),
+        is_https,
+        uri: &head.uri,
+        called,
+        route: head.extensions.get(),
+        proxies,
+    };
     let mut values = ValueBuffer::new(VALUES_BYTES);
     arrival.describe(&mut headers, &mut values);
     trace_context::start_if_missing(&mut headers, invocation, &mut values);
+    headers::stamp(&mut headers, invocation, &mut values);
+    timer.recording = gateway.record(&mut headers, invocation, &callee, timer.arrived);
     let payload = match verified {
         Some(payload) => payload,
         None => receive(gateway, unread, deadline, client.clone()).await?,
@@ -213,6 +237,7 @@ async fn invoke(
         payload,
         client,
         is_background: false,
+        recording: timer.recording.clone(),
         may_send: None,
     };
     let mut served = invocation.serve().await;
@@ -232,6 +257,7 @@ async fn invoke(
         error.disclosed(may_read)
     })?;
     add_prefix_to_location(response.headers_mut(), &invocation.headers);
+    headers::repeat_stamp(response.headers_mut(), &invocation.headers);
     Ok((response, held))
 }
 
@@ -302,7 +328,7 @@ pub(crate) async fn reserve_slot(
         key,
         account,
         callee,
-        deadline: arrived + spec.timeout.to_duration(),
+        deadline: arrived + spec.time_limit().to_duration(),
         spec,
         method: Method::POST,
         target,
@@ -312,6 +338,7 @@ pub(crate) async fn reserve_slot(
         payload: Payload::Whole(Bytes::new()),
         client: None,
         is_background: false,
+        recording: None,
         may_send: None,
     };
     let mut queued_at = None;
@@ -334,13 +361,14 @@ pub(crate) async fn invoke_in_background(
     request: BackgroundRequest,
     body: Bytes,
     may_send: Option<MaySend>,
-    began: Instant,
+    timer: &mut InvocationTimer,
 ) -> Result<(Response<ResponseBody>, Held), InvocationError> {
     if check_lease(gateway).is_err() {
         gateway.control.refresh().await;
         check_lease(gateway)?;
     }
-    let BackgroundRequest { account, mut callee, method, target, headers, is_anonymous } = request;
+    let BackgroundRequest { account, mut callee, method, target, mut headers, is_anonymous } = request;
+    timer.recording = gateway.record(&mut headers, id, &callee, timer.arrived);
     let state = gateway.control.state();
     let function = permitted(&state, Some(&account), &callee.function)?;
     let version = match function.called(callee.version) {
@@ -367,7 +395,7 @@ pub(crate) async fn invoke_in_background(
         account,
         is_anonymous,
         callee,
-        deadline: began + spec.timeout.to_duration(),
+        deadline: timer.arrived + spec.time_limit().to_duration(),
         spec,
         method,
         target,
@@ -377,6 +405,7 @@ pub(crate) async fn invoke_in_background(
         payload: Payload::Whole(body),
         client: None,
         is_background: true,
+        recording: timer.recording.clone(),
         may_send,
     };
     let served = invocation.serve().await.map_err(|error| {
@@ -420,7 +449,7 @@ async fn receive(
 ) -> Result<Payload, InvocationError> {
     let exact = match unread {
         Unread::Body(body) => body.size_hint().exact(),
-        Unread::Streamed(_) | Unread::Nothing => Some(0),
+        Unread::Whole(_) | Unread::Streamed(_) | Unread::Nothing => Some(0),
     };
     let max_bytes = gateway.config.body_max_bytes;
     if exact.is_some_and(|bytes| bytes <= gateway.config.replay_max_bytes) {
@@ -438,6 +467,9 @@ async fn receive_whole(
     deadline: Instant,
     client: Option<Arc<ClientConnection>>,
 ) -> Result<Bytes, InvocationError> {
+    if let Unread::Whole(body) = unread {
+        return Ok(std::mem::take(body));
+    }
     let Some(streamed) = unread.stream(gateway, max_bytes, client) else { return Ok(Bytes::new()) };
     let error = match timeout_at(deadline, read_whole(&streamed)).await {
         Ok(Some(bytes)) => return Ok(bytes),
@@ -488,6 +520,8 @@ struct Invocation<'a> {
     client: Option<Arc<ClientConnection>>,
     /// Whether no client waits. The account itself must have the right to invoke the function then, instead of a key.
     is_background: bool,
+    /// Set if the invocation is traced.
+    recording: Option<Arc<Recording>>,
     may_send: Option<MaySend>,
 }
 
@@ -623,6 +657,9 @@ impl Invocation<'_> {
                 format!("{} requests wait for `{}` here already", self.spec.max_waiting, self.callee);
             return Err(InvocationError::not_started(ErrorKind::QueueFull, detail).retry_after(SOON_S));
         };
+        if let Some(recording) = &self.recording {
+            recording.queued();
+        }
         self.gateway.queue_grew.notify_one();
         start_polling(self.gateway, &self.pool, &self.gateway.control.state());
         let granted = timeout_at(self.deadline, ticket.granted()).await;
@@ -658,6 +695,9 @@ impl Invocation<'_> {
         body: RequestBody,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let Gateway { config, instances, remote, metrics, .. } = &**self.gateway;
+        if let Some(recording) = &self.recording {
+            recording.sent();
+        }
         let attempt = Attempt {
             invocation: Arc::clone(&self.id),
             billing: self.billing(may_retry),

@@ -196,6 +196,7 @@ impl InvocationError {
         *response.status_mut() = self.kind.status();
         let to = response.headers_mut();
         to.insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
+        to.insert(muster_api::headers::INTERNAL, HeaderValue::from_static("gateway"));
         let refusal = (self.kind == ErrorKind::Forbidden).then_some(Refusal(problem.detail));
         if let Ok(id) = HeaderValue::try_from(invocation) {
             to.insert(INVOCATION_ID, id);

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admit::PREFIX;
 use crate::headers::remove_where;
+use crate::routes::RoutePrefix;
 use crate::value_buffer::ValueBuffer;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -80,6 +81,8 @@ pub(crate) struct Arrival<'a> {
     pub(crate) uri: &'a Uri,
     /// The function as the client wrote it, with a version or alias.
     pub(crate) called: &'a str,
+    /// The prefix of the route, if the client did not write the function's name.
+    pub(crate) route: Option<&'a RoutePrefix>,
     pub(crate) proxies: &'a [Network],
 }
 
@@ -93,7 +96,13 @@ impl Arrival<'_> {
         }
         let prefix =
             first(headers, &PATH_PREFIX).filter(|prefix| prefix.starts_with('/')).unwrap_or_default();
-        let prefix = values.value(format_args!("{}{PREFIX}{}", prefix.trim_end_matches('/'), self.called));
+        let prefix = prefix.trim_end_matches('/');
+        let prefix = match self.route {
+            Some(RoutePrefix(own)) => {
+                values.value(format_args!("{prefix}{own}")).filter(|all| !all.is_empty())
+            }
+            None => values.value(format_args!("{prefix}{PREFIX}{}", self.called)),
+        };
         let own_scheme = if self.is_https { "https" } else { "http" };
         let scheme = first(headers, &PROTO).or_else(|| parameter(headers, "proto")).unwrap_or(own_scheme);
         let host = first(headers, &HOST_SEEN).or_else(|| parameter(headers, "host"));
@@ -258,7 +267,7 @@ mod tests {
         let proxies = ["10.0.0.0/8", "::1"].map(|network| network.parse().unwrap());
         let peer = peer.parse().unwrap();
         let mut headers = map(rows);
-        Arrival { peer, is_https: false, uri: &uri, called: "alpha", proxies: &proxies }
+        Arrival { peer, is_https: false, uri: &uri, called: "alpha", route: None, proxies: &proxies }
             .describe(&mut headers, &mut ValueBuffer::new(0));
         let text = |value: &HeaderValue| value.to_str().unwrap().to_owned();
         let mut described: Vec<_> =

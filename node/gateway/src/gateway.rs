@@ -1,8 +1,8 @@
 //! The gateway of one node: its parts, and what the rest of the node sees of them.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use http::HeaderMap;
 use muster_core::functions::Callee;
@@ -19,6 +19,7 @@ use crate::instances::Instances;
 use crate::key_uses::KeyUses;
 use crate::metrics::{Metrics, functions};
 use crate::remote::client::RemoteGateways;
+use crate::traces::Tracer;
 
 /// Hexadecimal digits of an invocation id: 128 bits, so that no two are ever equal.
 const ID_DIGITS: usize = 32;
@@ -35,6 +36,7 @@ pub struct Gateway {
     pub(crate) alias_calls: AliasCalls,
     pub(crate) queue_grew: Arc<Notify>,
     pub(crate) key_uses: KeyUses,
+    pub(crate) tracer: OnceLock<Arc<Tracer>>,
 }
 
 impl Gateway {
@@ -54,6 +56,7 @@ impl Gateway {
             alias_calls: AliasCalls::default(),
             queue_grew: Arc::default(),
             key_uses: KeyUses::default(),
+            tracer: OnceLock::new(),
             config,
             control,
             metrics,
@@ -102,10 +105,11 @@ impl Gateway {
         &self.metrics
     }
 
-    /// Appends the gateway's metrics in Prometheus' text format.
+    /// Appends the gateway's metrics in Prometheus' text format. With tracing, buckets end with an exemplar, as
+    /// OpenMetrics writes it.
     pub fn render_metrics(&self, out: &mut String) {
         self.metrics.render(out);
-        functions::render(out, &self.instances.pools(), &self.metrics.other_functions);
+        functions::render(out, &self.instances.pools(), &self.metrics.other_functions, &self.control.state());
     }
 }
 

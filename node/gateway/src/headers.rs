@@ -1,5 +1,7 @@
 //! Decides which headers are forwarded, to functions and to clients.
 
+use std::time::UNIX_EPOCH;
+
 use http::header::{
     AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, HOST, HeaderMap, HeaderName,
     HeaderValue, TE, TRAILER, TRANSFER_ENCODING,
@@ -8,6 +10,7 @@ use muster_http1::is_hop_by_hop;
 
 use crate::api_key::remove_api_key;
 use crate::forwarded;
+use crate::value_buffer::ValueBuffer;
 
 pub(crate) const INVOCATION_ID: HeaderName = HeaderName::from_static(muster_api::headers::INVOCATION_ID);
 pub(crate) const NODE: HeaderName = HeaderName::from_static(muster_api::headers::NODE);
@@ -20,6 +23,10 @@ pub(crate) const MUSTER_KEEP_ALIVE: HeaderName = HeaderName::from_static(muster_
 pub(crate) const PEER_INVOCATION: HeaderName = HeaderName::from_static("muster-peer-invocation");
 /// The result of such an attempt: `answer`, `failed` or `refused`. Not forwarded.
 pub(crate) const PEER_RESULT: HeaderName = HeaderName::from_static("muster-peer-result");
+/// Functions and clients of OpenFaaS expect these two.
+const CALL_ID: HeaderName = HeaderName::from_static("x-call-id");
+const START_TIME: HeaderName = HeaderName::from_static("x-start-time");
+
 /// What the names of headers begin with that only Muster may set or read.
 const OWN: [&str; 2] = ["muster-", "x-muster-"];
 /// Headers of answers that browsers apply to the whole host, and so to other functions too: with them, a function could answer for
@@ -46,8 +53,30 @@ pub(crate) fn strip_from_function(headers: &mut HeaderMap) {
     strip_invalid_length(headers);
     strip_named_in_connection(headers);
     remove_where(headers, |name| {
-        concerns_connection(name) || belongs_to_muster(name) || CONCERN_HOST.contains(&name.as_str())
+        concerns_connection(name)
+            || belongs_to_muster(name)
+            || CONCERN_HOST.contains(&name.as_str())
+            || name == muster_api::headers::INTERNAL
     });
+}
+
+/// Gives a request its time of arrival in nanoseconds since 1970, and a call id unless it has one.
+pub(crate) fn stamp(request: &mut HeaderMap, invocation: &str, values: &mut ValueBuffer) {
+    if let Some(id) = values.value(invocation) {
+        request.entry(CALL_ID).or_insert(id);
+    }
+    if let Some(now) = values.value(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()) {
+        request.insert(START_TIME, now);
+    }
+}
+
+/// Repeats in the answer what [`stamp`] has added to the request.
+pub(crate) fn repeat_stamp(answer: &mut HeaderMap, request: &HeaderMap) {
+    for name in [CALL_ID, START_TIME] {
+        if let Some(value) = request.get(&name) {
+            answer.insert(name, value.clone());
+        }
+    }
 }
 
 /// Removes all headers with matching names. Most messages have none, so this is faster than a look-up for each name.

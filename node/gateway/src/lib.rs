@@ -14,6 +14,8 @@
 //! * `forward`: one attempt on an instance of this node, over one of its `connections`, or over HTTP/2 (`h2c`). `instance_call` holds the slot until
 //!   the function has finished, and records the usage (`metering`). `response_body` passes the answer on within the `limits`
 //!   of the attempt. `tunnel` carries WebSocket and other protocols.
+//! * `routes`: finds the function for a host name and path.
+//! * `traces`: records the times of sampled invocations.
 //! * `remote`: slots and attempts on other nodes.
 //! * `background`: invocations that no client waits for.
 //! * `queue_recheck`: re-evaluates queued requests when the cluster state changes.
@@ -60,8 +62,10 @@ mod queue_recheck;
 mod remote;
 mod request_body;
 mod response_body;
+mod routes;
 mod simulation;
 mod trace_context;
+mod traces;
 mod tunnel;
 mod unserved;
 mod value_buffer;
@@ -80,7 +84,9 @@ pub use gateway::Gateway;
 pub use instances::{Instances, ReadyInstance};
 pub use key_uses::KeyUses;
 pub use metrics::Metrics;
+pub use routes::{Routing, host_name};
 pub use simulation::{Refused, Reservation};
+pub use traces::{Trace, Tracer};
 
 /// Whether [`Gateway::handle`] must answer a request of the public listener.
 pub fn is_invocation<B>(request: &Request<B>) -> bool {

@@ -3,11 +3,13 @@
 pub(crate) mod functions;
 mod timer;
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use http::StatusCode;
+use parking_lot::Mutex;
 
 use self::functions::Counts;
 pub(crate) use self::timer::InvocationTimer;
@@ -144,14 +146,23 @@ struct Histogram {
     /// One per bound, and one for longer durations.
     buckets: [AtomicU64; BUCKETS_US.len() + 1],
     sum_us: AtomicU64,
+    /// For each bucket, the id of the last trace in it, and its microseconds.
+    exemplars: Mutex<BTreeMap<usize, (u128, u64)>>,
 }
 
 impl Histogram {
     fn observe(&self, span: Duration) {
+        self.observe_traced(span, None);
+    }
+
+    fn observe_traced(&self, span: Duration, trace: Option<u128>) {
         let us = whole_us(span);
         let bucket = BUCKETS_US.partition_point(|bound| *bound < us);
         self.buckets[bucket].fetch_add(1, Relaxed);
         self.sum_us.fetch_add(us, Relaxed);
+        if let Some(trace) = trace {
+            self.exemplars.lock().insert(bucket, (trace, us));
+        }
     }
 
     fn render(&self, out: &mut String, name: &str, labels: &[(&str, &str)]) {
@@ -160,7 +171,11 @@ impl Histogram {
         for (index, bucket) in self.buckets.iter().enumerate() {
             count += bucket.load(Relaxed);
             let bound = BUCKETS_US.get(index).map_or("+Inf".to_owned(), |us| seconds(*us));
-            sample(out, &bucket_name, &[labels, &[("le", &bound)]].concat(), count);
+            let value = match self.exemplars.lock().get(&index) {
+                Some((trace, us)) => format!("{count} # {{trace_id=\"{trace:032x}\"}} {}", seconds(*us)),
+                None => count.to_string(),
+            };
+            sample(out, &bucket_name, &[labels, &[("le", &bound)]].concat(), value);
         }
         sample(out, &format!("{name}_sum"), labels, seconds(self.sum_us.load(Relaxed)));
         sample(out, &format!("{name}_count"), labels, count);

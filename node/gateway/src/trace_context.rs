@@ -5,7 +5,7 @@ use http::header::{HeaderName, HeaderValue};
 
 use crate::value_buffer::ValueBuffer;
 
-const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 /// Version, trace id, parent id and flags. Later versions may append more.
 const LENGTH: usize = 55;
@@ -23,6 +23,25 @@ pub(crate) fn start_if_missing(headers: &mut HeaderMap, invocation: &str, values
     if let Some(parent) = values.value(format_args!("00-{invocation}-{span}-01")) {
         headers.insert(TRACEPARENT, parent);
     }
+}
+
+/// The content of `traceparent`.
+#[derive(Clone, Copy)]
+pub(crate) struct Parent {
+    pub(crate) trace_id: u128,
+    pub(crate) span_id: u64,
+    /// 1: the trace is sampled. 2: its id is random.
+    pub(crate) flags: u8,
+}
+
+pub(crate) fn parent(headers: &HeaderMap) -> Option<Parent> {
+    let mut parts =
+        headers.get(TRACEPARENT).filter(|value| is_valid(value))?.to_str().ok()?.split('-').skip(1);
+    Some(Parent {
+        trace_id: u128::from_str_radix(parts.next()?, 16).ok()?,
+        span_id: u64::from_str_radix(parts.next()?, 16).ok()?,
+        flags: u8::from_str_radix(parts.next()?, 16).ok()?,
+    })
 }
 
 fn is_valid(parent: &HeaderValue) -> bool {

@@ -250,6 +250,13 @@ async fn launch(
         Failure { reason, observed }
     })?;
     let calls = calls(context, id, instance, &spec).await?;
+    let by_admin = context.consensus.with_state(|state| {
+        let version = state
+            .functions
+            .get(instance.function.as_str())
+            .and_then(|function| function.version(instance.version));
+        version.is_some_and(|version| state.accounts.is_admin(&version.source_by))
+    });
     let mut launch = Launch {
         cluster: context.cluster,
         node: context.node,
@@ -258,11 +265,12 @@ async fn launch(
         function: instance.function.clone(),
         version: instance.version,
         born,
-        spec,
+        spec: context.telemetry.pass_on(&instance.function, spec),
         image: None,
         connection_token,
         secrets,
         calls,
+        by_admin,
     };
     let mut pauses = REFUSED_PAUSES.into_iter();
     loop {

@@ -65,6 +65,7 @@ struct Context {
     secrets: Secrets,
     function_calls: FunctionCalls,
     settings: crate::config::Agent,
+    telemetry: crate::telemetry::TelemetryConfig,
 }
 
 #[derive(Debug)]
@@ -125,6 +126,7 @@ impl Agent {
             secrets: services.secrets.clone(),
             function_calls: services.function_calls.clone(),
             settings: config.agent.clone(),
+            telemetry: config.telemetry.clone(),
         };
         Agent {
             context: Arc::new(context),

@@ -70,7 +70,7 @@ pub(super) fn next(
         Some(_) if attempt.not_started && is_busy(state, call, attempt) => {
             let wait = Retry::default().wait(1, random, retry_after(attempt)).min(REFUSED_WAIT_MAX);
             let due = now + wait;
-            return if due < call.deadline { Next::Postpone { due } } else { Next::Dead };
+            return if due < state.call_deadline(call) { Next::Postpone { due } } else { Next::Dead };
         }
         Some(Verdict::GiveUp) => return Next::Dead,
         Some(Verdict::TryAgain) | None => {}
@@ -104,7 +104,11 @@ pub(super) fn after_failure(
         }
     };
     let due = now + retry.wait(call.tries(), random, retry_after);
-    if call.tries() < retry.attempts && due < call.deadline { Next::Retry { due } } else { Next::Dead }
+    if call.tries() < retry.attempts && due < state.call_deadline(call) {
+        Next::Retry { due }
+    } else {
+        Next::Dead
+    }
 }
 
 impl Calls {
@@ -140,7 +144,11 @@ impl Calls {
         let callback = callback.map(|(url, account)| (url, account, None));
         let destination = destination.map(|(to, account)| (to, account, failed));
         for (to, account, failed) in callback.into_iter().chain(destination) {
-            let mut headers = self.describe(id, call, &answer);
+            let mut headers = match (&to, failed) {
+                (Destination::Url(_), None) => custom_headers(&answer),
+                _ => HeaderMap::new(),
+            };
+            headers.extend(self.describe(id, call, &answer));
             let mut body = &answer.body;
             if let Some((head, sent)) = failed {
                 headers.remove(CONTENT_TYPE);
@@ -199,6 +207,16 @@ impl Calls {
         headers.extend(answer.headers().remove(CONTENT_TYPE).map(|kind| (CONTENT_TYPE, kind)));
         headers
     }
+}
+
+/// The function's own headers, which receivers of callbacks get too. Others could steer the request or pose as a proxy's.
+fn custom_headers(answer: &Answer) -> HeaderMap {
+    let is_custom = |name: &str| {
+        name.starts_with("x-") && !name.starts_with("x-forwarded-") || name == "content-encoding"
+    };
+    let headers = answer.headers();
+    let custom = headers.iter().filter(|(name, _)| is_custom(name.as_str()));
+    custom.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// The headers that say what a request's body is: its type and encoding, and the attributes of an event.

@@ -153,7 +153,7 @@ impl Calls {
     }
 
     async fn attempt(&self, id: CallId, call: &Call, head: &RequestHead, body: Bytes) -> Attempt {
-        if self.consensus.now() > call.deadline {
+        if self.consensus.now() > self.consensus.with_state(|state| state.call_deadline(call)) {
             return Attempt::failed("its deadline passed before it could begin".to_owned());
         }
         if !self.consensus.with_state(|state| state.is_for_present_names(call)) {

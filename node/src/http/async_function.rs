@@ -41,6 +41,18 @@ pub(crate) fn is_call<B>(request: &Request<B>) -> bool {
             && !matches!(muster_gateway::api_key(request.headers()), Ok(None))
 }
 
+/// Turns `DELETE /async-function/{call id}`, with which clients of OpenFaaS cancel a call, into a request to their API.
+pub(crate) fn redirect_cancel<B>(calls: &Calls, request: &mut Request<B>) {
+    if request.method() == http::Method::DELETE
+        && let Some(id) = request.uri().path().strip_prefix(PREFIX)
+        && id.parse::<CallId>().is_ok()
+        && calls.consensus.with_state(|state| state.functions.get(id).is_none())
+        && let Ok(uri) = format!("/system/calls/{id}").parse()
+    {
+        *request.uri_mut() = uri;
+    }
+}
+
 pub(crate) async fn answer_call<B: HttpBody<Data = Bytes> + Unpin>(
     calls: &Calls,
     request: Request<B>,
@@ -114,7 +126,10 @@ async fn call<B: HttpBody<Data = Bytes> + Unpin>(
         return Err(ApiError::CallsFull { what: format!("running calls of `{function}`"), max }.into());
     }
     let limit = calls.consensus.with_state(|state| {
-        state.functions.get(function.as_str()).map(|function| function.current().spec.timeout.to_duration())
+        state
+            .functions
+            .get(function.as_str())
+            .map(|function| function.current().spec.time_limit().to_duration())
     });
     match calls.run_once(draft, limit.unwrap_or_default() + Duration::from_secs(1)).await? {
         Awaited::First(answer, body) => {

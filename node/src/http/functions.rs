@@ -40,6 +40,8 @@ struct PutParams {
     /// Create a new version even if nothing has changed. All instances are replaced.
     #[param(default = false)]
     restart: bool,
+    /// Refuse the change unless this is the current version. With 0, refuse it if the function exists.
+    if_version: Option<u64>,
 }
 
 /// Creates or changes a function.
@@ -54,6 +56,7 @@ struct PutParams {
     responses(
         (status = 200, description = "The function existed. It was changed, or is the same.", body = api::Function),
         (status = 201, description = "The function is new.", body = api::Function),
+        (status = 404),
         (status = 409),
         (status = 507),
     )
@@ -81,6 +84,7 @@ async fn put_function(
         change: ChangeId(random::id()),
         image: looked_up.image,
         restart: params.restart,
+        if_version: params.if_version,
     };
     let reply = caller.change(&app, Any::Functions(command)).await?;
     let (status, version) = match reply {
@@ -264,6 +268,8 @@ fn redacted(
 ) -> api::Function {
     if !state.allows(&caller.account, Action::Manage, name) {
         function.spec.env.clear();
+        function.spec.annotations.clear();
+        function.spec.container = api::Container::default();
         function.spec.schedules.clear();
         (function.spec.on_success, function.spec.on_failure) = (None, None);
         if let Some(command) = &mut function.spec.command {

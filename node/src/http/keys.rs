@@ -7,6 +7,7 @@ use muster_api as api;
 use muster_core::Command as Any;
 use muster_core::accounts::{self, Account, Command, KEY_NAME_MAX, KeyHash, Right, SECRET_BYTES};
 use muster_core::ids::{AccountName, KeyId};
+use muster_core::secrets::Encrypted;
 use muster_core::units::Millis;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -17,6 +18,7 @@ use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::problem::ApiError;
 use super::time::time;
 use crate::random;
+use crate::secrets::Purpose;
 
 /// The longest lifetime of a key that expires. A key can also have no end.
 const KEY_LIFETIME_MAX: Millis = Millis::from_secs(10 * 366 * 24 * 3600);
@@ -63,10 +65,18 @@ async fn create_key(
     };
     let name = body.name.map(|name| check_name(&name)).transpose()?;
     let (id, key, hash) = new_key();
-    let command = Command::CreateKey { account, id, hash, expires_at, name };
+    let encrypted = if body.signing { Some(encrypt(&app, id, &key).await?) } else { None };
+    let command = Command::CreateKey { account, id, hash, expires_at, name, encrypted };
     caller.change(&app, Any::Accounts(command)).await?;
     let created = api::CreatedKey { id: id.to_string(), key, expires_at: expires_at.map(time) };
     Ok((StatusCode::CREATED, Json(created)))
+}
+
+async fn encrypt(app: &App, id: KeyId, key: &str) -> Result<Encrypted, ApiError> {
+    app.secrets
+        .encrypt(Purpose::SigningKey(id), key)
+        .await
+        .map_err(|error| ApiError::Unavailable(error.to_string()))
 }
 
 fn check_name(name: &str) -> Result<Box<str>, ApiError> {
@@ -117,7 +127,11 @@ async fn rotate_key(
         return Err(ApiError::BadRequest(format!("`overlap_ms` must be at most {}", OVERLAP_MAX.0)));
     }
     let (id, key, hash) = new_key();
-    let command = Command::RotateKey { account: account.clone(), old, id, hash, overlap };
+    app.consensus.linearize().await?;
+    let signs =
+        app.consensus.with_state(|state| state.accounts.key(old).is_some_and(|old| old.encrypted.is_some()));
+    let encrypted = if signs { Some(encrypt(&app, id, &key).await?) } else { None };
+    let command = Command::RotateKey { account: account.clone(), old, id, hash, overlap, encrypted };
     caller.change(&app, Any::Accounts(command)).await?;
     let expires_at = app.consensus.with_state(|state| {
         let account = state.accounts.get(account.as_str())?;

@@ -14,11 +14,13 @@ mod backup;
 mod calls;
 mod cluster;
 mod decisions;
+mod domains;
 mod events;
 mod extract;
 mod functions;
 mod grants;
 mod health;
+mod in_process;
 mod instances;
 mod invocations;
 mod keys;
@@ -40,25 +42,22 @@ mod usage;
 mod usage_webhook;
 mod versions;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::body::Body;
-use axum::response::{IntoResponse, Redirect};
 use futures_util::FutureExt;
-use http::header::ACCEPT;
-use http::{HeaderMap, Method, Request, Uri};
+use http::{Method, Request, Uri};
+use muster_compat::Backend;
 use muster_consensus::Consensus;
 use muster_engine::disk::Disk;
 use muster_gateway::Gateway;
-use muster_net::ClientConnection;
 use tokio_util::sync::CancellationToken;
-use tower::ServiceExt;
 use utoipa_axum::router::OpenApiRouter;
 
+use crate::acme::AcmeConfig;
 use crate::calls::Calls;
 use crate::controller::Controller;
 use crate::images::Images;
@@ -66,7 +65,8 @@ use crate::logs::Logs;
 use crate::oidc::Identities;
 use crate::packages::Packages;
 use crate::secrets::Secrets;
-pub(crate) use async_function::{answer_call, is_call};
+use crate::telemetry::Telemetry;
+pub(crate) use async_function::{answer_call, is_call, redirect_cancel};
 pub(crate) use extract::ClientAddress;
 pub(crate) use problem::ApiError;
 pub(crate) use time::time;
@@ -101,6 +101,8 @@ pub(crate) struct Handles {
     pub(crate) authority: Option<muster_tls::Fingerprint>,
     pub(crate) dashboard: muster_dashboard::Settings,
     pub(crate) logs: Logs,
+    pub(crate) telemetry: Telemetry,
+    pub(crate) acme: Option<AcmeConfig>,
     pub(crate) packages: Packages,
     pub(crate) calls: Calls,
     pub(crate) images: Images,
@@ -139,6 +141,7 @@ static API: LazyLock<Api> = LazyLock::new(|| {
         .merge(calls::routes())
         .merge(cluster::routes())
         .merge(decisions::routes())
+        .merge(domains::routes())
         .merge(functions::routes())
         .merge(grants::routes())
         .merge(instances::routes())
@@ -168,25 +171,13 @@ static API: LazyLock<Api> = LazyLock::new(|| {
 
 pub(crate) fn router(app: App) -> Router {
     let (settings, api) = (app.dashboard.clone(), api(app.clone()));
-    let for_dashboard = api.clone();
-    let ask = move |mut request: Request<Body>| {
-        // The dashboard's router has added its own parameters of the path.
-        let from = std::mem::take(request.extensions_mut());
-        let to = request.extensions_mut();
-        from.get::<ClientAddress>().map(|address| to.insert(*address));
-        from.get::<Arc<ClientConnection>>().map(|client| to.insert(Arc::clone(client)));
-        let (app, api) = (app.clone(), for_dashboard.clone());
-        let asking = async move {
-            if is_call(&request) {
-                let client = request.extensions().get::<ClientAddress>();
-                let address = client.map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |client| client.0);
-                return answer_call(&app.calls, request, SocketAddr::new(address, 0)).await.map(Body::new);
-            }
-            api.oneshot(request).await.unwrap_or_else(|never| match never {})
-        };
-        asking.boxed()
+    let backend = Arc::new(in_process::InProcess { app, api: api.clone() });
+    let for_dashboard = Arc::clone(&backend);
+    let ask = move |request: Request<Body>| {
+        let backend = Arc::clone(&for_dashboard);
+        async move { backend.answer(request).await }.boxed()
     };
-    api.merge(muster_dashboard::router(Arc::new(ask), settings))
+    api.merge(muster_dashboard::router(Arc::new(ask), settings)).merge(muster_compat::router(backend))
 }
 
 fn api(app: App) -> Router {
@@ -195,13 +186,7 @@ fn api(app: App) -> Router {
         .clone()
         .route_layer(show_applied)
         .merge(API.open.clone())
-        .fallback(|uri: Uri, headers: HeaderMap| async move {
-            let accepts = headers.get(ACCEPT).and_then(|kinds| kinds.to_str().ok()).unwrap_or_default();
-            match uri.path() == "/" && accepts.contains("text/html") {
-                true => Redirect::temporary("/ui/").into_response(),
-                false => ApiError::no_such_path(&uri).into_response(),
-            }
-        })
+        .fallback(|uri: Uri| async move { ApiError::no_such_path(&uri) })
         .method_not_allowed_fallback(|method: Method, uri: Uri| async move {
             ApiError::method_not_allowed(&method, &uri)
         })

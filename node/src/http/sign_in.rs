@@ -79,8 +79,14 @@ async fn sign_in(
     let (id, key, hash) = new_key();
     let (account, expires_at) = (caller.account.clone(), app.consensus.now() + KEY_LIFETIME);
     let name = Some("signed in".into());
-    let command =
-        Command::CreateKey { account: account.clone(), id, hash, expires_at: Some(expires_at), name };
+    let command = Command::CreateKey {
+        account: account.clone(),
+        id,
+        hash,
+        expires_at: Some(expires_at),
+        name,
+        encrypted: None,
+    };
     let address = extensions.get::<ClientAddress>().map(|client| client.0);
     app.consensus.propose(Any::Accounts(command).by_client(caller, address)).await??;
     let key = api::CreatedKey { id: id.to_string(), key, expires_at: Some(time(expires_at)) };

@@ -23,10 +23,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::Engines;
 use crate::shares::Shares;
-use record::{Record, Request};
+use record::Request;
 
 pub(crate) use cluster::Query;
-pub(crate) use record::line_of;
+pub(crate) use record::{Record, line_of};
 
 /// The path at which another node reads this host's output. It contains the version of the format.
 pub(crate) const PEER_PATH: &str = "/peer/logs/1";

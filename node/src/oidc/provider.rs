@@ -4,15 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
 use muster_core::units::{Millis, Timestamp};
 use parking_lot::Mutex;
 use reqwest::Url;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -282,28 +279,7 @@ fn read_secret(file: &Path) -> anyhow::Result<String> {
 }
 
 fn http_client(config: &ProviderConfig) -> anyhow::Result<reqwest::Client> {
-    let mut roots = RootCertStore::empty();
-    match &config.ca_file {
-        Some(file) => {
-            let text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-            for certificate in CertificateDer::pem_slice_iter(&text) {
-                roots.add(certificate?)?;
-            }
-            ensure!(!roots.is_empty(), "{} contains no certificate", file.display());
-        }
-        None => {
-            // Certificates that cannot be parsed are skipped.
-            let _understood = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let tls = tls.with_root_certificates(roots).with_no_client_auth();
-    let client = reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .timeout(ANSWER_LIMIT)
-        .redirect(reqwest::redirect::Policy::none())
-        .user_agent(concat!("muster/", env!("CARGO_PKG_VERSION")));
+    let client = crate::web_client::builder(config.ca_file.as_deref())?.timeout(ANSWER_LIMIT);
     // Requests to this host must not leave it.
     let client = if is_on_this_host(&config.issuer) { client.no_proxy() } else { client };
     let _valid: Url = config.issuer.parse().context("`issuer` is not a URL")?;

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use muster_consensus::Consensus;
-use muster_core::ids::{AccountName, NodeId, SealingKeyId};
-use muster_core::secrets::SecretName;
+use muster_core::ids::{AccountName, KeyId, NodeId, SealingKeyId};
+use muster_core::secrets::{Encrypted, Sealed, SecretName};
 use muster_engine::{SecretValue, SecretValues};
 use muster_net::PeerClient;
 use parking_lot::Mutex;
@@ -51,6 +51,26 @@ struct Inner {
 #[derive(Debug, thiserror::Error)]
 #[error("this node has no key for secrets yet, and no other node gives it one: try again")]
 pub(crate) struct NoKey;
+
+/// What the nodes encrypt a value of their own for. It cannot be decrypted for another purpose.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose<'a> {
+    SigningKey(KeyId),
+    AcmeAccount,
+    /// The private key for a host name.
+    Certificate(&'a str),
+}
+
+impl Purpose<'_> {
+    /// In place of the account and the name of a secret. No account has a space in its name.
+    fn place(self) -> (&'static str, String) {
+        match self {
+            Purpose::SigningKey(id) => ("signing key", id.to_string()),
+            Purpose::AcmeAccount => ("ACME account", String::new()),
+            Purpose::Certificate(host) => ("certificate key", host.to_owned()),
+        }
+    }
+}
 
 impl Secrets {
     /// Reads the keys of this node.
@@ -103,6 +123,26 @@ impl Secrets {
     ) -> Result<(SealingKeyId, Vec<u8>), NoKey> {
         let key = self.current().await.ok_or(NoKey)?;
         Ok((key.id(), key.seal(account, name, value)))
+    }
+
+    pub(crate) async fn encrypt(&self, purpose: Purpose<'_>, text: &str) -> Result<Encrypted, NoKey> {
+        let (key, (kind, name)) = (self.current().await.ok_or(NoKey)?, purpose.place());
+        Ok(Encrypted { key: key.id(), value: Sealed(key.seal(&kind, &name, text.as_bytes()).into()) })
+    }
+
+    pub(crate) async fn decrypt(
+        &self,
+        purpose: Purpose<'_>,
+        encrypted: &Encrypted,
+    ) -> anyhow::Result<String> {
+        let (key, (kind, name)) = (self.key(Some(encrypted.key)).await, purpose.place());
+        let text = key.and_then(|key| String::from_utf8(key.open(&kind, &name, &encrypted.value.0)?).ok());
+        text.ok_or_else(|| {
+            anyhow::anyhow!(
+                "cannot decrypt the {kind}: no node has the key {} in `secrets.key_file`",
+                encrypted.key
+            )
+        })
     }
 
     /// The present values of an account's secrets. An error says what is wrong, for people.

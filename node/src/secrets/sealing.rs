@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use muster_core::ids::{AccountName, SealingKeyId};
-use muster_core::secrets::SecretName;
+use muster_core::ids::SealingKeyId;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use crate::random;
@@ -47,7 +46,12 @@ impl SealingKey {
 
     /// Encrypts a value for this account and name. It cannot be decrypted for another one, so an attacker who can write to
     /// the store cannot move it to another account's secret.
-    pub(crate) fn seal(&self, account: &AccountName, name: &SecretName, value: &[u8]) -> Vec<u8> {
+    pub(crate) fn seal(
+        &self,
+        account: &impl fmt::Display,
+        name: &impl fmt::Display,
+        value: &[u8],
+    ) -> Vec<u8> {
         let nonce: [u8; NONCE_LEN] = random::bytes();
         let mut sealed = [&nonce, value].concat();
         let mut encrypted = sealed.split_off(NONCE_LEN);
@@ -63,7 +67,12 @@ impl SealingKey {
     }
 
     /// Decrypts a value. `None` if it was changed or belongs to another secret or key.
-    pub(crate) fn open(&self, account: &AccountName, name: &SecretName, sealed: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn open(
+        &self,
+        account: &impl fmt::Display,
+        name: &impl fmt::Display,
+        sealed: &[u8],
+    ) -> Option<Vec<u8>> {
         let (nonce, encrypted) = sealed.split_at_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
         let mut value = encrypted.to_vec();
@@ -78,12 +87,15 @@ impl SealingKey {
 }
 
 /// Where a value belongs. Names contain no slash.
-fn place(account: &AccountName, name: &SecretName) -> Aad<Vec<u8>> {
+fn place(account: &impl fmt::Display, name: &impl fmt::Display) -> Aad<Vec<u8>> {
     Aad::from(format!("{account}/{name}").into_bytes())
 }
 
 #[cfg(test)]
 mod tests {
+    use muster_core::ids::AccountName;
+    use muster_core::secrets::SecretName;
+
     use super::*;
 
     #[test]

@@ -36,7 +36,7 @@ pub use error::Error;
 pub use joining::JoinTls;
 pub use name::Fingerprint;
 pub use peers::PeerTls;
-pub use public::PublicTls;
+pub use public::{HostCertificate, PublicTls};
 pub use tokio_rustls::server::TlsStream;
 pub use web::WebTls;
 

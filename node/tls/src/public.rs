@@ -1,12 +1,15 @@
-//! TLS of the public listener, with the operator's certificate from files that may change at any time.
+//! TLS of the public listener, with the operator's certificate from files that may change at any time, and with
+//! certificates for single host names.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use muster_core::units::Timestamp;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
@@ -24,16 +27,45 @@ pub struct PublicTls(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    certificate_file: PathBuf,
-    key_file: PathBuf,
+    /// The files with the certificate and its key.
+    files: Option<(PathBuf, PathBuf)>,
     shown: Arc<Shown>,
     /// The metadata of the files when they were read.
     seen: Mutex<Seen>,
     acceptor: Arc<ServerConfig>,
 }
 
-#[derive(Debug)]
-struct Shown(ArcSwap<CertifiedKey>);
+#[derive(Debug, Default)]
+struct Shown {
+    from_files: ArcSwapOption<CertifiedKey>,
+    by_host: ArcSwap<BTreeMap<String, HostCertificate>>,
+}
+
+/// The certificate for one host name, with its key.
+#[derive(Clone, Debug)]
+pub struct HostCertificate {
+    key: Arc<CertifiedKey>,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+}
+
+impl HostCertificate {
+    /// Parses a chain and its key, both PEM.
+    ///
+    /// # Errors
+    /// If they cannot be read or do not belong together.
+    pub fn parse(chain: &str, key: &str) -> Result<Self, Error> {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes()).map_while(Result::ok).collect();
+        let leaf = chain.first().and_then(|leaf| x509_parser::parse_x509_certificate(leaf).ok());
+        let validity = leaf.ok_or(Error::Certificate("it is not X.509 in PEM"))?.1.validity().clone();
+        let [not_before, not_after] = [validity.not_before, validity.not_after]
+            .map(|time| Timestamp(u64::try_from(time.timestamp()).unwrap_or(0) * 1000));
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+            .map_err(|_| Error::Certificate("its key is not PEM"))?;
+        let key = CertifiedKey::from_der(chain, key, &crate::provider()).map_err(Error::Tls)?;
+        Ok(HostCertificate { key: Arc::new(key), not_before, not_after })
+    }
+}
 
 /// Metadata that changes when a file is written or replaced.
 type Seen = [Option<(u64, u64, i64, i64)>; 2];
@@ -44,21 +76,34 @@ impl PublicTls {
     /// # Errors
     /// If they cannot be read or do not belong together.
     pub fn load(certificate_file: &Path, key_file: &Path) -> Result<Self, Error> {
-        let seen = look(certificate_file, key_file);
-        let shown = Arc::new(Shown(ArcSwap::from_pointee(read(certificate_file, key_file)?)));
+        let tls = PublicTls::new(Some((certificate_file.to_owned(), key_file.to_owned())))?;
+        *tls.0.seen.lock() = look(certificate_file, key_file);
+        tls.0.shown.from_files.store(Some(Arc::new(read(certificate_file, key_file)?)));
+        Ok(tls)
+    }
+
+    /// Accepts only the host names of [`set_hosts`](Self::set_hosts).
+    ///
+    /// # Errors
+    /// If TLS cannot be set up.
+    pub fn without_files() -> Result<Self, Error> {
+        PublicTls::new(None)
+    }
+
+    /// Replaces the certificates for single host names. They take precedence over the files.
+    pub fn set_hosts(&self, hosts: BTreeMap<String, HostCertificate>) {
+        self.0.shown.by_host.store(Arc::new(hosts));
+    }
+
+    fn new(files: Option<(PathBuf, PathBuf)>) -> Result<Self, Error> {
+        let shown = Arc::<Shown>::default();
         let mut acceptor = ServerConfig::builder_with_provider(crate::provider())
             .with_safe_default_protocol_versions()
             .map_err(Error::Tls)?
             .with_no_client_auth()
             .with_cert_resolver(Arc::clone(&shown) as _);
         acceptor.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(PublicTls(Arc::new(Inner {
-            certificate_file: certificate_file.to_owned(),
-            key_file: key_file.to_owned(),
-            shown,
-            seen: Mutex::new(seen),
-            acceptor: Arc::new(acceptor),
-        })))
+        Ok(PublicTls(Arc::new(Inner { files, shown, seen: Mutex::default(), acceptor: Arc::new(acceptor) })))
     }
 
     /// Reloads the files if they have changed. Returns whether they had. After an error the old certificate stays in use,
@@ -67,14 +112,16 @@ impl PublicTls {
     /// # Errors
     /// As for [`load`](Self::load). Also if only one of the two files has been replaced yet.
     pub fn reload(&self) -> Result<bool, Error> {
-        let Inner { certificate_file, key_file, shown, seen, .. } = &*self.0;
+        let Inner { files: Some((certificate_file, key_file)), shown, seen, .. } = &*self.0 else {
+            return Ok(false);
+        };
         let mut seen = seen.lock();
         let now = look(certificate_file, key_file);
         if *seen == now {
             return Ok(false);
         }
         *seen = now;
-        shown.0.store(Arc::new(read(certificate_file, key_file)?));
+        shown.from_files.store(Some(Arc::new(read(certificate_file, key_file)?)));
         Ok(true)
     }
 
@@ -113,7 +160,8 @@ fn read(certificate_file: &Path, key_file: &Path) -> Result<CertifiedKey, Error>
 }
 
 impl ResolvesServerCert for Shown {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.load_full())
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let own = hello.server_name().and_then(|host| Some(Arc::clone(&self.by_host.load().get(host)?.key)));
+        own.or_else(|| self.from_files.load_full())
     }
 }

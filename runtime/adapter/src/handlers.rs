@@ -1,17 +1,22 @@
 //! Handlers in Python and Node: `python3 -m muster_handler handler.py` and `node -r muster_handler handler.js` call the
 //! function `handle` of the file for each request. The module is part of the adapter, so there is nothing to install.
+//! The module `muster_lambda` does the same for handlers of AWS Lambda.
 
-const MODULE: &str = "muster_handler";
 const PYTHON: &str = include_str!("handlers/python.py");
 const NODE: &str = include_str!("handlers/node.js");
 
-/// The option before the module, the option that takes source text instead, and the text.
-const LANGUAGES: [(&str, &str, &str); 2] = [("-m", "-c", PYTHON), ("-r", "-e", NODE)];
+/// The option that names a module, the module, the option that takes source text instead, and the text.
+const MODULES: [(&str, &str, &str, &str); 4] = [
+    ("-m", "muster_handler", "-c", PYTHON),
+    ("-r", "muster_handler", "-e", NODE),
+    ("-m", "muster_lambda", "-c", include_str!("handlers/lambda.py")),
+    ("-r", "muster_lambda", "-e", include_str!("handlers/lambda.js")),
+];
 
 /// Replaces the name of the module with its source.
 pub(crate) fn with_source(mut command: Vec<String>) -> Vec<String> {
-    for (by_name, by_source, source) in LANGUAGES {
-        if let Some(at) = command.windows(2).position(|words| words == [by_name, MODULE]) {
+    for (by_name, module, by_source, source) in MODULES {
+        if let Some(at) = command.windows(2).position(|words| words == [by_name, module]) {
             by_source.clone_into(&mut command[at]);
             source.clone_into(&mut command[at + 1]);
         }

@@ -1,12 +1,13 @@
-//! `muster-adapter stdio|lines PROGRAM [ARGUMENT…]`: an HTTP server for a program that is none.
+//! `muster-adapter stdio|lines|lambda PROGRAM [ARGUMENT…]`: an HTTP server for a program that is none.
 //!
 //! * [`stdio`] starts a process for each request.
 //! * [`lines`] keeps one process, and exchanges a line of JSON with it for each request and answer; [`message`] has
 //!   their form.
+//! * [`lambda`] serves the Runtime API of AWS Lambda to the program.
 //! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
 //! * [`process`] starts and ends processes.
 //!
-//! `docs/FUNCTIONS.md` describes both protocols. The node starts the adapter with these environment variables, which the
+//! `docs/FUNCTIONS.md` describes the protocols. The node starts the adapter with these environment variables, which the
 //! program does not get:
 //!
 //! | variable | default | |
@@ -16,6 +17,7 @@
 //! | `MUSTER_TIMEOUT_MS` | 30000 | how long the program may take for a request |
 
 mod handlers;
+mod lambda;
 mod lines;
 mod message;
 mod process;
@@ -33,12 +35,12 @@ use tokio::sync::Semaphore;
 
 use lines::Lines;
 
-const USAGE: &str = "usage: muster-adapter stdio|lines PROGRAM [ARGUMENT…]";
+const USAGE: &str = "usage: muster-adapter stdio|lines|lambda PROGRAM [ARGUMENT…]";
 /// The exit status for wrong usage, and for a program that cannot be started, as shells have it.
 const BAD_USAGE: u8 = 2;
 const CANNOT_START: u8 = 127;
 
-/// What both protocols need to know.
+/// What the protocols need to know.
 struct Settings {
     /// The program and its arguments.
     command: Vec<String>,
@@ -54,12 +56,13 @@ async fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let protocol = arguments.next().unwrap_or_default();
     let command: Vec<String> = arguments.collect();
-    if command.is_empty() || !matches!(protocol.as_str(), "stdio" | "lines") {
+    if command.is_empty() || !matches!(protocol.as_str(), "stdio" | "lines" | "lambda") {
         eprintln!("{USAGE}");
         return BAD_USAGE.into();
     }
     let result = match protocol.as_str() {
         "stdio" => serve_stdio(command).await,
+        "lambda" => serve_lambda(command).await,
         _ => serve_lines(command).await,
     };
     result.unwrap_or_else(|stop| {
@@ -123,6 +126,12 @@ async fn serve_lines(command: Vec<String>) -> Result<ExitCode, Stop> {
     })
     .await?;
     lines.stop().await;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn serve_lambda(command: Vec<String>) -> Result<ExitCode, Stop> {
+    let lambda = Arc::new(lambda::Lambda::start(Settings::new(handlers::with_source(command))?).await?);
+    serve(move |request| Arc::clone(&lambda).answer(request)).await?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -56,6 +56,20 @@ impl Process {
         group: Group,
         inherited: Option<PipeWriter>,
     ) -> io::Result<(Process, ChildStdin, ChildStdout)> {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = Process::spawn(command, group, inherited)?;
+        let child = process.child.as_mut().expect("it has just started");
+        let stdin = ChildStdin::from_std(child.stdin.take().expect("it is piped"))?;
+        let stdout = ChildStdout::from_std(child.stdout.take().expect("it is piped"))?;
+        Ok((process, stdin, stdout))
+    }
+
+    /// Starts a program with the streams that `command` names.
+    pub(crate) fn spawn(
+        mut command: Command,
+        group: Group,
+        inherited: Option<PipeWriter>,
+    ) -> io::Result<Process> {
         // Before the start, so that the end is not missed.
         let ends = signal(SignalKind::child())?;
         for name in OWN_VARIABLES {
@@ -63,18 +77,14 @@ impl Process {
         }
         static STARTED: AtomicU64 = AtomicU64::new(0);
         let mark = format!("{}-{}", Pid::this(), STARTED.fetch_add(1, Relaxed));
-        command.env(MARK, &mark).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.env(MARK, &mark);
         if group == Group::Own {
             command.process_group(0);
         }
         prepare(&mut command, inherited);
-        let mut child = command.spawn()?;
+        let child = command.spawn()?;
         let pid = Pid::from_raw(i32::try_from(child.id()).expect("Linux process ids fit an i32"));
-        let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
-        let process = Process { child: Some(child), pid, group, mark, ends };
-        let stdin = ChildStdin::from_std(stdin.expect("it is piped"))?;
-        let stdout = ChildStdout::from_std(stdout.expect("it is piped"))?;
-        Ok((process, stdin, stdout))
+        Ok(Process { child: Some(child), pid, group, mark, ends })
     }
 
     /// Completes when the process has ended. It stays a zombie, so its id is not given to another process.

@@ -48,7 +48,7 @@ impl Description {
             root_key_file: cluster.folder().file("root.key"),
             cluster_id: cluster.id(),
             nodes,
-            has_hello: with_example && cluster.settings().engine == Engine::Process,
+            has_hello: with_example && cluster.settings().engine != Engine::Docker,
         }
     }
 

@@ -38,7 +38,8 @@ struct Start {
     /// Number of nodes, at most 9 [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=NODES_MAX), value_name = "N")]
     nodes: Option<u64>,
-    /// What runs the functions: `process`, without isolation, or `docker` [default: process]
+    /// What runs the functions: `sandbox`, `docker`, or `process` without isolation [default: sandbox where it works, else
+    /// process]
     #[arg(long, value_name = "ENGINE")]
     engine: Option<Engine>,
     /// Node N listens at this port + N for clients, and 1000 higher for other nodes [default: 8080]

@@ -54,11 +54,14 @@ pub(super) async fn populate(
         let file = function_file::read(file, false)?;
         specs.insert(file.name, file.spec);
     }
-    if functions.is_empty() && cluster.settings().engine == Engine::Process {
+    if functions.is_empty() && cluster.settings().engine != Engine::Docker {
         specs.insert("hello".to_owned(), hello()?);
     }
     for (name, spec) in &specs {
         client.put_function(name, spec).await.changing(format_args!("deploy function `{name}`"))?;
+    }
+    if cluster.settings().engine == Engine::Sandbox {
+        super::super::nodes::note_limitations(&client.nodes().await.doing("list the nodes")?);
     }
     let mut keys = Vec::new();
     for account in accounts {

@@ -127,6 +127,7 @@ fn behind_adapter(spec: &FunctionSpec, program: &Path) -> Result<Command, Failur
         Protocol::Http | Protocol::H2c => return Ok(Command::new(program)),
         Protocol::Stdio => "stdio",
         Protocol::Lines => "lines",
+        Protocol::Lambda => "lambda",
     };
     let mut command = Command::new(muster_local::find_program("muster-adapter")?);
     command

@@ -1,10 +1,12 @@
-//! API keys have the form `mk_<id>_<secret>`. Only a hash of the secret is stored.
+//! API keys have the form `mk_<id>_<secret>`. Only a hash of the secret is stored. A signing key is also stored
+//! encrypted, because a hash cannot check a signature.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::KeyId;
+use crate::secrets::Encrypted;
 use crate::units::{Millis, Timestamp};
 
 /// Random bytes in a secret. With 256 bits a fast hash is as secure as a slow one.
@@ -27,12 +29,14 @@ pub struct Key {
     pub name: Option<Box<str>>,
     /// When a node last reported that the key was used. Nodes report it every few minutes.
     pub last_used_at: Option<Timestamp>,
+    /// The whole key, if it is a signing key.
+    pub encrypted: Option<Encrypted>,
 }
 
 impl Key {
     /// A key without a name that was not used yet.
     pub(crate) fn new(hash: KeyHash, created_at: Timestamp, expires_at: Option<Timestamp>) -> Key {
-        Key { hash, created_at, expires_at, name: None, last_used_at: None }
+        Key { hash, created_at, expires_at, name: None, last_used_at: None, encrypted: None }
     }
 
     /// The key that replaces this one: it has the same name, and lasts as long as this one did.

@@ -20,6 +20,7 @@ pub use roles::*;
 
 use crate::ids::{AccountName, FunctionName, KeyId};
 use crate::rejection::{Rejection, ResourceKind};
+use crate::secrets::Encrypted;
 use crate::units::{Hour, Millis, Timestamp};
 
 pub const ACCOUNTS_MAX: usize = 100_000;
@@ -46,6 +47,8 @@ pub enum Command {
         hash: KeyHash,
         expires_at: Option<Timestamp>,
         name: Option<Box<str>>,
+        /// Set for a signing key.
+        encrypted: Option<Encrypted>,
     },
     RevokeKey {
         account: AccountName,
@@ -76,6 +79,8 @@ pub enum Command {
         id: KeyId,
         hash: KeyHash,
         overlap: Millis,
+        /// Set for a signing key.
+        encrypted: Option<Encrypted>,
     },
     /// A person or service has signed in through an identity provider. Creates the account if it does not exist.
     SignIn {
@@ -412,7 +417,7 @@ impl Accounts {
         &mut self,
         owner: &AccountName,
         old: KeyId,
-        (id, hash): (KeyId, KeyHash),
+        (id, hash, encrypted): (KeyId, KeyHash, Option<Encrypted>),
         overlap: Millis,
         now: Timestamp,
     ) -> Result<(), Rejection> {
@@ -426,7 +431,7 @@ impl Accounts {
         if replaced.expires_at.is_some_and(|end| end <= now) {
             return Err(Rejection::Conflict(format!("the key {old} has expired: create a new one")));
         }
-        let successor = replaced.successor(hash, now);
+        let successor = Key { encrypted, ..replaced.successor(hash, now) };
         self.create_key(owner, id, successor)?;
         self.update(owner, |account| {
             if let Some(key) = account.keys.get_mut(&old) {

@@ -3,10 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::event_filter::{EventFilter, FILTERS_MAX};
-use super::spec::check;
-use crate::calls::{Retry, SCHEDULES_PER_FUNCTION_MAX, Schedule};
+use super::spec::{check, within};
+use crate::calls::{LIFETIME, Retry, SCHEDULES_PER_FUNCTION_MAX, Schedule};
 use crate::ids::FunctionName;
 use crate::rejection::InvalidSpec;
+use crate::units::Millis;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Background {
@@ -18,6 +19,10 @@ pub struct Background {
     pub schedules: Vec<Schedule>,
     /// Events that the function gets.
     pub events: Vec<EventFilter>,
+    /// The calls that run at the same time. `None`: as many as the instances can serve.
+    pub concurrency: Option<u32>,
+    /// How long after its acceptance a call may begin an attempt. `None`: [`LIFETIME`].
+    pub max_age: Option<Millis>,
 }
 
 /// Where answers are sent.
@@ -65,6 +70,8 @@ impl Background {
 
     pub(super) fn validate(&self) -> Result<(), InvalidSpec> {
         self.retry.validate()?;
+        within("background.concurrency", self.concurrency.unwrap_or(1).into(), 1, u32::MAX.into())?;
+        within("background.max_age_ms", self.max_age.unwrap_or(LIFETIME).0, 1_000, LIFETIME.0)?;
         let problem = format!("has {} entries, and at most {FILTERS_MAX} are allowed", self.events.len());
         check(self.events.len() <= FILTERS_MAX, "events", &problem)?;
         self.events.iter().try_for_each(EventFilter::validate)?;

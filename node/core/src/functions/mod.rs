@@ -10,6 +10,7 @@ mod health;
 mod image;
 mod renewal;
 mod rollback;
+mod routes;
 mod scaling;
 mod spec;
 mod webhook;
@@ -28,6 +29,7 @@ pub use cors::Cors;
 pub use event_filter::EventFilter;
 pub use health::*;
 pub use image::*;
+pub use routes::*;
 pub use scaling::*;
 pub use spec::*;
 pub use webhook::*;
@@ -60,6 +62,8 @@ pub enum Command {
         image: Option<PinnedImage>,
         /// Whether to add a version even if nothing has changed.
         restart: bool,
+        /// Refuses the change unless this is the current version. 0: unless the function is new.
+        if_version: Option<u64>,
     },
     /// Deletes the function. Without `force` it must not have live instances.
     Delete {
@@ -303,6 +307,9 @@ pub struct Functions {
     /// Only accounts that own functions have an entry.
     #[serde(deserialize_with = "crate::maps::map")]
     owned: OrdMap<AccountName, Owned>,
+    /// The functions whose current versions have routes, by host and prefix.
+    #[serde(deserialize_with = "crate::maps::map")]
+    routes: OrdMap<String, BTreeMap<String, FunctionName>>,
 }
 
 impl Functions {
@@ -339,6 +346,7 @@ impl Functions {
 
     /// Replaces or removes a function and updates the totals of its owners.
     fn replace(&mut self, name: &FunctionName, function: Option<Function>) {
+        self.index_routes(name, function.as_ref().map_or(&[], |function| &function.current().spec.routes));
         if let Some(before) = self.by_name.get(name) {
             let (owner, weight) = (before.owner.clone(), before.weight());
             let owned = self.owned.get_mut(&owner).expect("an owner's functions are counted");

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Background, Cors, ImageRef, ScalingPolicy, Webhook};
+use super::{Background, Cors, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Webhook};
 use crate::ids::{FunctionName, PackageDigest};
 use crate::rejection::InvalidSpec;
 use crate::resources::Resources;
@@ -45,11 +45,14 @@ impl Source {
     }
 
     /// The engine that runs it on a host with certain engines. `None` if the host cannot run it. A host that has only
-    /// Docker makes an image of a package with a program.
+    /// Docker makes an image of a package with a program. Sandboxes run everything.
     pub fn engine_on(&self, has: impl Fn(EngineKind) -> bool) -> Option<EngineKind> {
         let is_packaged = self.command().is_some() && self.package.is_some();
         let replacement = is_packaged.then_some(EngineKind::Docker);
-        [Some(self.engine()), replacement].into_iter().flatten().find(|kind| has(*kind))
+        [Some(self.engine()), Some(EngineKind::Sandbox), replacement]
+            .into_iter()
+            .flatten()
+            .find(|kind| has(*kind))
     }
 
     pub fn image(&self) -> Option<&str> {
@@ -90,13 +93,14 @@ impl Source {
 pub enum EngineKind {
     Docker,
     Process,
+    Sandbox,
 }
 
 impl EngineKind {
     /// Whether instances keep running while their node restarts. Containers do, child processes end with the node.
     pub fn survives_node(self) -> bool {
         match self {
-            EngineKind::Docker => true,
+            EngineKind::Docker | EngineKind::Sandbox => true,
             EngineKind::Process => false,
         }
     }
@@ -107,6 +111,7 @@ impl std::fmt::Display for EngineKind {
         f.write_str(match self {
             EngineKind::Docker => "docker",
             EngineKind::Process => "process",
+            EngineKind::Sandbox => "sandbox",
         })
     }
 }
@@ -172,6 +177,26 @@ pub struct Spec {
     pub rate: CallRate,
     /// The service that may invoke the function without an API key.
     pub webhook: Option<Box<Webhook>>,
+    pub routes: Vec<Route>,
+    pub container: Box<Container>,
+    /// For people and tools. Muster does not interpret them.
+    pub labels: BTreeMap<String, String>,
+    /// Like labels, but only accounts that manage the function see them.
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// Replaces settings of the function's image. `None`: the image decides.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Container {
+    pub entrypoint: Option<Vec<String>>,
+    pub args: Option<Vec<String>>,
+    pub working_dir: Option<String>,
+}
+
+impl Container {
+    fn texts(&self) -> impl Iterator<Item = &String> {
+        self.entrypoint.iter().chain(&self.args).flatten().chain(&self.working_dir)
+    }
 }
 
 /// Limits on all calls of a function together. `None`: no limit.
@@ -198,6 +223,8 @@ pub enum Protocol {
     Stdio,
     /// The program is no server: an adapter exchanges a line of JSON with it for each request.
     Lines,
+    /// The program asks an adapter for requests, with the Runtime API of AWS Lambda.
+    Lambda,
 }
 
 impl Protocol {
@@ -207,6 +234,7 @@ impl Protocol {
             Protocol::Http1 | Protocol::H2c => None,
             Protocol::Stdio => Some("stdio"),
             Protocol::Lines => Some("lines"),
+            Protocol::Lambda => Some("lambda"),
         }
     }
 }
@@ -222,6 +250,10 @@ const OWN_VARIABLES: [&str; 5] =
 pub const SECRETS_MAX: usize = 32;
 /// Functions that one function may invoke.
 pub const CALLS_MAX: usize = 64;
+/// Labels of one function, and annotations.
+const LABELS_MAX: usize = 64;
+/// What AWS Lambda allows for the start of an instance, in addition to a function's timeout.
+const LAMBDA_START: Millis = Millis::from_secs(10);
 /// Words in a command.
 pub const COMMAND_WORDS_MAX: usize = 256;
 /// The memory that a variable or a word needs in addition to its text: two allocations with their headers, and an
@@ -266,6 +298,10 @@ impl Spec {
             background: Box::default(),
             rate: CallRate::default(),
             webhook: None,
+            routes: Vec::new(),
+            container: Box::default(),
+            labels: BTreeMap::new(),
+            annotations: BTreeMap::new(),
         }
     }
 
@@ -291,14 +327,18 @@ impl Spec {
         self.background.validate()?;
         let CallRate { requests_per_second, in_flight } = self.rate;
         within("rate.requests_per_second", requests_per_second.unwrap_or(1), 1, CALL_RATE_MAX)?;
-        within("rate.in_flight", in_flight.unwrap_or(1), 1, CALL_RATE_MAX)?;
+        within("rate.in_flight", in_flight.unwrap_or(1), 0, CALL_RATE_MAX)?;
+        self.validate_routes()?;
+        self.validate_container()?;
+        within("labels", self.labels.len() as u64, 0, LABELS_MAX as u64)?;
+        within("annotations", self.annotations.len() as u64, 0, LABELS_MAX as u64)?;
         check(
             self.protocol == Protocol::Http1 || self.readiness_path.is_none(),
             "readiness_path",
             "is asked for with HTTP/1: leave it out if `protocol` is not \"http\"",
         )?;
         check(
-            self.protocol.adapted().is_none() || self.source.command().is_some(),
+            !matches!(self.protocol, Protocol::Stdio | Protocol::Lines) || self.source.command().is_some(),
             "protocol",
             "\"stdio\" and \"lines\" need a `command`; an `image` must contain a server",
         )?;
@@ -326,6 +366,32 @@ impl Spec {
         }
     }
 
+    fn validate_routes(&self) -> Result<(), InvalidSpec> {
+        within("routes", self.routes.len() as u64, 0, ROUTES_MAX as u64)?;
+        let mut seen = BTreeSet::new();
+        self.routes.iter().try_for_each(|route| {
+            route.validate()?;
+            check(seen.insert(route.to_string()), "routes", &format!("`{route}` is there twice"))
+        })
+    }
+
+    fn validate_container(&self) -> Result<(), InvalidSpec> {
+        let container = &*self.container;
+        check(
+            self.source.image().is_some() || *container == Container::default(),
+            "container",
+            "needs an `image`",
+        )?;
+        within("container", container.texts().count() as u64, 0, COMMAND_WORDS_MAX as u64)?;
+        check(
+            !container.texts().any(|text| text.contains('\0')),
+            "container",
+            "must not contain a NUL character",
+        )?;
+        let is_absolute = container.working_dir.as_ref().is_none_or(|folder| folder.starts_with('/'));
+        check(is_absolute, "container.working_dir", "must begin with `/`")
+    }
+
     fn validate_env(&self) -> Result<(), InvalidSpec> {
         let problem = format!("has {} variables, and at most {ENV_MAX} are allowed", self.env.len());
         check(self.env.len() <= ENV_MAX, "env", &problem)?;
@@ -342,12 +408,20 @@ impl Spec {
         Ok(())
     }
 
+    /// How long an invocation may take from its arrival. The timeout of a Lambda function is for its handler alone.
+    pub fn time_limit(&self) -> Millis {
+        match self.protocol {
+            Protocol::Lambda => self.timeout + LAMBDA_START,
+            _ => self.timeout,
+        }
+    }
+
     /// The approximate size of the spec in the memory of every node.
     pub fn weight(&self) -> u64 {
         let names = self.needed_secrets().count() + self.calls.len();
         let words = self.source.command().map_or(1, <[String]>::len)
             + self.env.len()
-            + self.cors.texts().count()
+            + self.listed_texts().count()
             + names;
         SPEC_OVERHEAD + self.text_bytes() as u64 + words as u64 * TEXT_OVERHEAD
     }
@@ -367,18 +441,24 @@ impl Spec {
         Resources { memory_mb: u64::from(self.memory_mb), cpu_millis: u64::from(self.cpu_millis) }
     }
 
+    fn listed_texts(&self) -> impl Iterator<Item = &String> {
+        let routes = self.routes.iter().flat_map(|route| [&route.host, &route.prefix]);
+        let labels = self.labels.iter().chain(&self.annotations).flat_map(|(name, value)| [name, value]);
+        self.cors.texts().chain(self.container.texts()).chain(routes).chain(labels)
+    }
+
     fn text_bytes(&self) -> usize {
         let source = match &self.source.program {
             Program::Image(image) => image.len(),
             Program::Command(words) => words.iter().map(String::len).sum(),
         };
         let env: usize = self.env.iter().map(|(k, v)| k.len() + v.len()).sum();
-        let cors: usize = self.cors.texts().map(String::len).sum();
+        let listed: usize = self.listed_texts().map(String::len).sum();
         let secrets: usize = self.needed_secrets().map(|name| name.as_str().len()).sum();
         let calls: usize = self.calls.iter().map(|name| name.as_str().len()).sum();
         source
             + env
-            + cors
+            + listed
             + secrets
             + calls
             + self.background.text_bytes()

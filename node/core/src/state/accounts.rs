@@ -53,12 +53,22 @@ impl ClusterState {
                 }
             }
             Command::SetLimits { name, limits } => self.accounts.set_limits(name, *limits)?,
-            Command::CreateKey { account, id, hash, expires_at, name } => {
-                let key = Key { name: name.clone(), ..Key::new(*hash, self.clock, *expires_at) };
+            Command::CreateKey { account, id, hash, expires_at, name, encrypted } => {
+                let key = Key {
+                    name: name.clone(),
+                    encrypted: encrypted.clone(),
+                    ..Key::new(*hash, self.clock, *expires_at)
+                };
                 self.accounts.create_key(account, *id, key)?;
             }
-            Command::RotateKey { account, old, id, hash, overlap } => {
-                self.accounts.rotate_key(account, *old, (*id, *hash), *overlap, self.clock)?;
+            Command::RotateKey { account, old, id, hash, overlap, encrypted } => {
+                self.accounts.rotate_key(
+                    account,
+                    *old,
+                    (*id, *hash, encrypted.clone()),
+                    *overlap,
+                    self.clock,
+                )?;
             }
             Command::MarkKeysUsed { keys } => self.accounts.mark_keys_used(keys, self.clock),
             Command::RevokeKey { account, id } => {

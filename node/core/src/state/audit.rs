@@ -109,6 +109,7 @@ impl ClusterState {
             | Command::Secrets(secrets::Command::Begin { .. })
             | Command::Ledger(_)
             | Command::IdleHistogram(_)
+            | Command::Certificates(_)
             // A request within a request is refused.
             | Command::By { .. } => return None,
         };
@@ -128,10 +129,11 @@ impl ClusterState {
                 Change::new("account.role", name, format_args!("{role}, before: {before}"))
             }
             C::SetLimits { name, limits } => Change::new("account.limits", name, limits_text(limits)),
-            C::CreateKey { account, id, expires_at, name, hash: _ } => {
+            C::CreateKey { account, id, expires_at, name, hash: _, encrypted } => {
+                let signs = if encrypted.is_some() { ", for signatures" } else { "" };
                 let lasts = if expires_at.is_some() { "expires" } else { "does not expire" };
                 let name = name.as_ref().map(|name| format!(", named `{name}`")).unwrap_or_default();
-                Change::new("key.create", account, format_args!("key {id}, {lasts}{name}"))
+                Change::new("key.create", account, format_args!("key {id}, {lasts}{name}{signs}"))
             }
             C::RotateKey { account, old, id, .. } => {
                 Change::new("key.rotate", account, format_args!("key {old} by key {id}"))

@@ -3,7 +3,7 @@
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::Action;
 use crate::calls::{
-    CALLBACKS_RUNNING_MAX, Call, CallId, Command, Kind, LaneKey, Run, ScheduleCommand, ScheduleKey,
+    CALLBACKS_RUNNING_MAX, Call, CallId, Command, Kind, LIFETIME, LaneKey, Run, ScheduleCommand, ScheduleKey,
 };
 use crate::functions::Functions;
 use crate::ids::{AccountName, FunctionName};
@@ -69,6 +69,13 @@ impl ClusterState {
         self.calls.check_room(&lane, account, bytes as u64, is_admin)
     }
 
+    /// After this time, a call begins no attempt.
+    pub fn call_deadline(&self, call: &Call) -> Timestamp {
+        let function = self.functions.get(call.function.as_str()).filter(|_| !call.is_callback());
+        let max_age = function.and_then(|function| function.current().spec.background.max_age);
+        Timestamp(call.deadline.0.saturating_sub(LIFETIME.0 - max_age.unwrap_or(LIFETIME).0))
+    }
+
     /// The waiting calls that may begin now, at most `max`.
     pub fn startable_calls(&self, now: Timestamp, max: usize) -> Vec<CallId> {
         self.calls.startable(now, max, |lane| slots(&self.functions, lane))
@@ -78,8 +85,8 @@ impl ClusterState {
     /// room.
     pub fn full_of_calls(&self, function: &FunctionName, account: &AccountName) -> Option<u64> {
         let lane = LaneKey::from(function.clone());
-        let max_waiting = self.functions.get(function.as_str())?.current().spec.max_waiting;
-        let max = slots(&self.functions, &lane).saturating_add(max_waiting);
+        let spec = &self.functions.get(function.as_str())?.current().spec;
+        let max = spec.scaling.max.saturating_mul(spec.concurrency).saturating_add(spec.max_waiting);
         (self.calls.running_in(&lane, account) >= max).then_some(u64::from(max))
     }
 
@@ -134,7 +141,8 @@ impl ClusterState {
     }
 }
 
-/// How many calls of a lane may run at the same time: as many as the function's instances can serve.
+/// How many calls of a lane may run at the same time: as many as the function's instances can serve, unless its
+/// spec allows fewer.
 pub(super) fn slots(functions: &Functions, lane: &LaneKey) -> u32 {
     if lane.callbacks_for.is_some() {
         return CALLBACKS_RUNNING_MAX;
@@ -142,6 +150,6 @@ pub(super) fn slots(functions: &Functions, lane: &LaneKey) -> u32 {
     // The calls of a deleted function are started too, because this is how they end.
     functions.get(lane.function.as_str()).map_or(CALLBACKS_RUNNING_MAX, |function| {
         let spec = &function.current().spec;
-        spec.scaling.max.saturating_mul(spec.concurrency)
+        spec.scaling.max.saturating_mul(spec.concurrency).min(spec.background.concurrency.unwrap_or(u32::MAX))
     })
 }

@@ -5,7 +5,8 @@
 use super::Command;
 use crate::version::{self, Version};
 use crate::{
-    accounts, calls, functions, idle_histogram, instances, ledger, members, nodes, packages, plans, secrets,
+    accounts, calls, certificates, functions, idle_histogram, instances, ledger, members, nodes, packages,
+    plans, secrets,
 };
 
 impl Command {
@@ -91,6 +92,13 @@ impl Command {
             ) => Version(1),
             Command::Plans(
                 plans::Command::Put { .. } | plans::Command::Delete { .. } | plans::Command::Assign { .. },
+            ) => Version(1),
+            Command::Certificates(
+                certificates::Command::SetAccount { .. }
+                | certificates::Command::SetChallenge { .. }
+                | certificates::Command::Store { .. }
+                | certificates::Command::Fail { .. }
+                | certificates::Command::Forget { .. },
             ) => Version(1),
             Command::By { command, .. } => command.required_version(),
             // Members that support version `to` may still run the previous one when this command is written.

@@ -2,14 +2,17 @@
 
 use super::{ClusterState, CommandResult, Reply};
 use crate::functions::{Command, Deployment, START_MARGIN, Spec};
-use crate::ids::{AccountName, FunctionName, InstanceId, PackageDigest};
+use crate::ids::{AccountName, ChangeId, FunctionName, InstanceId, PackageDigest};
 use crate::instances::{DrainReason, Instance, Phase};
 use crate::rejection::{Rejection, ResourceKind};
 
 impl ClusterState {
     pub(super) fn functions_command(&mut self, command: &Command) -> CommandResult {
         match command {
-            Command::Put { name, spec, owner, change, image, restart } => {
+            Command::Put { name, spec, owner, change, image, restart, if_version } => {
+                if let Some(expected) = if_version {
+                    self.check_version(name, *expected, *change)?;
+                }
                 let by_admin = self.accounts.is_admin(owner);
                 let deployment = Deployment { change: *change, image: *image, restart: *restart, by_admin };
                 self.put_function(name, spec, owner, deployment)
@@ -75,6 +78,19 @@ impl ClusterState {
         let (version, outcome) = self.functions.put(name, spec, caller, &limits, deployment, self.clock)?;
         self.after_new_version(name, &before);
         Ok(Reply::Put { version, outcome })
+    }
+
+    /// Refuses a change that was made for another version than the current one, unless it is a repetition.
+    fn check_version(&self, name: &FunctionName, expected: u64, change: ChangeId) -> Result<(), Rejection> {
+        let versions = self.functions.get(name.as_str()).map_or(&[][..], |function| function.versions());
+        match versions.last().map_or(0, |current| current.number) {
+            found if found == expected || versions.iter().any(|version| version.change == change) => Ok(()),
+            0 => Err(Rejection::missing(ResourceKind::Function, name)),
+            _ if expected == 0 => Err(Rejection::exists(ResourceKind::Function, name)),
+            found => Err(Rejection::Stale(format!(
+                "`{name}` has version {found} now, not {expected}: read it again"
+            ))),
+        }
     }
 
     /// Refuses a new function while instances of a deleted function with the same name, but another owner, are still

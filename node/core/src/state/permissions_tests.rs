@@ -44,7 +44,15 @@ fn spec(memory_mb: u32) -> Spec {
 fn put(name: &str, owner: &str, spec: Spec) -> Command {
     let change = ChangeId(spec.env.len() as u64 + u64::from(spec.memory_mb) * 1000);
     let (name, owner) = (function(name), account(owner));
-    Command::Functions(functions::Command::Put { name, owner, spec, change, image: None, restart: false })
+    Command::Functions(functions::Command::Put {
+        name,
+        owner,
+        spec,
+        change,
+        image: None,
+        restart: false,
+        if_version: None,
+    })
 }
 
 impl World {
@@ -63,6 +71,7 @@ impl World {
                     hash,
                     expires_at: None,
                     name: None,
+                    encrypted: None,
                 }));
             }
         }
@@ -339,6 +348,7 @@ fn the_last_key_of_an_admin_cannot_be_removed() {
         hash,
         expires_at,
         name: None,
+        encrypted: None,
     }));
     world.ok(revoke("mallory", 2));
 }
@@ -473,7 +483,7 @@ fn an_account_from_an_identity_provider_belongs_to_its_first_subject() {
     let (hash, hour) = (KeyHash::of("x"), 3_600_000);
     let create = |owner: &str, expires_at| {
         let (account, id) = (account(owner), KeyId(50));
-        let command = Accounts::CreateKey { account, id, hash, expires_at, name: None };
+        let command = Accounts::CreateKey { account, id, hash, expires_at, name: None, encrypted: None };
         Command::Accounts(command).by(Caller { account: self::account("bob"), key: NO_KEY })
     };
     let soon = Some(Timestamp(60_000 + 12 * hour));
@@ -489,7 +499,7 @@ fn a_rotated_key_and_its_successor_work_for_a_while() {
     let (hash, overlap) = (KeyHash::of("new"), Millis(5_000));
     let rotate = |old, id| {
         let (account, old, id) = (account("alice"), KeyId(old), KeyId(id));
-        Command::Accounts(Accounts::RotateKey { account, old, id, hash, overlap })
+        Command::Accounts(Accounts::RotateKey { account, old, id, hash, overlap, encrypted: None })
     };
     let ends = |world: &World| {
         [3, 30].map(|id| world.state.accounts.key(KeyId(id)).map(|key| key.expires_at.map(|end| end.0)))

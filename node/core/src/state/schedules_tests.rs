@@ -36,6 +36,7 @@ fn deploy(state: &mut ClusterState, change: u64, spec: Spec) {
         change: ChangeId(change),
         image: None,
         restart: false,
+        if_version: None,
     };
     state.execute(&state::Command::Functions(command)).unwrap();
 }

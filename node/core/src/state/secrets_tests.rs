@@ -73,7 +73,15 @@ impl World {
 
     fn put(&mut self, name: &str, by: &str, spec: Spec) -> CommandResult {
         let (name, owner, change) = (name.parse().unwrap(), account(by), ChangeId(1000 + self.sequence));
-        let put = functions::Command::Put { name, spec, owner, change, image: None, restart: false };
+        let put = functions::Command::Put {
+            name,
+            spec,
+            owner,
+            change,
+            image: None,
+            restart: false,
+            if_version: None,
+        };
         self.apply(Any::Functions(put))
     }
 
@@ -191,6 +199,7 @@ fn secrets_belong_to_the_account_that_set_them() {
         hash,
         expires_at: None,
         name: None,
+        encrypted: None,
     };
     world.ok(Any::Accounts(create("bob", 7)));
     let bob = || Caller { account: account("bob"), key: KeyId(7) };

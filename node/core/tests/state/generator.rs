@@ -303,6 +303,7 @@ pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
             hash: KeyHash::of(&format!("{a}{id}")),
             expires_at: (id % 2 == 0).then_some(Timestamp(id)),
             name: None,
+            encrypted: None,
         }),
         Step::RevokeKey(a, id) => {
             Command::Accounts(accounts::Command::RevokeKey { account: account(a), id: KeyId(id) })
@@ -324,6 +325,7 @@ pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
                 change,
                 image: None,
                 restart: false,
+                if_version: None,
             })
         }
         Step::DeleteFunction(f, force) => {

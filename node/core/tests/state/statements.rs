@@ -160,6 +160,7 @@ fn example() -> World {
             change: ChangeId(1),
             image: None,
             restart: false,
+            if_version: None,
         }),
     );
     let instance = InstanceId(1);
@@ -351,7 +352,8 @@ fn instances_of_others_do_not_change_what_a_call_costs() {
     let function = FunctionName::new("large").unwrap();
     let spec = Spec { memory_mb: 1024, ..Spec::new(Program::Command(vec!["f".into()]).into()) };
     let (name, owner, change) = (function.clone(), account("owner"), ChangeId(2));
-    let put = functions::Command::Put { name, spec, owner, change, image: None, restart: false };
+    let put =
+        functions::Command::Put { name, spec, owner, change, image: None, restart: false, if_version: None };
     world.apply(LAUNCH + 5000, Command::Functions(put));
     let (instance, node) = (InstanceId(2), NodeId(1));
     let cause = LaunchCause { trigger: Trigger::Minimum, accounts: Vec::new() };

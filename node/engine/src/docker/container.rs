@@ -22,6 +22,7 @@ use muster_core::units::Timestamp;
 use super::inherited::Inherited;
 use super::namespaces::Namespace;
 use super::{docker_status, pause_image};
+use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::{Cause, EngineError};
 use crate::instance::{Exit, Launch, RunState};
@@ -55,8 +56,6 @@ const PIDS_MAX: i64 = 512;
 const TMPFS: &str = "size=16m,nr_inodes=16k,mode=1777";
 /// The size of `/dev/shm`, which also counts as memory of the instance.
 const SHARED_MEMORY_BYTES: i64 = 16 << 20;
-/// Where a container finds its secrets.
-const SECRETS: &str = "/run/secrets";
 /// The signal that asks a container to stop. An image could name one that a program cannot handle.
 const STOP_SIGNAL: &str = "SIGTERM";
 /// The size of each of the two files in which Docker keeps a container's output. Same as in `logs::Limits`.
@@ -194,24 +193,47 @@ pub(super) fn body(
     let tmpfs = host_config.tmpfs.get_or_insert_default();
     tmpfs.extend(volumes);
     if let Some(folder) = secrets {
-        env.insert(secrets::VARIABLE.to_owned(), SECRETS.to_owned());
-        tmpfs.remove(SECRETS);
-        host_config.mounts = Some(vec![Mount {
-            typ: Some(MountType::BIND),
-            source: Some(folder.display().to_string()),
-            target: Some(SECRETS.to_owned()),
-            read_only: Some(true),
-            ..Mount::default()
-        }]);
+        env.insert(secrets::VARIABLE.to_owned(), secrets::IN_CONTAINER.to_owned());
+        for target in [secrets::IN_CONTAINER, secrets::FOR_OPENFAAS] {
+            tmpfs.remove(target);
+            host_config.mounts.get_or_insert_default().push(read_only_mount(folder, target));
+        }
     }
     ContainerCreateBody {
         image: Some(image.to_owned()),
-        entrypoint: program_image::command(&launch.spec),
+        entrypoint: program_image::command(&launch.spec).or_else(|| launch.spec.container.entrypoint.clone()),
+        cmd: launch.spec.container.args.clone(),
+        working_dir: launch.spec.container.working_dir.clone(),
         env: Some(env.into_iter().map(|(name, value)| format!("{name}={value}")).collect()),
         user: (!inherited.has_user).then(|| USER.to_owned()),
         labels: Some(labels),
         host_config: Some(host_config),
         ..common()
+    }
+}
+
+/// Makes the adapter the container's program. It starts the program that the container would have run.
+pub(super) fn add_adapter(
+    container: &mut ContainerCreateBody,
+    adapter: &MountedAdapter,
+    protocol: &str,
+    image: &ImageInspect,
+) {
+    let mounts = container.host_config.get_or_insert_default().mounts.get_or_insert_default();
+    mounts.extend(adapter.files().map(|(inside, file)| read_only_mount(file, &inside)));
+    let (image, mut words) = (image.config.clone().unwrap_or_default(), adapter.command(protocol));
+    words.extend(container.entrypoint.take().or(image.entrypoint).unwrap_or_default());
+    words.extend(container.cmd.take().or(image.cmd).unwrap_or_default());
+    container.entrypoint = Some(words);
+}
+
+fn read_only_mount(source: &Path, target: &str) -> Mount {
+    Mount {
+        typ: Some(MountType::BIND),
+        source: Some(source.display().to_string()),
+        target: Some(target.to_owned()),
+        read_only: Some(true),
+        ..Mount::default()
     }
 }
 

@@ -44,6 +44,11 @@ impl Inherited {
     }
 }
 
+/// The same checks for an image that Docker has not read.
+pub(crate) fn check_image_settings(settings: &crate::image_archive::Settings) -> Result<(), String> {
+    check(serde_json::from_value(serde_json::json!(settings)).map_err(|error| error.to_string())?).map(drop)
+}
+
 fn check(mut config: ImageConfig) -> Result<Inherited, String> {
     let labels: BTreeSet<String> = config.labels.take().unwrap_or_default().into_keys().collect();
     let variables = config.env.as_ref().map_or(0, Vec::len);

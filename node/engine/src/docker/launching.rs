@@ -18,6 +18,7 @@ use super::{
     CONFLICT_PAUSE, CREATE_DEADLINE, DockerEngine, READ_DEADLINE, docker_status, firewall, missing_image,
     network, within,
 };
+use crate::adapter::MountedAdapter;
 use crate::error::EngineError;
 use crate::instance::Launch;
 
@@ -164,7 +165,18 @@ impl DockerEngine {
         let inherited = Inherited::read(image, &config)?;
         let id = config.id.as_deref().unwrap_or(image);
         let secrets = self.secrets.write(launch.instance, &launch.secrets)?;
-        let body = container::body(launch, id, &inherited, network, self.has_init, secrets.as_deref());
+        let mut body = container::body(launch, id, &inherited, network, self.has_init, secrets.as_deref());
+        if let Some(protocol) =
+            launch.spec.protocol.adapted().filter(|_| launch.spec.source.image().is_some())
+        {
+            let found =
+                self.mounted_adapter.get_or_try_init(|| MountedAdapter::find(self.adapter.clone())).await;
+            let missing = |error: std::io::Error| EngineError::Unexpected {
+                operation: "find the adapter",
+                problem: error.to_string(),
+            };
+            container::add_adapter(&mut body, found.map_err(missing)?, protocol, &config);
+        }
         let addr = match network {
             NetworkSource::New(_) => None,
             NetworkSource::Joined(namespace) => Some(SocketAddr::new(namespace.addr, launch.spec.port)),

@@ -11,10 +11,8 @@
 //!   [`pause_image`], and [`firewall`] blocks connections from containers to the nodes.
 
 mod container;
-mod credentials;
 mod events;
 mod exits;
-mod firewall;
 mod images;
 mod inherited;
 mod launching;
@@ -49,7 +47,6 @@ use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::adapter;
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::error::{EngineError, status};
@@ -58,6 +55,8 @@ use crate::instance::{Launch, Progress, Running};
 use crate::listening::Listening;
 use crate::logs::{LogRead, LogStream, Origin, Store};
 use crate::secrets;
+use crate::{adapter, credentials, firewall};
+pub(crate) use inherited::check_image_settings;
 pub use namespaces::PREPARED_MAX;
 
 use container::{Listed, Platform};
@@ -118,6 +117,7 @@ pub struct DockerEngine {
     tidied: Once,
     /// The program that serves HTTP for functions without a server.
     adapter: PathBuf,
+    mounted_adapter: OnceCell<adapter::MountedAdapter>,
     /// Images whose user files were checked.
     checked: users::Checked,
     /// The disk with Docker's data folder.
@@ -170,6 +170,7 @@ impl DockerEngine {
             secrets: secrets::Folders::of_containers(cluster, node),
             tidied: Once::new(),
             adapter: adapter::default_path(),
+            mounted_adapter: OnceCell::new(),
             checked: users::Checked::default(),
             default_registry: OnceCell::new(),
             disk,

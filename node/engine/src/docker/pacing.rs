@@ -9,7 +9,6 @@
 //! While the node does not run, the output of its containers is not limited.
 
 use std::collections::{HashMap, HashSet};
-use std::time::Duration;
 
 use bollard::Docker;
 use bollard::query_parameters::AttachContainerOptionsBuilder;
@@ -22,14 +21,7 @@ use super::container::Listed;
 use super::{READ_DEADLINE, within};
 use crate::error::EngineError;
 use crate::instance::RunState;
-
-/// The average time for a line, which allows 10,000 lines per second. dockerd needs about a microsecond for a line, so
-/// this is a hundredth of a core.
-const LINE_TIME: Duration = Duration::from_micros(100);
-/// The average time for a byte, which allows 4 MB per second.
-const BYTE_TIME: Duration = Duration::from_nanos(250);
-/// Shorter pauses are combined, since timers are only accurate to a millisecond.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
+use crate::output::{PAUSE_MIN, time_for};
 
 /// Has a reader for each running container of this node.
 #[derive(Debug)]
@@ -92,13 +84,6 @@ async fn read_slowly(docker: &Docker, id: &str) -> Result<(), EngineError> {
         }
     }
     Ok(())
-}
-
-/// The least time in which a container may write this.
-fn time_for(chunk: &[u8]) -> Duration {
-    let times = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let lines = chunk.iter().filter(|byte| **byte == b'\n').count();
-    (LINE_TIME * times(lines)).max(BYTE_TIME * times(chunk.len()))
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ pub struct Line {
 }
 
 /// The instance that wrote some output.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Origin {
     pub instance: InstanceId,
     pub generation: Generation,

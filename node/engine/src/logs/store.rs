@@ -60,6 +60,10 @@ impl Shared {
 
 #[derive(Debug)]
 enum Job {
+    /// Continues the file of an earlier run of the node.
+    Resume {
+        origin: Origin,
+    },
     Append {
         origin: Arc<Origin>,
         lines: Vec<Line>,
@@ -111,6 +115,21 @@ impl Store {
     pub(crate) fn begin(&self, origin: Origin) -> Writer {
         self.shared.open.lock().insert(origin.instance);
         Writer { origin: Arc::new(origin), jobs: self.jobs.clone(), lost: AtomicU64::new(0) }
+    }
+
+    /// Like [`Store::begin`], but keeps existing output.
+    pub(crate) async fn resume(&self, origin: Origin) -> Writer {
+        let _ended = self.jobs.send(Job::Resume { origin: origin.clone() }).await;
+        self.begin(origin)
+    }
+
+    /// Like [`Store::list`], with those of the `running` instances that have no output yet.
+    pub(crate) async fn list_with(&self, function: &FunctionName, mut running: Vec<Origin>) -> Vec<Origin> {
+        let logged = self.list(function).await;
+        running.retain(|origin| {
+            origin.function == *function && logged.iter().all(|known| known.instance != origin.instance)
+        });
+        [logged, running].concat()
     }
 
     /// The instances of a function that have output here.
@@ -212,6 +231,17 @@ impl Writing {
                     self.prune();
                 }
                 Job::Retain { functions } => self.retain(&functions),
+                Job::Resume { origin } => {
+                    if let Ok(file) = File::options().append(true).open(path_of(
+                        &self.dir,
+                        &origin.function,
+                        origin.instance,
+                    )) {
+                        let bytes = file.metadata().map_or(0, |found| found.len());
+                        self.files
+                            .insert(origin.instance, Some(Current { file: BufWriter::new(file), bytes }));
+                    }
+                }
             }
             self.shared.written.send_modify(|version| *version += 1);
         }

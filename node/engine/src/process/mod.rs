@@ -275,15 +275,8 @@ impl Engine for ProcessEngine {
     }
 
     async fn logged(&self, function: &FunctionName) -> Result<Vec<Origin>, EngineError> {
-        let mut logged = self.table.logs.list(function).await;
-        // Instances without output have no file.
-        let silent = |origin: &&Origin| {
-            origin.function == *function && !logged.iter().any(|known| known.instance == origin.instance)
-        };
-        let running: Vec<Origin> =
-            self.table.children.lock().values().map(|child| &child.origin).filter(silent).cloned().collect();
-        logged.extend(running);
-        Ok(logged)
+        let running = self.table.children.lock().values().map(|child| child.origin.clone()).collect();
+        Ok(self.table.logs.list_with(function, running).await)
     }
 
     async fn logs(

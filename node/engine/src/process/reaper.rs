@@ -16,7 +16,6 @@ use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
-use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
@@ -24,14 +23,12 @@ use tokio::time::timeout;
 use crate::engine::OUTPUT_MAX;
 use crate::instance::{Exit, Launch};
 use crate::listening::{open_sockets, sockets};
-use crate::logs::splitting::Splitter;
-use crate::logs::{Nanos, Origin, Stream, Writer};
-use crate::output::Tail;
+use crate::logs::{Origin, Writer};
+use crate::output::{Copier, Tail};
 
 /// How long to wait for the rest of the output after the exit. It is available at once, unless a process that has left
 /// the group keeps the pipe open.
 const DRAIN_DEADLINE: Duration = Duration::from_millis(250);
-const READ_BYTES: usize = 8 * 1024;
 
 /// A process. After its end, this keeps its exit and last output.
 #[derive(Debug)]
@@ -130,15 +127,10 @@ pub(super) async fn follow(
     mut ends: tokio::signal::unix::Signal,
     (changes, ended): (Arc<Notify>, mpsc::Sender<InstanceId>),
 ) {
-    let mut output = Output {
-        splitters: [Splitter::new(Stream::Stdout), Splitter::new(Stream::Stderr)],
-        last: Nanos::default(),
-        writer: &writer,
-        child: &child,
-    };
+    let mut output = Copier::new(&writer, &child.output);
     let mut read_all = false;
     {
-        let reading = output.read(outputs);
+        let reading = output.read(outputs, || false);
         tokio::pin!(reading);
         while !child.has_ended() {
             tokio::select! {
@@ -159,43 +151,4 @@ pub(super) async fn follow(
     }
     output.finish();
     writer.end().await;
-}
-
-/// Copies output to the logs, and its end to memory.
-struct Output<'c> {
-    splitters: [Splitter; 2],
-    last: Nanos,
-    writer: &'c Writer,
-    child: &'c Child,
-}
-
-impl Output<'_> {
-    /// Reads until both pipes are closed. If both streams have output, stdout is read first, since programs usually
-    /// explain their exit on stderr at the end.
-    async fn read(&mut self, outputs: [pipe::Receiver; 2]) {
-        let [mut stdout, mut stderr] = outputs;
-        let (mut one, mut two) = (vec![0; READ_BYTES], vec![0; READ_BYTES]);
-        let mut open = [true, true];
-        while open != [false, false] {
-            tokio::select! {
-                biased;
-                count = stdout.read(&mut one), if open[0] => open[0] = self.take(0, &one, count),
-                count = stderr.read(&mut two), if open[1] => open[1] = self.take(1, &two, count),
-            }
-        }
-    }
-
-    /// Handles a chunk. Returns false at the end of the stream.
-    fn take(&mut self, stream: usize, buffer: &[u8], count: std::io::Result<usize>) -> bool {
-        let Ok(count @ 1..) = count else { return false };
-        self.child.output.lock().push(&buffer[..count]);
-        self.writer.offer(self.splitters[stream].push(&buffer[..count], &mut self.last));
-        true
-    }
-
-    fn finish(&mut self) {
-        let Output { splitters, last, .. } = self;
-        let rest: Vec<_> = splitters.iter_mut().filter_map(|splitter| splitter.rest(last)).collect();
-        self.writer.offer(rest);
-    }
 }

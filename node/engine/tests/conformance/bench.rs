@@ -16,7 +16,8 @@ use muster_core::ids::{ClusterId, FunctionName, Generation, InstanceId, NodeId};
 use muster_core::units::{Millis, Timestamp};
 use muster_engine::logs::{Limits, Store};
 use muster_engine::{
-    DockerEngine, Engine, Launch, ProcessEngine, RunState, WantedImage, docker_answers, readiness,
+    DockerEngine, Engine, Launch, ProcessEngine, RunState, SandboxEngine, SandboxSettings, WantedImage,
+    docker_answers, readiness,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -64,6 +65,21 @@ impl Bench {
         })
     }
 
+    /// `None` without root, or if the host allows no complete sandboxes. Prints a message then.
+    pub(crate) async fn sandbox() -> Option<Bench> {
+        let probe = std::process::Command::new("unshare")
+            .args(["--mount", "--net", "--pid", "--fork", "iptables", "-S"])
+            .output();
+        if !probe.is_ok_and(|probe| probe.status.success()) {
+            eprintln!("skipped: the tests of sandboxes need root, namespaces and iptables");
+            return None;
+        }
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let engine = sandbox_engine(&folder.path().join("own"), |_| ()).await;
+        let source = Program::Command(vec![program::path().display().to_string()]).into();
+        Some(Bench { engine, cluster: ClusterId(random()), source, folder, _leftovers: None })
+    }
+
     pub(crate) fn process() -> Bench {
         Bench::process_of(program::path().to_str().expect("a plain path").to_owned())
     }
@@ -96,6 +112,9 @@ impl Bench {
                 // The guard of the bench removes everything of its own cluster.
                 let foreign = cluster != self.cluster;
                 (Arc::new(engine), foreign.then(|| Leftovers { cluster, images: Vec::new() }))
+            }
+            EngineKind::Sandbox => {
+                (sandbox_engine(&self.folder().join(format!("{cluster}-{node}")), |_| ()).await, None)
             }
             EngineKind::Process => {
                 let folder = self.folder.path().join(format!("{cluster}-{node}"));
@@ -136,6 +155,7 @@ impl Bench {
             ),
             secrets: muster_engine::SecretValues::new(),
             calls: None,
+            by_admin: true,
         }
     }
 
@@ -171,6 +191,32 @@ impl Bench {
     pub(crate) async fn state(&self, instance: InstanceId) -> Option<RunState> {
         let listed = self.engine.list().await.expect("a list");
         listed.into_iter().find(|running| running.instance == instance).map(|running| running.state)
+    }
+}
+
+pub(crate) async fn sandbox_engine(
+    folder: &std::path::Path,
+    change: impl FnOnce(&mut SandboxSettings),
+) -> Arc<dyn Engine> {
+    let mut settings = SandboxSettings::new(folder.to_owned());
+    settings.program = env!("CARGO_BIN_EXE_sandbox-for-tests").into();
+    change(&mut settings);
+    Arc::new(SandboxEngine::start(settings, logs_in(folder)).await.expect("a sandbox engine"))
+}
+
+impl Drop for Bench {
+    fn drop(&mut self) {
+        if self.engine.kind() != EngineKind::Sandbox {
+            return;
+        }
+        let folders = std::fs::read_dir(self.folder())
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| path.is_dir());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let remove =
+            move || folders.for_each(|folder| runtime.block_on(SandboxEngine::remove_all(&folder)).unwrap());
+        std::thread::spawn(remove).join().unwrap();
     }
 }
 

@@ -1,5 +1,5 @@
-//! Tests of both engines. Each test of [`suite`] runs with the Docker engine and with the process engine, since the
-//! agent relies on the same behaviour of both. The other modules test what only one engine does.
+//! Tests of all engines. Each test of [`suite`] runs with each of them, since the
+//! agent relies on the same behaviour of all. The other modules test what only one engine does.
 //!
 //! Tests with Docker are skipped with a message if no Docker Engine answers. Each test uses a cluster of its own, and
 //! removes everything that it has created, even if it fails.
@@ -17,9 +17,10 @@ mod images;
 mod process;
 mod program;
 mod registry;
+mod sandbox;
 mod suite;
 
-/// Defines each test of the suite for both engines.
+/// Defines each test of the suite for all engines.
 macro_rules! on_every_engine {
     ($($test:ident),* $(,)?) => {
         mod on_docker {
@@ -31,6 +32,16 @@ macro_rules! on_every_engine {
                 }
             )*
         }
+        mod on_sandboxes {
+            $(
+                #[tokio::test(flavor = "multi_thread")]
+                async fn $test() {
+                    let Some(bench) = crate::bench::Bench::sandbox().await else { return };
+                    crate::suite::$test(&bench).await;
+                }
+            )*
+        }
+
         mod on_processes {
             $(
                 #[tokio::test(flavor = "multi_thread")]

@@ -73,7 +73,7 @@ pub(crate) async fn gets_its_secrets_as_files(bench: &Bench) {
     assert!(!env.contains("the value"), "{env}");
     let folder = variable("MUSTER_SECRETS_DIR");
     assert_eq!(get(addr, &format!("/read/{folder}/db.pem")).await, "the value");
-    if bench.engine.kind() == EngineKind::Docker {
+    if bench.engine.kind() != EngineKind::Process {
         assert_eq!(folder, "/run/secrets");
         for file in ["db.pem", "new"] {
             assert_eq!(get(addr, &format!("/write{folder}/{file}")).await, "Err(ReadOnlyFilesystem)");
@@ -359,6 +359,8 @@ pub(crate) async fn output_of_deleted_functions_is_removed(bench: &Bench) {
 pub(crate) async fn sources_of_the_other_engine_are_rejected(bench: &Bench) {
     let other = match bench.engine.kind() {
         EngineKind::Docker => Program::Command(vec!["true".into()]).into(),
+        // It runs all sources.
+        EngineKind::Sandbox => return,
         EngineKind::Process => Program::Image("muster/alpha:latest".into()).into(),
     };
     let rejected = bench.engine.launch(&bench.launch_of(other, "serve")).await;

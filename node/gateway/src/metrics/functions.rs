@@ -7,6 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use muster_api::OPENFAAS_NAMESPACE;
+use muster_core::ClusterState;
+
 use super::{Histogram, head, sample, seconds, whole_us};
 use crate::pool::Pool;
 
@@ -41,6 +44,7 @@ pub(crate) struct Counts {
     waits: AtomicU64,
     waited_us: AtomicU64,
     cold_starts: AtomicU64,
+    started: AtomicU64,
 }
 
 /// A status and how often it was sent. Zero is not a status: the place is free.
@@ -48,6 +52,7 @@ pub(crate) struct Counts {
 struct CodeCount {
     code: AtomicU16,
     count: AtomicU64,
+    durations: Histogram,
 }
 
 /// The values of one function, or of all that are not named.
@@ -105,6 +110,10 @@ pub(crate) fn name_most_used<'a>(functions: impl Iterator<Item = &'a FunctionMet
 }
 
 impl Counts {
+    pub(crate) fn started(&self) {
+        self.started.fetch_add(1, Relaxed);
+    }
+
     pub(crate) fn answered(&self, status: u16, cold_start: bool) {
         let place = self.codes.iter().find(|place| place.takes(status));
         place.map_or(&self.other_codes, |place| &place.count).fetch_add(1, Relaxed);
@@ -113,8 +122,11 @@ impl Counts {
         }
     }
 
-    pub(crate) fn lasted(&self, span: Duration) {
-        self.durations.observe(span);
+    pub(crate) fn lasted(&self, status: u16, span: Duration, trace: Option<u128>) {
+        self.durations.observe_traced(span, trace);
+        if let Some(place) = self.codes.iter().find(|place| place.takes(status)) {
+            place.durations.observe(span);
+        }
     }
 
     pub(crate) fn waited(&self, span: Duration) {
@@ -148,7 +160,7 @@ impl CodeCount {
 }
 
 /// Appends the metrics of all functions in Prometheus' text format.
-pub(crate) fn render(out: &mut String, pools: &[Arc<Pool>], others: &Counts) {
+pub(crate) fn render(out: &mut String, pools: &[Arc<Pool>], others: &Counts, state: &ClusterState) {
     let mut unnamed = Row { function: OTHERS, counts: others, waiting: 0 };
     let mut by_function = BTreeMap::new();
     for pool in pools {
@@ -188,6 +200,40 @@ pub(crate) fn render(out: &mut String, pools: &[Arc<Pool>], others: &Counts) {
     head(out, name, "counter", "Invocations that waited for an instance to be launched, by function.");
     for row in &rows {
         sample(out, name, &[row.label()], row.counts.cold_starts.load(Relaxed));
+    }
+    render_for_openfaas(out, &rows, state);
+}
+
+/// The same values under the names that dashboards and scaling rules for OpenFaaS use. Two of the names break Prometheus'
+/// conventions for their types, so they have no type.
+fn render_for_openfaas(out: &mut String, rows: &[Row<'_>], state: &ClusterState) {
+    const LABEL: &str = "function_name";
+    let named = rows.iter().filter(|row| row.function != OTHERS);
+    let rows: Vec<_> = named.map(|row| (format!("{}.{OPENFAAS_NAMESPACE}", row.function), row)).collect();
+    let name = "gateway_function_invocation_total";
+    head(out, name, "counter", "Answered invocations that entered at this node.");
+    for (function, row) in &rows {
+        for (code, count) in row.counts.by_code() {
+            sample(out, name, &[(LABEL, function), ("code", &code)], count);
+        }
+    }
+    let name = "gateway_function_invocation_started";
+    head(out, name, "untyped", "Invocations that this node has admitted.");
+    for (function, row) in &rows {
+        sample(out, name, &[(LABEL, function)], row.counts.started.load(Relaxed));
+    }
+    let name = "gateway_functions_seconds";
+    head(out, name, "histogram", "Time from an invocation's arrival to the end of its answer.");
+    for (function, row) in &rows {
+        for place in row.counts.codes.iter().filter(|place| place.count.load(Relaxed) > 0) {
+            let code = place.code.load(Relaxed).to_string();
+            place.durations.render(out, name, &[(LABEL, function), ("code", &code)]);
+        }
+    }
+    let name = "gateway_service_count";
+    head(out, name, "untyped", "Live instances in the cluster.");
+    for (function, row) in &rows {
+        sample(out, name, &[(LABEL, function)], state.instances.of_function(row.function).count());
     }
 }
 

@@ -10,6 +10,7 @@ use super::Metrics;
 use crate::error::ErrorKind;
 use crate::headers::COLD_START;
 use crate::pool::Pool;
+use crate::traces::Recording;
 
 /// The status that is counted if the client closed the connection before it got an answer. nginx logs the same one.
 const CLIENT_GONE: u16 = 499;
@@ -20,18 +21,30 @@ pub(crate) struct InvocationTimer {
     pub(crate) arrived: Instant,
     /// What is called, if the caller may invoke it.
     pub(crate) pool: Option<Arc<Pool>>,
-    is_counted: bool,
+    pub(crate) recording: Option<Arc<Recording>>,
+    /// Set once it is counted.
+    status: Option<u16>,
     has_failed: bool,
 }
 
 impl InvocationTimer {
     pub(crate) fn start(metrics: &Arc<Metrics>) -> Self {
         let metrics = Arc::clone(metrics);
-        InvocationTimer { metrics, arrived: Instant::now(), pool: None, is_counted: false, has_failed: false }
+        InvocationTimer {
+            metrics,
+            arrived: Instant::now(),
+            pool: None,
+            recording: None,
+            status: None,
+            has_failed: false,
+        }
     }
 
     pub(crate) fn answered<B>(&mut self, response: &Response<B>) {
         let cold_start = response.headers().get(&COLD_START).is_some_and(|value| value == "true");
+        if let Some(recording) = &self.recording {
+            recording.answered(response.headers());
+        }
         let status = response.status();
         self.count(status.as_u16(), cold_start, status.is_server_error());
     }
@@ -51,7 +64,7 @@ impl InvocationTimer {
 
     /// `failed`: by the fault of the function.
     fn count(&mut self, status: u16, cold_start: bool, failed: bool) {
-        (self.is_counted, self.has_failed) = (true, failed);
+        (self.status, self.has_failed) = (Some(status), failed);
         if let Some(pool) = &self.pool {
             pool.count_call(failed);
             pool.function_metrics.used();
@@ -62,14 +75,16 @@ impl InvocationTimer {
 
 impl Drop for InvocationTimer {
     fn drop(&mut self) {
-        if !self.is_counted {
+        if self.status.is_none() {
             self.metrics.failed(ErrorKind::ClientGone);
             self.count(CLIENT_GONE, false, false);
         }
         let span = self.arrived.elapsed();
         self.metrics.lasted(span);
+        let status = self.status.unwrap_or(CLIENT_GONE);
+        let trace = self.recording.as_ref().and_then(|recording| recording.finish(status));
         if let Some(pool) = &self.pool {
-            pool.function_counts().lasted(span);
+            pool.function_counts().lasted(status, span, trace);
         }
     }
 }

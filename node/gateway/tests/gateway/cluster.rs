@@ -249,8 +249,14 @@ impl Cluster {
         let account = AccountName::new(name).unwrap();
         let (id, hash) = (key_id(name), hash_of(&key(name)));
         let create = accounts::Command::Create { name: account.clone(), role: Role::User };
-        let key =
-            accounts::Command::CreateKey { account: account.clone(), id, hash, expires_at: None, name: None };
+        let key = accounts::Command::CreateKey {
+            account: account.clone(),
+            id,
+            hash,
+            expires_at: None,
+            name: None,
+            encrypted: None,
+        };
         let grants = patterns.iter().map(|pattern| accounts::Command::Grant {
             account: account.clone(),
             pattern: Pattern::new(pattern).unwrap(),
@@ -270,6 +276,7 @@ impl Cluster {
             change: ChangeId(self.plane.sequence.load(SeqCst)),
             image: None,
             restart: false,
+            if_version: None,
         })]);
     }
 

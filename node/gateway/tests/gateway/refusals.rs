@@ -29,6 +29,7 @@ async fn who_may_call_what() {
         hash: hash_of(&expired),
         expires_at: Some(Timestamp(1)),
         name: None,
+        encrypted: None,
     })]);
     let good = format!("Bearer {}", key("alice"));
     let unknown = format!("Bearer {}", key("nobody"));

@@ -80,6 +80,7 @@ pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
             api::Protocol::H2c => functions::Protocol::H2c,
             api::Protocol::Stdio => functions::Protocol::Stdio,
             api::Protocol::Lines => functions::Protocol::Lines,
+            api::Protocol::Lambda => functions::Protocol::Lambda,
         },
         secrets,
         calls,
@@ -89,15 +90,42 @@ pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
             spec.on_failure,
             spec.schedules,
             spec.events,
+            &spec.background,
         )?),
         rate: functions::CallRate {
             requests_per_second: spec.rate.requests_per_second,
             in_flight: spec.rate.in_flight,
         },
         webhook: webhook.transpose()?,
+        routes: spec.routes.into_iter().map(route_from_api).collect::<Result<_, _>>()?,
+        container: Box::new(functions::Container {
+            entrypoint: spec.container.entrypoint,
+            args: spec.container.args,
+            working_dir: spec.container.working_dir,
+        }),
+        labels: spec.labels,
+        annotations: spec.annotations,
     };
     domain.validate()?;
     Ok(domain)
+}
+
+fn route_from_api(route: api::Route) -> Result<functions::Route, InvalidSpec> {
+    let invalid = |error: InvalidId| InvalidSpec { field: "routes.alias".into(), problem: error.to_string() };
+    Ok(functions::Route {
+        host: route.host.trim_end_matches('.').to_ascii_lowercase(),
+        prefix: route.path.trim_end_matches('/').to_owned(),
+        alias: route.alias.map(|alias| alias.parse()).transpose().map_err(invalid)?,
+    })
+}
+
+pub(in crate::http) fn route_to_api(route: &functions::Route) -> api::Route {
+    let path = if route.prefix.is_empty() { "/" } else { &route.prefix };
+    api::Route {
+        host: route.host.clone(),
+        path: path.to_owned(),
+        alias: route.alias.as_ref().map(ToString::to_string),
+    }
 }
 
 fn scheme_from_api(scheme: api::WebhookScheme) -> functions::Scheme {
@@ -115,10 +143,13 @@ fn background_from_api(
     on_failure: Option<String>,
     schedules: Vec<api::Schedule>,
     events: Vec<api::EventFilter>,
+    limits: &api::Background,
 ) -> Result<functions::Background, InvalidSpec> {
     let destination =
         |text: Option<String>, field| text.map(|text| Destination::parse(&text, field)).transpose();
     Ok(functions::Background {
+        concurrency: limits.concurrency,
+        max_age: limits.max_age_ms.map(Millis),
         retry: Retry {
             attempts: retry.attempts,
             min_wait: Millis(retry.min_wait_ms),
@@ -191,6 +222,7 @@ pub(in crate::http) fn to_api(spec: &Spec) -> api::FunctionSpec {
             functions::Protocol::H2c => api::Protocol::H2c,
             functions::Protocol::Stdio => api::Protocol::Stdio,
             functions::Protocol::Lines => api::Protocol::Lines,
+            functions::Protocol::Lambda => api::Protocol::Lambda,
         },
         secrets: spec.secrets.iter().map(ToString::to_string).collect(),
         calls: spec.calls.iter().map(ToString::to_string).collect(),
@@ -225,6 +257,18 @@ pub(in crate::http) fn to_api(spec: &Spec) -> api::FunctionSpec {
             },
             secret: webhook.secret.to_string(),
         }),
+        background: api::Background {
+            concurrency: spec.background.concurrency,
+            max_age_ms: spec.background.max_age.map(|age| age.0),
+        },
+        routes: spec.routes.iter().map(route_to_api).collect(),
+        container: api::Container {
+            entrypoint: spec.container.entrypoint.clone(),
+            args: spec.container.args.clone(),
+            working_dir: spec.container.working_dir.clone(),
+        },
+        labels: spec.labels.clone(),
+        annotations: spec.annotations.clone(),
     }
 }
 

@@ -84,6 +84,7 @@ impl Muster {
                 change,
                 image: None,
                 restart: false,
+                if_version: None,
             }));
         }
         let refused = muster.apply(0, commands.clone()).into_iter().position(|done| !done);

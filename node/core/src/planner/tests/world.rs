@@ -155,6 +155,7 @@ impl World {
             change,
             image: None,
             restart: false,
+            if_version: None,
         })]);
     }
 

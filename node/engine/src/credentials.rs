@@ -17,7 +17,7 @@ const NOT_FOUND: &str = "credentials not found in native keychain";
 
 /// The credentials for a registry: `host`, `host:port`, or the URL of Docker's default registry. `None` if there are
 /// none. This can run a helper, so the caller must have checked that the registry may be used.
-pub(super) async fn find(file: &Path, registry: &str) -> Result<Option<DockerCredentials>, String> {
+pub(crate) async fn find(file: &Path, registry: &str) -> Result<Option<DockerCredentials>, String> {
     let named = |problem: String| format!("{}: {problem}", file.display());
     let text = tokio::fs::read(file).await.map_err(|error| named(error.to_string()))?;
     let server = registry.to_owned();
@@ -60,7 +60,7 @@ fn explain(error: CredentialRetrievalError, registry: &str) -> Result<Option<Doc
 }
 
 /// The host and port of a registry's URL.
-pub(super) fn host(server: &str) -> &str {
+pub(crate) fn host(server: &str) -> &str {
     let rest = server.split_once("://").map_or(server, |(_, rest)| rest);
     rest.split('/').next().unwrap_or(rest)
 }

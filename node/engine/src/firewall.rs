@@ -13,18 +13,21 @@
 //! seconds, because they are lost when a firewall is reloaded. If a node has no right to set them, it logs a warning;
 //! then the host needs a firewall of its own.
 //!
+//! Sandboxes have no bridge, but devices whose names begin alike. For them, the rules also do what Docker does for its
+//! containers: they keep them apart, and let them reach other networks through the host's address.
+//!
 //! The nodes of a cluster on one host share the rules, and other clusters have rules of their own. So a node adds
 //! missing rules and does not move existing ones.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bollard::models::ContainerInspectResponse;
+use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::lookup_host;
@@ -61,9 +64,11 @@ const LOOKUPS_PER_SEC: u32 = 300;
 const LOOKUPS_AT_ONCE: u32 = 3_000;
 
 #[derive(Debug)]
-pub(super) struct Firewall {
+pub(crate) struct Firewall {
     /// The name of the bridge's device.
     device: String,
+    /// The addresses of sandboxes. `None` for containers of Docker.
+    routed: Option<Ipv4Net>,
     /// The ports of the nodes, on this host and others.
     closed: Mutex<BTreeSet<SocketAddr>>,
     /// The ports of this host that containers may connect to.
@@ -74,9 +79,10 @@ pub(super) struct Firewall {
 }
 
 impl Firewall {
-    pub(super) fn new(device: String) -> Self {
+    pub(crate) fn new(device: String) -> Self {
         Firewall {
             device,
+            routed: None,
             closed: Mutex::default(),
             open: Mutex::default(),
             installed: AsyncMutex::default(),
@@ -84,8 +90,31 @@ impl Firewall {
         }
     }
 
+    /// For sandboxes with these addresses, whose devices have names that begin with `device`.
+    pub(crate) fn routed(device: String, addresses: Ipv4Net) -> Self {
+        Firewall { routed: Some(addresses), ..Firewall::new(device) }
+    }
+
+    /// Sets the rules for sandboxes, and lets the host forward their packets.
+    pub(crate) async fn install(&self) -> Result<(), String> {
+        const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
+        let mut installed = self.installed.lock().await;
+        let attempt = async || self.set(&iptables(&["-S"], &[]).await?, true).await;
+        // Another program may have changed the rules at the same moment.
+        *installed = Some(match attempt().await {
+            Ok(rules) => rules,
+            Err(_) => attempt().await?,
+        });
+        if std::fs::read_to_string(FORWARDING).is_ok_and(|value| value.trim() == "0") {
+            // As Docker does it, so that the host does not become a router for others.
+            iptables(&["-P", FORWARD, "DROP"], &[]).await?;
+            std::fs::write(FORWARDING, "1").map_err(|error| format!("{FORWARDING}: {error}"))?;
+        }
+        Ok(())
+    }
+
     /// Starts a task that restores lost rules while the network exists.
-    pub(super) fn watch(self: &Arc<Self>) -> AbortOnDropHandle<()> {
+    pub(crate) fn watch(self: &Arc<Self>) -> AbortOnDropHandle<()> {
         let firewall = Arc::clone(self);
         let watching = async move {
             loop {
@@ -99,7 +128,7 @@ impl Firewall {
     }
 
     /// Blocks connections from containers to these ports, and only these.
-    pub(super) async fn close(&self, ports: BTreeSet<SocketAddr>) {
+    pub(crate) async fn close(&self, ports: BTreeSet<SocketAddr>) {
         let before = std::mem::replace(&mut *self.closed.lock(), ports.clone());
         // The first launch sets the rules. There are no containers before it.
         if before != ports && self.was_installed().await {
@@ -108,7 +137,7 @@ impl Firewall {
     }
 
     /// Lets containers connect to a port of this host.
-    pub(super) async fn open(&self, port: SocketAddr) {
+    pub(crate) async fn open(&self, port: SocketAddr) {
         let is_new = self.open.lock().insert(port);
         if is_new && self.was_installed().await {
             self.replace(true).await;
@@ -116,12 +145,12 @@ impl Firewall {
     }
 
     /// Whether this process has set the rules, or tried to.
-    pub(super) async fn was_installed(&self) -> bool {
+    pub(crate) async fn was_installed(&self) -> bool {
         self.installed.lock().await.is_some()
     }
 
     /// Sets the rules if some are missing.
-    pub(super) async fn ensure(&self) {
+    pub(crate) async fn ensure(&self) {
         let mut installed = self.installed.lock().await;
         let ensured = async {
             let table = iptables(&["-S"], &[]).await?;
@@ -204,14 +233,25 @@ impl Firewall {
                 iptables(&["-I", parent, "1"], &rule).await?;
             }
         }
+        for (table, command, rule) in
+            self.routed.iter().flat_map(|addresses| routing(&self.device, *addresses))
+        {
+            let rule: Vec<&str> = rule.split(' ').collect();
+            if iptables(&["-t", table, "-C"], &rule).await.is_err() {
+                iptables(&["-t", table, command], &rule).await?;
+            }
+        }
         let table = iptables(&["-S"], &[]).await?;
         let own = [self.forwarded(), self.received()].map(|chain| format!("-A {chain} "));
-        let own = table.lines().filter(|rule| own.iter().any(|own| rule.starts_with(own)));
+        let routed = format!(" {}+ ", self.device);
+        let own = table
+            .lines()
+            .filter(|rule| rule.contains(&routed) || own.iter().any(|own| rule.starts_with(own)));
         Ok(own.map(str::to_owned).collect())
     }
 
     /// Removes the rules, with the network.
-    pub(super) async fn remove(&self) {
+    pub(crate) async fn remove(&self) {
         *self.installed.lock().await = None;
         remove_device(&self.device).await;
     }
@@ -227,7 +267,8 @@ impl Firewall {
     /// The rules that send packets to the two chains.
     fn jumps(&self) -> [Jump; 3] {
         let own = |parent: &'static str| {
-            let rule = format!("-i {} -j {}", self.device, chain(&self.device, parent));
+            let all = if self.routed.is_some() { "+" } else { "" };
+            let rule = format!("-i {}{all} -j {}", self.device, chain(&self.device, parent));
             Jump { parent, rule }
         };
         [own(FORWARDED), own(RECEIVED), Jump { parent: FORWARD, rule: format!("-j {FORWARDED}") }]
@@ -237,6 +278,12 @@ impl Firewall {
     fn script(&self, kept: &BTreeSet<&str>, limited: bool) -> String {
         let (device, forwarded, received) = (&self.device, self.forwarded(), self.received());
         let mut rules = vec![format!("-A {forwarded} -d {LINK_LOCAL} -j REJECT")];
+        if self.routed.is_some() {
+            // Other sandboxes, and containers of Docker.
+            rules.extend(
+                ["mu+", "docker0", "br-+"].map(|other| format!("-A {forwarded} -o {other} -j REJECT")),
+            );
+        }
         let mut own: BTreeSet<String> =
             self.closed.lock().iter().filter_map(|port| close(&forwarded, port)).collect();
         own.extend(self.open.lock().iter().map(|port| open(&received, port)));
@@ -256,6 +303,25 @@ impl Firewall {
         let rules = rules.join("\n");
         format!("*filter\n:{forwarded} - [0:0]\n:{received} - [0:0]\n{rules}\nCOMMIT\n")
     }
+}
+
+/// The rules that let sandboxes reach other networks, and nobody else reach them: table, command and rule. Those that accept come
+/// last, after the operator's own.
+fn routing(device: &str, addresses: Ipv4Net) -> [(&'static str, &'static str, String); 4] {
+    [
+        (
+            "filter",
+            "-I",
+            format!("{FORWARD} -o {device}+ -m conntrack ! --ctstate RELATED,ESTABLISHED -j REJECT"),
+        ),
+        (
+            "filter",
+            "-A",
+            format!("{FORWARD} -o {device}+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"),
+        ),
+        ("filter", "-A", format!("{FORWARD} -i {device}+ -s {addresses} -j ACCEPT")),
+        ("nat", "-A", format!("POSTROUTING -s {addresses} ! -d {addresses} ! -o {device}+ -j MASQUERADE")),
+    ]
 }
 
 /// The rule that blocks the port of a node, in the form in which `iptables` lists it. Containers have no IPv6, and
@@ -314,12 +380,12 @@ impl<'a> Rules<'a> {
 }
 
 fn has_device(device: &str) -> bool {
-    Path::new("/sys/class/net").join(device).exists()
+    nix::net::if_::if_nametoindex(device) != Err(nix::errno::Errno::ENODEV)
 }
 
 /// Limits the name lookups of a container by a rule in its network namespace. dockerd answers them, with the host's
 /// CPU.
-pub(super) async fn limit_lookups(container: &ContainerInspectResponse) {
+pub(crate) async fn limit_lookups(container: &ContainerInspectResponse) {
     let Some(namespace) = container.network_settings.as_ref().and_then(|net| net.sandbox_key.as_ref()) else {
         return;
     };
@@ -342,7 +408,7 @@ pub(super) async fn limit_lookups(container: &ContainerInspectResponse) {
 }
 
 /// The addresses for `host:port` names.
-pub(super) async fn resolve(names: BTreeSet<String>) -> BTreeSet<SocketAddr> {
+pub(crate) async fn resolve(names: BTreeSet<String>) -> BTreeSet<SocketAddr> {
     let mut ports = BTreeSet::new();
     for name in names {
         match timeout(RUN_DEADLINE, lookup_host(&name)).await {
@@ -362,10 +428,17 @@ fn chain(device: &str, parent: &str) -> String {
 fn device_of<'a>(rule: &'a str, parent: &str) -> Option<&'a str> {
     let words: Vec<&str> = rule.split(' ').collect();
     let &["-A", of, "-i", device, "-j", target] = words.as_slice() else { return None };
+    let device = device.trim_end_matches('+');
     (of == parent && device.starts_with("mu") && target == chain(device, parent)).then_some(device)
 }
 
-async fn remove_device(device: &str) {
+pub(crate) async fn remove_device(device: &str) {
+    for table in ["filter", "nat"] {
+        let rules = iptables(&["-t", table, "-S"], &[]).await.unwrap_or_default();
+        for rule in rules.lines().filter(|rule| rule.contains(&format!(" {device}+ "))) {
+            let _gone = iptables(&["-t", table, "-D"], &rule.split(' ').skip(1).collect::<Vec<_>>()).await;
+        }
+    }
     for parent in [FORWARDED, RECEIVED] {
         let chain = chain(device, parent);
         // Nodes on one host may have added the rule several times.

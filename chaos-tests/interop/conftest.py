@@ -1,0 +1,16 @@
+"""Tests of real clusters with the programs of others: AWS clients, Prometheus, an ACME server. `run.sh` starts them."""
+
+import pytest
+
+from support import Cluster
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "slow: takes minutes, so only the nightly run has it")
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory):
+    """Three nodes with the default engine. Tests that use it give their functions names of their own."""
+    with Cluster(tmp_path_factory.mktemp("cluster"), config="callbacks.allow_private = true") as started:
+        yield started

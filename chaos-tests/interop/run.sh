@@ -1,0 +1,9 @@
+#!/usr/bin/env bash
+# Installs the clients and runs these tests. Arguments go to pytest: `run.sh -k lambda`, or `run.sh -m slow` for the slow ones.
+set -euo pipefail
+cd "$(dirname "$0")"
+venv=${MUSTER_INTEROP_VENV:-$HOME/.cache/muster-ci/interop}
+[ -x "$venv/bin/pip" ] || python3 -m venv "$venv"
+"$venv/bin/pip" install --quiet --disable-pip-version-check -r requirements.txt
+[ -n "${MUSTER_BIN_DIR:-}" ] || (cd ../.. && cargo build --workspace)
+PYTHONDONTWRITEBYTECODE=1 exec "$venv/bin/pytest" -p no:cacheprovider -q -rfEs -m 'not slow' "$@"

@@ -1,0 +1,73 @@
+"""Functions from other platforms, sandboxes in a whole cluster, and limits on background calls."""
+
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from support import BIN, Cluster, free_port, run, until
+
+
+def test_functions_framework_as_a_package_and_as_an_image(cluster, tmp_path):
+    (tmp_path / "requirements.txt").write_text("functions-framework==3.10.2\n")
+    (tmp_path / "main.py").write_text(
+        "import functions_framework, os\n"
+        "def web(request): return os.environ['K_SERVICE'] + request.path\n"
+        "@functions_framework.cloud_event\n"
+        "def event(event): print('got', event['type'], event.data, flush=True)\n")
+    spec = 'name = "ff"\ncommand = ["python3", "-m", "functions_framework"]\nmemory_mb = 256\nenv.FUNCTION_TARGET = "%s"\n'
+    (tmp_path / "function.toml").write_text(spec % "event" + 'events = [{ type = "order" }]')
+    cluster.cli("up", tmp_path)
+    cluster.api("POST", "/events", {"n": 1}, headers={"ce-specversion": "1.0", "ce-id": "1", "ce-source": "/shop", "ce-type": "order"})
+    until(lambda: "got order {'n': 1}" in cluster.cli("logs", "ff"))
+    if cluster.engine != "sandbox":
+        pytest.skip("images need sandboxes")
+    (tmp_path / "function.toml").write_text(spec % "web")
+    cluster.cli(*cluster.cli("build", tmp_path).split()[1:])
+    until(lambda: cluster.http("GET", "/function/ff/path").text == "ff/path")
+
+
+def test_a_sandbox_outlives_its_node_but_not_its_cluster(tmp_path):
+    with Cluster(tmp_path, nodes=1) as cluster:
+        if cluster.engine != "sandbox":
+            pytest.skip("this host allows no sandboxes")
+        cluster.script("count", f"echo >>/tmp/calls; wc -l </tmp/calls # {tmp_path}", scaling={"max": 1})
+        assert cluster.api("GET", "/function/count") == 1
+        cluster.dev("kill", 1), cluster.dev("up")
+        assert cluster.api("GET", "/function/count") == 2
+        cluster.dev("kill", 1)
+    assert str(tmp_path) not in run("ps", "-eww", "-o", "args")
+
+
+def test_sandboxes_without_root_say_what_they_lack():
+    if os.geteuid() != 0 or os.system("setpriv --reuid 65534 unshare --user --map-root-user --mount true"):
+        pytest.skip("this needs root, and user namespaces for others")
+    with tempfile.TemporaryDirectory() as name:
+        folder, base = Path(name), free_port([1, 1001])
+        for program in ("muster", "muster-node", "muster-adapter"):
+            shutil.copy(BIN / program, folder)
+        os.chown(folder, 65534, 65534)
+        env = {"HOME": name, "PATH": f"{name}:/usr/bin:/bin", "MUSTER_LOCAL_DIR": f"{name}/state", "MUSTER_BIN_DIR": name}
+        shell = lambda script: run("bash", "-ec", script, env=env, cwd=folder, user=65534, group=65534, extra_groups=[])
+        try:
+            shell(f"muster dev up --nodes 1 --engine sandbox --port-base {base}")
+            assert "share the host's network" in shell(". state/env; muster nodes 2>&1")
+            shell(f"muster new f --lang shell; printf '#!/bin/sh\\ntest -e {name}/state || echo hidden' >f/handler.sh")
+            for deploy in ("muster up f", "$(muster build f)"):
+                assert shell(f". state/env; {deploy} >&2; muster invoke f") == "hidden\n"
+        finally:
+            shell("muster dev wipe")
+
+
+def test_background_calls_have_their_own_concurrency_and_age(cluster):
+    send = lambda name: cluster.http("POST", f"/async-function/{name}").headers["Location"]
+    cluster.script("narrow", "test -n \"$(cat)\" || sleep 30", concurrency=4, background={"concurrency": 1})
+    calls = [send("narrow") for _ in range(3)]
+    assert cluster.http("POST", "/function/narrow", data="now", headers={"Idempotency-Key": "k"}).ok
+    assert [cluster.api("GET", call)["state"] for call in calls] == ["running", "queued", "queued"]
+    cluster.cli("cancel", "narrow")
+    cluster.script("aging", "false", background={"max_age_ms": 100_000}, retry={"min_wait_ms": 200_000})
+    call = send("aging")
+    until(lambda: cluster.api("GET", call)["state"] == "dead")

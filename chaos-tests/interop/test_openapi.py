@@ -1,0 +1,25 @@
+"""The OpenAPI document, with a generator of clients and with a fuzzer."""
+
+import sys
+
+from support import Cluster, run, tool
+
+
+def test_a_generated_client_works(cluster, tmp_path):
+    (tmp_path / "config.yml").write_text("post_hooks: []")
+    run(tool("openapi-python-client"), "generate", "--url", cluster.url() + "/openapi.json", "--meta=none", "--config=config.yml",
+        "--fail-on-warning", cwd=tmp_path)
+    run(sys.executable, "-c", f"""if True:
+        from muster_client import AuthenticatedClient, models
+        from muster_client.api.administration import delete_function, get_function, put_function
+        client = AuthenticatedClient("{cluster.url()}", "{cluster.key}")
+        put_function.sync("generated", client=client, body=models.FunctionSpec(command=["true"], memory_mb=64))
+        assert get_function.sync("generated", client=client).spec.memory_mb == 64
+        delete_function.sync("generated", client=client)
+        assert get_function.sync("generated", client=client).status == 404""", cwd=tmp_path)
+
+
+def test_schemathesis_finds_nothing(tmp_path):
+    with Cluster(tmp_path, nodes=1) as cluster:
+        run(tool("schemathesis"), "run", cluster.url() + "/openapi.json", "-H", f"Authorization: Bearer {cluster.key}",
+            "--max-examples=10", "--generation-deterministic", "--no-color", cwd=tmp_path)

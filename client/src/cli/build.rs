@@ -1,0 +1,67 @@
+//! `muster build`: from a function's folder to an image, without a container tool.
+
+use std::fs::{self, File};
+use std::io::BufWriter;
+use std::path::PathBuf;
+
+use muster_client::api::Protocol;
+
+use super::failure::{Failure, chain};
+use super::output::{Output, note};
+use super::project::{self, BUILD_DIR, Project};
+use super::shell::quoted;
+
+/// Build a container image of the function in a folder, without Docker
+///
+/// The image has the function, its dependencies and this machine's interpreter. So it runs on nodes that have no interpreter,
+/// and in any container engine.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  muster build hello")]
+pub(super) struct Arguments {
+    /// Folder with a `function.toml` that has a `command`
+    #[arg(default_value = ".", value_name = "DIR")]
+    dir: PathBuf,
+    /// The name of the image [default: muster/FUNCTION:latest]
+    #[arg(long, short, value_name = "NAME")]
+    tag: Option<String>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Failure> {
+    let dir = project::folder(&arguments.dir)?;
+    let Project { name, mut spec, files } = Project::build(&dir).await?;
+    let Some((files, command)) = files.zip(spec.command.take()) else {
+        return Err(Failure::Usage("the function has an `image` already: `muster up` deploys it".into()));
+    };
+    let image = arguments.tag.unwrap_or_else(|| format!("muster/{}:latest", name.to_lowercase()));
+    let protocol = match spec.protocol {
+        Protocol::Stdio => Some("stdio"),
+        Protocol::Lines => Some("lines"),
+        Protocol::Http | Protocol::H2c | Protocol::Lambda => None,
+    };
+    if protocol.is_some() {
+        // The adapter is in the image, so the cluster sees a server.
+        spec.protocol = Protocol::Http;
+        spec.env.insert("MUSTER_CONCURRENCY".into(), spec.concurrency.to_string());
+        spec.env.insert("MUSTER_TIMEOUT_MS".into(), spec.timeout_ms.to_string());
+    }
+    spec.image = Some(image.clone());
+
+    let [archive, file] = ["image.tar", "image.toml"].map(|name| arguments.dir.join(BUILD_DIR).join(name));
+    fs::create_dir_all(dir.join(BUILD_DIR)).map_err(cannot)?;
+    let package = tempfile::NamedTempFile::new().map_err(cannot)?;
+    files.pack(package.as_file())?;
+    let to = BufWriter::new(File::create(&archive).map_err(cannot)?);
+    muster_engine::build_image(&image, package.path(), &command, protocol, to).map_err(cannot)?;
+    fs::write(&file, format!("name = {name:?}\n{}", toml::to_string(&spec).map_err(cannot)?))
+        .map_err(cannot)?;
+    note(&format!("the image `{image}` is built. This deploys it:"));
+    let built = serde_json::json!({ "image": image, "archive": archive, "file": file });
+    output.show(&built, || {
+        format!("muster deploy -f {} --image-archive {} --wait", quoted(&file), quoted(&archive))
+    })
+}
+
+fn cannot(error: impl std::error::Error + 'static) -> Failure {
+    Failure::failed(format!("cannot build the image: {}", chain(&error)))
+}

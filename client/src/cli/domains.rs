@@ -1,0 +1,34 @@
+//! `muster domains`: host names, their routes and their certificates.
+
+use muster_client::api::Domain;
+
+use super::Context;
+use super::failure::{Doing, Failure};
+use super::human::moment_or_none;
+use super::output::{Table, note};
+
+/// List host names with their routes and certificates
+#[derive(clap::Args)]
+#[command(after_help = "A function gets a host name with `[[routes]]` in its file.")]
+pub(super) struct Arguments {}
+
+pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> {
+    let domains = context.client.domains().await.doing("list the host names")?;
+    context.output.list(&domains, "host names", || table(&domains))?;
+    for Domain { host, problem, next_order_at, .. } in &domains {
+        if let Some(problem) = problem {
+            note(&format!("{host}: {problem}. Next attempt: {}", moment_or_none(next_order_at.as_ref())));
+        }
+    }
+    Ok(())
+}
+
+fn table(domains: &[Domain]) -> Table {
+    let mut table = Table::new(&["HOST", "PATH", "FUNCTION", "CERTIFICATE EXPIRES"]);
+    for Domain { host, routes, expires_at, .. } in domains {
+        for (path, function) in routes.clone().into_iter().chain(routes.is_empty().then(Default::default)) {
+            table.row([host.clone(), path, function, moment_or_none(expires_at.as_ref())]);
+        }
+    }
+    table
+}

@@ -1,0 +1,12 @@
+# The image of a node, for compose.yaml and kubernetes.yaml. Build it in a folder with the three programs:
+#
+#     docker build -t muster/node:0.1.0 -f deploy/container/Dockerfile FOLDER
+ARG BASE=debian:bookworm-slim
+FROM ${BASE}
+# Functions with a `command` use the interpreters of this image. tini reaps the sandboxes that have ended.
+ARG PACKAGES="ca-certificates iptables python3 tini"
+RUN dpkg -s $PACKAGES >/dev/null 2>&1 \
+    || { apt-get update && apt-get install -y --no-install-recommends $PACKAGES && rm -rf /var/lib/apt/lists/*; }
+COPY muster-node muster-adapter muster /usr/bin/
+ENTRYPOINT ["tini", "--", "muster-node"]
+CMD ["--config", "/etc/muster/node.toml"]

@@ -1,0 +1,95 @@
+# For one cluster. docs/OPERATIONS.md explains the metrics.
+groups:
+  - name: muster
+    rules:
+      - alert: MusterNodeDown
+        expr: up{job="muster"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.instance }} does not answer. Read its log."
+
+      - alert: MusterNoQuorum
+        expr: absent(muster_quorum == 1)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node has a majority, so no function can be called. Start the missing nodes."
+
+      - alert: MusterNodeCutOff
+        expr: muster_quorum == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.instance }} does not reach a majority. Check the peer port."
+
+      - alert: MusterFrequentElections
+        expr: max(changes(muster_raft_term[15m])) > 4
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "The leader changes often. Check disks, network and processor load."
+
+      - alert: MusterNodeBehind
+        expr: scalar(max(muster_raft_applied_index offset 2m)) > muster_raft_applied_index
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.instance }} is more than two minutes behind. Check its disk."
+
+      - alert: MusterDiskNearlyFull
+        expr: muster_disk_free_bytes < 2 * muster_disk_reserved_bytes
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.instance }} will soon refuse packages. Free disk space."
+
+      - alert: MusterFunctionFailing
+        expr: sum by (function) (rate(muster_function_invocations_total{code=~"5.."}[5m]))
+          > 0.05 * sum by (function) (rate(muster_function_invocations_total[5m]))
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "More than 5 % of the calls of {{ $labels.function }} fail. Run `muster logs`."
+
+      - alert: MusterRequestsWaiting
+        expr: sum by (function) (muster_function_requests_waiting) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests keep waiting for {{ $labels.function }}. Run `muster decisions`."
+
+      - alert: MusterCallsLate
+        expr: max(muster_calls_late_seconds) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Background calls wait for more than ten minutes. Run `muster calls`."
+
+      - alert: MusterNewDeadLetters
+        expr: max(muster_calls_dead) > max(muster_calls_dead offset 30m)
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "Background calls have failed for good. Run `muster calls --dead`."
+
+      - alert: MusterCertificateNotIssued
+        expr: max(muster_certificates_failing) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate cannot be ordered or renewed. Run `muster domains`."
+
+      - alert: MusterCertificateExpiring
+        expr: min(muster_certificate_expiry_timestamp_seconds) - time() < 86400
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A certificate expires within a day. Run `muster domains`."
+
+      - alert: MusterTelemetryDropped
+        expr: rate(muster_traces_dropped_total[10m]) + rate(muster_log_lines_dropped_total[10m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.instance }} cannot deliver traces or logs. Read its log."

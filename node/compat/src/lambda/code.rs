@@ -1,0 +1,119 @@
+//! Turns the zip file of a Lambda function into a package.
+
+use std::io::{self, Cursor, Read};
+use std::sync::Arc;
+
+use data_encoding::BASE64;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use http::Method;
+use ring::digest;
+use serde::Deserialize;
+use tar::{EntryType, Header};
+use zip::ZipArchive;
+
+use super::Call;
+use super::signature::sha256;
+use crate::client::Refusal;
+
+/// The limits of AWS.
+pub(super) const ZIP_MAX_BYTES: usize = 50 << 20;
+pub(super) const UNZIPPED_MAX_BYTES: u64 = 250 << 20;
+const LINK_MAX_BYTES: u64 = 4096;
+/// What an entry takes in a tar file besides its content.
+const ENTRY_BYTES: u64 = 512;
+
+/// Where a request has the code.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Source {
+    pub(super) zip_file: Option<String>,
+    pub(super) image_uri: Option<String>,
+}
+
+pub(super) enum Code {
+    Image(String),
+    /// The hash in base64 and the size are those of the zip file.
+    Zip {
+        package: String,
+        sha256: String,
+        bytes: usize,
+    },
+}
+
+/// Parses a request that may be large because of its zip file. Millions of small values would take many times their size.
+pub(super) fn parse_around_zip<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
+    const VALUES_MAX: usize = 32_000;
+    match body.iter().filter(|byte| **byte == b',').count() {
+        ..VALUES_MAX => crate::client::parse(body),
+        _ => Err(Refusal::invalid("the request has too many fields")),
+    }
+}
+
+/// Uploads the code, if it is a zip file.
+pub(super) async fn store(call: &Call, source: Source) -> Result<Code, Refusal> {
+    let encoded = match (source.zip_file, source.image_uri) {
+        (None, Some(image)) => return Ok(Code::Image(image)),
+        (Some(encoded), None) => encoded,
+        _ => {
+            return Err(Refusal::invalid(
+                "give either `ZipFile` or `ImageUri`. Muster does not read code from S3",
+            ));
+        }
+    };
+    // Refuses callers who may not deploy, before the work begins.
+    call.client.send(Method::GET, "/v1/packages", ()).await?;
+    let turn = Arc::clone(&call.conversions).acquire_owned().await.map_err(Refusal::internal)?;
+    let convert = move || {
+        let zip = BASE64.decode(encoded.as_bytes()).map_err(io::Error::other)?;
+        drop(encoded);
+        let file = repack(&zip)?;
+        let of_zip = BASE64.encode(digest::digest(&digest::SHA256, &zip).as_ref());
+        io::Result::Ok((format!("sha256:{}", sha256(&file)), file, of_zip, zip.len(), turn))
+    };
+    let converted = tokio::task::spawn_blocking(convert).await.map_err(Refusal::internal)?;
+    let (package, file, sha256, bytes, _turn) =
+        converted.map_err(|error| Refusal::invalid(format!("cannot unzip `ZipFile`: {error}")))?;
+    call.client.send(Method::PUT, &format!("/v1/packages/{package}"), file).await?;
+    Ok(Code::Zip { package, sha256, bytes })
+}
+
+/// The files of a zip archive as a compressed tar archive.
+fn repack(zip: &[u8]) -> io::Result<Vec<u8>> {
+    let mut zip = ZipArchive::new(Cursor::new(zip))?;
+    if zip.is_empty() {
+        return Err(io::Error::other("it has no files"));
+    }
+    let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
+    let mut left = UNZIPPED_MAX_BYTES;
+    for index in 0..zip.len() {
+        let mut entry = zip.by_index(index)?;
+        // Some tools on Windows write backslashes.
+        let name = String::from_utf8_lossy(entry.name_raw()).replace('\\', "/");
+        let (path, size) = (name.trim_start_matches('/'), entry.size());
+        let too_large = || io::Error::other(format!("its files have more than {UNZIPPED_MAX_BYTES} bytes"));
+        left = left.checked_sub(size.saturating_add(ENTRY_BYTES)).ok_or_else(too_large)?;
+        let mut header = Header::new_gnu();
+        // Many tools do not record modes, and `bootstrap` must be executable.
+        header.set_mode(0o755);
+        header.set_size(0);
+        if entry.is_symlink() {
+            header.set_entry_type(EntryType::Symlink);
+            tar.append_link(&mut header, path, io::read_to_string(entry.take(LINK_MAX_BYTES))?)?;
+        } else if name.ends_with('/') {
+            header.set_entry_type(EntryType::Directory);
+            tar.append_data(&mut header, format!("./{path}"), io::empty())?;
+        } else {
+            header.set_size(size);
+            let mut content = (&mut entry).take(size);
+            tar.append_data(&mut header, path, &mut content)?;
+            // The read at the end also compares the checksum.
+            if content.limit() > 0 || entry.read(&mut [0])? > 0 {
+                return Err(io::Error::other(format!(
+                    "`{path}` does not have the size that the archive states"
+                )));
+            }
+        }
+    }
+    tar.into_inner()?.finish()
+}

@@ -1,0 +1,286 @@
+//! Translates a deployment of OpenFaaS into a function's spec, and back.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use jiff::SignedDuration;
+use muster_api::{Function, FunctionSpec, Retry, Scaling, Schedule};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::NAMESPACE;
+use crate::client::Refusal;
+
+/// The annotation that keeps [`Verbatim`].
+const VERBATIM: &str = "com.muster.openfaas";
+/// The label or annotation that lets anyone call a function.
+const PUBLIC: &str = "com.muster.public";
+/// The topic of the cron connector, and the name of the schedule that replaces it.
+const CRON: &str = "cron-function";
+/// The variable in which the watchdog finds the program.
+const PROCESS: &str = "fprocess";
+/// OpenFaaS has no limit by default, and Muster needs one.
+const MEMORY_MB: u32 = 256;
+
+type Texts = BTreeMap<String, String>;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Deployment {
+    pub(super) service: String,
+    image: String,
+    env_process: Option<String>,
+    env_vars: Option<Texts>,
+    secrets: Option<Vec<String>>,
+    labels: Option<Texts>,
+    annotations: Option<Texts>,
+    #[serde(flatten)]
+    verbatim: Verbatim,
+}
+
+/// Fields that the status repeats as the client wrote them.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Verbatim {
+    constraints: Option<Vec<String>>,
+    limits: Option<Texts>,
+    requests: Option<Texts>,
+}
+
+impl Deployment {
+    pub(super) fn check_secrets(&self, exists: impl Fn(&str) -> bool) -> Result<(), Refusal> {
+        match self.secrets.iter().flatten().find(|name| !exists(name)) {
+            Some(name) => Err(Refusal::invalid(format!(
+                "there is no secret `{name}`: run `faas-cli secret create {name}`"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn new_spec(&self) -> Result<FunctionSpec, Refusal> {
+        let mut spec = FunctionSpec::default();
+        self.apply(&mut spec).map(|()| spec)
+    }
+
+    /// Sets what OpenFaaS knows of, with its defaults. Other settings, such as routes, stay.
+    pub(super) fn apply(&self, spec: &mut FunctionSpec) -> Result<(), Refusal> {
+        let [mut env, labels, mut annotations] =
+            [&self.env_vars, &self.labels, &self.annotations].map(|texts| texts.clone().unwrap_or_default());
+        if spec.image.as_ref() != Some(&self.image) {
+            (spec.image, spec.command, spec.package) = (Some(self.image.clone()), None, None);
+        }
+        env.extend(
+            self.env_process
+                .clone()
+                .filter(|process| !process.is_empty())
+                .map(|process| (PROCESS.into(), process)),
+        );
+        spec.port = setting(&env, "PORT", number)?.unwrap_or(8080);
+        env.remove("PORT");
+        spec.secrets = self.secrets.clone().unwrap_or_default();
+        spec.memory_mb = self.resource("memory", f64::from(1 << 20))?.unwrap_or(MEMORY_MB);
+        spec.cpu_millis = self.resource("cpu", 0.001)?.unwrap_or(1000);
+        let timeouts = [setting(&env, "exec_timeout", millis)?, setting(&env, "write_timeout", millis)?];
+        spec.timeout_ms = timeouts.into_iter().flatten().find(|ms| *ms > 0).unwrap_or(60_000);
+
+        let by_capacity = labels.get("com.openfaas.scale.type").is_some_and(|kind| kind == "capacity");
+        let target = setting(&labels, "com.openfaas.scale.target", number)?.filter(|_| by_capacity);
+        spec.concurrency =
+            setting(&env, "max_inflight", number)?.filter(|max| *max > 0).or(target).unwrap_or(50);
+        spec.scaling = scaling(&labels, &spec.scaling)?;
+        let is_probed = annotations.keys().any(|name| name.starts_with("com.openfaas.ready.http."));
+        let path = |kind| annotations.get(&format!("com.openfaas.{kind}.http.path")).cloned();
+        spec.readiness_path =
+            path("ready").or_else(|| is_probed.then(|| "/_/ready".into())).or_else(|| path("health"));
+        spec.retry = retry(&annotations)?;
+        spec.schedules.retain(|schedule| schedule.name != CRON);
+        spec.schedules.extend(schedule(&annotations)?);
+
+        let was_labelled = spec.labels.contains_key(PUBLIC) || spec.annotations.contains_key(PUBLIC);
+        let public = setting(&labels, PUBLIC, switch)?.or(setting(&annotations, PUBLIC, switch)?);
+        spec.public = public.unwrap_or(spec.public && !was_labelled);
+        annotations.insert(VERBATIM.into(), json!(self.verbatim).to_string());
+        (spec.env, spec.labels, spec.annotations) = (env, labels, annotations);
+        Ok(())
+    }
+
+    /// The limit, or else the request, in multiples of `unit`.
+    #[expect(clippy::cast_possible_truncation, reason = "the cast saturates, and the API checks the range")]
+    fn resource(&self, name: &str, unit: f64) -> Result<Option<u32>, Refusal> {
+        let given = [&self.verbatim.limits, &self.verbatim.requests].into_iter().flatten();
+        let first =
+            given.filter_map(|texts| setting(texts, name, quantity).transpose()).next().transpose()?;
+        Ok(first.map(|amount| (amount / unit).round() as u32))
+    }
+}
+
+fn scaling(labels: &Texts, before: &Scaling) -> Result<Scaling, Refusal> {
+    let min = setting(labels, "com.openfaas.scale.min", number)?.unwrap_or(1);
+    let to_zero = setting(labels, "com.openfaas.scale.zero", switch)?.unwrap_or(false);
+    Ok(Scaling {
+        min: if to_zero { 0 } else { min },
+        max: setting(labels, "com.openfaas.scale.max", number)?.unwrap_or(min.max(20)),
+        target_utilization: setting(labels, "com.openfaas.scale.target-proportion", number)?.unwrap_or(0.9),
+        keep_alive_ms: setting(labels, "com.openfaas.scale.zero-duration", millis)?.unwrap_or(900_000).into(),
+        ..*before
+    })
+}
+
+fn retry(annotations: &Texts) -> Result<Retry, Refusal> {
+    let default = Retry::default();
+    let min_wait_ms =
+        setting(annotations, "com.openfaas.retry.min_wait", millis)?.unwrap_or(default.min_wait_ms);
+    let max_wait_ms = setting(annotations, "com.openfaas.retry.max_wait", millis)?;
+    Ok(Retry {
+        attempts: setting(annotations, "com.openfaas.retry.attempts", number)?
+            .unwrap_or(default.attempts)
+            .max(1),
+        min_wait_ms,
+        max_wait_ms: max_wait_ms.unwrap_or(default.max_wait_ms.max(min_wait_ms)),
+    })
+}
+
+fn schedule(annotations: &Texts) -> Result<Option<Schedule>, Refusal> {
+    let is_cron =
+        annotations.get("topic").is_some_and(|topics| topics.split(',').any(|topic| topic.trim() == CRON));
+    let Some(text) = annotations.get("schedule").filter(|_| is_cron) else { return Ok(None) };
+    let zoned = text.trim_start_matches("CRON_").strip_prefix("TZ=").and_then(|rest| rest.split_once(' '));
+    let (time_zone, pattern) = zoned.unwrap_or(("UTC", text));
+    let cron = match pattern.strip_prefix("@every ") {
+        Some(period) => millis(period).and_then(every).ok_or_else(|| {
+            Refusal::invalid(format!(
+                "`schedule`: `{period}` does not divide a minute, an hour or a day: use five fields"
+            ))
+        })?,
+        None => pattern.replace("@midnight", "@daily"),
+    };
+    let schedule = json!({ "name": CRON, "cron": cron, "time_zone": time_zone, "overlap": "allow" });
+    serde_json::from_value(schedule).map_err(Refusal::internal)
+}
+
+/// The cron pattern that is due once in each period.
+fn every(period_ms: u64) -> Option<String> {
+    [
+        (86_400_000, 1, "0 0 * * *"),
+        (3_600_000, 24, "0 */N * * *"),
+        (60_000, 60, "*/N * * * *"),
+        (1000, 60, "*/N * * * * *"),
+    ]
+    .into_iter()
+    .find(|(unit, whole, _)| period_ms.is_multiple_of(*unit) && u64::is_multiple_of(*whole, period_ms / unit))
+    .map(|(unit, _, pattern)| pattern.replace('N', &(period_ms / unit).to_string()))
+}
+
+fn setting<T>(texts: &Texts, name: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Refusal> {
+    let text = texts.get(name).map(|text| text.trim()).filter(|text| !text.is_empty());
+    let invalid = |text| Refusal::invalid(format!("`{text}` is not a valid value for `{name}`"));
+    text.map(|text| parse(text).ok_or_else(|| invalid(text))).transpose()
+}
+
+fn number<T: FromStr>(text: &str) -> Option<T> {
+    text.parse().ok()
+}
+
+fn switch(text: &str) -> Option<bool> {
+    text.to_ascii_lowercase().replace('1', "true").replace('0', "false").parse().ok()
+}
+
+/// A duration as Go writes it, such as `1m30s`, or a number of seconds.
+fn millis(text: &str) -> Option<u64> {
+    let duration = number(text).map(SignedDuration::from_secs).or_else(|| text.parse().ok())?;
+    duration.as_millis().try_into().ok()
+}
+
+/// A quantity as Kubernetes writes it, such as `64Mi` or `100m`.
+fn quantity(text: &str) -> Option<f64> {
+    let digits = text.trim_end_matches(char::is_alphabetic);
+    let factor = match &text[digits.len()..] {
+        "m" => 1e-3,
+        "" => 1.0,
+        "k" => 1e3,
+        "M" => 1e6,
+        "G" => 1e9,
+        "Ki" => f64::from(1 << 10),
+        "Mi" => f64::from(1 << 20),
+        "Gi" => f64::from(1 << 30),
+        _ => return None,
+    };
+    number::<f64>(digits).map(|amount| amount * factor)
+}
+
+/// A function as OpenFaaS lists it.
+pub(super) fn status(function: &Function, counts: &BTreeMap<String, u64>) -> Value {
+    let Function { name, spec, instances, .. } = function;
+    let (mut env, mut annotations) = (spec.env.clone(), spec.annotations.clone());
+    let verbatim = annotations.remove(VERBATIM).and_then(|text| serde_json::from_str(&text).ok());
+    let Verbatim { constraints, limits, requests } = verbatim.unwrap_or_default();
+    let enforced =
+        [("memory".into(), format!("{}Mi", spec.memory_mb)), ("cpu".into(), format!("{}m", spec.cpu_millis))];
+    json!({
+        "name": name,
+        "namespace": NAMESPACE,
+        "image": spec.image.as_deref().unwrap_or_default(),
+        "envProcess": env.remove(PROCESS).unwrap_or_default(),
+        "envVars": env,
+        "secrets": spec.secrets,
+        "labels": spec.labels,
+        "annotations": annotations,
+        "constraints": constraints,
+        "limits": limits.unwrap_or_else(|| enforced.into()),
+        "requests": requests,
+        "readOnlyRootFilesystem": true,
+        "invocationCount": counts.get(name).unwrap_or(&0),
+        "replicas": spec.scaling.min.max(instances.ready + instances.launching),
+        "availableReplicas": instances.ready,
+        "createdAt": function.created_at,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn deployment(mut fields: Value) -> Deployment {
+        (fields["service"], fields["image"]) = (json!("f"), json!("r/f:1"));
+        serde_json::from_value(fields).unwrap()
+    }
+
+    #[test]
+    fn settings_of_openfaas_become_fields_of_the_spec() {
+        let cron = |text| json!({ "annotations": { "topic": "a, cron-function", "schedule": text } });
+        for (fields, pointer, expected) in [
+            (json!({ "labels": null }), "/scaling/min", json!(1)),
+            (json!({ "labels": { "com.openfaas.scale.zero": "True" } }), "/scaling/min", json!(0)),
+            (
+                json!({ "limits": { "memory": "1Gi" }, "requests": { "memory": "1Mi" } }),
+                "/memory_mb",
+                json!(1024),
+            ),
+            (json!({ "limits": { "cpu": "" }, "requests": { "cpu": "0.5" } }), "/cpu_millis", json!(500)),
+            (json!({ "limits": { "cpu": "100m" } }), "/cpu_millis", json!(100)),
+            (json!({ "envVars": { "exec_timeout": "1m30s" } }), "/timeout_ms", json!(90_000)),
+            (
+                json!({ "envVars": { "exec_timeout": "0s", "write_timeout": "5" } }),
+                "/timeout_ms",
+                json!(5_000),
+            ),
+            (json!({ "envVars": { "max_inflight": "2" } }), "/concurrency", json!(2)),
+            (cron("@every 5m"), "/schedules/0/cron", json!("*/5 * * * *")),
+            (cron("CRON_TZ=Asia/Tokyo 0 6 * * *"), "/schedules/0/time_zone", json!("Asia/Tokyo")),
+        ] {
+            let spec = json!(deployment(fields.clone()).new_spec().unwrap());
+            assert_eq!(spec.pointer(pointer), Some(&expected), "{fields}");
+        }
+        for fields in [cron("@every 7m"), cron("@every 0s"), json!({ "limits": { "memory": "lots" } })] {
+            assert!(deployment(fields.clone()).new_spec().is_err(), "{fields}");
+        }
+    }
+
+    #[test]
+    fn a_function_is_private_again_without_its_label() {
+        let mut spec = deployment(json!({ "labels": { PUBLIC: "true" } })).new_spec().unwrap();
+        assert!(spec.public);
+        deployment(json!({})).apply(&mut spec).unwrap();
+        assert!(!spec.public);
+    }
+}

@@ -1,0 +1,150 @@
+//! The folder of one sandbox. Through it, every run of the node finds the sandbox, without relying on a process id.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_sandbox::{CONTROL, ENDED, Ended, OUTPUTS, Request};
+use nix::sys::stat::Mode;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::net::unix::pipe;
+use tokio::time::{sleep, timeout};
+
+use super::cgroups::Cgroups;
+use super::store::Key;
+use super::{STEP_LIMIT, blocking, random};
+use crate::logs::Origin;
+
+/// The number is the version of the format of the folders in it.
+const PARENT: &str = "sandboxes-1";
+const CGROUPS: &str = "cgroups.json";
+const OCCUPANT: &str = "instance.json";
+/// Exists while the instance may be paused.
+const PAUSED: &str = "paused";
+const REMOVE_PAUSE: Duration = Duration::from_millis(5);
+
+/// Stdout and stderr.
+pub(super) type Outputs = [pipe::Receiver; 2];
+
+#[derive(Clone, Debug)]
+pub(super) struct Folder {
+    pub(super) path: PathBuf,
+    pub(super) cgroups: Cgroups,
+}
+
+/// The instance in a sandbox.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Occupant {
+    pub(super) origin: Origin,
+    pub(super) address: SocketAddr,
+    pub(super) image: Option<Key>,
+}
+
+impl Folder {
+    /// The sandboxes of an engine. Creates the engine's folder if there is none.
+    pub(super) fn all(engine: &Path) -> io::Result<Vec<Folder>> {
+        DirBuilder::new().recursive(true).mode(0o700).create(engine.join(PARENT))?;
+        let open = |path: PathBuf| Folder { cgroups: read(&path.join(CGROUPS)).unwrap_or_default(), path };
+        fs::read_dir(engine.join(PARENT))?.map(|entry| Ok(open(entry?.path()))).collect()
+    }
+
+    /// A place for a new sandbox.
+    pub(super) fn new(engine: &Path, cgroups: &Cgroups) -> Folder {
+        let name = format!("{:08x}{:08x}", random(), random());
+        Folder { path: engine.join(PARENT).join(&name), cgroups: cgroups.child(&name) }
+    }
+
+    pub(super) fn create(&self) -> io::Result<()> {
+        fs::create_dir(&self.path)?;
+        fs::write(self.path.join(CGROUPS), json!(self.cgroups).to_string())?;
+        for pipe in OUTPUTS.map(|name| self.path.join(name)) {
+            nix::unistd::mkfifo(&pipe, Mode::empty())?;
+            // So that the function can open `/dev/stdout`. Other users cannot enter the folder above.
+            fs::set_permissions(pipe, Permissions::from_mode(0o622))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn occupant(&self) -> Option<Occupant> {
+        read(&self.path.join(OCCUPANT))
+    }
+
+    pub(super) fn occupy(&self, occupant: &Occupant) -> io::Result<()> {
+        fs::write(self.path.join(OCCUPANT), json!(occupant).to_string())
+    }
+
+    pub(super) fn ended(&self) -> Ended {
+        read(&self.path.join(ENDED)).unwrap_or_default()
+    }
+
+    pub(super) fn paused_marker(&self) -> PathBuf {
+        self.path.join(PAUSED)
+    }
+
+    pub(super) fn outputs(&self) -> io::Result<Outputs> {
+        // A pipe reports its end only after it has had a writer.
+        self.pipes().map(|(outputs, _writers)| outputs)
+    }
+
+    /// Both ends of stdout and stderr.
+    pub(super) fn pipes(&self) -> io::Result<(Outputs, [File; 2])> {
+        let paths = OUTPUTS.map(|name| self.path.join(name));
+        let [stdout, stderr] = paths.each_ref().map(|path| pipe::OpenOptions::new().open_receiver(path));
+        let readers = [stdout?, stderr?];
+        let [stdout, stderr] = paths.map(|path| File::options().write(true).open(path));
+        Ok((readers, [stdout?, stderr?]))
+    }
+
+    /// Returns the answer of the sandbox's first process. It is empty if the sandbox has ended.
+    pub(super) async fn ask(&self, request: Request) -> io::Result<String> {
+        let mut answer = String::new();
+        let exchange = async {
+            // The path of a socket can have only 107 bytes.
+            let folder = File::open(&self.path)?;
+            let mut socket =
+                UnixStream::connect(format!("/proc/self/fd/{}/{CONTROL}", folder.as_raw_fd())).await?;
+            socket.write_all(format!("{}\n", json!(request)).as_bytes()).await?;
+            socket.read_to_string(&mut answer).await
+        };
+        use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound};
+        match timeout(STEP_LIMIT, exchange).await? {
+            Err(error)
+                if !matches!(error.kind(), BrokenPipe | ConnectionRefused | ConnectionReset | NotFound) =>
+            {
+                Err(error)
+            }
+            _ => Ok(answer),
+        }
+    }
+
+    /// Kills the sandbox, and removes its cgroups and this folder. After a failure, the next start of the node tries again.
+    pub(super) async fn remove(&self) {
+        let removing = async {
+            self.ask(Request::Kill).await?;
+            loop {
+                let Folder { path, cgroups } = self.clone();
+                match blocking(move || cgroups.remove().and_then(|()| fs::remove_dir_all(path))).await {
+                    Err(error) if error.kind() == ErrorKind::ResourceBusy => sleep(REMOVE_PAUSE).await,
+                    Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+                    removed => return removed,
+                }
+            }
+        };
+        if let Err(error) = timeout(STEP_LIMIT, removing).await.unwrap_or_else(|elapsed| Err(elapsed.into()))
+        {
+            tracing::warn!(folder = %self.path.display(), %error, "a sandbox cannot be removed");
+        }
+    }
+}
+
+pub(super) fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok()
+}

@@ -1,0 +1,237 @@
+//! Finds out which protections this host allows, and prepares sandboxes with them.
+
+use std::fs::{File, Permissions};
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_sandbox::{Failure, Plan, Setup};
+use parking_lot::Mutex;
+use rustix::fs::{MemfdFlags, SealFlags};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{sleep, timeout};
+
+use super::cgroups::Cgroups;
+use super::folder::{Folder, Outputs};
+use super::network::{self, Network};
+use super::{STEP_LIMIT, SandboxSettings, blocking, random, refused};
+use crate::error::EngineError;
+
+/// Each sandbox has a user of its own on the host, from this number on. systemd leaves this range unused.
+const FIRST_USER: u32 = 0x7000_0000;
+/// Attempts to prepare a sandbox. Its random address may be taken.
+const ATTEMPTS: usize = 5;
+/// Sandboxes that are built at the same time. More would only wait for locks in the kernel.
+const BUILDING_MAX: usize = 8;
+/// A used sandbox is replaced after this time, so that the work does not slow down the cold start.
+const REPLACE_AFTER: Duration = Duration::from_millis(30);
+
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) settings: SandboxSettings,
+    pub(super) network: Option<Network>,
+    pub(super) limitations: Vec<String>,
+    cgroups: Cgroups,
+    /// A sealed copy of the program, if the node is not root. Functions have the node's user then, who may own the file.
+    copy: Option<File>,
+    prepared: Mutex<Vec<Prepared>>,
+    taken: Notify,
+    building: Semaphore,
+}
+
+/// A sandbox that waits for its plan. It ends when this is dropped, also with the node.
+#[derive(Debug)]
+pub(super) struct Prepared {
+    pub(super) folder: Folder,
+    pub(super) outputs: Outputs,
+    /// `None` in the host's network.
+    pub(super) address: Option<Ipv4Addr>,
+    socket: UnixStream,
+}
+
+impl Host {
+    pub(super) async fn examine(settings: &SandboxSettings) -> io::Result<Host> {
+        let is_root = nix::unistd::geteuid().is_root();
+        let network = if is_root {
+            Network::open(settings).await
+        } else {
+            Err(io::Error::other("the node is not root"))
+        };
+        let cgroups = Cgroups::parent();
+        let mut limitations = Vec::new();
+        match &network {
+            Ok(_) if network::name_servers().is_none() => {
+                limitations
+                    .push("sandboxes cannot look up names: the host's name servers are local".to_owned());
+            }
+            Ok(_) => {}
+            Err(why) => limitations.push(format!("sandboxes share the host's network: {why}")),
+        }
+        if let missing @ [_, ..] = &cgroups.missing()[..] {
+            limitations.push(format!(
+                "sandboxes have no limit on {}: the node may not use these cgroups",
+                missing.join(", ")
+            ));
+        }
+        let host = Host {
+            copy: if is_root { None } else { Some(sealed_copy(&settings.program)?) },
+            settings: settings.clone(),
+            network: network.ok(),
+            limitations,
+            cgroups,
+            prepared: Mutex::default(),
+            taken: Notify::new(),
+            building: Semaphore::new(BUILDING_MAX),
+        };
+        let mut trial = host.prepare().await?;
+        let tried = trial.run(&super::plan::empty()).await;
+        trial.folder.remove().await;
+        tried.map(|()| host).map_err(|error| io::Error::other(error.reason()))
+    }
+
+    pub(super) async fn take(&self) -> io::Result<Prepared> {
+        self.taken.notify_one();
+        loop {
+            let Some(sandbox) = self.prepared.lock().pop() else { break };
+            // Somebody may have killed it while it waited.
+            if sandbox.socket.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+            {
+                return Ok(sandbox);
+            }
+            sandbox.folder.remove().await;
+        }
+        self.prepare().await
+    }
+
+    /// Never returns.
+    pub(super) async fn keep_prepared(self: Arc<Self>) {
+        loop {
+            while self.prepared.lock().len() < self.settings.prepared {
+                match self.prepare().await {
+                    Ok(sandbox) if self.building.is_closed() => sandbox.folder.remove().await,
+                    Ok(sandbox) => self.prepared.lock().push(sandbox),
+                    // The next launch will report it.
+                    Err(_) => break,
+                }
+            }
+            self.taken.notified().await;
+            sleep(REPLACE_AFTER).await;
+        }
+    }
+
+    /// Removes the prepared sandboxes, and prepares no more.
+    pub(super) async fn retire(&self) {
+        self.building.close();
+        let prepared = std::mem::take(&mut *self.prepared.lock());
+        futures_util::future::join_all(prepared.iter().map(|sandbox| sandbox.folder.remove())).await;
+    }
+
+    async fn prepare(&self) -> io::Result<Prepared> {
+        let _turn = self.building.acquire().await.map_err(|_| io::Error::other("the node is stopping"))?;
+        let mut attempts = 0;
+        loop {
+            let folder = Folder::new(&self.settings.folder, &self.cgroups);
+            let built =
+                timeout(STEP_LIMIT, self.build(folder.clone())).await.unwrap_or_else(|late| Err(late.into()));
+            attempts += 1;
+            if built.is_err() {
+                folder.remove().await;
+            }
+            if built.is_ok() || attempts == ATTEMPTS {
+                return built;
+            }
+        }
+    }
+
+    async fn build(&self, folder: Folder) -> io::Result<Prepared> {
+        let link = self.network.as_ref().map(Network::new_link);
+        let address = link.as_ref().map(|link| link.address);
+        // No other sandbox of this host has the same address.
+        let host_user = self
+            .copy
+            .is_none()
+            .then(|| FIRST_USER + address.map_or_else(random, Ipv4Addr::to_bits) % (1 << 24));
+        let mut command = match &self.copy {
+            Some(copy) => {
+                // The seals do not cover the mode.
+                copy.set_permissions(Permissions::from_mode(0o500))?;
+                Command::new(format!("/proc/self/fd/{}", copy.as_raw_fd()))
+            }
+            None => Command::new(&self.settings.program),
+        };
+        let (socket, theirs) = std::os::unix::net::UnixStream::pair()?;
+        let mut sandbox = blocking(move || {
+            folder.create()?;
+            let (outputs, [stdout, stderr]) = folder.pipes()?;
+            let setup =
+                Setup { folder: folder.path.clone(), cgroups: folder.cgroups.create()?, host_user, link };
+            io::Write::write_all(&mut &socket, &line(&setup)?)?;
+            command
+                .arg0(muster_sandbox::PROGRAM)
+                .env_clear()
+                .stdin(OwnedFd::from(theirs))
+                .stdout(stdout)
+                .stderr(stderr)
+                .status()?;
+            socket.set_nonblocking(true)?;
+            Ok(Prepared { folder, outputs, address, socket: UnixStream::from_std(socket)? })
+        })
+        .await?;
+        match sandbox.answer().await?.as_str() {
+            "\n" => Ok(sandbox),
+            "" => Err(io::Error::other("the sandbox has ended before it was complete")),
+            failure => Err(io::Error::other(serde_json::from_str::<Failure>(failure)?.reason)),
+        }
+    }
+}
+
+impl Prepared {
+    /// Returns when the program runs.
+    pub(super) async fn run(&mut self, plan: &Plan) -> Result<(), EngineError> {
+        let operation = "start the sandbox";
+        let exchange = async {
+            self.socket.write_all(&line(plan)?).await?;
+            self.answer().await
+        };
+        let answer = timeout(STEP_LIMIT, exchange).await.map_err(|_| EngineError::Deadline { operation })?;
+        match serde_json::from_str(&answer.map_err(refused(operation))?).ok() {
+            None => Ok(()),
+            Some(Failure { is_program: true, reason }) => Err(EngineError::NoSuchProgram {
+                program: plan.command[0].clone(),
+                source: io::Error::other(reason).into(),
+            }),
+            Some(Failure { reason, .. }) => Err(refused(operation)(io::Error::other(reason))),
+        }
+    }
+
+    async fn answer(&mut self) -> io::Result<String> {
+        let mut line = String::new();
+        BufReader::new(&mut self.socket).read_line(&mut line).await?;
+        Ok(line)
+    }
+}
+
+fn line(message: &impl serde::Serialize) -> io::Result<Vec<u8>> {
+    Ok((serde_json::to_string(message)? + "\n").into_bytes())
+}
+
+fn sealed_copy(program: &Path) -> io::Result<File> {
+    let mut copy = File::from(rustix::fs::memfd_create(
+        muster_sandbox::PROGRAM,
+        MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING,
+    )?);
+    io::copy(&mut File::open(program)?, &mut copy)?;
+    rustix::fs::fcntl_add_seals(
+        &copy,
+        SealFlags::WRITE | SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL,
+    )?;
+    Ok(copy)
+}

@@ -1,0 +1,116 @@
+//! A sandbox in which a function runs, or has run.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use muster_sandbox::{Ended, Request};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+use super::folder::{Folder, Occupant, Outputs};
+use super::{STEP_LIMIT, refused};
+use crate::engine::OUTPUT_MAX;
+use crate::error::EngineError;
+use crate::instance::{Exit, Launch, RunState, Running};
+use crate::listening::{self, Listening};
+use crate::logs::{Origin, Writer};
+use crate::output::{Copier, Tail};
+
+#[derive(Debug)]
+pub(super) struct Instance {
+    folder: Folder,
+    pub(super) occupant: Occupant,
+    is_paused: AtomicBool,
+    /// Its output is limited until it is stopped.
+    is_paced: AtomicBool,
+    tail: Mutex<Tail>,
+    exit: watch::Sender<Option<Exit>>,
+}
+
+impl Instance {
+    pub(super) fn new(folder: Folder, occupant: Occupant) -> Self {
+        Instance {
+            is_paused: folder.paused_marker().exists().into(),
+            is_paced: true.into(),
+            folder,
+            occupant,
+            tail: Mutex::new(Tail::new(OUTPUT_MAX)),
+            exit: watch::Sender::new(None),
+        }
+    }
+
+    /// Copies the output until the sandbox has ended.
+    pub(super) async fn follow(self: Arc<Self>, outputs: Outputs, writer: Writer, changes: Arc<Notify>) {
+        let mut copier = Copier::new(&writer, &self.tail);
+        copier.read(outputs, || self.is_paced.load(Relaxed)).await;
+        copier.finish();
+        let Ended { code, signal } = self.folder.ended();
+        let (oom_killed, last_output) =
+            (self.folder.cgroups.ran_out_of_memory(), self.tail.lock().last_lines());
+        self.exit.send_replace(Some(Exit { code: code.map(i64::from), signal, oom_killed, last_output }));
+        changes.notify_one();
+        writer.end().await;
+    }
+
+    pub(super) fn describe(&self) -> Running {
+        let Origin { instance, generation, function, .. } = self.occupant.origin.clone();
+        let state = self
+            .exit
+            .borrow()
+            .clone()
+            .map_or(RunState::Running { addr: self.occupant.address }, RunState::Exited);
+        Running { instance, generation, function, state, paused: self.is_paused.load(Relaxed) }
+    }
+
+    pub(super) fn launched_again(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
+        if self.occupant.origin != Origin::from(launch) {
+            return Err(EngineError::NameTaken { name: launch.instance.to_string() });
+        }
+        self.exit.borrow().clone().map_or(Ok(self.occupant.address), |exit| Err(EngineError::Exited { exit }))
+    }
+
+    pub(super) fn output(&self) -> Vec<u8> {
+        self.tail.lock().to_vec()
+    }
+
+    /// `None` in the host's network, whose ports belong to others.
+    pub(super) async fn listening(&self) -> Option<Listening> {
+        let tables = self
+            .folder
+            .ask(Request::Sockets)
+            .await
+            .ok()
+            .filter(|_| !self.occupant.address.ip().is_loopback())?;
+        let addresses = listening::parse(&tables).iter().map(|socket| socket.address).collect();
+        Some(Listening { addresses, ..Listening::default() })
+    }
+
+    pub(super) async fn set_paused(&self, is_paused: bool) -> Result<(), EngineError> {
+        let (marker, failed) = (self.folder.paused_marker(), refused("pause or resume the sandbox"));
+        if is_paused {
+            std::fs::write(marker, "").map_err(failed)?;
+            self.folder.ask(Request::Pause).await.map_err(failed)?;
+        } else {
+            self.folder.ask(Request::Resume).await.map_err(failed)?;
+            let _was_not_paused = std::fs::remove_file(marker);
+        }
+        self.is_paused.store(is_paused, Relaxed);
+        Ok(())
+    }
+
+    pub(super) async fn stop(&self, grace: Duration) -> Result<(), EngineError> {
+        let operation = "stop the sandbox";
+        self.is_paced.store(false, Relaxed);
+        for (request, limit) in [(Request::Terminate, grace), (Request::Kill, STEP_LIMIT)] {
+            self.folder.ask(request).await.map_err(refused(operation))?;
+            if timeout(limit, self.exit.subscribe().wait_for(Option::is_some)).await.is_ok() {
+                self.folder.remove().await;
+                return Ok(());
+            }
+        }
+        Err(EngineError::Deadline { operation })
+    }
+}

@@ -1,0 +1,124 @@
+//! Unpacks a layer of an image, or a package, into a folder for overlayfs.
+//!
+//! The archive is not trusted, and the node may be root. So no link is followed, and only content and times are kept: no
+//! owners, set-user-ID bits, attributes, devices or pipes. All files can be read by everybody, since a sandbox has one user.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use nix::sys::stat::{Mode, SFlag, mknod};
+use tar::{Entry, EntryType};
+
+use crate::disk::Disk;
+use crate::image_archive::FILES_MAX;
+use crate::tarball::{PackageError, UNPACKED_BYTES_MAX, Unpacked, each_entry};
+
+/// Marks a file that hides one of a lower layer, and a folder that hides all of them (OCI image specification, "Whiteouts").
+const WHITEOUT: &str = ".wh.";
+const OPAQUE: &str = ".wh..opq";
+const DEPTH_MAX: usize = 128;
+
+pub(super) struct Unpacker<'a> {
+    pub(super) root: &'a Path,
+    pub(super) disk: &'a Disk,
+    /// Of all layers of the image so far.
+    pub(super) total: &'a mut Unpacked,
+}
+
+impl Unpacker<'_> {
+    pub(super) fn unpack(&mut self, tar: impl Read) -> Result<(), PackageError> {
+        fs::set_permissions(self.root, Permissions::from_mode(0o755))?;
+        each_entry(tar, |entry| self.entry(entry))
+    }
+
+    fn entry(&mut self, entry: &mut Entry<'_, impl Read>) -> Result<(), PackageError> {
+        use EntryType::{Continuous, Directory, Link, Regular, Symlink};
+        let kind = entry.header().entry_type();
+        if !matches!(kind, Regular | Continuous | Directory | Symlink | Link) {
+            return Ok(());
+        }
+        let Some(path) = self.place(&entry.path()?)? else { return Ok(()) };
+        self.count(entry.size())?;
+        if let Some(hidden) = path.file_name().and_then(|name| name.to_str()?.strip_prefix(WHITEOUT)) {
+            return Ok(hide(&path, hidden)?);
+        }
+        match path.symlink_metadata() {
+            Ok(found) if found.is_dir() && kind == Directory => return Ok(()),
+            Ok(found) if found.is_dir() => fs::remove_dir_all(&path)?,
+            Ok(_) => fs::remove_file(&path)?,
+            Err(_) => {}
+        }
+        let target = entry.link_name()?.unwrap_or_default().into_owned();
+        match kind {
+            Directory => create_folder(&path)?,
+            Symlink => symlink(target, path)?,
+            Link => fs::hard_link(self.place(&target)?.unwrap_or_default(), path)?,
+            _ => {
+                let mut file = File::create_new(path)?;
+                io::copy(entry, &mut file)?;
+                let is_program = entry.header().mode()? & 0o111 != 0;
+                file.set_permissions(Permissions::from_mode(if is_program { 0o755 } else { 0o644 }))?;
+                // Python compares it with that in its compiled files.
+                let changed = entry.header().mtime().unwrap_or(0).min(u32::MAX.into());
+                file.set_modified(UNIX_EPOCH + Duration::from_secs(changed))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Where a path of the archive is, with real folders above it. `None` for the root itself.
+    fn place(&mut self, path: &Path) -> Result<Option<PathBuf>, PackageError> {
+        let refuse = |problem| {
+            Err(PackageError::Refused { path: format!("{:.200}", path.display().to_string()), problem })
+        };
+        let parts: Vec<_> = path
+            .components()
+            .filter(|part| !matches!(part, Component::RootDir | Component::CurDir))
+            .collect();
+        if parts.contains(&Component::ParentDir) || parts.len() > DEPTH_MAX {
+            return refuse("is not a path within the package, or is too deep");
+        }
+        let Some((name, folders)) = parts.split_last() else { return Ok(None) };
+        let mut place = self.root.to_owned();
+        for folder in folders {
+            place.push(folder);
+            match place.symlink_metadata() {
+                Ok(found) if found.is_dir() => {}
+                Ok(_) => return refuse("is below a link or a file"),
+                Err(_) => {
+                    self.count(0)?;
+                    create_folder(&place)?;
+                }
+            }
+        }
+        Ok(Some(place.join(name)))
+    }
+
+    fn count(&mut self, bytes: u64) -> Result<(), PackageError> {
+        let mut one = Unpacked::default();
+        one.count(bytes);
+        self.total.add(one, UNPACKED_BYTES_MAX, FILES_MAX)?;
+        Ok(self.disk.room_for(bytes).map_err(io::Error::from)?)
+    }
+}
+
+fn create_folder(path: &Path) -> io::Result<()> {
+    fs::create_dir(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o755))
+}
+
+/// Writes the whiteout `marker` as overlayfs reads it.
+fn hide(marker: &Path, name: &str) -> io::Result<()> {
+    if name == OPAQUE {
+        let flags = rustix::fs::XattrFlags::empty();
+        return Ok(rustix::fs::setxattr(marker.with_file_name("."), "user.overlay.opaque", b"y", flags)?);
+    }
+    match mknod(&marker.with_file_name(name), SFlag::S_IFCHR, Mode::empty(), 0) {
+        // It hides only what lower layers have.
+        Ok(()) | Err(nix::errno::Errno::EEXIST) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,397 @@
+//! Instances in sandboxes: containers that Muster builds itself, with the crate `muster-sandbox`. They survive their node.
+//!
+//! [`host`] finds out what this host allows, and prepares sandboxes with [`cgroups`] and a [`network`]. A launch takes one and
+//! gives it a [`plan`]. From then on it is an [`instance`]. All that a restarted node needs is in the sandbox's [`folder`].
+//! [`store`] keeps images and packages as unpacked [`layer`]s, and [`registry`] pulls images.
+
+mod cgroups;
+mod folder;
+mod host;
+mod instance;
+mod layer;
+mod network;
+mod plan;
+mod registry;
+mod store;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
+use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
+use muster_core::units::{Millis, Timestamp};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use self::folder::{Folder, Occupant};
+use self::host::Host;
+use self::instance::Instance;
+pub use self::network::SandboxNetwork;
+use self::plan::Planner;
+use self::store::{ImageStore, Key};
+use crate::engine::Engine;
+use crate::error::EngineError;
+use crate::images::{ImageRules, WantedImage};
+use crate::instance::{Launch, Progress, Running};
+use crate::listening::Listening;
+use crate::logs::{LogRead, LogStream, Origin, Store};
+
+/// The most instances, including ended ones. Each takes three files of the node.
+const SANDBOXES_MAX: usize = 4096;
+/// How long a sandbox may take for a step that needs milliseconds.
+const STEP_LIMIT: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Debug)]
+pub struct SandboxSettings {
+    /// For this engine alone. It also identifies the engine's sandboxes on this host.
+    pub folder: PathBuf,
+    /// A program that calls `muster_sandbox::run_if_asked`.
+    pub program: PathBuf,
+    pub adapter: PathBuf,
+    /// How many sandboxes are prepared for future instances.
+    pub prepared: usize,
+    pub network: SandboxNetwork,
+    /// Folders that programs of the host may read, besides the system's.
+    pub host_paths: Vec<PathBuf>,
+    pub images: ImageRules,
+}
+
+impl SandboxSettings {
+    pub fn new(folder: PathBuf) -> Self {
+        SandboxSettings {
+            folder,
+            program: "/proc/self/exe".into(),
+            adapter: crate::adapter::default_path(),
+            prepared: 0,
+            network: SandboxNetwork::default(),
+            host_paths: Vec::new(),
+            images: ImageRules::default(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct SandboxEngine {
+    inner: Arc<Inner>,
+    _running: DropGuard,
+}
+
+#[derive(Debug)]
+struct Inner {
+    host: Arc<Host>,
+    planner: Planner,
+    store: Arc<ImageStore>,
+    rules: ImageRules,
+    logs: Store,
+    instances: Mutex<BTreeMap<InstanceId, Arc<Instance>>>,
+    /// A lock for each instance that is being launched.
+    turns: Mutex<BTreeMap<InstanceId, Arc<tokio::sync::Mutex<()>>>>,
+    changes: Arc<Notify>,
+    /// Ends the engine's tasks. Its sandboxes stay.
+    dropped: CancellationToken,
+}
+
+impl SandboxEngine {
+    /// Adopts the sandboxes of the node's last run.
+    ///
+    /// # Errors
+    /// If this host allows no sandboxes at all. [`Engine::limitations`] says if it allows only a part of their protection.
+    pub async fn start(settings: SandboxSettings, logs: Store) -> Result<SandboxEngine, EngineError> {
+        let failed = refused("start the sandbox engine");
+        let earlier = Folder::all(&settings.folder).map_err(failed)?;
+        let store = ImageStore::open(settings.folder.join("images"), logs.disk()).map_err(failed)?;
+        let inner = Arc::new(Inner {
+            host: Arc::new(Host::examine(&settings).await.map_err(failed)?),
+            planner: Planner::new(&settings),
+            store: Arc::new(store),
+            rules: settings.images,
+            logs,
+            instances: Mutex::default(),
+            turns: Mutex::default(),
+            changes: Arc::default(),
+            dropped: CancellationToken::new(),
+        });
+        for folder in earlier {
+            match folder.occupant().zip(folder.outputs().ok()) {
+                Some((occupant, outputs)) => {
+                    let writer = inner.logs.resume(occupant.origin.clone()).await;
+                    inner.add(Instance::new(folder, occupant), outputs, writer);
+                }
+                None => folder.remove().await,
+            }
+        }
+        tokio::spawn(
+            inner.dropped.clone().run_until_cancelled_owned(Arc::clone(&inner.host).keep_prepared()),
+        );
+        Ok(SandboxEngine { _running: inner.dropped.clone().drop_guard(), inner })
+    }
+
+    /// What sandboxes lack on this host. Leaves nothing behind.
+    ///
+    /// # Errors
+    /// If this host allows no sandboxes.
+    pub async fn check() -> io::Result<Vec<String>> {
+        let folder = tempfile::tempdir()?;
+        Folder::all(folder.path())?;
+        let limitations =
+            Host::examine(&SandboxSettings::new(folder.path().to_owned())).await.map(|host| host.limitations);
+        SandboxEngine::remove_all(folder.path()).await?;
+        limitations
+    }
+
+    /// Kills the sandboxes of an engine that does not run, and removes their cgroups and network.
+    ///
+    /// # Errors
+    /// If the folder cannot be read.
+    pub async fn remove_all(folder: &Path) -> io::Result<()> {
+        futures_util::future::join_all(Folder::all(folder)?.iter().map(Folder::remove)).await;
+        network::remove(folder).await;
+        Ok(())
+    }
+}
+
+impl Inner {
+    fn get(&self, instance: InstanceId) -> Option<Arc<Instance>> {
+        self.instances.lock().get(&instance).cloned()
+    }
+
+    fn add(&self, instance: Instance, outputs: folder::Outputs, writer: crate::logs::Writer) {
+        let instance = Arc::new(instance);
+        self.instances.lock().insert(instance.occupant.origin.instance, Arc::clone(&instance));
+        let following = instance.follow(outputs, writer, Arc::clone(&self.changes));
+        tokio::spawn(self.dropped.clone().run_until_cancelled_owned(following));
+    }
+
+    fn turn(&self, instance: InstanceId) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        Arc::clone(turns.entry(instance).or_default()).lock_owned()
+    }
+
+    async fn launch(
+        self: Arc<Self>,
+        launch: Launch,
+        _turn: OwnedMutexGuard<()>,
+    ) -> Result<SocketAddr, EngineError> {
+        if let Some(instance) = self.get(launch.instance) {
+            return instance.launched_again(&launch);
+        }
+        if self.instances.lock().len() >= SANDBOXES_MAX {
+            return Err(EngineError::Limit { what: "sandboxes", max: SANDBOXES_MAX });
+        }
+        // The store keeps an image while it is held here.
+        let image = self.store.for_launch(&launch)?;
+        let mut plan = self.planner.program(&launch, image.as_deref(), &self.store).await?;
+        let mut sandbox = self.host.take().await.map_err(refused("prepare a sandbox"))?;
+        let started = async {
+            let address = match sandbox.address {
+                Some(own) => SocketAddr::from((own, launch.spec.port)),
+                None => self.free_port().map_err(refused("find a free port"))?,
+            };
+            plan::complete(&mut plan, &launch, address, &sandbox.folder.cgroups);
+            let occupant = Occupant {
+                origin: Origin::from(&launch),
+                address,
+                image: image.as_ref().map(|it| it.key.clone()),
+            };
+            sandbox.folder.cgroups.limit(&launch.spec).map_err(refused("set the limits of the sandbox"))?;
+            sandbox.folder.occupy(&occupant).map_err(refused("record the instance"))?;
+            sandbox.run(&plan).await.map(|()| occupant)
+        };
+        match started.await {
+            Ok(occupant) => {
+                let (address, writer) = (occupant.address, self.logs.begin(occupant.origin.clone()));
+                self.add(Instance::new(sandbox.folder, occupant), sandbox.outputs, writer);
+                Ok(address)
+            }
+            Err(error) => {
+                sandbox.folder.remove().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// A port for an instance in the host's network. Instances that are starting have not bound theirs yet.
+    fn free_port(&self) -> io::Result<SocketAddr> {
+        loop {
+            let address = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+            if self.instances.lock().values().all(|instance| instance.occupant.address != address) {
+                return Ok(address);
+            }
+        }
+    }
+
+    async fn retain(
+        self: &Arc<Self>,
+        is_wanted: impl Fn(&Key) -> bool + Send + 'static,
+    ) -> Result<(), EngineError> {
+        let inner = Arc::clone(self);
+        let removing = blocking(move || {
+            let is_used =
+                |key: &Key| inner.instances.lock().values().any(|it| it.occupant.image.as_ref() == Some(key));
+            inner.store.retain(|key| is_wanted(key) || is_used(key))
+        });
+        removing.await.map_err(refused("remove unused images"))
+    }
+}
+
+#[async_trait::async_trait]
+impl Engine for SandboxEngine {
+    fn kind(&self) -> EngineKind {
+        EngineKind::Sandbox
+    }
+
+    fn limitations(&self) -> Vec<String> {
+        self.inner.host.limitations.clone()
+    }
+
+    async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
+        let turn = self.inner.turn(launch.instance).await;
+        // In a task, so that it is complete or undone also if the caller stops waiting.
+        let launched = tokio::spawn(Arc::clone(&self.inner).launch(launch.clone(), turn)).await;
+        launched.map_err(|panicked| refused("launch the sandbox")(panicked.into()))?
+    }
+
+    async fn listening(&self, instance: InstanceId) -> Option<Listening> {
+        self.inner.get(instance)?.listening().await
+    }
+
+    async fn list(&self) -> Result<Vec<Running>, EngineError> {
+        Ok(self.inner.instances.lock().values().map(|instance| instance.describe()).collect())
+    }
+
+    async fn stop(&self, id: InstanceId, grace: Millis) -> Result<(), EngineError> {
+        drop(self.inner.turn(id).await);
+        if let Some(instance) = self.inner.get(id) {
+            instance.stop(grace.to_duration()).await?;
+            self.inner.instances.lock().remove(&id);
+        }
+        Ok(())
+    }
+
+    async fn pause(&self, instance: InstanceId) -> Result<(), EngineError> {
+        let Some(instance) = self.inner.get(instance) else { return Ok(()) };
+        instance.set_paused(true).await
+    }
+
+    async fn resume(&self, instance: InstanceId) -> Result<(), EngineError> {
+        let Some(instance) = self.inner.get(instance) else { return Ok(()) };
+        instance.set_paused(false).await
+    }
+
+    fn changes(&self) -> Arc<Notify> {
+        Arc::clone(&self.inner.changes)
+    }
+
+    async fn find_image(&self, wanted: &WantedImage) -> Result<Option<PinnedImage>, EngineError> {
+        registry::find(&self.inner.store, &self.inner.rules, wanted).map(Some)
+    }
+
+    async fn pull(
+        &self,
+        wanted: &WantedImage,
+        on_progress: &(dyn Fn(Progress) + Send + Sync),
+    ) -> Result<PinnedImage, EngineError> {
+        registry::pull(&self.inner.store, &self.inner.rules, wanted, on_progress).await
+    }
+
+    async fn retain_images(&self, images: &BTreeSet<ImageDigest>) -> Result<(), EngineError> {
+        let kept = images.clone();
+        let is_wanted = move |key: &Key| match key {
+            Key::Pulled { id, manifest, .. } => kept.contains(id) || kept.contains(manifest),
+            Key::Packaged { .. } => true,
+        };
+        self.inner.retain(is_wanted).await
+    }
+
+    async fn has_package(&self, source: &Source) -> Result<bool, EngineError> {
+        Ok(Key::of_package(source).is_some_and(|key| self.inner.store.get(&key).is_some()))
+    }
+
+    async fn take_package(&self, source: &Source, file: &Path) -> Result<(), EngineError> {
+        let (store, source, file) = (Arc::clone(&self.inner.store), source.clone(), file.to_owned());
+        blocking(move || Ok(store.take_package(&source, &file)))
+            .await
+            .map_err(refused("unpack the package"))?
+    }
+
+    async fn retain_packages(&self, packages: &BTreeSet<PackageDigest>) -> Result<(), EngineError> {
+        let kept = packages.clone();
+        self.inner
+            .retain(move |key| !matches!(key, Key::Packaged { package, .. } if !kept.contains(package)))
+            .await
+    }
+
+    async fn output(&self, instance: InstanceId) -> Result<Vec<u8>, EngineError> {
+        Ok(self.inner.get(instance).ok_or(EngineError::NoSuchInstance { instance })?.output())
+    }
+
+    async fn logged(&self, function: &FunctionName) -> Result<Vec<Origin>, EngineError> {
+        let running =
+            self.inner.instances.lock().values().map(|instance| instance.occupant.origin.clone()).collect();
+        Ok(self.inner.logs.list_with(function, running).await)
+    }
+
+    async fn logs(
+        &self,
+        function: &FunctionName,
+        instance: InstanceId,
+        read: LogRead,
+    ) -> Result<LogStream, EngineError> {
+        self.inner.logs.read(function, instance, read).await.ok_or(EngineError::NoSuchInstance { instance })
+    }
+
+    async fn retain_logs(&self, functions: BTreeMap<FunctionName, Timestamp>) {
+        self.inner.logs.retain(functions).await;
+    }
+
+    async fn close_ports(&self, names: BTreeSet<String>) {
+        if let Some(network) = &self.inner.host.network {
+            network.firewall.close(crate::firewall::resolve(names).await).await;
+        }
+    }
+
+    async fn host_address(&self) -> Result<IpAddr, EngineError> {
+        Ok(self
+            .inner
+            .host
+            .network
+            .as_ref()
+            .map_or(Ipv4Addr::LOCALHOST, network::Network::host_address)
+            .into())
+    }
+
+    async fn open_port(&self, port: SocketAddr) {
+        if let Some(network) = &self.inner.host.network {
+            network.firewall.open(port).await;
+        }
+    }
+
+    async fn retire(&self) {
+        self.inner.host.retire().await;
+    }
+
+    async fn clear(&self) -> Result<(), EngineError> {
+        self.retire().await;
+        SandboxEngine::remove_all(&self.inner.host.settings.folder)
+            .await
+            .map_err(refused("remove the sandboxes"))
+    }
+}
+
+fn refused(operation: &'static str) -> impl Fn(io::Error) -> EngineError + Copy {
+    move |error| EngineError::Refused { operation, source: error.into() }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+fn random() -> u32 {
+    getrandom::u32().expect("the system's random generator works")
+}

@@ -1,0 +1,236 @@
+//! Decides what a sandbox contains: an image, or the host's system folders with a program or a package.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use muster_core::functions::Spec;
+use muster_sandbox::Plan;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use super::cgroups::Cgroups;
+use super::store::{Image, ImageStore};
+use super::{SandboxSettings, blocking, network, refused};
+use crate::adapter::MountedAdapter;
+use crate::engine::OPEN_FILES_MAX;
+use crate::error::EngineError;
+use crate::host_runtime::{self, HostProgram};
+use crate::instance::Launch;
+use crate::program_image::FOLDER as PACKAGE;
+use crate::secrets;
+
+/// What programs of the host can read of it, as far as it exists. Most of `/etc` is left out, because it has credentials.
+const SYSTEM: [&str; 18] = [
+    "/usr",
+    "/bin",
+    "/sbin",
+    "/lib",
+    "/lib64",
+    "/etc/alternatives",
+    "/etc/ca-certificates/extracted",
+    "/etc/crypto-policies",
+    "/etc/fonts",
+    "/etc/ld.so.cache",
+    "/etc/localtime",
+    "/etc/mime.types",
+    "/etc/pki/ca-trust",
+    "/etc/pki/tls/certs",
+    "/etc/protocols",
+    "/etc/services",
+    "/etc/ssl/certs",
+    "/etc/ssl/openssl.cnf",
+];
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const NOBODY: &str = "65534:65534";
+/// Libraries count the processors there.
+const PROCESSORS: &str = "/sys/devices/system/cpu";
+
+#[derive(Debug)]
+pub(super) struct Planner {
+    visible: Vec<PathBuf>,
+    adapter_path: PathBuf,
+    adapter: OnceCell<MountedAdapter>,
+    /// Programs outside of the visible folders, by their paths. To examine one takes up to 100 ms.
+    programs: Mutex<BTreeMap<PathBuf, Arc<HostProgram>>>,
+}
+
+pub(super) fn empty() -> Plan {
+    Plan {
+        volumes: vec!["/tmp".into()],
+        user: NOBODY.into(),
+        working_dir: "/tmp".into(),
+        env: [("PATH".into(), PATH.into()), ("HOME".into(), "/tmp".into())].into(),
+        open_files_max: OPEN_FILES_MAX,
+        ..Plan::default()
+    }
+}
+
+impl Planner {
+    pub(super) fn new(settings: &SandboxSettings) -> Self {
+        let visible =
+            SYSTEM.iter().map(PathBuf::from).chain(settings.host_paths.clone()).filter(|path| path.exists());
+        let adapter_path = settings.adapter.clone();
+        Planner {
+            visible: visible.collect(),
+            adapter_path,
+            adapter: OnceCell::new(),
+            programs: Mutex::default(),
+        }
+    }
+
+    /// The part of a plan that does not depend on the sandbox.
+    pub(super) async fn program(
+        &self,
+        launch: &Launch,
+        image: Option<&Image>,
+        store: &ImageStore,
+    ) -> Result<Plan, EngineError> {
+        let layers: Vec<PathBuf> =
+            image.iter().flat_map(|image| &image.layers).map(|layer| store.path(*layer)).collect();
+        let mut plan = match (launch.spec.source.command(), image) {
+            (None, Some(image)) => Plan { layers, ..of_image(image, &launch.spec)? },
+            (command, _) => {
+                self.of_command(command.unwrap_or_default(), layers.first(), launch.by_admin).await?
+            }
+        };
+        if let Some(protocol) = launch.spec.protocol.adapted() {
+            let adapter =
+                self.adapter.get_or_try_init(|| MountedAdapter::find(self.adapter_path.clone())).await;
+            let adapter = adapter.map_err(refused("find the adapter"))?;
+            plan.shared.extend(adapter.files().map(|(inside, file)| (inside.into(), file.to_owned())));
+            plan.command.splice(..0, adapter.command(protocol));
+        }
+        Ok(plan)
+    }
+
+    async fn of_command(
+        &self,
+        command: &[String],
+        package: Option<&PathBuf>,
+        by_admin: bool,
+    ) -> Result<Plan, EngineError> {
+        let mut plan = Plan { command: command.to_vec(), ..empty() };
+        for path in &self.visible {
+            // Such as `/lib`, which leads to `/usr/lib`. A link is cheaper than a mount.
+            match fs::read_link(path).ok().filter(|target| target.starts_with("usr")) {
+                Some(target) => plan.links.insert(path.clone(), target),
+                None => plan.shared.insert(path.clone(), path.clone()),
+            };
+        }
+        plan.files.insert("/etc/passwd".into(), b"nobody:x:65534:65534::/tmp:/bin/sh\n".into());
+        plan.files.insert("/etc/group".into(), b"nogroup:x:65534:\n".into());
+        let program = command.first().map_or("", String::as_str);
+        if let Some(package) = package {
+            plan.shared.insert(PACKAGE.into(), package.clone());
+            plan.links.insert("/var/task".into(), PACKAGE.into());
+            plan.working_dir = PACKAGE.into();
+            if !program.starts_with('/')
+                && (program.contains('/') || package.join(program).symlink_metadata().is_ok())
+            {
+                plan.command[0] = format!("{PACKAGE}/{program}");
+                return Ok(plan);
+            }
+        }
+        let found = self.host_program(program, by_admin).await;
+        let found = found.map_err(|error| EngineError::NoSuchProgram {
+            program: program.to_owned(),
+            source: error.into(),
+        })?;
+        let hidden = found.needs.iter().filter(|path| !self.is_visible(path));
+        plan.shared.extend(hidden.map(|path| (path.clone(), path.clone())));
+        plan.command[0] = found.path.display().to_string();
+        Ok(plan)
+    }
+
+    /// Everybody may run what is in the node's PATH or in a visible folder. Other files may be private.
+    async fn host_program(&self, program: &str, by_admin: bool) -> io::Result<Arc<HostProgram>> {
+        let path = match program.contains('/') {
+            true => std::path::absolute(program)?,
+            false => {
+                host_runtime::find(program).ok_or_else(|| io::Error::other("it is not in the node's PATH"))?
+            }
+        };
+        if program.contains('/')
+            && !by_admin
+            && !(self.is_visible(&path) && self.is_visible(&path.canonicalize()?))
+        {
+            let advice = "sandboxes see only the host's system folders and `engine.host_paths`: deploy it as a package";
+            return Err(io::Error::other(advice));
+        }
+        let real = path.canonicalize()?;
+        if self.is_visible(&real) {
+            return Ok(Arc::new(HostProgram {
+                path: if self.is_visible(&path) { path } else { real },
+                needs: Vec::new(),
+            }));
+        }
+        let known = self.programs.lock().get(&real).cloned();
+        if let Some(known) = known.filter(|known| known.needs.iter().all(|path| path.exists())) {
+            return Ok(known);
+        }
+        let examined = Arc::new(blocking(move || HostProgram::examine(&path)).await?);
+        self.programs.lock().insert(real, Arc::clone(&examined));
+        Ok(examined)
+    }
+
+    fn is_visible(&self, path: &Path) -> bool {
+        path.components().all(|part| part != Component::ParentDir)
+            && self.visible.iter().any(|folder| path.starts_with(folder))
+    }
+}
+
+fn of_image(image: &Image, spec: &Spec) -> Result<Plan, EngineError> {
+    let (settings, own) = (image.settings.clone(), (*spec.container).clone());
+    let given = |text: Option<String>| text.filter(|text| !text.is_empty());
+    // As with Docker, another entry point does not get the image's arguments. With Lambda it does.
+    let keeps_args = own.entrypoint.is_none() || spec.protocol.adapted().is_some();
+    let args = own.args.or(settings.cmd.filter(|_| keeps_args));
+    let mut plan = Plan {
+        command: own.entrypoint.or(settings.entrypoint).into_iter().chain(args).flatten().collect(),
+        user: given(settings.user).unwrap_or_else(|| NOBODY.into()),
+        working_dir: given(own.working_dir.or(settings.working_dir)).unwrap_or_else(|| "/".into()).into(),
+        ..empty()
+    };
+    if plan.command.is_empty() {
+        let (image, problem) =
+            (spec.source.image().unwrap_or_default().into(), "it has no ENTRYPOINT or CMD".into());
+        return Err(EngineError::BadImage { image, problem });
+    }
+    let variables = settings.env.iter().flatten().filter_map(|variable| variable.split_once('='));
+    plan.env.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    plan.volumes.extend(settings.volumes.unwrap_or_default().into_keys().map(PathBuf::from));
+    Ok(plan)
+}
+
+/// Adds what belongs to the instance and its sandbox.
+pub(super) fn complete(plan: &mut Plan, launch: &Launch, address: SocketAddr, cgroups: &Cgroups) {
+    let (ip, name) = (address.ip(), launch.instance.to_string());
+    plan.env.extend(launch.environment(address.port()));
+    let name_servers = if ip.is_loopback() {
+        // Connections from elsewhere would bypass the API keys.
+        plan.env.insert("MUSTER_BIND_ADDRESS".into(), ip.to_string());
+        fs::read_to_string("/etc/resolv.conf").ok()
+    } else {
+        network::name_servers()
+    };
+    plan.files.insert("/etc/resolv.conf".into(), name_servers.unwrap_or_default().into());
+    plan.files
+        .insert("/etc/hosts".into(), format!("127.0.0.1 localhost\n::1 localhost\n{ip} {name}\n").into());
+    plan.host_name = name;
+    plan.shared.extend(cgroups.views());
+    plan.shared.extend(Path::new(PROCESSORS).exists().then(|| (PROCESSORS.into(), PROCESSORS.into())));
+    for (name, value) in &launch.secrets {
+        plan.files.insert(Path::new(secrets::IN_CONTAINER).join(name.as_str()), value.reveal().into());
+    }
+    if !launch.secrets.is_empty() {
+        plan.env.insert(secrets::VARIABLE.into(), secrets::IN_CONTAINER.into());
+        plan.links.insert(secrets::FOR_OPENFAAS.into(), secrets::IN_CONTAINER.into());
+        // A volume would hide them.
+        plan.volumes.retain(|volume| {
+            !Path::new(secrets::IN_CONTAINER).starts_with(volume) && volume != secrets::FOR_OPENFAAS
+        });
+    }
+}

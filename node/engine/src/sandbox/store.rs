@@ -1,0 +1,242 @@
+//! Images and packages on this host. Each layer is kept once, in a folder with the name of its digest.
+//!
+//! **Invariant.** A layer gets its name from the bytes that were unpacked. So an image can neither replace a layer of another
+//! image, nor get it by naming its digest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_core::functions::{ImageDigest, Source};
+use muster_core::ids::PackageDigest;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use tokio::sync::RwLock;
+
+use super::layer::Unpacker;
+use crate::disk::Disk;
+use crate::error::EngineError;
+use crate::image_archive::{Config, ImageArchive, Settings};
+use crate::instance::Launch;
+use crate::tarball::{self, Bounded, PackageError, UNPACKED_BYTES_MAX, Unpacked};
+
+/// The file with the id of the host's boot and all [`Image`]s. The number is the version of its format.
+const INDEX: &str = "index-1.json";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Key {
+    /// An image in a package, or the files of a package with a program.
+    Packaged {
+        package: PackageDigest,
+        image: Option<String>,
+    },
+    Pulled {
+        repository: String,
+        id: ImageDigest,
+        manifest: ImageDigest,
+    },
+}
+
+impl Key {
+    pub(super) fn of_package(source: &Source) -> Option<Key> {
+        Some(Key::Packaged { package: source.package?, image: source.image().map(str::to_owned) })
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Image {
+    pub(super) key: Key,
+    /// Lowest first.
+    pub(super) layers: Vec<ImageDigest>,
+    pub(super) settings: Settings,
+}
+
+impl Image {
+    /// Checks the configuration of an image. The caller must check that the layers are those that it names.
+    pub(super) fn new(key: Key, name: &str, config: &[u8]) -> Result<Image, EngineError> {
+        let bad = |problem: String| EngineError::BadImage { image: name.to_owned(), problem };
+        let config: Config = serde_json::from_slice(config).map_err(|error| bad(error.to_string()))?;
+        let image_platform = format!("{:.32}/{:.32}", config.os, config.architecture);
+        let host_platform = format!("linux/{}", crate::program_image::architecture());
+        if image_platform != host_platform {
+            return Err(EngineError::WrongPlatform { image: name.to_owned(), image_platform, host_platform });
+        }
+        let settings = config.config.unwrap_or_default();
+        crate::docker::check_image_settings(&settings).map_err(bad)?;
+        let layers = config
+            .rootfs
+            .diff_ids
+            .iter()
+            .map(|id| id.parse().map_err(|_| bad("a layer's digest is invalid".into())));
+        Ok(Image { key, layers: layers.collect::<Result<_, _>>()?, settings })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct ImageStore {
+    pub(super) folder: PathBuf,
+    pub(super) disk: Disk,
+    boot: String,
+    images: Mutex<BTreeMap<Key, Arc<Image>>>,
+    /// Held for reading while layers arrive that no image names yet.
+    pub(super) arriving: RwLock<()>,
+}
+
+impl ImageStore {
+    pub(super) fn open(folder: PathBuf, disk: &Disk) -> io::Result<ImageStore> {
+        fs::create_dir_all(&folder)?;
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+        let (earlier, images): (String, Vec<Image>) =
+            super::folder::read(&folder.join(INDEX)).unwrap_or_default();
+        let is_same_boot = earlier == boot;
+        let images =
+            Mutex::new(images.into_iter().map(|image| (image.key.clone(), Arc::new(image))).collect());
+        let store = ImageStore { disk: disk.of(&folder), folder, boot, images, arriving: RwLock::default() };
+        // Packages are unpacked without a sync, so a power cut may have damaged them.
+        store.retain(|key| is_same_boot || matches!(key, Key::Pulled { .. }))?;
+        Ok(store)
+    }
+
+    pub(super) fn path(&self, layer: ImageDigest) -> PathBuf {
+        self.folder.join(layer.hex())
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<Arc<Image>> {
+        self.images.lock().get(key).cloned()
+    }
+
+    pub(super) fn find(&self, matches: impl Fn(&Image) -> bool) -> Option<Arc<Image>> {
+        self.images.lock().values().find(|image| matches(image)).cloned()
+    }
+
+    /// `None` for a program of the host.
+    pub(super) fn for_launch(&self, launch: &Launch) -> Result<Option<Arc<Image>>, EngineError> {
+        let source = &launch.spec.source;
+        let Some(name) = source.needs() else { return Ok(None) };
+        match Key::of_package(source) {
+            Some(key) => self.get(&key).ok_or(EngineError::NoSuchPackage { package: name }),
+            None => {
+                let is_wanted =
+                    |image: &Image| matches!(image.key, Key::Pulled { id, .. } if Some(id) == launch.image);
+                self.find(is_wanted).ok_or(EngineError::NoSuchImage { image: name })
+            }
+        }
+        .map(Some)
+    }
+
+    pub(super) fn take_package(&self, source: &Source, file: &Path) -> Result<(), EngineError> {
+        let wanted = source.package.zip(Key::of_package(source)).filter(|(_, key)| self.get(key).is_none());
+        let Some((package, key)) = wanted else { return Ok(()) };
+        let _arriving = self.arriving.blocking_read();
+        let bad = |source| EngineError::BadPackage { package, source };
+        let mut total = Unpacked::default();
+        let image = match source.image() {
+            None => {
+                let tar = tarball::unpacked_max(file)
+                    .and_then(|max| tarball::open(file, max))
+                    .map_err(PackageError::from);
+                let layer = tar.and_then(|tar| self.add_layer(tar, None, &mut total)).map_err(bad)?;
+                Image { key, layers: vec![layer], settings: Settings::default() }
+            }
+            Some(name) => {
+                let wanted = name
+                    .parse()
+                    .map_err(|rule| EngineError::BadImageName { image: name.to_owned(), rule })?;
+                let selected =
+                    ImageArchive::open(file).and_then(|archive| archive.select(&wanted)).map_err(bad)?;
+                let selected =
+                    selected.ok_or_else(|| EngineError::NotInPackage { package, image: name.to_owned() })?;
+                let mut image = Image::new(key, name, selected.config())?;
+                let add = |position: usize, tar: &mut dyn Read| {
+                    self.add_layer(tar, Some(image.layers[position]), &mut total)
+                };
+                image.layers = selected.map_layers(add).map_err(bad)?;
+                image
+            }
+        };
+        self.add(image).map_err(|error| bad(error.into()))
+    }
+
+    /// Unpacks an uncompressed layer, unless the `expected` one is here. Returns its digest.
+    pub(super) fn add_layer(
+        &self,
+        tar: impl Read,
+        expected: Option<ImageDigest>,
+        total: &mut Unpacked,
+    ) -> Result<ImageDigest, PackageError> {
+        let mut tar = Hashing { inner: Bounded::new(tar, UNPACKED_BYTES_MAX), hash: Sha256::new() };
+        let partial = tempfile::tempdir_in(&self.folder)?;
+        let is_new = expected.is_none_or(|digest| !self.path(digest).exists());
+        if is_new {
+            Unpacker { root: partial.path(), disk: &self.disk, total }.unpack(&mut tar)?;
+        }
+        io::copy(&mut tar, &mut io::sink())?;
+        let digest = ImageDigest(tar.hash.finalize().into());
+        if let Some(expected) = expected.filter(|expected| *expected != digest) {
+            return Err(PackageError::Malformed(format!("the layer {expected} has the digest {digest}")));
+        }
+        // The layer may have arrived for another image meanwhile.
+        if is_new && !self.path(digest).exists() {
+            fs::rename(partial.path(), self.path(digest))
+                .or_else(|error| self.path(digest).exists().then_some(()).ok_or(error))?;
+        }
+        Ok(digest)
+    }
+
+    pub(super) fn add(&self, image: Image) -> io::Result<()> {
+        if matches!(image.key, Key::Pulled { .. }) {
+            // After a power cut, the registry may not answer.
+            nix::unistd::syncfs(File::open(&self.folder)?)?;
+        }
+        let mut images = self.images.lock();
+        images.entry(image.key.clone()).or_insert(Arc::new(image));
+        self.save(&images)
+    }
+
+    /// Removes the other images, and the layers that no image needs. Does nothing while layers arrive.
+    pub(super) fn retain(&self, is_wanted: impl Fn(&Key) -> bool) -> io::Result<()> {
+        let Ok(_alone) = self.arriving.try_write() else { return Ok(()) };
+        let mut images = self.images.lock();
+        let before = images.len();
+        images.retain(|key, image| Arc::strong_count(image) > 1 || is_wanted(key));
+        if images.len() < before {
+            self.save(&images)?;
+        }
+        let needed: BTreeSet<PathBuf> =
+            images.values().flat_map(|image| &image.layers).map(|it| self.path(*it)).collect();
+        drop(images);
+        for path in
+            fs::read_dir(&self.folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?
+        {
+            if path.is_dir() && !needed.contains(&path) {
+                // So that no part of a layer has the name of the whole.
+                let removed = path.with_extension("removed");
+                fs::rename(path, &removed).and_then(|()| fs::remove_dir_all(removed))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn save(&self, images: &BTreeMap<Key, Arc<Image>>) -> io::Result<()> {
+        let partial = self.folder.join("index.partial");
+        fs::write(&partial, json!([self.boot, Vec::from_iter(images.values())]).to_string())?;
+        fs::rename(partial, self.folder.join(INDEX))
+    }
+}
+
+struct Hashing<R> {
+    inner: R,
+    hash: Sha256,
+}
+
+impl<R: Read> Read for Hashing<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(into)?;
+        self.hash.update(&into[..count]);
+        Ok(count)
+    }
+}

@@ -1,0 +1,349 @@
+//! Tests of the sandbox engine alone: the table in `docs/SECURITY.md` as seen from inside, known escapes from containers,
+//! images, and restarts of the node.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::time::Instant;
+
+use futures_util::StreamExt;
+use muster_core::functions::{ImageDigest, Program, Source};
+use muster_core::ids::PackageDigest;
+use muster_engine::{EngineError, Launch, LogRead, RunState, SecretValue};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use tar::EntryType;
+
+use crate::bench::{Bench, NO_GRACE, get, ready, sandbox_engine, try_get, until, wanted};
+use crate::image::{Image, native, tar_of};
+use crate::program;
+use crate::registry::{LOGIN, Registry};
+use crate::suite::ended;
+
+/// What a shell script prints in a sandbox.
+async fn shell(bench: &Bench, script: &str) -> String {
+    let command = ["bash", "-c", &format!("exec 2>&1; {script}")].map(str::to_owned).to_vec();
+    let launch = bench.launch_of(Program::Command(command).into(), "");
+    bench.engine.launch(&launch).await.unwrap();
+    ended(bench, &launch).await;
+    String::from_utf8(bench.engine.output(launch.instance).await.unwrap()).unwrap()
+}
+
+fn digest(bytes: &[u8]) -> ImageDigest {
+    ImageDigest(Sha256::digest(bytes).into())
+}
+
+/// A layer of entries with their content, or with the targets of their links. Paths are not checked.
+fn layer(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {
+    let mut tar = tar::Builder::new(Vec::new());
+    for (path, kind, text) in entries {
+        let mut header = tar::Header::new_gnu();
+        header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
+        let (content, target) = if kind.is_file() { (*text, "") } else { ("", *text) };
+        header.set_link_name_literal(target).unwrap();
+        header.set_entry_type(*kind);
+        header.set_size(content.len() as u64);
+        header.set_mode(0o4600);
+        header.set_cksum();
+        tar.append(&header, content.as_bytes()).unwrap();
+    }
+    tar.into_inner().unwrap()
+}
+
+/// Loads an image in the OCI layout: the fixture, and more layers. `change` gets its configuration.
+async fn load(
+    bench: &Bench,
+    more: &[Vec<u8>],
+    change: impl FnOnce(&mut Value),
+) -> Result<Launch, EngineError> {
+    let mut blobs =
+        [&[tar_of(&[("program", &fs::read(program::path()).unwrap(), 0o755)]).unwrap()], more].concat();
+    let ids: Vec<String> = blobs.iter().map(|blob| digest(blob).to_string()).collect();
+    let rootfs = json!({ "type": "layers", "diff_ids": ids });
+    let mut config = json!({ "architecture": native(), "os": "linux", "config": { "Cmd": ["/program"] }, "rootfs": rootfs });
+    change(&mut config);
+    let mut add = |document: Value| {
+        blobs.push(document.to_string().into());
+        json!({ "digest": digest(document.to_string().as_bytes()).to_string() })
+    };
+    let manifest = json!({ "config": add(config), "layers": Vec::from_iter(ids.iter().map(|id| json!({ "digest": id }))) });
+    let index = json!({ "manifests": [add(manifest)] }).to_string();
+    let names: Vec<String> =
+        blobs.iter().map(|blob| format!("blobs/sha256/{}", digest(blob).hex())).collect();
+    let mut files: Vec<_> =
+        names.iter().zip(&blobs).map(|(name, blob)| (name.as_str(), &blob[..], 0o644)).collect();
+    files.extend([("index.json", index.as_bytes(), 0o644), ("oci-layout", b"{}", 0o644)]);
+    let (archive, file) = (tar_of(&files).unwrap(), bench.folder().join("image.tar"));
+    fs::write(&file, &archive).unwrap();
+    let source =
+        Source { program: Program::Image("a/b:1".into()), package: Some(PackageDigest(digest(&archive).0)) };
+    bench.engine.take_package(&source, &file).await.map(|()| bench.launch_of(source, "serve"))
+}
+
+async fn serve(bench: &Bench, launch: &Launch) -> SocketAddr {
+    let address = bench.engine.launch(launch).await.unwrap();
+    ready(address).await;
+    address
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_function_has_no_privileges_and_sees_nothing_of_its_host() {
+    let Some(bench) = Bench::sandbox().await else { return };
+    let data = format!("ls {}", bench.folder().display());
+    for (script, expected) in [
+        ("grep -c '^Cap.*\t0*$' /proc/self/status", "5\n"),
+        ("grep NoNewPrivs /proc/self/status", "1\n"),
+        ("id -u; id -G", "65534\n65534\n"),
+        ("read _ host _ </proc/self/uid_map; echo $((host > 1000000))", "1\n"),
+        ("ulimit -Hn; ulimit -Hc", "4096\n0\n"),
+        ("cd /proc; echo :[0-9]* [0-9]*", "* 2\n"),
+        ("touch /x /usr/x /dev/x /etc/hosts 2>&1 | grep -c Read-only", "4\n"),
+        ("head -c 17M /dev/zero >/tmp/x", "No space left on device\n"),
+        ("head -c 17M /dev/zero >/dev/shm/x", "No space left on device\n"),
+        ("cat /sys/fs/cgroup/{cpu/cpu.cfs_quota_us,cpu.max} 2>/dev/null | cut -c1-5", "50000\n"),
+        ("echo hello >/dev/stdout", "hello\n"),
+        (&data, "No such file or directory\n"),
+        ("ls /etc/shadow /home /var/lib /run /sys/kernel 2>&1 | grep -c 'No such'", "5\n"),
+        // CVE-2024-21626: an open folder of the host. The fourth file is the one that is listed.
+        ("cd /proc/self/fd; echo *", "0 1 2 3\n"),
+        // CVE-2019-5736: the runtime's own program.
+        ("echo x >>/proc/1/exe", "No such file or directory\n"),
+        // CVE-2025-31133, CVE-2025-52881: files with which the kernel runs programs, or stops.
+        ("test -w /proc/sys/kernel/core_pattern -o -w /proc/sysrq-trigger || echo refused", "refused\n"),
+        ("cat /proc/kcore /proc/keys /proc/timer_list 2>/dev/null | wc -c | sed s/^/=/", "=0\n"),
+        // CVE-2022-0492, CVE-2022-0185: capabilities in a new user namespace.
+        ("unshare --user true", "Operation not permitted\n"),
+        ("find /sys/fs/cgroup -writable | wc -l | sed s/^/=/", "=0\n"),
+    ] {
+        let output = shell(&bench, script).await;
+        assert!(output.ends_with(expected), "{script}: {output}");
+    }
+    for kind in ["user", "pid", "mnt", "net", "ipc", "uts", "cgroup"] {
+        let file = format!("/proc/self/ns/{kind}");
+        let inside = shell(&bench, &format!("readlink {file}")).await;
+        assert!(
+            inside.starts_with(kind) && fs::read_link(file).unwrap().as_os_str() != inside.trim(),
+            "{inside}"
+        );
+    }
+    let refused = bench.engine.launch(&Launch { by_admin: false, ..bench.launch("serve") }).await;
+    assert!(
+        matches!(refused, Err(EngineError::NoSuchProgram { .. })),
+        "only admins choose any file: {refused:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn memory_processes_and_output_are_limited() {
+    let Some(bench) = Bench::sandbox().await else { return };
+    let growing = bench.launch("grow");
+    bench.engine.launch(&growing).await.unwrap();
+    assert!(ended(&bench, &growing).await.oom_killed);
+    let mut roomy = bench.launch("serve");
+    std::sync::Arc::make_mut(&mut roomy.spec).memory_mb = 256;
+    assert_eq!(get(serve(&bench, &roomy).await, "/threads").await, "511");
+    let began = Instant::now();
+    let (_, address) = bench.serving("flood").await;
+    until("50,000 lines", async || {
+        get(address, "/written").await.parse::<u64>().ok().filter(|lines| *lines >= 50_000)
+    })
+    .await;
+    assert!(
+        began.elapsed().as_millis() >= 1000,
+        "the pipe holds 32,768 lines, and 10,000 are read in a second"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_function_reaches_other_hosts_but_not_its_own_nor_nodes_nor_instances() {
+    let Some(bench) = Bench::sandbox().await else { return };
+    let ((_, own), (_, other)) = (bench.serving("serve").await, bench.serving("serve").await);
+    let connect = async |to: SocketAddr| get(own, &format!("/connect/{to}")).await == "connected";
+    let listener = TcpListener::bind("0.0.0.0:0").unwrap();
+    let host =
+        SocketAddr::new(bench.engine.host_address().await.unwrap(), listener.local_addr().unwrap().port());
+    assert!(
+        !connect(host).await && !connect(other).await && !connect(([127, 0, 0, 1], host.port()).into()).await
+    );
+    bench.engine.open_port(host).await;
+    assert!(connect(host).await);
+
+    let [a, b, ..] = crate::bench::random().to_le_bytes();
+    let ((remote, _one), (link_local, _two)) =
+        (another_host([10, 253, a, b]), another_host([169, 254, a, b]));
+    ready(link_local).await;
+    assert!(connect(remote).await && !connect(link_local).await);
+    bench.engine.close_ports([remote.to_string()].into()).await;
+    assert!(!connect(remote).await);
+}
+
+/// A listener in a network namespace of its own, which knows no route to sandboxes. The namespace ends with it.
+fn another_host([a, b, c, d]: [u8; 4]) -> (SocketAddr, TcpListener) {
+    let [near, far] = [d & !3 | 1, d & !3 | 2].map(|last| std::net::Ipv4Addr::new(a, b, c, last));
+    let run = |script: String| {
+        assert!(std::process::Command::new("sh").args(["-ec", &script]).status().unwrap().success())
+    };
+    let (device, pid) = (format!("far{:x}", far.to_bits()), std::process::id());
+    let inside = format!(
+        "ip link add own type veth peer name {device} netns {pid}; ip addr add {far}/30 dev own; ip link set own up"
+    );
+    let listening = std::thread::spawn(move || {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        run(inside);
+        TcpListener::bind((far, 0)).unwrap()
+    });
+    let listener = listening.join().unwrap();
+    run(format!("ip addr add {near}/30 dev {device}; ip link set {device} up"));
+    // The first connection waits until the devices are up.
+    std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    (listener.local_addr().unwrap(), listener)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn layers_are_stacked_shared_and_removed() {
+    let Some(bench) = Bench::sandbox().await else { return };
+    let file = EntryType::Regular;
+    let lower =
+        layer(&[("gone", file, "1"), ("dir/old", file, "2"), ("etc/passwd", file, "app:x:70:71::/:\n")]);
+    let upper = layer(&[(".wh.gone", file, ""), ("dir/.wh..wh..opq", file, ""), ("dir/new", file, "3")]);
+    let settings = |config: &mut Value| {
+        config["config"] = json!({ "Entrypoint": ["/program"], "User": "app", "Volumes": { "/data": {} } });
+    };
+    let launch = load(&bench, &[lower.clone(), upper.clone(), upper], settings).await.unwrap();
+    let address = serve(&bench, &launch).await;
+    for (path, expected) in [
+        ("/read/gone", "NotFound"),
+        ("/read/dir/old", "NotFound"),
+        ("/read/dir/new", "3"),
+        ("/write/dir/new", "ReadOnly"),
+        ("/write/data/x", "Ok"),
+        ("/status", "Gid:\t71"),
+    ] {
+        assert!(get(address, path).await.contains(expected), "{path}");
+    }
+    let layers = || {
+        fs::read_dir(bench.folder().join("own/images"))
+            .unwrap()
+            .flatten()
+            .filter(|it| it.path().is_dir())
+            .count()
+    };
+    load(&bench, std::slice::from_ref(&lower), |_| ()).await.unwrap();
+    let claim = |config: &mut Value| config["rootfs"]["diff_ids"][1] = digest(&lower).to_string().into();
+    assert!(load(&bench, &[layer(&[])], claim).await.is_err(), "to know a digest is not enough");
+    bench.engine.retain_packages(&BTreeSet::new()).await.unwrap();
+    assert_eq!(layers(), 3);
+    bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+    bench.engine.retain_packages(&BTreeSet::new()).await.unwrap();
+    assert_eq!(layers(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hostile_image_changes_and_reads_nothing_outside() {
+    use EntryType::{Fifo, Link, Regular, Symlink};
+    let Some(bench) = Bench::sandbox().await else { return };
+    let outside = tempfile::tempdir().unwrap();
+    let folder = outside.path().to_str().unwrap();
+    let victim = &format!("{folder}/victim");
+    fs::write(victim, "private").unwrap();
+    // CVE-2025-47290, CVE-2021-32760: paths and links in layers.
+    for entries in [
+        &[("../victim", Regular, "x")][..],
+        &[("a", Symlink, folder), ("a/victim", Regular, "x")],
+        &[("a", Symlink, folder), ("b", Link, "a/victim")],
+        &[("b", Link, victim)],
+    ] {
+        assert!(load(&bench, &[layer(entries)], |_| ()).await.is_err(), "{entries:?}");
+    }
+    // CVE-2019-16884, CVE-2022-23648: volumes.
+    for volume in ["/proc", "/../../etc"] {
+        assert!(
+            load(&bench, &[], |config| config["config"]["Volumes"] = json!({ volume: {} })).await.is_err()
+        );
+    }
+    // CVE-2021-30465, CVE-2023-27561, CVE-2024-45310: links in place of mount points.
+    let links =
+        layer(&["proc", "dev", "sys", "tmp", "run", "var", "data"].map(|path| (path, Symlink, folder)));
+    let files = layer(&[
+        ("a", Symlink, victim),
+        ("a", Regular, "x"),
+        ("etc/hosts", Symlink, victim),
+        ("etc/passwd", Fifo, ""),
+    ]);
+    let as_root = |config: &mut Value| {
+        (config["config"]["User"], config["config"]["Volumes"]) = (json!("0"), json!({ "/data/x": {} }))
+    };
+    let mut launch = load(&bench, &[links, files], as_root).await.unwrap();
+    launch.secrets = [("victim".parse().unwrap(), SecretValue::new(*b"secret"))].into();
+    let address = serve(&bench, &launch).await;
+    assert_eq!(get(address, "/read/var/openfaas/secrets/victim").await, "secret");
+    let status = get(address, "/status").await;
+    assert!(status.contains("Uid:\t0") && status.contains("CapEff:\t0000000000000000"), "{status}");
+    // CVE-2024-21626: the working folder.
+    for path in (3..10).map(|fd| format!("/proc/self/fd/{fd}")).chain(["/proc/1/cwd".into()]) {
+        std::sync::Arc::make_mut(&mut launch.spec).container.working_dir = Some(path);
+        launch.instance.0 = crate::bench::random();
+        assert!(bench.engine.launch(&launch).await.unwrap_err().reason().contains("working folder"));
+    }
+    assert_eq!(
+        (fs::read_to_string(victim).unwrap().as_str(), fs::read_dir(folder).unwrap().count()),
+        ("private", 1)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_is_pulled_with_credentials_for_accounts_that_may() {
+    let Some(mut bench) = Bench::sandbox().await else { return };
+    let image = Image { tag: "", architecture: native(), user: "", entrypoint: &["/program"] };
+    let (config, layer) = image.parts(&fs::read(program::path()).unwrap()).unwrap();
+    let registry = Registry::start("team/app", "1", config, layer).await;
+    let name = format!("{}/team/app:1", registry.addr);
+    assert!(bench.engine.pull(&wanted(&name, "root"), &|_| ()).await.is_err(), "it has no credentials");
+    let file = bench.folder().join("auth.json");
+    fs::write(&file, json!({ "auths": { registry.addr.to_string(): { "auth": LOGIN } } }).to_string())
+        .unwrap();
+    bench.engine =
+        sandbox_engine(&bench.folder().join("own"), |settings| settings.images.admins_auth_file = Some(file))
+            .await;
+    let pinned = Some(bench.engine.pull(&wanted(&name, "root"), &|_| ()).await.unwrap());
+    drop(registry);
+    let find = async |account| {
+        bench.engine.find_image(&muster_engine::WantedImage { pinned, ..wanted(&name, account) }).await
+    };
+    assert_eq!(find("root").await.unwrap(), pinned);
+    assert!(matches!(find("alice").await, Err(EngineError::ImageNotAllowed { .. })));
+    let launch = Launch {
+        image: pinned.map(|it| it.id),
+        ..bench.launch_of(Program::Image(name.clone()).into(), "serve")
+    };
+    serve(&bench, &launch).await;
+    bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+    bench.engine.retain_images(&BTreeSet::new()).await.unwrap();
+    assert!(matches!(find("root").await, Err(EngineError::NoSuchImage { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn instances_and_their_output_outlive_the_engine() {
+    let Some(mut bench) = Bench::sandbox().await else { return };
+    let ((running, address), (exiting, exiting_at)) =
+        (bench.serving("serve").await, bench.serving("serve").await);
+    let lines = async |bench: &Bench, count| {
+        let read = async || {
+            bench.engine.logs(&running.function, running.instance, LogRead::default()).await.unwrap()
+        };
+        until("all lines", async || (read().await.count().await == count).then_some(())).await;
+    };
+    lines(&bench, 1).await;
+    bench.engine = sandbox_engine(&bench.folder().join("other"), |_| ()).await;
+    get(address, "/say/meanwhile").await;
+    let _no_answer = try_get(exiting_at, "/exit").await;
+
+    bench.engine = sandbox_engine(&bench.folder().join("own"), |_| ()).await;
+    assert_eq!(ended(&bench, &exiting).await.code, Some(7));
+    assert_eq!(bench.state(running.instance).await, Some(RunState::Running { addr: address }));
+    lines(&bench, 3).await;
+    for launch in [&running, &exiting] {
+        bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+    }
+    assert_eq!(fs::read_dir(bench.folder().join("own/sandboxes-1")).unwrap().count(), 0);
+}

@@ -1,0 +1,101 @@
+//! Process 1 of a sandbox. When it ends, for any reason, the kernel kills all others.
+//!
+//! It is outside of the function's cgroups and user namespace, so the function can neither starve nor trace it.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::ExitStatusExt;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::unistd::Pid;
+
+use crate::{CONTROL, ENDED, Ended, OUTPUTS, Request, receive, sys};
+
+const CAP_KILL: u32 = 1 << 5;
+/// All processes of the namespace but this one.
+const ALL: Pid = Pid::from_raw(-1);
+/// How often it looks whether the node's data was deleted. Then nobody would ever stop the sandbox.
+const CHECK_EVERY_MS: u16 = 5_000;
+const REQUEST_LIMIT: Duration = Duration::from_secs(5);
+/// Listening sockets come first in the kernel's tables.
+const SOCKETS_MAX_BYTES: u64 = 32 << 10;
+
+pub(crate) struct Files {
+    control: UnixListener,
+    ended: File,
+    /// Without a reader, the function would get SIGPIPE while its node restarts.
+    _outputs: [File; 2],
+}
+
+impl Files {
+    pub(crate) fn open() -> io::Result<Files> {
+        let [stdout, stderr] = OUTPUTS.map(File::open);
+        Ok(Files {
+            control: UnixListener::bind(CONTROL)?,
+            ended: File::create(ENDED)?,
+            _outputs: [stdout?, stderr?],
+        })
+    }
+}
+
+pub(crate) struct Init {
+    pub(crate) files: Files,
+    pub(crate) function: Pid,
+}
+
+impl Init {
+    pub(crate) fn run(self) -> ! {
+        let ended = self.supervise().unwrap_or_default();
+        let _none_left = kill(ALL, Signal::SIGKILL);
+        while nix::sys::wait::wait() != Err(Errno::ECHILD) {}
+        let _disk_is_full = (&self.files.ended).write_all(serde_json::json!(ended).to_string().as_bytes());
+        std::process::exit(0)
+    }
+
+    fn supervise(&self) -> anyhow::Result<Ended> {
+        std::env::set_current_dir("/")?;
+        sys::drop_capabilities(CAP_KILL)?;
+        nix::sys::prctl::set_dumpable(false)?;
+        let child_ended = SigSet::from(Signal::SIGCHLD);
+        child_ended.thread_block()?;
+        let signals = SignalFd::with_flags(&child_ended, SfdFlags::SFD_NONBLOCK)?;
+        while self.files.ended.metadata()?.nlink() > 0 {
+            signals.read_signal()?;
+            if let Some((_, status)) = std::iter::from_fn(sys::reap).find(|(pid, _)| *pid == self.function) {
+                return Ok(Ended { code: status.code(), signal: status.signal() });
+            }
+            let mut sources =
+                [self.files.control.as_fd(), signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            poll(&mut sources, CHECK_EVERY_MS)?;
+            if sources[0].any() == Some(true) {
+                let _node_is_gone = self.answer(self.files.control.accept()?.0);
+            }
+        }
+        Ok(Ended::default())
+    }
+
+    fn answer(&self, mut node: UnixStream) -> anyhow::Result<()> {
+        node.set_read_timeout(Some(REQUEST_LIMIT))?;
+        match receive(&node)? {
+            Request::Terminate => {
+                kill(self.function, Signal::SIGTERM).and_then(|()| kill(ALL, Signal::SIGCONT))?
+            }
+            Request::Kill => kill(ALL, Signal::SIGKILL)?,
+            Request::Pause => kill(ALL, Signal::SIGSTOP)?,
+            Request::Resume => kill(ALL, Signal::SIGCONT)?,
+            Request::Sockets => {
+                for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
+                    writeln!(node, "{}", io::read_to_string(File::open(table)?.take(SOCKETS_MAX_BYTES))?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

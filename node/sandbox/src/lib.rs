@@ -1,0 +1,110 @@
+//! Builds one sandbox, and is its first process. The node starts its own program for this, under the name [`PROGRAM`].
+//!
+//! ```text
+//! node ─▶ this program: makes the namespaces and the `network`, forks and exits
+//!         └─ `init` (process 1): passes signals on, and records how the function has ended
+//!            └─ `runner` (process 2): waits for a [`Plan`], builds the `root`, gives up all rights, becomes the function
+//! ```
+//!
+//! All but the last step happens before a function needs the sandbox.
+//!
+//! **Invariant.** No process enters a sandbox after the function has started, and no mount follows a path that an image or a
+//! function controls.
+
+mod init;
+mod netlink;
+pub mod network;
+mod protocol;
+mod root;
+mod runner;
+mod seccomp;
+mod sys;
+
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::process::exit;
+
+use anyhow::Context;
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::{getegid, geteuid, setsid};
+use serde::de::DeserializeOwned;
+
+pub use protocol::*;
+
+/// Builds a sandbox and never returns, if this process was started as [`PROGRAM`]. Call it first in `main`: it forks, so the
+/// process must have no other threads.
+pub fn run_if_asked() {
+    if std::env::args_os().next().is_none_or(|name| name != PROGRAM) {
+        return;
+    }
+    sys::close_inherited_files();
+    let Ok(mut node) = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from) else { exit(1) };
+    match build(&node) {
+        Ok(Some(init)) => {
+            drop(node);
+            init.run()
+        }
+        Ok(None) => exit(0),
+        Err(error) => {
+            let failure =
+                Failure { is_program: error.is::<runner::NoProgram>(), reason: format!("{error:#}") };
+            let _node_is_gone = writeln!(node, "{}", serde_json::json!(failure));
+            exit(1)
+        }
+    }
+}
+
+/// Returns `None` in the first process, `Some` in init, and in the runner only after an error.
+fn build(node: &UnixStream) -> anyhow::Result<Option<init::Init>> {
+    let setup: Setup = receive(node)?;
+    nix::unistd::dup2_stdin(std::fs::File::open("/dev/null")?)?;
+    setsid()?;
+    nix::sys::prctl::set_name(c"muster-sandbox")?;
+    std::env::set_current_dir(&setup.folder)?;
+    umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    let cgroups = runner::open_cgroups(&setup)?;
+    if setup.host_user.is_none() {
+        enter_user_namespace(0, 0)?;
+    }
+    if let Some(link) = &setup.link {
+        network::connect(link).context("cannot connect the sandbox to its host")?;
+    }
+    let namespaces = CloneFlags::CLONE_NEWPID
+        | CloneFlags::CLONE_NEWNS
+        | CloneFlags::CLONE_NEWIPC
+        | CloneFlags::CLONE_NEWUTS;
+    unshare(namespaces).context("cannot create namespaces")?;
+    if sys::fork()?.is_some() {
+        return Ok(None);
+    }
+    let files = init::Files::open()?;
+    match sys::fork()? {
+        Some(function) => Ok(Some(init::Init { files, function })),
+        None => {
+            drop(files);
+            match runner::run(&setup, cgroups, node)? {}
+        }
+    }
+}
+
+/// The node sends a line only after the answer to the last one, so nothing is left in the buffer.
+fn receive<T: DeserializeOwned>(from: &UnixStream) -> anyhow::Result<T> {
+    let mut line = String::new();
+    BufReader::new(from).read_line(&mut line)?;
+    Ok(serde_json::from_str(&line)?)
+}
+
+/// Enters a new user namespace that has only one user and group: those of this process, under new numbers.
+fn enter_user_namespace(user: u32, group: u32) -> anyhow::Result<()> {
+    let (users, groups) = (format!("{user} {} 1", geteuid()), format!("{group} {} 1", getegid()));
+    unshare(CloneFlags::CLONE_NEWUSER).context("cannot create a user namespace")?;
+    // Otherwise the files below belong to root.
+    nix::sys::prctl::set_dumpable(true)?;
+    for (file, text) in [("setgroups", "deny"), ("uid_map", &users), ("gid_map", &groups)] {
+        std::fs::write(format!("/proc/self/{file}"), text)
+            .with_context(|| format!("cannot write the namespace's {file}"))?;
+    }
+    Ok(())
+}

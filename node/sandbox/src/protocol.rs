@@ -1,0 +1,92 @@
+//! What a node and a sandbox say to each other, as lines of JSON.
+//!
+//! On the sandbox's stdin, the node sends a [`Setup`] and gets an empty line. Later it sends a [`Plan`], and the socket is
+//! closed when the function's program runs. In place of either answer it can get a [`Failure`].
+//!
+//! Sandboxes outlive their node, also an upgrade of it. So [`Request`], [`Ended`] and the files must stay compatible.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// The first word of the command line.
+pub const PROGRAM: &str = "muster-sandbox";
+
+/// Named pipes in the sandbox's folder, which the node creates. They end when all processes of the sandbox have ended.
+pub const OUTPUTS: [&str; 2] = ["stdout", "stderr"];
+/// The socket in the folder that takes one [`Request`] per connection.
+pub const CONTROL: &str = "control";
+/// The file in the folder with [`Ended`]. If it is deleted, the sandbox ends.
+pub const ENDED: &str = "ended";
+
+/// What is the same for all functions.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Setup {
+    pub folder: PathBuf,
+    /// The files through which the function joins its cgroups.
+    pub cgroups: Vec<PathBuf>,
+    /// The function's user and group, as the host sees them. `None`: the node's own, because it is not root.
+    pub host_user: Option<u32>,
+    /// `None`: the function uses the host's network.
+    pub link: Option<Link>,
+}
+
+/// A pair of virtual Ethernet devices between the host and a sandbox.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Link {
+    /// The name of the host's end.
+    pub device: String,
+    pub address: Ipv4Addr,
+    pub host_address: Ipv4Addr,
+}
+
+/// What runs in the sandbox. Paths in the sandbox are absolute and have no `..`.
+#[derive(Default, Serialize, Deserialize)]
+#[expect(missing_debug_implementations, reason = "it contains secrets")]
+pub struct Plan {
+    /// The host's folders with the layers of an image, lowest first.
+    pub layers: Vec<PathBuf>,
+    /// Files and their content.
+    pub files: BTreeMap<PathBuf, Vec<u8>>,
+    /// Symbolic links and their targets.
+    pub links: BTreeMap<PathBuf, PathBuf>,
+    /// Writable folders in memory, besides `/dev/shm`.
+    pub volumes: Vec<PathBuf>,
+    /// Paths at which files and folders of the host can be read, each with its path on the host.
+    pub shared: BTreeMap<PathBuf, PathBuf>,
+    pub host_name: String,
+    /// `USER[:GROUP]`, as numbers or names.
+    pub user: String,
+    pub working_dir: PathBuf,
+    /// Empty for a trial, which does everything but start a program.
+    pub command: Vec<String>,
+    pub env: BTreeMap<String, String>,
+    pub open_files_max: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Failure {
+    /// Whether the sandbox is complete, and its program is missing or cannot be run.
+    pub is_program: bool,
+    pub reason: String,
+}
+
+/// The connection is closed when it is done.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Sends SIGTERM to the function's first process, and resumes all.
+    Terminate,
+    Kill,
+    Pause,
+    Resume,
+    /// Answered with the kernel's tables of TCP sockets.
+    Sockets,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Ended {
+    pub code: Option<i32>,
+    pub signal: Option<i32>,
+}

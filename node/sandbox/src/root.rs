@@ -1,0 +1,155 @@
+//! The file system of a sandbox.
+//!
+//! All mount points are created in an empty folder, which is the top layer of the root. There they hide whatever the image
+//! has at their paths. So an image cannot redirect a mount with a symbolic link.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::unistd::pivot_root;
+
+use crate::{Plan, sys};
+
+/// Folders in the file system in which the root is put together.
+const TOP: &str = "top";
+const ROOT: &str = "root";
+const EMPTY: &str = "empty";
+
+/// Their content counts as memory of the instance.
+const VOLUME: &str = "size=16m,nr_inodes=16k,mode=1777";
+const DEVICES: [&str; 5] = ["full", "null", "random", "urandom", "zero"];
+/// Entries of `/proc` that describe the host.
+const HIDDEN: [&str; 12] = [
+    "acpi",
+    "asound",
+    "cmdline",
+    "interrupts",
+    "kallsyms",
+    "kcore",
+    "key-users",
+    "keys",
+    "latency_stats",
+    "sched_debug",
+    "scsi",
+    "timer_list",
+];
+/// Entries of `/proc` that change the host.
+const READ_ONLY: [&str; 5] = ["bus", "fs", "irq", "sys", "sysrq-trigger"];
+const NOTHING: Option<&str> = None;
+const PLAIN: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
+
+/// Mounts `/proc` and `/dev` in a new file system, and makes that the current folder.
+pub(crate) fn prepare() -> anyhow::Result<()> {
+    mount(NOTHING, "/", NOTHING, MsFlags::MS_REC | MsFlags::MS_SLAVE, NOTHING)?;
+    let folder = std::env::current_dir()?;
+    mount(Some("tmpfs"), &folder, Some("tmpfs"), PLAIN, Some("mode=755"))?;
+    std::env::set_current_dir(folder)?;
+    for folder in [ROOT, EMPTY, "proc", "dev/shm", "top/proc", "top/dev", "top/sys"] {
+        fs::create_dir_all(folder)?;
+    }
+    mount(Some("proc"), "proc", Some("proc"), PLAIN | MsFlags::MS_NOEXEC, Some("hidepid=ptraceable"))?;
+    let present = |names: &'static [&str]| {
+        names.iter().map(|name| Path::new("proc").join(name)).filter(|path| path.exists())
+    };
+    for path in present(&HIDDEN) {
+        if path.is_dir() { share(Path::new(EMPTY), &path)? } else { bind(Path::new("/dev/null"), &path)? }
+    }
+    present(&READ_ONLY).try_for_each(|path| share(&path, &path))?;
+    for device in DEVICES.map(|name| Path::new("dev").join(name)) {
+        File::create(&device)?;
+        bind(&Path::new("/").join(&device), &device)?;
+    }
+    for (name, target) in [("fd", ""), ("stdin", "/0"), ("stdout", "/1"), ("stderr", "/2")] {
+        symlink(format!("/proc/self/fd{target}"), format!("dev/{name}"))?;
+    }
+    Ok(volume(Path::new("dev/shm"))?)
+}
+
+/// Builds the root, and leaves the host's file system.
+pub(crate) fn enter(plan: &Plan) -> anyhow::Result<()> {
+    fill_top(plan).context("cannot create the mount points")?;
+    match plan.layers.is_empty() {
+        true => bind(Path::new(TOP), Path::new(ROOT))?,
+        false => overlay(&plan.layers).context("cannot mount the image's layers")?,
+    }
+    for folder in ["proc", "dev"].map(Path::new) {
+        bind(folder, &below(ROOT, folder))?;
+    }
+    // A mount point that is in a volume has to be created again.
+    for path in plan.volumes.iter().map(|path| below(ROOT, path)) {
+        mount_point(&path, true).and_then(|()| volume(&path)).context("cannot mount a volume")?;
+    }
+    for (path, source) in &plan.shared {
+        let target = below(ROOT, path);
+        let shared = mount_point(&target, source.is_dir()).and_then(|()| share(source, &target));
+        shared.with_context(|| format!("cannot mount {}", path.display()))?;
+    }
+    std::env::set_current_dir(ROOT)?;
+    for path in [".", "dev"] {
+        sys::protect_mount(Path::new(path), false)?;
+    }
+    // What the host mounts later must not appear here.
+    mount(NOTHING, ".", NOTHING, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NOTHING)?;
+    pivot_root(".", ".")
+        .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
+        .context("cannot change the root")?;
+    Ok(std::env::set_current_dir("/")?)
+}
+
+fn fill_top(plan: &Plan) -> io::Result<()> {
+    for (path, content) in &plan.files {
+        create_parent(&below(TOP, path)).and_then(|path| fs::write(path, content))?;
+    }
+    plan.volumes.iter().try_for_each(|path| mount_point(&below(TOP, path), true))?;
+    plan.shared.iter().try_for_each(|(path, source)| mount_point(&below(TOP, path), source.is_dir()))?;
+    // Last, so that nothing is created through a link. One below another is refused for the same reason.
+    for (path, target) in plan.links.iter().rev() {
+        symlink(target, create_parent(&below(TOP, path))?)?;
+    }
+    Ok(())
+}
+
+fn overlay(layers: &[PathBuf]) -> io::Result<()> {
+    // Short names, because all options must fit one page. A folder must not be named twice.
+    let mut options = format!("userxattr,lowerdir={TOP}");
+    for (number, layer) in
+        layers.iter().enumerate().rev().filter(|(at, layer)| !layers[at + 1..].contains(layer))
+    {
+        symlink(layer, number.to_string())?;
+        options.push_str(&format!(":{number}"));
+    }
+    Ok(mount(Some("overlay"), ROOT, Some("overlay"), PLAIN | MsFlags::MS_RDONLY, Some(options.as_str()))?)
+}
+
+fn below(folder: &str, path: &Path) -> PathBuf {
+    Path::new(folder).join(path.strip_prefix("/").unwrap_or(path))
+}
+
+fn create_parent(path: &Path) -> io::Result<&Path> {
+    path.parent().map(fs::create_dir_all).transpose().map(|_| path)
+}
+
+fn mount_point(path: &Path, is_folder: bool) -> io::Result<()> {
+    match is_folder {
+        _ if path.exists() => Ok(()),
+        true => fs::create_dir_all(path),
+        false => File::create(create_parent(path)?).map(drop),
+    }
+}
+
+fn volume(path: &Path) -> io::Result<()> {
+    Ok(mount(Some("tmpfs"), path, Some("tmpfs"), PLAIN | MsFlags::MS_NOEXEC, Some(VOLUME))?)
+}
+
+fn bind(source: &Path, target: &Path) -> io::Result<()> {
+    Ok(mount(Some(source), target, NOTHING, MsFlags::MS_BIND | MsFlags::MS_REC, NOTHING)?)
+}
+
+fn share(source: &Path, target: &Path) -> io::Result<()> {
+    bind(source, target)?;
+    Ok(sys::protect_mount(target, true)?)
+}

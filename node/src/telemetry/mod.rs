@@ -1,0 +1,26 @@
+//! Sends traces of invocations and the output of functions to the operator's services.
+//!
+//! [`spans`] and [`output`] each fill a queue. [`export`] sends it in batches, as [`otlp`] or in one of the [`log_formats`].
+//!
+//! **Invariant.** A receiver that is slow or down delays no invocation. What cannot be sent is dropped and counted.
+
+mod config;
+mod export;
+mod log_formats;
+mod otlp;
+mod output;
+mod spans;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+pub(crate) use self::config::TelemetryConfig;
+pub(crate) use self::output::forward_output;
+pub(crate) use self::spans::export_traces;
+
+/// Counts what was not delivered. A clone is a handle to the same.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Telemetry {
+    pub(crate) dropped_traces: Arc<AtomicU64>,
+    pub(crate) dropped_lines: Arc<AtomicU64>,
+}

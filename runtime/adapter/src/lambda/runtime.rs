@@ -1,0 +1,208 @@
+//! One run of the program, and the Runtime API (version 2018-06-01) that it calls.
+
+use std::collections::HashMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, UNIX_EPOCH};
+use std::{env, io};
+
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, StatusCode};
+use muster_runtime::{Request, Response, Server, read_body};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+
+use super::event::Event;
+use super::{FunctionError, PAYLOAD_MAX_BYTES};
+use crate::lines::lock;
+use crate::process::{Group, Process};
+use crate::{Settings, describe};
+
+/// When this is dropped, the program is killed.
+pub(super) struct Runtime {
+    api: Arc<Api>,
+    events: mpsc::Sender<Response>,
+    _tasks: JoinSet<()>,
+}
+
+/// The request with which the program answers an invocation.
+pub(super) struct Posted {
+    pub(super) request: Request,
+    /// The program gets its 202 when this is dropped.
+    pub(super) reading: oneshot::Sender<()>,
+}
+
+struct Api {
+    phase: watch::Sender<Phase>,
+    /// The answers to `next`.
+    events: tokio::sync::Mutex<mpsc::Receiver<Response>>,
+    /// The invocations without a result, by their ids.
+    waiting: Mutex<HashMap<String, oneshot::Sender<Result<Posted, FunctionError>>>>,
+}
+
+enum Phase {
+    Loading,
+    Ready,
+    Ended(FunctionError),
+}
+
+impl Runtime {
+    /// Returns when the program asks for its first event. Each run has a port of its own, so a program that is being
+    /// replaced gets no events.
+    pub(super) async fn start(settings: &Settings, concurrency: usize) -> Result<Runtime, FunctionError> {
+        let failed = |error: io::Error| {
+            FunctionError::new("Runtime.InvalidEntrypoint", settings.cannot_start(&error).message)
+        };
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(failed)?;
+        let address = listener.local_addr().map_err(failed)?;
+        let command = command(&settings.command, address, concurrency);
+        let mut process = Process::spawn(command, Group::Adapter, None).map_err(failed)?;
+        let (events, unread) = mpsc::channel(1);
+        let api = Arc::new(Api {
+            phase: watch::Sender::new(Phase::Loading),
+            events: unread.into(),
+            waiting: Mutex::default(),
+        });
+
+        let (mut tasks, serving, watching) = (JoinSet::new(), Arc::clone(&api), Arc::clone(&api));
+        let handler = move |request| Arc::clone(&serving).answer(request);
+        tasks.spawn(Server::on(address).serve_until(std::future::pending(), listener, handler));
+        tasks.spawn(async move {
+            process.ended().await;
+            let how = process.reap().map_or_else(|_| "ended".to_owned(), describe);
+            watching.end(FunctionError::new("Runtime.ExitError", format!("the runtime {how}")));
+        });
+        let _loaded = api.phase.subscribe().wait_for(|phase| !matches!(phase, Phase::Loading)).await.is_ok();
+        match api.error() {
+            Some(error) => Err(error),
+            None => Ok(Runtime { api, events, _tasks: tasks }),
+        }
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.api.error().is_some()
+    }
+
+    /// Gives the program an event, and waits until it begins to send the result.
+    pub(super) async fn invoke(&self, event: Event, limit: Duration) -> Result<Posted, FunctionError> {
+        let Event { id, mut headers, payload, .. } = event;
+        let deadline = UNIX_EPOCH.elapsed().unwrap_or_default() + limit;
+        headers.insert(
+            "lambda-runtime-deadline-ms",
+            u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX).into(),
+        );
+        let mut next = json(StatusCode::OK, payload);
+        next.headers_mut().extend(headers);
+        let (finish, result) = oneshot::channel();
+        lock(&self.api.waiting).insert(id, finish);
+        let exchange = async {
+            self.events.send(next).await.ok()?;
+            result.await.ok()
+        };
+        let mut phase = self.api.phase.subscribe();
+        let result = tokio::select! {
+            biased;
+            result = exchange => result,
+            _ = phase.wait_for(|phase| matches!(phase, Phase::Ended(_))) => None,
+        };
+        let broken = || FunctionError::new("Runtime.Unknown", "the runtime's result is incomplete");
+        result.unwrap_or_else(|| Err(self.api.error().unwrap_or_else(broken)))
+    }
+}
+
+impl Api {
+    async fn answer(self: Arc<Self>, request: Request) -> Response {
+        let path = request.uri().path().strip_prefix("/2018-06-01/runtime/").unwrap_or_default().to_owned();
+        let is_loading = matches!(*self.phase.borrow(), Phase::Loading);
+        match (request.method().as_str(), &path.split('/').collect::<Vec<_>>()[..]) {
+            ("GET", ["invocation", "next"]) => {
+                if is_loading {
+                    self.phase.send_replace(Phase::Ready);
+                }
+                let event = self.events.lock().await.recv().await;
+                return event.unwrap_or_else(|| refusal(StatusCode::GONE, "InvokeTimeout"));
+            }
+            ("POST", ["invocation", id, kind @ ("response" | "error")]) => {
+                let Some(finish) = lock(&self.waiting).remove(*id) else {
+                    return refusal(StatusCode::BAD_REQUEST, "InvalidRequestID");
+                };
+                let (reading, read) = oneshot::channel();
+                let result = match *kind {
+                    "response" => Ok(Posted { request, reading }),
+                    _ => {
+                        drop(reading);
+                        Err(read_error(request).await)
+                    }
+                };
+                if finish.send(result).is_err() {
+                    return refusal(StatusCode::GONE, "InvokeTimeout");
+                }
+                let _dropped = read.await;
+            }
+            ("POST", ["init", "error"]) if is_loading => self.end(read_error(request).await),
+            ("POST", ["init", "error"]) => return refusal(StatusCode::FORBIDDEN, "InvalidStateTransition"),
+            _ => return refusal(StatusCode::NOT_FOUND, "UnknownOperation"),
+        }
+        json(StatusCode::ACCEPTED, r#"{"status":"OK"}"#)
+    }
+
+    /// Keeps the first reason.
+    fn end(&self, error: FunctionError) {
+        if self.error().is_none() {
+            self.phase.send_replace(Phase::Ended(error));
+        }
+    }
+
+    fn error(&self) -> Option<FunctionError> {
+        match &*self.phase.borrow() {
+            Phase::Ended(error) => Some(error.clone()),
+            Phase::Loading | Phase::Ready => None,
+        }
+    }
+}
+
+async fn read_error(request: Request) -> FunctionError {
+    let body = read_body(request.into_body(), PAYLOAD_MAX_BYTES).await.ok().filter(|body| !body.is_empty());
+    body.map_or_else(|| FunctionError::new("Runtime.Unknown", "the runtime gave no reason"), FunctionError)
+}
+
+fn refusal(status: StatusCode, kind: &str) -> Response {
+    json(status, FunctionError::new(kind, status).0)
+}
+
+pub(super) fn json(status: StatusCode, body: impl Into<muster_runtime::Body>) -> Response {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// The program with the environment of AWS Lambda. The function's own variables take precedence.
+fn command(words: &[String], api: SocketAddr, concurrency: usize) -> Command {
+    let given = |name: &str, default: &str| env::var(name).unwrap_or_else(|_| default.to_owned());
+    let function = given("MUSTER_FUNCTION", "function");
+    let region = given("AWS_REGION", &given("AWS_DEFAULT_REGION", "us-east-1"));
+    let defaults = [
+        ("AWS_LAMBDA_LOG_GROUP_NAME", format!("/aws/lambda/{function}")),
+        ("AWS_LAMBDA_LOG_STREAM_NAME", given("MUSTER_INSTANCE", "local")),
+        ("AWS_LAMBDA_FUNCTION_NAME", function),
+        ("AWS_LAMBDA_FUNCTION_VERSION", given("MUSTER_VERSION", "$LATEST")),
+        ("AWS_LAMBDA_FUNCTION_MEMORY_SIZE", given("MUSTER_MEMORY_MB", "128")),
+        ("AWS_LAMBDA_INITIALIZATION_TYPE", "on-demand".into()),
+        ("AWS_DEFAULT_REGION", region.clone()),
+        ("AWS_REGION", region),
+        ("LAMBDA_TASK_ROOT", env::current_dir().unwrap_or_default().display().to_string()),
+        ("LAMBDA_RUNTIME_DIR", "/var/runtime".into()),
+        ("TZ", ":UTC".into()),
+    ];
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]).stdin(Stdio::null());
+    command.envs(defaults.into_iter().filter(|(name, _)| env::var_os(name).is_none()));
+    command.env("AWS_LAMBDA_RUNTIME_API", api.to_string());
+    if concurrency > 1 {
+        command.env("AWS_LAMBDA_MAX_CONCURRENCY", concurrency.to_string());
+    }
+    command
+}
