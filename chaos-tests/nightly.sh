@@ -85,6 +85,9 @@ if [ "$simulate" -gt 0 ]; then
         | tee "$reports/simulation.txt" || simulated=no
 fi
 
+deployed=yes
+chaos-tests/interop/run.sh -m slow | tee "$reports/interop.txt" || deployed=no
+
 survivors=no
 if [ "$mutants" = yes ]; then
     cargo run --quiet -p muster-chaos --bin muster-mutants | tee "$reports/mutants.md" || survivors=yes
@@ -96,4 +99,5 @@ for command in "${inconclusive[@]}"; do echo "  inconclusive: $command"; done
 for command in "${failures[@]}"; do echo "  failed:       $command"; done
 [ "$survivors" = no ] || echo "a mutant survived, or its proof fails without it: see above"
 [ "$simulated" = yes ] || echo "a simulated cluster violated an invariant: see above"
-[ ${#failures[@]} -eq 0 ] && [ "$survivors" = no ] && [ "$simulated" = yes ]
+[ "$deployed" = yes ] || echo "a slow interoperability test failed: see above"
+[ ${#failures[@]} -eq 0 ] && [ "$deployed" = yes ] && [ "$survivors" = no ] && [ "$simulated" = yes ]

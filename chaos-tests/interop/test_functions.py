@@ -53,7 +53,7 @@ def test_sandboxes_without_root_say_what_they_lack():
         shell = lambda script: run("bash", "-ec", script, env=env, cwd=folder, user=65534, group=65534, extra_groups=[])
         try:
             shell(f"muster dev up --nodes 1 --engine sandbox --port-base {base}")
-            assert "share the host's network" in shell(". state/env; muster nodes 2>&1")
+            until(lambda: "share the host's network" in shell(". state/env; muster nodes 2>&1"))
             shell(f"muster new f --lang shell; printf '#!/bin/sh\\ntest -e {name}/state || echo hidden' >f/handler.sh")
             for deploy in ("muster up f", "$(muster build f)"):
                 assert shell(f". state/env; {deploy} >&2; muster invoke f") == "hidden\n"
@@ -67,7 +67,7 @@ def test_background_calls_have_their_own_concurrency_and_age(cluster):
     calls = [send("narrow") for _ in range(3)]
     assert cluster.http("POST", "/function/narrow", data="now", headers={"Idempotency-Key": "k"}).ok
     assert [cluster.api("GET", call)["state"] for call in calls] == ["running", "queued", "queued"]
-    cluster.cli("cancel", "narrow")
+    cluster.cli("cancel", "narrow", "--yes")
     cluster.script("aging", "false", background={"max_age_ms": 100_000}, retry={"min_wait_ms": 200_000})
     call = send("aging")
     until(lambda: cluster.api("GET", call)["state"] == "dead")

@@ -6,7 +6,7 @@ from support import Cluster, run, tool
 
 
 def test_a_generated_client_works(cluster, tmp_path):
-    (tmp_path / "config.yml").write_text("post_hooks: []")
+    (tmp_path / "config.yml").write_text("post_hooks: []\ncontent_type_overrides: {application/x-ndjson: text/plain}")
     run(tool("openapi-python-client"), "generate", "--url", cluster.url() + "/openapi.json", "--meta=none", "--config=config.yml",
         "--fail-on-warning", cwd=tmp_path)
     run(sys.executable, "-c", f"""if True:
@@ -21,5 +21,9 @@ def test_a_generated_client_works(cluster, tmp_path):
 
 def test_schemathesis_finds_nothing(tmp_path):
     with Cluster(tmp_path, nodes=1) as cluster:
-        run(tool("schemathesis"), "run", cluster.url() + "/openapi.json", "-H", f"Authorization: Bearer {cluster.key}",
-            "--max-examples=10", "--generation-deterministic", "--no-color", cwd=tmp_path)
+        # The operations that can end the fuzzer's own key come last.
+        for choice in ["exclude", "include"]:
+            run(tool("schemathesis"), "run", cluster.url() + "/openapi.json", "-H", f"Authorization: Bearer {cluster.key}",
+                f"--{choice}-path-regex=/keys/", "--max-examples=10", "--generation-deterministic", "--no-color",
+                # A schema cannot say all that makes a request valid, such as the syntax of cron or `min <= max`.
+                "--exclude-checks=positive_data_acceptance", cwd=tmp_path)

@@ -231,7 +231,7 @@ class Paused:
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--trials", type=int, default=20)
-    parser.add_argument("--engine", choices=["process", "docker", "both"], default="both")
+    parser.add_argument("--engine", choices=["process", "sandbox", "docker", "all"], default="all")
     arguments = parser.parse_args()
     run = report.Run("cold_start", arguments)
     program = binary("faulty")
@@ -239,12 +239,13 @@ def main():
     with Scope() as scope:
         subjects = {
             "process": ({"command": [str(program)]}, {"bare": lambda: BareProcess(program)}),
+            "sandbox": ({"command": [str(program)]}, {"bare": lambda: BareProcess(program)}),
             "docker": (
                 {"image": IMAGE, "port": PORT},
                 {"bare": lambda: BareDocker(scope), "joined": lambda: JoinedDocker(scope)},
             ),
         }
-        if arguments.engine != "both":
+        if arguments.engine != "all":
             subjects = {arguments.engine: subjects[arguments.engine]}
         if "docker" in subjects and not docker.available(IMAGE):
             report.say(f"no Docker Engine with {IMAGE}: see runtime/images/build.sh --function faulty")

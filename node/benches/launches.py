@@ -94,13 +94,14 @@ def main():
     parser.add_argument("--bare-workers", type=int, default=4, help="threads that use Docker alone")
     parser.add_argument("--seconds", type=float, default=15)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--engine", choices=["process", "docker", "both"], default="both")
+    parser.add_argument("--engine", choices=["process", "sandbox", "docker", "all"], default="all")
     arguments = parser.parse_args()
     run = report.Run("launches", arguments)
     results, rows = {}, []
     with Scope() as scope:
-        sources = {"process": {"command": [str(binary("faulty"))]}, "docker": {"image": IMAGE, "port": PORT}}
-        if arguments.engine != "both":
+        program = {"command": [str(binary("faulty"))]}
+        sources = {"process": program, "sandbox": program, "docker": {"image": IMAGE, "port": PORT}}
+        if arguments.engine != "all":
             sources = {arguments.engine: sources[arguments.engine]}
         if "docker" in sources and not docker.available(IMAGE):
             report.say(f"no Docker Engine with {IMAGE}: see runtime/images/build.sh --function faulty")

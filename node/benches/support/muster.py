@@ -163,7 +163,11 @@ class Muster:
 
     def _remove_containers(self):
         self.stop()
-        docker.remove_labelled(f"muster.cluster={self.cluster_id}")
+        if self.engine == "sandbox":
+            for config in self.dir.glob("node*.toml"):
+                subprocess.run([self.program, "remove-sandboxes", "--config", config], check=True, capture_output=True)
+        else:
+            docker.remove_labelled(f"muster.cluster={self.cluster_id}")
 
     def _config(self, n):
         lines = [

@@ -139,7 +139,8 @@ impl Orders {
     }
 
     async fn order(&self, account: &Account, host: &str) -> anyhow::Result<()> {
-        let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
+        let unconfirmed = || format!("the authority could not confirm that port 80 of `{host}` leads to `acme.listen`");
+let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
         let mut authorizations = order.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status == AuthorizationStatus::Pending {
@@ -147,7 +148,7 @@ impl Orders {
                 let mut challenge = challenge.context("the authority offers no challenge over HTTP")?;
                 let answer = challenge.key_authorization().as_str().to_owned();
                 self.commit(Command::SetChallenge { host: host.to_owned(), answer }).await?;
-                challenge.set_ready().await?;
+                challenge.set_ready().await.with_context(unconfirmed)?;
             }
         }
         let status = order.poll_ready(&PATIENCE).await;
@@ -156,7 +157,7 @@ impl Orders {
                 .await
                 .or(status.err().map(|error| error.to_string()))
                 .unwrap_or_default();
-            bail!("the authority could not confirm that port 80 of `{host}` leads to `acme.listen`: {why}");
+            bail!("{}: {why}", unconfirmed());
         }
         let key = order.finalize().await?;
         let chain = order.poll_certificate(&PATIENCE).await?;

@@ -54,7 +54,7 @@ pub(super) fn describe(paths: &mut Paths) {
 #[utoipa::path(
     post,
     path = "/events",
-    request_body(content = Vec<u8>, description = "The events.", content_type = "application/cloudevents+json"),
+    request_body(content = Object, description = "The events.", content_type = "application/cloudevents+json"),
     responses((status = 202, description = "The invocations.", body = api::Deliveries), (status = 415))
 )]
 async fn post_events(

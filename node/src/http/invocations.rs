@@ -4,18 +4,19 @@
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, Paths};
 use utoipa::openapi::response::ResponseBuilder;
 use utoipa::openapi::schema::Type;
-use utoipa::openapi::{ContentBuilder, RefOr, Schema};
+use utoipa::openapi::Content;
+use utoipa::openapi::request_body::RequestBodyBuilder;
 
-use super::openapi::{complete_keyed, header};
+use super::openapi::{BYTES, bytes, complete_keyed, header};
 
-const METHODS: [(HttpMethod, &str); 7] = [
+const METHODS: [(HttpMethod, &str); 8] = [
     (HttpMethod::Get, "get"),
     (HttpMethod::Head, "head"),
     (HttpMethod::Post, "post"),
     (HttpMethod::Put, "put"),
     (HttpMethod::Patch, "patch"),
     (HttpMethod::Delete, "delete"),
-    (HttpMethod::Options, "options"),
+    (HttpMethod::Options, "options"),(HttpMethod::Trace, "trace"),
 ];
 
 const FAILURES: [u16; 10] = [400, 401, 403, 404, 408, 413, 429, 502, 503, 504];
@@ -46,7 +47,11 @@ pub(super) fn describe(paths: &mut Paths) {
                     if path.starts_with("/async-") { accepted() } else { answer() },
                 )
                 .build();
-            complete_keyed(path, &mut operation, &FAILURES, true);
+            if matches!(method, HttpMethod::Post | HttpMethod::Put | HttpMethod::Patch) {
+let body = RequestBodyBuilder::new().description(Some("Any body, of any type."));
+operation.request_body = Some(body.content(BYTES, bytes()).build().into());
+}
+complete_keyed(path, &mut operation, &FAILURES, true);
             paths.add_path_operation(path, vec![method], operation);
         }
     }
@@ -60,9 +65,9 @@ fn accepted() -> ResponseBuilder {
 }
 
 fn answer() -> ResponseBuilder {
-    let any = ContentBuilder::new().schema(None::<RefOr<Schema>>).build();
+    // Generators of clients do not understand `*/*` alone.
     let answer =
-        ResponseBuilder::new().description("The function's answer, with any status.").content("*/*", any);
+        ResponseBuilder::new().description("The function's answer, with any status.").content(BYTES, bytes()).content("*/*", Content::default());
     [
         ("Muster-Invocation-Id", "Unique in the cluster."),
         ("Muster-Node", "The node that the instance runs on. Absent if the function was not reached."),

@@ -7,12 +7,12 @@
 use utoipa::openapi::header::{Header, HeaderBuilder};
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
 use utoipa::openapi::response::{Response, ResponseBuilder};
-use utoipa::openapi::schema::{Object, ObjectBuilder, Type};
+use utoipa::openapi::schema::{KnownFormat, SchemaFormat, Object, ObjectBuilder, Type};
 use utoipa::openapi::security::{
     ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
 };
 use utoipa::openapi::{
-    ComponentsBuilder, ContentBuilder, Info, InfoBuilder, LicenseBuilder, OpenApi, OpenApiBuilder, Paths,
+    ComponentsBuilder, Content, ContentBuilder, Info, InfoBuilder, LicenseBuilder, OpenApi, OpenApiBuilder, Paths,
     Ref, RefOr, Required, Schema,
 };
 use utoipa::{PartialSchema, ToSchema};
@@ -21,6 +21,7 @@ use utoipa::{PartialSchema, ToSchema};
 const KEY: &str = "key";
 const KEY_IN_HEADER: &str = "key_in_header";
 const KEY_AS_PASSWORD: &str = "key_as_password";
+pub(super) const BYTES: &str = "application/octet-stream";
 const LICENSE: &str = env!("CARGO_PKG_LICENSE");
 
 /// The document without the operations of the router.
@@ -114,6 +115,7 @@ pub(super) fn complete_keyed(path: &str, operation: &mut Operation, failures: &[
     if let Some(RefOr::T(body)) = &mut operation.request_body {
         // An empty body counts as `{}`.
         body.required = None;
+if let Some(content) = body.content.get_mut(BYTES) { *content = bytes().into(); }
         failures.extend([408, 413]);
     }
     for status in failures {
@@ -124,6 +126,30 @@ pub(super) fn complete_keyed(path: &str, operation: &mut Operation, failures: &[
             *response = failure(status, is_invocation).into();
         }
     }
+}
+
+/// The content of the type [`BYTES`].
+pub(super) fn bytes() -> Content {
+let format = SchemaFormat::KnownFormat(KnownFormat::Binary);
+Content::new(Some(ObjectBuilder::new().schema_type(Type::String).format(Some(format))))
+}
+
+/// Merges the parts of structs with a flattened field. Otherwise a part that refuses unknown fields would refuse those of the others.
+pub(super) fn merge_flattened(document: &mut OpenApi) {
+let Some(components) = &mut document.components else { return };
+let named = components.schemas.clone();
+for schema in components.schemas.values_mut() {
+    if let RefOr::T(Schema::AllOf(all)) = schema
+    && let [RefOr::Ref(flattened), RefOr::T(Schema::Object(own))] = all.items.as_slice()
+    && let Some((_, name)) = flattened.ref_location.rsplit_once('/')
+    && let Some(RefOr::T(Schema::Object(flattened))) = named.get(name) {
+        let mut merged = own.clone();
+        merged.description.clone_from(&all.description);
+        merged.properties.extend(flattened.properties.clone());
+        merged.required.extend(flattened.required.clone());
+        *schema = Schema::Object(merged).into();
+    }
+}
 }
 
 fn path_parameter(name: &str) -> RefOr<Parameter> {
