@@ -140,13 +140,13 @@ class Cluster:
 
 @contextlib.contextmanager
 def receiver(refusals=0):
-    """A server that keeps path, headers and body of each POST. It answers the first `refusals` with 503."""
-    received, statuses = [], [503] * refusals
+    """A server that keeps path, headers and body of each POST. It answers the first `refusals` with 500, and large ones with 413."""
+    received, statuses = [], [500] * refusals
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            status = statuses.pop() if statuses else 200
+            status = statuses.pop() if statuses else 413 if len(body) > 1 << 20 else 200
             if status == 200:
                 received.append((self.path, self.headers, body))
             self.send_response(status)

@@ -35,6 +35,14 @@ def test_the_kubernetes_manifests_are_valid():
     run(tool("kubernetes-validate"), "--strict", DEPLOY / "container/kubernetes.yaml")
 
 
+# Docker refuses privileged containers where it lacks a capability itself, as in many CI machines. These settings replace them.
+CAPABILITIES = ["SYS_ADMIN", "NET_ADMIN"]
+UNCONFINED = ["seccomp=unconfined", "apparmor=unconfined"]
+WRITABLE = """for m in $(awk '$2 ~ "^/proc/" {print $2}' /proc/mounts); do umount $m; done
+for m in $(awk '$2 ~ "^/sys/fs/cgroup" {print $2}' /proc/mounts); do mount -o remount,bind,rw $m; done; exec "$0" "$@" """
+START = ["-c", WRITABLE, "tini", "--", "muster-node"]
+
+
 @pytest.fixture(scope="module")
 def programs(tmp_path_factory):
     """A folder with the programs. Also builds the images. That of Debian is kept for the next run."""
@@ -55,7 +63,8 @@ def programs(tmp_path_factory):
 @contextlib.contextmanager
 def container(*arguments):
     """Yields a function that runs a script in it."""
-    name = run("docker", "run", "--detach", "--privileged", "--volume=/var/lib/muster", *arguments).strip()
+    rights = [f"--cap-add={name}" for name in CAPABILITIES] + [f"--security-opt={name}" for name in UNCONFINED]
+    name = run("docker", "run", "--detach", *rights, "--entrypoint=sh", "--volume=/var/lib/muster", *arguments).strip()
     try:
         yield lambda script: run("docker", "exec", name, "bash", "-ec", script)
     finally:
@@ -71,7 +80,7 @@ def test_the_debian_package_under_systemd(programs, tmp_path, engine):
     # These units would change the kernel's settings of the machine that runs the test.
     masked = [f"--volume=/dev/null:/etc/systemd/system/{unit}" for unit in ("systemd-sysctl.service", "systemd-binfmt.service")]
     with container("--env=container=docker", "--tmpfs=/run", "--cgroupns=private", f"--volume={package}:/muster.deb", *masked, DEBIAN,
-                   "/lib/systemd/systemd", "--unit=basic.target") as shell:
+                   "-c", WRITABLE, "/lib/systemd/systemd", "--unit=basic.target") as shell:
         until(lambda: shell("systemctl is-active basic.target"))
         shell(f"dpkg -i /muster.deb; muster-node install --address 127.0.0.1 --engine {engine} | grep systemctl | sh")
         assert shell("systemd-analyze verify muster.service 2>&1") == ""
@@ -95,6 +104,9 @@ def test_compose_on_three_hosts(programs, tmp_path):
             shutil.copytree(DEPLOY / "container", tmp_path / host)
             config = run("docker", "run", "--rm", NODE, "install", "--print", "--address", host, "--members", ",".join(hosts),
                          "--secret-file=peer.secret", "--http-port", port, "--peer-port", port + 1)
+            node = {"privileged": False, "cap_add": CAPABILITIES, "security_opt": UNCONFINED, "entrypoint": ["sh", *START],
+                    "command": ["--config=/etc/muster/node.toml"]}
+            (tmp_path / host / "compose.override.yaml").write_text(yaml.dump({"services": {"node": node}}).replace("$", "$$"))
             # The three share one network here.
             (tmp_path / host / "node.toml").write_text(config.replace("0.0.0.0", host).replace("/data", f"/{host}"))
             (tmp_path / host / "peer.secret").write_text(secret)
@@ -116,5 +128,5 @@ def test_the_pods_of_the_manifests_form_a_cluster(programs, tmp_path):
         stack.callback(run, "docker", "network", "rm", network)
         shells = [stack.enter_context(container(
             f"--network={network}", f"--network-alias=muster-{n}.muster-peers", f"--volume={tmp_path}:/etc/muster:ro",
-            f"--volume={tmp_path}:/etc/muster-secret:ro", NODE, f"--config=/etc/muster/muster-{n}.toml")) for n in range(3)]
+            f"--volume={tmp_path}:/etc/muster-secret:ro", NODE, *START, f"--config=/etc/muster/muster-{n}.toml")) for n in range(3)]
         until(lambda: shells[0](USE % ("http://muster-2.muster-peers:8081", 3)))

@@ -71,3 +71,10 @@ def test_background_calls_have_their_own_concurrency_and_age(cluster):
     cluster.script("aging", "false", background={"max_age_ms": 100_000}, retry={"min_wait_ms": 200_000})
     call = send("aging")
     until(lambda: cluster.api("GET", call)["state"] == "dead")
+
+
+def test_usage_counts_answers_with_an_error(cluster):
+    cluster.script("moody", "grep -q please")
+    assert [cluster.http("POST", "/function/moody", word).ok for word in ("please", "now")] == [True, False]
+    counts = lambda: [(row["invocations"], row["errors"], row["failures"]) for row in cluster.api("GET", "/v1/usage?function=moody&by=total")]
+    until(lambda: counts() == [(2, 1, 0)])

@@ -2,14 +2,18 @@
 
 import base64
 import concurrent.futures
+import contextlib
+import copy
 import datetime
 import importlib.metadata
+import io
 import json
+import zipfile
 from unittest import mock
 
 import pytest
 import requests
-from botocore.exceptions import ClientError
+from botocore.exceptions import ClientError, WaiterError
 
 from support import ROOT, TARGET, Cluster, need_docker, run, tool, until, zip_of
 
@@ -53,10 +57,12 @@ def runtime_client():
 def test_results_and_errors(cluster, name):
     aws = cluster.aws()
     create(aws, name, {"app.py": HANDLER, **(runtime_client() if name == "awslambdaric" else {})}, MemorySize=256)
-    context = base64.b64encode('{"custom": {"a": "é"}}'.encode()).decode()
+    context = base64.b64encode('{"custom": {"a": "é"}, "client": {"app_title": "t"}}'.encode()).decode()
     for expression, expected in [
         ("'awslambdaric' in sys.modules", name == "awslambdaric"),
         ("[context.function_name, context.memory_limit_in_mb, context.client_context.custom]", [name, "256", {"a": "é"}]),
+        ("context.client_context.client.app_title", "t"),
+        ("__import__('decimal').Decimal(10**20 + 1)", 10**20 + 1),
         ("1 / 0", "ZeroDivisionError"),
         ("{1}", "Runtime.MarshalError"),
         ("'x' * 7_000_000", "Function.ResponseSizeTooLarge"),
@@ -149,12 +155,38 @@ def test_function_urls(cluster):
     event = requests.post(url + "a%20b?x=1&x=2", b"\xff", headers=forged).json()
     expected = {"rawPath": "/a%20b", "cookies": ["a=1", "b=2"], "queryStringParameters": {"x": "1,2"}, "body": "/w=="}
     assert event.items() >= expected.items() and event["requestContext"]["accountId"] == "anonymous"
+    assert cluster.key not in requests.get(url, headers={"X-Amz-Security-Token": cluster.key}).text
+    stranger = cluster.account("stranger")["key"]
+    assert refusal(cluster.aws(token=stranger).invoke, FunctionName="web") == "AccessDeniedException"
+    assert cluster.http("GET", "/function/web", key=stranger).ok
     result = {"statusCode": 201, "headers": {"Content-Length": 99}, "cookies": ["a=1", "b=2"], "body": "aGk=", "isBase64Encoded": True}
     answer = requests.get(url, headers={"eval": repr(result)})
     assert (answer.status_code, answer.text, len(answer.cookies)) == (201, "hi", 2)
     assert requests.get(url, headers={"eval": "1/0"}).status_code == 502
+    listed = lambda: [one["FunctionUrl"] for one in cluster.aws().list_function_url_configs(FunctionName="web")["FunctionUrlConfigs"]]
+    assert listed() == [url]
     cluster.aws().delete_function_url_config(FunctionName="web")
+    assert listed() == []
     assert requests.get(url).status_code == 401
+
+
+def test_hostile_uploads(cluster):
+    assert "128 KiB" in cluster.http("POST", "/2015-03-31/functions", {"Publish": "x" * 200_000}).text
+    overlapping, linked = io.BytesIO(), io.BytesIO()
+    with zipfile.ZipFile(overlapping, "w") as archive:
+        archive.writestr("a", "x" * 9000)
+        archive.filelist.append(copy.copy(archive.filelist[0]))
+        archive.filelist[1].filename = "b"
+    with pytest.raises(ClientError, match="overlap"):
+        create(cluster.aws(), "bomb", Code={"ZipFile": overlapping.getvalue()})
+    with zipfile.ZipFile(linked, "w") as archive:
+        archive.writestr("a", "b")
+        archive.filelist[0].external_attr = 0o120777 << 16
+        archive.writestr("a/app.py", "")
+    if cluster.engine == "sandbox":
+        with contextlib.suppress(WaiterError):
+            create(cluster.aws(), "linked", Code={"ZipFile": linked.getvalue()})
+        assert "below a link" in cluster.http("GET", "/function/linked").text
 
 
 def test_code_that_cannot_run(cluster):

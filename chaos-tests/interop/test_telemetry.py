@@ -51,6 +51,9 @@ def test_spans_exemplars_and_logs(tmp_path):
             with syslog.accept()[0] as connection:
                 flags = socket.MSG_PEEK | socket.MSG_DONTWAIT
                 until(lambda: re.search(rb"\d+ <14>1 \S+Z muster-1 traced i-\S+ stderr - a line", connection.recv(1 << 16, flags)))
+            cluster.script("loud", "yes big$(printf %012000d 1) | head -120 >&2")
+            cluster.http("GET", "/function/loud")
+            until(lambda: b"".join(bodies("/loki")).count(b"big0") == 120)
 
 
 def test_prometheus_has_data_for_each_panel_and_alert(cluster, tmp_path):

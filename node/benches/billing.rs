@@ -128,7 +128,14 @@ impl World {
         for (number, name) in (2..).zip(self.accounts.clone()) {
             let (id, key) = (KeyId(number), format_key(KeyId(number), &[7; SECRET_BYTES]));
             let hash = KeyHash::of(parse_key(&key).expect("a formatted key parses").1);
-            let stored = Key { hash, created_at: NOW, expires_at: None, name: None, last_used_at: None };
+            let stored = Key {
+                hash,
+                created_at: NOW,
+                expires_at: None,
+                name: None,
+                last_used_at: None,
+                encrypted: None,
+            };
             by_name.insert(name.clone(), Account { keys: OrdMap::unit(id, stored), ..user.clone() });
             key_owners.insert(id, name.clone());
             self.keys.push(key);

@@ -95,7 +95,8 @@ impl Install {
                 fs::read_to_string(self.path(path)).is_ok_and(|present| present.trim() != text.trim());
             ensure!(
                 self.force || !differs || path == TOKEN,
-                "{path} exists with other content: `--force` replaces it"
+                "{} exists with other content: `--force` replaces it",
+                self.path(path).display()
             );
         }
 
@@ -113,8 +114,9 @@ impl Install {
             lchown(STATE, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
         }
         self.install_unit()?;
+        let config = self.path(CONFIG).display().to_string();
         Ok(format!(
-            "The configuration is in {CONFIG}. Start the node with:\n\n    \
+            "The configuration is in {config}. Start the node with:\n\n    \
              systemctl daemon-reload && systemctl enable muster && systemctl restart muster\n\n\
              When a majority runs, the cluster's first host writes the admin key to {STATE}/root.key."
         ))

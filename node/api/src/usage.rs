@@ -18,6 +18,9 @@ pub struct Usage {
     pub invocations: u64,
     /// Invocations without an answer from the function.
     pub failures: u64,
+    /// Invocations that the function answered with a status from 500.
+    #[serde(default)]
+    pub errors: u64,
     /// Invocations that waited for the launch of an instance.
     pub cold_starts: u64,
     /// The time that instances spent on the invocations, in milliseconds.

@@ -187,6 +187,7 @@ impl History {
             let usage = Usage {
                 invocations: 1_000 + number,
                 failures: number % 3,
+                errors: 0,
                 cold_starts: number % 5,
                 busy_ms: 75 * (1_000 + number),
                 memory_mb_ms: 128 * 75 * (1_000 + number),

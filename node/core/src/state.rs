@@ -83,6 +83,10 @@ pub struct ProposalId {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "commands are short-lived, and patterns cannot look into a box"
+)]
 pub enum Command {
     /// Creates the cluster's id and its first API key. Possible once.
     Bootstrap {

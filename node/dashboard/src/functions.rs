@@ -52,7 +52,7 @@ pub(crate) async fn show(
         (live("instances", instances_table(&instances)))
         h2 { "Scaling" }
         (live("decisions", decisions_table(&decisions)))
-        h2 { "Versions" }
+        h2 #versions { "Versions" }
         (versions_table(&visitor, name, &versions.unwrap_or_default()))
         @if let Some(schedules) = schedules.filter(|schedules| !schedules.is_empty()) {
             h2 { "Schedules" }
@@ -81,17 +81,20 @@ fn figures(usage: &[Usage]) -> Markup {
     let values = |value: fn(&Sum) -> (u64, String)| {
         let bar = |(hour, sum): (&String, &Sum)| {
             let (height, shown) = value(sum);
-            (format!("{}:00 UTC", hour.get(11..13).unwrap_or_default()), height, shown)
+            (format!("{}:00 UTC", hour.get(5..13).unwrap_or_default().replace('T', " ")), height, shown)
         };
         hours.iter().map(bar).collect::<Vec<_>>()
     };
     html! {
+        @if let Some(now) = hours.values().next_back().filter(|sum| sum.failed > 0) {
+            p.problem { (percent(now.failed, now.calls)) " of the calls in this hour failed. The " a href="#log" { "log" } " may say why." }
+        }
         div.figures {
             (bars("Calls in each hour", &values(|sum| (sum.calls, number(sum.calls)))))
             (bars("Average time of a call", &values(|sum| {
                 (sum.busy_ms.checked_div(sum.calls).unwrap_or_default(), sum.average())
             })))
-            (bars("Calls without an answer", &values(|sum| (sum.unanswered, number(sum.unanswered)))))
+            (bars("Failed calls", &values(|sum| (sum.failed, number(sum.failed)))))
         }
     }
 }
@@ -121,7 +124,8 @@ fn speed(function: &Function, usage: &[Usage], instances: &[Instance]) -> Markup
                 (in_flight) " of " (slots) " places are taken now. "
                 @if function.instances.ready >= spec.scaling.max && in_flight >= slots && slots > 0 {
                     strong { "All are taken, and there may be no more instances, so callers wait. " }
-                    "Raise " code { "scaling.max" } " (" (spec.scaling.max) ") or " code { "concurrency" } " (" (spec.concurrency) ")."
+                    "Raise " code { "scaling.max" } " (" (spec.scaling.max) ") or " code { "concurrency" } " (" (spec.concurrency) ")"
+                    " in the function's file, and deploy it again."
                 }
             }
         }
@@ -166,6 +170,7 @@ fn decisions_table(decisions: &[Decision]) -> Markup {
 
 fn versions_table(visitor: &Visitor, function: &str, versions: &[Version]) -> Markup {
     let back = format!("/ui/functions/{function}/rollback");
+    let restored = versions.iter().find(|version| version.current).and_then(|version| version.restores);
     let row = |version: &Version| {
         let number = version.version.to_string();
         html! {
@@ -173,10 +178,11 @@ fn versions_table(visitor: &Visitor, function: &str, versions: &[Version]) -> Ma
             td { (time(&version.created_at)) }
             td { (version.by) }
             td {
-                @if version.current { (badge("current")) } @else if version.worked { "has worked" } @else { "never worked" }
+                @if version.current { (badge("current")) } @else if version.worked { "has started" } @else { "never started" }
+                @if let Some(earlier) = version.restores { " restores version " (earlier) }
             }
             td {
-                @if !version.current { (button(visitor, &back, &[("to", &number)], &format!("Go back to {number}"))) }
+                @if !version.current && restored != Some(version.version) { (button(visitor, &back, &[("to", &number)], &format!("Go back to {number}"))) }
             }
         }
     };
@@ -262,7 +268,7 @@ pub(crate) async fn rollback(
     let to = fields.get("to").and_then(|to| to.parse().ok());
     let path = format!("/v1/functions/{}/rollback", name(&function)?);
     visitor.send(Method::POST, &path, Rollback { to }).await?;
-    Ok(Redirect::to(&format!("/ui/functions/{function}")))
+    Ok(Redirect::to(&format!("/ui/functions/{function}#versions")))
 }
 
 pub(crate) async fn change_schedule(

@@ -157,7 +157,10 @@ pub(crate) fn bars(title: &str, values: &[(String, u64, String)]) -> Markup {
     let width = 10 * values.len();
     html! {
         figure {
-            figcaption { (title) }
+            figcaption {
+                (title)
+                @if let Some((.., shown)) = values.iter().find(|(_, value, _)| *value == most) { ", up to " (shown) }
+            }
             svg.bars viewBox={ "0 0 " (width) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(title) {
                 @for (index, (label, value, shown)) in values.iter().enumerate() {
                     @let height = (value * HEIGHT).div_ceil(most);

@@ -15,7 +15,7 @@ use crate::visitor::Visitor;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sum {
     pub(crate) calls: u64,
-    pub(crate) unanswered: u64,
+    pub(crate) failed: u64,
     pub(crate) cold_starts: u64,
     pub(crate) busy_ms: u64,
     pub(crate) startup_ms: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Sum {
 impl Sum {
     pub(crate) fn add(&mut self, usage: &Usage) {
         self.calls += usage.invocations;
-        self.unanswered += usage.failures;
+        self.failed += usage.failures + usage.errors;
         self.cold_starts += usage.cold_starts;
         self.busy_ms += usage.busy_ms;
         self.startup_ms += usage.startup_ms;
@@ -52,13 +52,13 @@ pub(crate) async fn show(State(_): State<Dashboard>, visitor: Visitor) -> Result
     sorted.sort_by_key(|function| std::cmp::Reverse(of(function).calls));
     let rows = sorted.into_iter().map(|function| row(function, of(function))).collect();
     let columns =
-        ["Function", "State", "Calls", "No answer", "Average time", "Cold starts", "Instances", "Owner"];
+        ["Function", "State", "Calls", "Failed", "Average time", "Cold starts", "Instances", "Owner"];
     let content = html! {
         h1 { "Functions" }
         (live("summary", html! {
             dl.cards {
                 div { dt { "Calls in 24 hours" } dd { (number(all.calls)) } }
-                div { dt { "Without an answer" } dd { (percent(all.unanswered, all.calls)) } }
+                div { dt { "Failed" } dd { (percent(all.failed, all.calls)) } }
                 div { dt { "Average time" } dd { (all.average()) } }
                 div {
                     dt { "Dead background calls" }
@@ -71,7 +71,7 @@ pub(crate) async fn show(State(_): State<Dashboard>, visitor: Visitor) -> Result
             "Functions, and their calls in the last 24 hours", &columns, rows,
             "There are none that you may see. `muster deploy` makes one.",
         )))
-        p.quiet { "Calls and times are those of the last 24 hours. The most called functions come first." }
+        p.quiet { "Calls and times are those of the last 24 hours. The most called functions come first. A call has failed if it got no answer, or a status from 500." }
     };
     Ok(page(&visitor, "/ui/", "Functions", content))
 }
@@ -95,7 +95,7 @@ fn row(function: &Function, sum: Sum) -> Markup {
         th scope="row" { a href={ "/ui/functions/" (function.name) } { (function.name) } }
         td { (state(function)) }
         td.number { (number(sum.calls)) }
-        td.number { (percent(sum.unanswered, sum.calls)) }
+        td.number { (percent(sum.failed, sum.calls)) }
         td.number { (sum.average()) }
         td.number { (number(sum.cold_starts)) }
         td {
@@ -110,6 +110,7 @@ fn row(function: &Function, sum: Sum) -> Markup {
 pub(crate) fn state(function: &Function) -> Markup {
     html! {
         (badge(&function.health))
+        @if function.blocked.is_some() { " " small { "needs more instances" } }
         @if let Some(version) = function.fallback_version {
             " " small { "version " (function.version) " does not start, so calls go to version " (version) }
         }

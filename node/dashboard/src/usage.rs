@@ -10,6 +10,7 @@ use serde::Deserialize;
 use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{bars, duration, hours_ago, meter, number, page, percent, table};
+use crate::overview::Sum;
 use crate::visitor::{Visitor, name};
 
 #[derive(Default, Deserialize)]
@@ -47,7 +48,7 @@ pub(crate) async fn show(
             th scope="row" { a href={ "/ui/usage?day=" (day) "&account=" (row.account) } { (row.account) } }
             td { a href={ "/ui/functions/" (row.function) } { (row.function) } }
             td.number { (number(row.invocations)) }
-            td.number { (percent(row.failures, row.invocations)) }
+            td.number { (percent(row.failures + row.errors, row.invocations)) }
             td { (meter("Share of the time", row.busy_ms, total)) " " (duration(row.busy_ms)) }
             td.number { (duration(row.instance_ms)) }
         }
@@ -55,7 +56,7 @@ pub(crate) async fn show(
     let bar = |(day, busy): (&String, &u64)| (day.clone(), *busy, duration(*busy));
     let days: Vec<_> = days.iter().map(bar).collect();
     let rows = users.iter().map(row).collect();
-    let columns = ["Account", "Function", "Calls", "No answer", "Time of calls", "Time of instances"];
+    let columns = ["Account", "Function", "Calls", "Failed", "Time of calls", "Time of instances"];
     let account = account(&visitor, &choice.account).await?;
     let content = html! {
         h1 { "Usage on " (day) }
@@ -67,7 +68,9 @@ pub(crate) async fn show(
             label { "Day" input type="date" name="day" value=(day); }
             button { "Show" }
         }
+        @if !users.is_empty() { (accounts_table(&users, total)) h2 { "By function" } }
         (table("Usage by account and function, the most first", &columns, rows, "Nothing was used on this day."))
+        p.quiet { "Calls count for their callers. Instances count for those who pay for them, usually the function's owner." }
         (bars("Time of all calls in the last 30 days", &days))
         @if let Some(account) = account {
             h2 { "Statement of " (account) }
@@ -75,6 +78,28 @@ pub(crate) async fn show(
         }
     };
     Ok(page(&visitor, "/ui/usage", "Usage", content))
+}
+
+fn accounts_table(usage: &[&Usage], total_ms: u64) -> Markup {
+    let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
+    for row in usage {
+        sums.entry(&row.account).or_default().add(row);
+    }
+    let mut sums = Vec::from_iter(sums);
+    sums.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.busy_ms));
+    let row = |(account, sum): (&str, Sum)| {
+        html! {
+            th scope="row" { (account) }
+            td.number { (number(sum.calls)) }
+            td { (meter("Share of the time", sum.busy_ms, total_ms)) " " (duration(sum.busy_ms)) }
+        }
+    };
+    table(
+        "Usage by account, the most first",
+        &["Account", "Calls", "Time of calls"],
+        sums.into_iter().map(row).collect(),
+        "",
+    )
 }
 
 /// The account whose statement is shown: the chosen one, or the person's own.

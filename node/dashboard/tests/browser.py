@@ -95,6 +95,7 @@ def person(page):
     page.goto(DASHBOARD + "/ui/functions/visited")
     page.get_by_role("button", name="Go back to 1").click()
     expect(page.get_by_role("rowheader", name="3", exact=True)).to_be_visible()
+    expect(page.get_by_text("restores version 1")).to_be_visible()
     page.get_by_role("link", name="Nodes").click()
     page.once("dialog", lambda question: question.accept())
     page.get_by_role("button", name="Drain").last.click()

@@ -10,7 +10,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Uri};
 use muster_api::OPENFAAS_NAMESPACE;
 use muster_core::accounts::{Action, Unauthenticated};
-use muster_core::functions::{Callee, Function, Spec, Version, Webhook};
+use muster_core::functions::{Callee, Function, Protocol, Spec, Version, Webhook};
 use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
 use muster_core::instance_key::is_instance_key;
 use muster_core::units::Timestamp;
@@ -26,6 +26,8 @@ pub(crate) const PREFIX: &str = "/function/";
 
 /// The longest path and query. Another node gets them behind a prefix, and 64 KiB is the most that a target can have.
 const TARGET_MAX_BYTES: usize = 32 * 1024;
+/// With these, `muster-adapter` lets a caller with a key choose the event of a function for Lambda, which trusts its events.
+const LAMBDA_EVENT_HEADERS: [&str; 3] = ["x-amz-invocation-type", "x-function-name", "ce-type"];
 
 /// An admitted request.
 pub(crate) struct Admitted {
@@ -104,6 +106,14 @@ pub(crate) fn admit(
         let removed =
             |error: Rejection| InvocationError::not_started(ErrorKind::NoFunction, error.to_string());
         state.check_package(&callee.function, called.version).map_err(removed)?;
+    }
+    if called.version.spec.protocol == Protocol::Lambda
+        && caller.is_some_and(|caller| !state.allows(caller, Action::Invoke, &callee.function))
+        && LAMBDA_EVENT_HEADERS.iter().any(|name| head.headers.contains_key(*name))
+    {
+        let detail =
+            "only the URL of this function is public: to send it other events, the account needs a grant";
+        return Err(InvocationError::not_started(ErrorKind::Forbidden, detail));
     }
     // The present secret also holds for earlier versions.
     let webhook = known.current().spec.webhook.as_ref().or(called.version.spec.webhook.as_ref());

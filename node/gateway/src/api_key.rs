@@ -73,9 +73,15 @@ pub fn no_api_key(headers: &HeaderMap) -> &'static str {
     }
 }
 
+/// Clients of AWS send their session token in it, also to function URLs.
+const AWS_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
+
 /// Removes the API key, which a function could use. Credentials of another kind stay.
 pub(crate) fn remove_api_key(headers: &mut HeaderMap) {
     headers.remove(KEY);
+    if headers.get_all(AWS_TOKEN).iter().any(|token| token.as_bytes().starts_with(PREFIX.as_bytes())) {
+        headers.remove(AWS_TOKEN);
+    }
     let mut values = headers.get_all(AUTHORIZATION).iter();
     if values.any(|value| !matches!(credentials(value), Credentials::Others)) {
         headers.remove(AUTHORIZATION);

@@ -257,6 +257,7 @@ impl InstanceRequest<'_> {
         let error = match limits.apply(client.send(request, || meter.sent = true)).await {
             Ok(Ok(response)) => {
                 let (head, body) = response.into_parts();
+                meter.is_error = head.status.is_server_error();
                 let mut body = H2cResponse::new(body, meter);
                 if body.has_finished() {
                     limits.ignore_removal();

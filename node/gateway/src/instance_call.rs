@@ -92,6 +92,9 @@ impl InstanceCall {
 impl Finish<TcpStream> for InstanceCall {
     fn answered(&mut self, head: &Parts) {
         self.instance.unanswered.store(0, Relaxed);
+        if let Some(meter) = &mut self.meter {
+            meter.is_error = head.status.is_server_error();
+        }
         // Some servers send a body with answers that have none.
         self.is_reusable &= !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         let Instance { connections, connection_token, .. } = &*self.instance;

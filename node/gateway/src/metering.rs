@@ -62,6 +62,8 @@ pub(crate) struct AttemptMeter {
     /// Whether the function may have received the request. Otherwise nothing is recorded.
     pub(crate) sent: bool,
     pub(crate) has_response: bool,
+    /// Whether the response has a status from 500.
+    pub(crate) is_error: bool,
 }
 
 impl AttemptMeter {
@@ -85,6 +87,7 @@ impl AttemptMeter {
             response_bytes: 0,
             sent: false,
             has_response: false,
+            is_error: false,
         }
     }
 
@@ -147,6 +150,7 @@ impl AttemptMeter {
             usage: Usage {
                 invocations,
                 failures: u64::from(outcome == Outcome::Failed),
+                errors: u64::from(outcome == Outcome::Answered && self.is_error),
                 cold_starts: if self.cold_start { invocations } else { 0 },
                 busy_ms,
                 memory_mb_ms: busy_ms.saturating_mul(slot.instance.memory_mb),

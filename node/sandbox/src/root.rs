@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use anyhow::Context;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -17,6 +17,8 @@ use crate::{Plan, sys};
 /// Folders in the file system in which the root is put together.
 const TOP: &str = "top";
 const ROOT: &str = "root";
+/// The lowest layer. It has the working folder, which an image may lack.
+const BOTTOM: &str = "bottom";
 const EMPTY: &str = "empty";
 
 /// Their content counts as memory of the instance.
@@ -48,7 +50,7 @@ pub(crate) fn prepare() -> anyhow::Result<()> {
     let folder = std::env::current_dir()?;
     mount(Some("tmpfs"), &folder, Some("tmpfs"), PLAIN, Some("mode=755"))?;
     std::env::set_current_dir(folder)?;
-    for folder in [ROOT, EMPTY, "proc", "dev/shm", "top/proc", "top/dev", "top/sys"] {
+    for folder in [ROOT, EMPTY, "proc", "dev/pts", "dev/shm", "top/proc", "top/dev", "top/sys"] {
         fs::create_dir_all(folder)?;
     }
     mount(Some("proc"), "proc", Some("proc"), PLAIN | MsFlags::MS_NOEXEC, Some("hidepid=ptraceable"))?;
@@ -66,6 +68,9 @@ pub(crate) fn prepare() -> anyhow::Result<()> {
     for (name, target) in [("fd", ""), ("stdin", "/0"), ("stdout", "/1"), ("stderr", "/2")] {
         symlink(format!("/proc/self/fd{target}"), format!("dev/{name}"))?;
     }
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+    mount(Some("devpts"), "dev/pts", Some("devpts"), flags, Some("newinstance,ptmxmode=0666,max=16"))?;
+    symlink("pts/ptmx", "dev/ptmx")?;
     Ok(volume(Path::new("dev/shm"))?)
 }
 
@@ -74,7 +79,7 @@ pub(crate) fn enter(plan: &Plan) -> anyhow::Result<()> {
     fill_top(plan).context("cannot create the mount points")?;
     match plan.layers.is_empty() {
         true => bind(Path::new(TOP), Path::new(ROOT))?,
-        false => overlay(&plan.layers).context("cannot mount the image's layers")?,
+        false => overlay(plan).context("cannot mount the image's layers")?,
     }
     for folder in ["proc", "dev"].map(Path::new) {
         bind(folder, &below(ROOT, folder))?;
@@ -113,7 +118,10 @@ fn fill_top(plan: &Plan) -> io::Result<()> {
     Ok(())
 }
 
-fn overlay(layers: &[PathBuf]) -> io::Result<()> {
+fn overlay(Plan { layers, working_dir, .. }: &Plan) -> io::Result<()> {
+    let names: PathBuf =
+        working_dir.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+    fs::create_dir_all(below(BOTTOM, &names))?;
     // Short names, because all options must fit one page. A folder must not be named twice.
     let mut options = format!("userxattr,lowerdir={TOP}");
     for (number, layer) in
@@ -122,6 +130,7 @@ fn overlay(layers: &[PathBuf]) -> io::Result<()> {
         symlink(layer, number.to_string())?;
         options.push_str(&format!(":{number}"));
     }
+    options.extend([":", BOTTOM]);
     Ok(mount(Some("overlay"), ROOT, Some("overlay"), PLAIN | MsFlags::MS_RDONLY, Some(options.as_str()))?)
 }
 

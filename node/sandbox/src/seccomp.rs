@@ -30,7 +30,7 @@ const ALLOWED: &str = "accept accept4 adjtimex bind brk capget capset chdir cloc
     setresuid setreuid setrlimit setsid setsockopt setuid setxattr shmat shmctl shmdt shmget shutdown \
     sigaltstack signalfd4 socket socketpair splice statfs statx symlinkat sysinfo tee tgkill timer_create \
     timer_delete timer_getoverrun timer_gettime timer_settime timerfd_create timerfd_gettime timerfd_settime \
-    times tkill truncate umask uname unlinkat utimensat wait4 waitid write writev";
+    sync_file_range times tkill truncate umask uname unlinkat utimensat wait4 waitid write writev";
 /// Older forms of them, which arm64 does not have.
 const ALLOWED_ON_X86: &str = "access alarm arch_prctl chmod chown creat dup2 epoll_create epoll_wait eventfd fork futimesat getdents \
     getpgrp inotify_init lchown link lstat mkdir mknod open pause pipe poll readlink rename rmdir select \

@@ -139,8 +139,9 @@ impl Orders {
     }
 
     async fn order(&self, account: &Account, host: &str) -> anyhow::Result<()> {
-        let unconfirmed = || format!("the authority could not confirm that port 80 of `{host}` leads to `acme.listen`");
-let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
+        let unconfirmed =
+            || format!("the authority could not confirm that port 80 of `{host}` leads to `acme.listen`");
+        let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
         let mut authorizations = order.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status == AuthorizationStatus::Pending {

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::Context;
 use super::startup::{Failure, Startup};
 use crate::error_text::with_causes;
+use crate::images::Unready;
 
 /// How long the report that an instance has ended waits for the instance's usage to be in the ledger. Later usage is
 /// still counted, but no longer considered when the instance's cost is split among callers.
@@ -211,17 +212,21 @@ async fn provide(
     let Some(package) = source.package else { return Ok(()) };
     let mut problem = "it is still being fetched".to_owned();
     let providing = async {
-        while let Err(why) = context.packages.provide(source).await {
+        while let Err(Unready { why, may_retry }) = context.packages.provide(source).await {
+            if !may_retry {
+                return Err(Failure { reason: why, observed: Some("its package cannot be used".to_owned()) });
+            }
             tracing::debug!(instance = %id, %package, why, "a launch waits for its package");
             problem = why;
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+        Ok(())
     };
     let in_time = timeout_at(deadline, providing).await;
     in_time.map_err(|_elapsed| Failure {
         reason: format!("its package {package} was not ready in time: {problem}"),
         observed: Some("its node did not get its package in time".to_owned()),
-    })
+    })?
 }
 
 pub(super) fn spec_of(state: &ClusterState, instance: &Instance) -> Option<Arc<Spec>> {

@@ -1,11 +1,11 @@
 //! The description of invocations in the OpenAPI document. The gateway answers them; they do not reach the router of
 //! the admin API.
 
+use utoipa::openapi::Content;
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, Paths};
+use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::response::ResponseBuilder;
 use utoipa::openapi::schema::Type;
-use utoipa::openapi::Content;
-use utoipa::openapi::request_body::RequestBodyBuilder;
 
 use super::openapi::{BYTES, bytes, complete_keyed, header};
 
@@ -16,7 +16,8 @@ const METHODS: [(HttpMethod, &str); 8] = [
     (HttpMethod::Put, "put"),
     (HttpMethod::Patch, "patch"),
     (HttpMethod::Delete, "delete"),
-    (HttpMethod::Options, "options"),(HttpMethod::Trace, "trace"),
+    (HttpMethod::Options, "options"),
+    (HttpMethod::Trace, "trace"),
 ];
 
 const FAILURES: [u16; 10] = [400, 401, 403, 404, 408, 413, 429, 502, 503, 504];
@@ -48,10 +49,10 @@ pub(super) fn describe(paths: &mut Paths) {
                 )
                 .build();
             if matches!(method, HttpMethod::Post | HttpMethod::Put | HttpMethod::Patch) {
-let body = RequestBodyBuilder::new().description(Some("Any body, of any type."));
-operation.request_body = Some(body.content(BYTES, bytes()).build().into());
-}
-complete_keyed(path, &mut operation, &FAILURES, true);
+                let body = RequestBodyBuilder::new().description(Some("Any body, of any type."));
+                operation.request_body = Some(body.content(BYTES, bytes()).build().into());
+            }
+            complete_keyed(path, &mut operation, &FAILURES, true);
             paths.add_path_operation(path, vec![method], operation);
         }
     }
@@ -66,8 +67,10 @@ fn accepted() -> ResponseBuilder {
 
 fn answer() -> ResponseBuilder {
     // Generators of clients do not understand `*/*` alone.
-    let answer =
-        ResponseBuilder::new().description("The function's answer, with any status.").content(BYTES, bytes()).content("*/*", Content::default());
+    let answer = ResponseBuilder::new()
+        .description("The function's answer, with any status.")
+        .content(BYTES, bytes())
+        .content("*/*", Content::default());
     [
         ("Muster-Invocation-Id", "Unique in the cluster."),
         ("Muster-Node", "The node that the instance runs on. Absent if the function was not reached."),

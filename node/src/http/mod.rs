@@ -165,7 +165,8 @@ static API: LazyLock<Api> = LazyLock::new(|| {
     openapi::complete_admin(&mut described.paths);
     openapi::open_to_all(&mut described.paths, sign_in::PATH);
     document.merge(described);
-    invocations::describe(&mut document.paths);openapi::merge_flattened(&mut document);
+    invocations::describe(&mut document.paths);
+    openapi::merge_flattened(&mut document);
     Api { admin, open, document: document.to_json().expect("the document is plain data") }
 });
 

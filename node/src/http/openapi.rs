@@ -7,13 +7,13 @@
 use utoipa::openapi::header::{Header, HeaderBuilder};
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
 use utoipa::openapi::response::{Response, ResponseBuilder};
-use utoipa::openapi::schema::{KnownFormat, SchemaFormat, Object, ObjectBuilder, Type};
+use utoipa::openapi::schema::{KnownFormat, Object, ObjectBuilder, SchemaFormat, Type};
 use utoipa::openapi::security::{
     ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
 };
 use utoipa::openapi::{
-    ComponentsBuilder, Content, ContentBuilder, Info, InfoBuilder, LicenseBuilder, OpenApi, OpenApiBuilder, Paths,
-    Ref, RefOr, Required, Schema,
+    ComponentsBuilder, Content, ContentBuilder, Info, InfoBuilder, LicenseBuilder, OpenApi, OpenApiBuilder,
+    Paths, Ref, RefOr, Required, Schema,
 };
 use utoipa::{PartialSchema, ToSchema};
 
@@ -115,7 +115,9 @@ pub(super) fn complete_keyed(path: &str, operation: &mut Operation, failures: &[
     if let Some(RefOr::T(body)) = &mut operation.request_body {
         // An empty body counts as `{}`.
         body.required = None;
-if let Some(content) = body.content.get_mut(BYTES) { *content = bytes().into(); }
+        if let Some(content) = body.content.get_mut(BYTES) {
+            *content = bytes().into();
+        }
         failures.extend([408, 413]);
     }
     for status in failures {
@@ -130,26 +132,27 @@ if let Some(content) = body.content.get_mut(BYTES) { *content = bytes().into(); 
 
 /// The content of the type [`BYTES`].
 pub(super) fn bytes() -> Content {
-let format = SchemaFormat::KnownFormat(KnownFormat::Binary);
-Content::new(Some(ObjectBuilder::new().schema_type(Type::String).format(Some(format))))
+    let format = SchemaFormat::KnownFormat(KnownFormat::Binary);
+    Content::new(Some(ObjectBuilder::new().schema_type(Type::String).format(Some(format))))
 }
 
 /// Merges the parts of structs with a flattened field. Otherwise a part that refuses unknown fields would refuse those of the others.
 pub(super) fn merge_flattened(document: &mut OpenApi) {
-let Some(components) = &mut document.components else { return };
-let named = components.schemas.clone();
-for schema in components.schemas.values_mut() {
-    if let RefOr::T(Schema::AllOf(all)) = schema
-    && let [RefOr::Ref(flattened), RefOr::T(Schema::Object(own))] = all.items.as_slice()
-    && let Some((_, name)) = flattened.ref_location.rsplit_once('/')
-    && let Some(RefOr::T(Schema::Object(flattened))) = named.get(name) {
-        let mut merged = own.clone();
-        merged.description.clone_from(&all.description);
-        merged.properties.extend(flattened.properties.clone());
-        merged.required.extend(flattened.required.clone());
-        *schema = Schema::Object(merged).into();
+    let Some(components) = &mut document.components else { return };
+    let named = components.schemas.clone();
+    for schema in components.schemas.values_mut() {
+        if let RefOr::T(Schema::AllOf(all)) = schema
+            && let [RefOr::Ref(flattened), RefOr::T(Schema::Object(own))] = all.items.as_slice()
+            && let Some((_, name)) = flattened.ref_location.rsplit_once('/')
+            && let Some(RefOr::T(Schema::Object(flattened))) = named.get(name)
+        {
+            let mut merged = own.clone();
+            merged.description.clone_from(&all.description);
+            merged.properties.extend(flattened.properties.clone());
+            merged.required.extend(flattened.required.clone());
+            *schema = Schema::Object(merged).into();
+        }
     }
-}
 }
 
 fn path_parameter(name: &str) -> RefOr<Parameter> {

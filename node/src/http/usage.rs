@@ -171,6 +171,7 @@ pub(crate) fn row(
         from: period.map(|period| time(period.start())),
         invocations: usage.invocations,
         failures: usage.failures,
+        errors: usage.errors,
         cold_starts: usage.cold_starts,
         busy_ms: usage.busy_ms,
         memory_mb_ms: usage.memory_mb_ms,

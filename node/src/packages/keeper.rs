@@ -52,9 +52,12 @@ impl Packages {
                 !taken.contains(source) && failed.get(&digest(source)).is_none_or(|(at, _)| *at <= now)
             });
             let due: Vec<Source> = due.collect();
-            let mut done = stream::iter(due)
-                .map(|source| async move { (self.provide(&source).await, source) })
-                .buffer_unordered(FETCHES_MAX);
+            let mut done =
+                stream::iter(due)
+                    .map(|source| async move {
+                        (self.provide(&source).await.map_err(|unready| unready.why), source)
+                    })
+                    .buffer_unordered(FETCHES_MAX);
             while let Some((provided, source)) = done.next().await {
                 let package = digest(&source);
                 match provided {

@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::agent::Engines;
+use crate::images::Unready;
 use crate::shares::Shares;
 
 pub(crate) use fetch::{COPY_PATH, READ_PATH, request_max};
@@ -116,22 +117,26 @@ impl Packages {
 
     /// Fetches a function's package and has the engine unpack or load it, unless that was done. Does nothing for a
     /// function without a package.
-    pub(crate) async fn provide(&self, source: &Source) -> Result<(), String> {
+    pub(crate) async fn provide(&self, source: &Source) -> Result<(), Unready> {
+        let later = |why| Unready { why, may_retry: true };
         let Some(package) = source.package else { return Ok(()) };
-        let engine =
-            self.engine_of(source).ok_or("this host does not have the engine that the function needs")?;
-        if engine.has_package(source).await.map_err(|error| error.reason())? {
+        let engine = self
+            .engine_of(source)
+            .ok_or_else(|| later("this host does not have the engine that the function needs".into()))?;
+        if engine.has_package(source).await.map_err(|error| later(error.reason()))? {
             return Ok(());
         }
-        let _held = self.obtain(package).await?;
+        let files = self.files().map_err(later)?;
+        let _held = self.obtain(package).await.map_err(later)?;
         // A small file may unpack to gigabytes. The Docker engine itself checks the space for the copy that it needs.
         let bytes = self
             .consensus
             .with_state(|state| state.packages.get(package).map_or(0, |known| known.sizes.counted()));
-        self.files()?.room_for(bytes).map_err(|full| full.to_string())?;
+        files.room_for(bytes).map_err(|full| later(full.to_string()))?;
         let lock = self.lock_of(package);
         let _alone = lock.lock().await;
-        engine.take_package(source, &self.files()?.path(package)).await.map_err(|error| error.reason())
+        let taken = engine.take_package(source, &files.path(package)).await;
+        taken.map_err(|error| Unready { why: error.reason(), may_retry: error.may_retry() })
     }
 
     /// Why a function's package cannot be used, for the answer to its deployment. `None` if it can be used, if that is
@@ -143,7 +148,7 @@ impl Packages {
         // In a separate task, which continues after the limit: a launch will need the package soon.
         let providing = tokio::spawn(async move { packages.provide(&source).await });
         match timeout(CHECK_LIMIT, providing).await {
-            Ok(Ok(provided)) => provided.err(),
+            Ok(Ok(provided)) => provided.err().map(|unready| unready.why),
             Ok(Err(panicked)) => Some(panicked.to_string()),
             Err(_elapsed) => None,
         }

@@ -21,6 +21,8 @@ use crate::random;
 
 /// How long a batch that is not full waits for more.
 const GATHER: Duration = Duration::from_millis(250);
+/// Larger batches are split. By default, nginx refuses bodies above 1 MiB.
+const BYTES_MAX: usize = 1_000_000;
 const SEND_LIMIT: Duration = Duration::from_secs(10);
 /// The pauses double from a second, so a batch is tried for about a minute.
 const ATTEMPTS: u32 = 7;
@@ -85,8 +87,15 @@ impl Receiver {
                     sleep(GATHER).await;
                 }
                 batch.extend(std::iter::from_fn(|| queue.items.try_recv().ok()).take(queue.batch_max - 1));
-                if !self.deliver(&encode(&batch), &mut is_failing).await {
-                    queue.dropped.fetch_add(batch.len() as u64, Relaxed);
+                let mut parts = vec![0..batch.len(); 1];
+                while let Some(part) = parts.pop() {
+                    let messages = encode(&batch[part.clone()]);
+                    if part.len() > 1 && messages.iter().map(Bytes::len).sum::<usize>() > BYTES_MAX {
+                        let middle = part.start.midpoint(part.end);
+                        parts.extend([middle..part.end, part.start..middle]);
+                    } else if !self.deliver(&messages, &mut is_failing).await {
+                        queue.dropped.fetch_add(part.len() as u64, Relaxed);
+                    }
                 }
                 batch.clear();
             }
@@ -97,7 +106,7 @@ impl Receiver {
         };
         tokio::select! {
             () = sending => {}
-            () = flushed => {}
+            () = flushed => tracing::warn!(receiver = self.address(), "the node stops, and drops undelivered telemetry"),
         }
     }
 
@@ -154,8 +163,8 @@ impl Receiver {
             200..300 => Ok(()),
             code => Err(Failure {
                 why: format!("it answered {status}: {:.200}", text.escape_ascii().to_string()),
-                // The statuses after which OTLP allows another attempt.
-                retry_after: matches!(code, 429 | 502..=504).then(|| asked.unwrap_or_default()),
+                // The statuses after which OTLP allows another attempt, and the 500 of a Loki that restarts.
+                retry_after: matches!(code, 429 | 500 | 502..=504).then(|| asked.unwrap_or_default()),
             }),
         }
     }

@@ -174,6 +174,9 @@ fn describe(status: std::process::ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exited with status {code}"),
         (None, Some(signal)) => match Signal::try_from(signal) {
+            Ok(Signal::SIGKILL) => {
+                "was ended by SIGKILL, perhaps because it needed more than `memory_mb`".to_owned()
+            }
             Ok(signal) => format!("was ended by {signal}"),
             Err(_) => format!("was ended by signal {signal}"),
         },

@@ -41,12 +41,15 @@ pub(super) enum Code {
     },
 }
 
-/// Parses a request that may be large because of its zip file. Millions of small values would take many times their size.
+/// Parses a request that may be large because of its zip file. Other large content would take many times its size in memory.
 pub(super) fn parse_around_zip<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
-    const VALUES_MAX: usize = 32_000;
-    match body.iter().filter(|byte| **byte == b',').count() {
-        ..VALUES_MAX => crate::client::parse(body),
-        _ => Err(Refusal::invalid("the request has too many fields")),
+    const REST_MAX_BYTES: usize = 128 << 10;
+    let after_name = body.split(|byte| *byte == b'"').skip_while(|text| text != b"ZipFile");
+    let is_base64 =
+        |text: &&[u8]| text.iter().all(|byte| byte.is_ascii_alphanumeric() || br"+/=\".contains(byte));
+    match body.len() - after_name.take(3).last().filter(is_base64).map_or(0, <[u8]>::len) {
+        ..REST_MAX_BYTES => crate::client::parse(body),
+        _ => Err(Refusal::invalid("besides the base64 of `ZipFile`, a request may have 128 KiB")),
     }
 }
 
@@ -80,6 +83,7 @@ pub(super) async fn store(call: &Call, source: Source) -> Result<Code, Refusal> 
 
 /// The files of a zip archive as a compressed tar archive.
 fn repack(zip: &[u8]) -> io::Result<Vec<u8>> {
+    let mut unread = zip.len() as u64;
     let mut zip = ZipArchive::new(Cursor::new(zip))?;
     if zip.is_empty() {
         return Err(io::Error::other("it has no files"));
@@ -88,6 +92,10 @@ fn repack(zip: &[u8]) -> io::Result<Vec<u8>> {
     let mut left = UNZIPPED_MAX_BYTES;
     for index in 0..zip.len() {
         let mut entry = zip.by_index(index)?;
+        // Otherwise a small archive could have the same bytes decompressed for hours.
+        unread = unread
+            .checked_sub(entry.compressed_size())
+            .ok_or_else(|| io::Error::other("its files overlap"))?;
         // Some tools on Windows write backslashes.
         let name = String::from_utf8_lossy(entry.name_raw()).replace('\\', "/");
         let (path, size) = (name.trim_start_matches('/'), entry.size());
@@ -99,7 +107,7 @@ fn repack(zip: &[u8]) -> io::Result<Vec<u8>> {
         header.set_size(0);
         if entry.is_symlink() {
             header.set_entry_type(EntryType::Symlink);
-            tar.append_link(&mut header, path, io::read_to_string(entry.take(LINK_MAX_BYTES))?)?;
+            tar.append_link(&mut header, path, io::read_to_string(entry.take(size.min(LINK_MAX_BYTES)))?)?;
         } else if name.ends_with('/') {
             header.set_entry_type(EntryType::Directory);
             tar.append_data(&mut header, format!("./{path}"), io::empty())?;

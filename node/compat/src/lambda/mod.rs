@@ -130,6 +130,13 @@ async fn dispatch(call: Call) -> Result<Response, Error> {
         (_, ["provisioned-concurrency"]) => settings::provisioned(&call, target).await?,
         (_, ["event-invoke-config"]) => settings::background(&call, target.unqualified()?).await?,
         (_, ["url"]) => settings::url(&call, target.unqualified()?).await?,
+        ("GET", ["event-invoke-config", "list"]) => {
+            list_of(&call, name, "FunctionEventInvokeConfigs", settings::background(&call, name).await)
+                .await?
+        }
+        ("GET", ["urls"]) => {
+            list_of(&call, name, "FunctionUrlConfigs", settings::url(&call, name).await).await?
+        }
         ("GET", ["code-signing-config"]) => {
             ok(json!({ "FunctionName": call.client.function(name).await?.name }))
         }
@@ -138,6 +145,25 @@ async fn dispatch(call: Call) -> Result<Response, Error> {
         }
         _ => return Err(unknown()),
     })
+}
+
+/// The list for a setting that a function has at most once. `read` is the answer to its GET.
+async fn list_of(
+    call: &Call,
+    name: &str,
+    field: &str,
+    read: Result<Response, Refusal>,
+) -> Result<Response, Refusal> {
+    let items: Vec<Value> = match read {
+        Ok(answer) => vec![crate::client::parse(
+            &axum::body::to_bytes(answer.into_body(), usize::MAX).await.unwrap_or_default(),
+        )?],
+        Err(refusal) if refusal.status == StatusCode::NOT_FOUND => {
+            call.client.function(name).await.map(|_| Vec::new())?
+        }
+        Err(refusal) => return Err(refusal),
+    };
+    Ok(ok(json!({ field: items })))
 }
 
 fn ok(body: Value) -> Response {

@@ -1,3 +1,5 @@
+#![expect(clippy::cast_possible_truncation, reason = "the numbers are small, or only fill bytes")]
+
 use super::*;
 use crate::ids::{FunctionName, Incarnation};
 

@@ -11,6 +11,8 @@ pub struct Usage {
     pub invocations: u64,
     /// Invocations that ended without a response from the function.
     pub failures: u64,
+    /// Invocations that the function answered with a status from 500.
+    pub errors: u64,
     pub cold_starts: u64,
     /// The time for which the invocations occupied a slot.
     pub busy_ms: u64,
@@ -24,6 +26,7 @@ impl Usage {
     pub fn add(&mut self, other: &Usage) {
         self.invocations += other.invocations;
         self.failures += other.failures;
+        self.errors += other.errors;
         self.cold_starts += other.cold_starts;
         self.busy_ms += other.busy_ms;
         self.memory_mb_ms += other.memory_mb_ms;

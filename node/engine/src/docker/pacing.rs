@@ -88,6 +88,8 @@ async fn read_slowly(docker: &Docker, id: &str) -> Result<(), EngineError> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -32,7 +32,9 @@ impl Cgroups {
         let own = |controller: &str| {
             let mut lines = memberships.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
             let path = lines.find(|(names, _)| names.split(',').any(|name| name == controller))?.1;
-            Some(Path::new(MOUNT).join(controller).join(path))
+            let top = Path::new(MOUNT).join(controller);
+            // A container without a cgroup namespace has its own cgroup mounted at the top.
+            Some(if top.join(path).exists() { top.join(path) } else { top })
         };
         let is_v2 = Path::new(MOUNT).join("cgroup.controllers").exists();
         if is_v2 && own("").is_some_and(|own| own == Path::new(MOUNT)) {

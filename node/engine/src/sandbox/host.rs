@@ -73,6 +73,11 @@ impl Host {
                     .push("sandboxes cannot look up names: the host's name servers are local".to_owned());
             }
             Ok(_) => {}
+            Err(why) if is_root => {
+                return Err(io::Error::other(format!(
+                    "cannot isolate their network, which needs iptables: {why}"
+                )));
+            }
             Err(why) => limitations.push(format!("sandboxes share the host's network: {why}")),
         }
         if let missing @ [_, ..] = &cgroups.missing()[..] {

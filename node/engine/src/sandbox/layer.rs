@@ -5,7 +5,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -47,6 +47,12 @@ impl Unpacker<'_> {
         }
         match path.symlink_metadata() {
             Ok(found) if found.is_dir() && kind == Directory => return Ok(()),
+            Ok(found) if found.file_type().is_char_device() && kind == Directory => {
+                // The layer has deleted the folder, and creates it again.
+                return Ok(fs::remove_file(&path)
+                    .and_then(|()| create_folder(&path))
+                    .and_then(|()| make_opaque(&path))?);
+            }
             Ok(found) if found.is_dir() => fs::remove_dir_all(&path)?,
             Ok(_) => fs::remove_file(&path)?,
             Err(_) => {}
@@ -55,7 +61,10 @@ impl Unpacker<'_> {
         match kind {
             Directory => create_folder(&path)?,
             Symlink => symlink(target, path)?,
-            Link => fs::hard_link(self.place(&target)?.unwrap_or_default(), path)?,
+            Link => match self.place(&target)?.filter(|file| file.symlink_metadata().is_ok()) {
+                Some(file) => fs::hard_link(file, path)?,
+                None => return refuse(&target, "has a hard link, but is not in the same layer"),
+            },
             _ => {
                 let mut file = File::create_new(path)?;
                 io::copy(entry, &mut file)?;
@@ -71,15 +80,12 @@ impl Unpacker<'_> {
 
     /// Where a path of the archive is, with real folders above it. `None` for the root itself.
     fn place(&mut self, path: &Path) -> Result<Option<PathBuf>, PackageError> {
-        let refuse = |problem| {
-            Err(PackageError::Refused { path: format!("{:.200}", path.display().to_string()), problem })
-        };
         let parts: Vec<_> = path
             .components()
             .filter(|part| !matches!(part, Component::RootDir | Component::CurDir))
             .collect();
         if parts.contains(&Component::ParentDir) || parts.len() > DEPTH_MAX {
-            return refuse("is not a path within the package, or is too deep");
+            return refuse(path, "is not a path within the package, or is too deep");
         }
         let Some((name, folders)) = parts.split_last() else { return Ok(None) };
         let mut place = self.root.to_owned();
@@ -87,7 +93,7 @@ impl Unpacker<'_> {
             place.push(folder);
             match place.symlink_metadata() {
                 Ok(found) if found.is_dir() => {}
-                Ok(_) => return refuse("is below a link or a file"),
+                Ok(_) => return refuse(path, "is below a link or a file"),
                 Err(_) => {
                     self.count(0)?;
                     create_folder(&place)?;
@@ -105,6 +111,10 @@ impl Unpacker<'_> {
     }
 }
 
+fn refuse<T>(path: &Path, problem: &'static str) -> Result<T, PackageError> {
+    Err(PackageError::Refused { path: format!("{:.200}", path.display().to_string()), problem })
+}
+
 fn create_folder(path: &Path) -> io::Result<()> {
     fs::create_dir(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o755))
@@ -113,12 +123,42 @@ fn create_folder(path: &Path) -> io::Result<()> {
 /// Writes the whiteout `marker` as overlayfs reads it.
 fn hide(marker: &Path, name: &str) -> io::Result<()> {
     if name == OPAQUE {
-        let flags = rustix::fs::XattrFlags::empty();
-        return Ok(rustix::fs::setxattr(marker.with_file_name("."), "user.overlay.opaque", b"y", flags)?);
+        return make_opaque(&marker.with_file_name("."));
     }
     match mknod(&marker.with_file_name(name), SFlag::S_IFCHR, Mode::empty(), 0) {
         // It hides only what lower layers have.
         Ok(()) | Err(nix::errno::Errno::EEXIST) => Ok(()),
         Err(error) => Err(error.into()),
     }
+}
+
+fn make_opaque(folder: &Path) -> io::Result<()> {
+    Ok(rustix::fs::setxattr(folder, "user.overlay.opaque", b"y", rustix::fs::XattrFlags::empty())?)
+}
+
+/// Where a path leads in the stacked layers, of which the last is on top. `None` if its links form a loop.
+pub(super) fn resolve(layers: &[PathBuf], path: &Path) -> Option<PathBuf> {
+    let (mut done, mut rest) = (PathBuf::new(), path.to_owned());
+    for _ in 0..DEPTH_MAX {
+        let mut parts = rest.components();
+        match parts.next() {
+            None => return Some(Path::new("/").join(done)),
+            Some(Component::RootDir) => done.clear(),
+            Some(Component::ParentDir) => _ = done.pop(),
+            Some(Component::Normal(name)) => done.push(name),
+            Some(_) => {}
+        }
+        rest = parts.as_path().to_owned();
+        // Only through real folders, since a link would lead to the host's files.
+        let has_it = |layer: &&PathBuf| {
+            let mut above = Vec::from_iter(done.ancestors().skip(1)).into_iter().rev();
+            above.all(|folder| !layer.join(folder).is_symlink())
+                && layer.join(&done).symlink_metadata().is_ok()
+        };
+        if let Some(Ok(target)) = layers.iter().rfind(has_it).map(|layer| layer.join(&done).read_link()) {
+            done.pop();
+            rest = target.join(rest);
+        }
+    }
+    None
 }

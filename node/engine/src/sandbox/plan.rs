@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 
 use super::cgroups::Cgroups;
 use super::store::{Image, ImageStore};
-use super::{SandboxSettings, blocking, network, refused};
+use super::{SandboxSettings, blocking, layer, network, refused};
 use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::EngineError;
@@ -91,7 +91,15 @@ impl Planner {
         let layers: Vec<PathBuf> =
             image.iter().flat_map(|image| &image.layers).map(|layer| store.path(*layer)).collect();
         let mut plan = match (launch.spec.source.command(), image) {
-            (None, Some(image)) => Plan { layers, ..of_image(image, &launch.spec)? },
+            (None, Some(image)) => {
+                let plan = Plan { layers, ..of_image(image, &launch.spec)? };
+                match image.settings.volumes.clone() {
+                    Some(volumes) => blocking(move || Ok(with_volumes(plan, volumes.into_keys())))
+                        .await
+                        .map_err(refused("find the image's volumes"))?,
+                    None => plan,
+                }
+            }
             (command, _) => {
                 self.of_command(command.unwrap_or_default(), layers.first(), launch.by_admin).await?
             }
@@ -201,8 +209,18 @@ fn of_image(image: &Image, spec: &Spec) -> Result<Plan, EngineError> {
     }
     let variables = settings.env.iter().flatten().filter_map(|variable| variable.split_once('='));
     plan.env.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    plan.volumes.extend(settings.volumes.unwrap_or_default().into_keys().map(PathBuf::from));
     Ok(plan)
+}
+
+fn with_volumes(mut plan: Plan, volumes: impl Iterator<Item = String>) -> Plan {
+    for volume in volumes.map(PathBuf::from) {
+        // Otherwise the mount point would hide a link above it, such as `/var/run`.
+        let is_free = |path: &PathBuf| {
+            path.parent().is_some() && !["/proc", "/dev", "/sys"].iter().any(|own| path.starts_with(own))
+        };
+        plan.volumes.push(layer::resolve(&plan.layers, &volume).filter(is_free).unwrap_or(volume));
+    }
+    plan
 }
 
 /// Adds what belongs to the instance and its sandbox.
@@ -219,6 +237,7 @@ pub(super) fn complete(plan: &mut Plan, launch: &Launch, address: SocketAddr, cg
     plan.files.insert("/etc/resolv.conf".into(), name_servers.unwrap_or_default().into());
     plan.files
         .insert("/etc/hosts".into(), format!("127.0.0.1 localhost\n::1 localhost\n{ip} {name}\n").into());
+    plan.files.insert("/etc/hostname".into(), format!("{name}\n").into());
     plan.host_name = name;
     plan.shared.extend(cgroups.views());
     plan.shared.extend(Path::new(PROCESSORS).exists().then(|| (PROCESSORS.into(), PROCESSORS.into())));

@@ -97,11 +97,13 @@ async fn a_function_has_no_privileges_and_sees_nothing_of_its_host() {
         ("read _ host _ </proc/self/uid_map; echo $((host > 1000000))", "1\n"),
         ("ulimit -Hn; ulimit -Hc", "4096\n0\n"),
         ("cd /proc; echo :[0-9]* [0-9]*", "* 2\n"),
-        ("touch /x /usr/x /dev/x /etc/hosts 2>&1 | grep -c Read-only", "4\n"),
+        ("touch /x /usr/x /dev/x /etc/x 2>&1 | grep -c Read-only", "4\n"),
         ("head -c 17M /dev/zero >/tmp/x", "No space left on device\n"),
         ("head -c 17M /dev/zero >/dev/shm/x", "No space left on device\n"),
         ("cat /sys/fs/cgroup/{cpu/cpu.cfs_quota_us,cpu.max} 2>/dev/null | cut -c1-5", "50000\n"),
         ("echo hello >/dev/stdout", "hello\n"),
+        ("exec 3<>/dev/ptmx; ls /dev/pts", "0\nptmx\n"),
+        ("grep -cx $HOSTNAME /etc/hostname", "1\n"),
         (&data, "No such file or directory\n"),
         ("ls /etc/shadow /home /var/lib /run /sys/kernel 2>&1 | grep -c 'No such'", "5\n"),
         // CVE-2024-21626: an open folder of the host. The fourth file is the one that is listed.
@@ -203,11 +205,23 @@ fn another_host([a, b, c, d]: [u8; 4]) -> (SocketAddr, TcpListener) {
 async fn layers_are_stacked_shared_and_removed() {
     let Some(bench) = Bench::sandbox().await else { return };
     let file = EntryType::Regular;
-    let lower =
-        layer(&[("gone", file, "1"), ("dir/old", file, "2"), ("etc/passwd", file, "app:x:70:71::/:\n")]);
-    let upper = layer(&[(".wh.gone", file, ""), ("dir/.wh..wh..opq", file, ""), ("dir/new", file, "3")]);
+    let lower = layer(&[
+        ("gone", file, "1"),
+        ("again/old", file, "4"),
+        ("link", EntryType::Symlink, "../dir"),
+        ("dir/old", file, "2"),
+        ("etc/passwd", file, "app:x:70:71::/:\n"),
+    ]);
+    let upper = layer(&[
+        (".wh.gone", file, ""),
+        (".wh.again", file, ""),
+        ("again", EntryType::Directory, ""),
+        ("dir/.wh..wh..opq", file, ""),
+        ("dir/new", file, "3"),
+    ]);
     let settings = |config: &mut Value| {
-        config["config"] = json!({ "Entrypoint": ["/program"], "User": "app", "Volumes": { "/data": {} } });
+        config["config"] = json!({ "Entrypoint": ["/program"], "User": "app", "WorkingDir": "/absent" });
+        config["config"]["Volumes"] = json!({ "/data": {}, "/link/volume": {} });
     };
     let launch = load(&bench, &[lower.clone(), upper.clone(), upper], settings).await.unwrap();
     let address = serve(&bench, &launch).await;
@@ -215,6 +229,9 @@ async fn layers_are_stacked_shared_and_removed() {
         ("/read/gone", "NotFound"),
         ("/read/dir/old", "NotFound"),
         ("/read/dir/new", "3"),
+        ("/read/again/old", "NotFound"),
+        ("/read/link/new", "3"),
+        ("/write/link/volume/x", "Ok"),
         ("/write/dir/new", "ReadOnly"),
         ("/write/data/x", "Ok"),
         ("/status", "Gid:\t71"),

@@ -16,7 +16,7 @@
     });
 
   function report(path, error, errorType = error?.name ?? typeof error) {
-    console.error(error);
+    console.log(error);
     const failure = { errorType, errorMessage: String(error?.message ?? error), trace: error?.stack?.split("\n") ?? [] };
     return ask("POST", `${path}/error`, JSON.stringify(failure));
   }

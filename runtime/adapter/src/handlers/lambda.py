@@ -14,7 +14,7 @@ def ask(method, path, body=None):
 
 
 def report(path, error, kind=None):
-    traceback.print_exc()
+    traceback.print_exc(file=sys.stdout)
     stack = traceback.format_tb(error.__traceback__)[1:]
     failure = {"errorMessage": str(error), "errorType": kind or type(error).__name__, "stackTrace": stack}
     ask("POST", path + "/error", json.dumps(failure))
@@ -35,6 +35,8 @@ def load(name):
 def context(headers):
     deadline = int(headers["Lambda-Runtime-Deadline-Ms"])
     client = json.loads(headers.get("Lambda-Runtime-Client-Context", "null"))
+    if isinstance(client, dict) and isinstance(client.get("client"), dict):
+        client["client"] = types.SimpleNamespace(**client["client"])
     return types.SimpleNamespace(
         aws_request_id=headers["Lambda-Runtime-Aws-Request-Id"],
         invoked_function_arn=headers["Lambda-Runtime-Invoked-Function-Arn"],
@@ -52,7 +54,7 @@ def context(headers):
 
 def number(value):
     if isinstance(value, decimal.Decimal):
-        return float(value)
+        return int(value) if value.is_finite() and value == int(value) else float(value)
     raise TypeError(f"the answer contains a {type(value).__name__}, which is not JSON serializable")
 
 

@@ -89,7 +89,9 @@ impl Responder {
     }
 
     fn begin(&mut self, response: Response) {
-        let _caller_has_left = self.head.take().map(|head| head.send(response));
+        if let Some(head) = self.head.take() {
+            let _caller_has_left = head.send(response);
+        }
     }
 
     /// Answers with the error, or breaks off a response that has begun.
