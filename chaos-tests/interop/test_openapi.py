@@ -2,6 +2,8 @@
 
 import sys
 
+import pytest
+
 from support import Cluster, run, tool
 
 
@@ -19,7 +21,13 @@ def test_a_generated_client_works(cluster, tmp_path):
         assert get_function.sync("generated", client=client).status == 404""", cwd=tmp_path)
 
 
+@pytest.mark.slow
 def test_schemathesis_finds_nothing(tmp_path):
+    (tmp_path / "schemathesis.toml").write_text("""
+        parameters.follow = false  # such an answer never ends
+        [[operations]]
+        include-tag = "invocations"
+        checks.unsupported_method.enabled = false  # functions get every method""")
     with Cluster(tmp_path, nodes=1) as cluster:
         # The operations that can end the fuzzer's own key come last.
         for choice in ["exclude", "include"]:

@@ -105,7 +105,7 @@ fn it_serves_until_interrupted_and_continues_with_its_state() {
     let mut keys = Vec::new();
     for _ in 0..2 {
         let (foreground, said) = Foreground::start(&dir, &start);
-        assert!(said.contains("not isolated") && said.contains("invoke hello"), "{said}");
+        assert!(said.contains("Functions run") && said.contains("invoke hello"), "{said}");
         keys.push(fs::read_to_string(dir.join("root.key")).unwrap());
         let mut invoke = muster(&dir);
         invoke.env("MUSTER_URL", format!("http://127.0.0.1:{}", base + 1));

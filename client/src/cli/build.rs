@@ -16,7 +16,7 @@ use super::shell::quoted;
 /// The image has the function, its dependencies and this machine's interpreter. So it runs on nodes that have no interpreter,
 /// and in any container engine.
 #[derive(clap::Args)]
-#[command(after_help = "Examples:\n  muster build hello")]
+#[command(after_help = "Examples:\n  muster build hello\n  muster build --tag shop/hello:2")]
 pub(super) struct Arguments {
     /// Folder with a `function.toml` that has a `command`
     #[arg(default_value = ".", value_name = "DIR")]

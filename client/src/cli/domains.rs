@@ -9,7 +9,9 @@ use super::output::{Table, note};
 
 /// List host names with their routes and certificates
 #[derive(clap::Args)]
-#[command(after_help = "A function gets a host name with `[[routes]]` in its file.")]
+#[command(
+    after_help = "A function gets a host name with `[[routes]]` in its file.\n\nExamples:\n  muster domains\n  muster domains -o json"
+)]
 pub(super) struct Arguments {}
 
 pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> {

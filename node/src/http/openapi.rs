@@ -108,7 +108,13 @@ pub(super) fn complete_keyed(path: &str, operation: &mut Operation, failures: &[
     let none = is_invocation.then(SecurityRequirement::default);
     operation.security = Some(ways.chain(none).collect());
     let segments = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
-    let parameters = operation.parameters.take().unwrap_or_default();
+    let mut parameters = operation.parameters.take().unwrap_or_default();
+    for parameter in &mut parameters {
+        if let RefOr::T(Parameter { parameter_in: ParameterIn::Query, extensions, .. }) = parameter {
+            // utoipa has no field for it.
+            extensions.get_or_insert_default().insert("allowEmptyValue".into(), true.into());
+        }
+    }
     operation.parameters = Some(segments.map(path_parameter).chain(parameters).collect());
     let responses = &mut operation.responses.responses;
     let mut failures = failures.to_vec();
@@ -274,7 +280,7 @@ mod tests {
             assert_eq!(answers.contains_key("401"), needs_key, "{at}");
             invocations += usize::from(path.starts_with("/function/"));
         }
-        assert_eq!(invocations, 14, "seven methods, with and without a path after the function's name");
+        assert_eq!(invocations, 16, "eight methods, with and without a path after the function's name");
     }
 
     #[test]

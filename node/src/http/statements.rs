@@ -66,7 +66,7 @@ enum Format {
     path = "/v1/statements/{account}",
     params(StatementParams),
     responses(
-        (status = 200, description = "The statement.", body = api::Statement),
+        (status = 200, description = "The statement.", content((api::Statement = "application/json"), (String = "text/csv"))),
         (status = 403),
         (status = 404),
     )

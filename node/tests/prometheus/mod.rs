@@ -87,6 +87,8 @@ fn check(family: &Family) {
     assert_eq!(kind == "counter", name.ends_with("_total"), "{name} is a {kind}");
     let suffixes: &[&str] = match kind.as_str() {
         "counter" | "gauge" => &[""],
+        // The names of OpenFaaS do not fit their types.
+        "untyped" if name.starts_with("gateway_") => &[""],
         "summary" => &["_sum", "_count"],
         "histogram" => &["_bucket", "_sum", "_count"],
         other => panic!("{name} has the unknown type {other}"),

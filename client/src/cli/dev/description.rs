@@ -76,6 +76,9 @@ impl Description {
                 "\nFunctions run as ordinary processes of this user: they are not isolated. `--engine docker` isolates \
                  them.\n"
             }
+            "sandbox" => {
+                "\nFunctions run in sandboxes. `muster nodes` warns if this host cannot isolate them fully.\n"
+            }
             _ => "",
         };
         let (place, end) = match in_foreground {

@@ -152,7 +152,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_state_is_compressed_and_decoded_unchanged() {
-        let contents = Contents { state: with_usage(50_000), digest: None };
+        let contents = Contents { state: with_usage(70_000), digest: None };
         let (bytes, plain) = (encoded(&contents), uncompressed(&contents));
         assert!(bytes.len() > 2 * SLICE_BYTES, "{} bytes are too few for this test", bytes.len());
         assert!(

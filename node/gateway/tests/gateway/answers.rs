@@ -74,11 +74,13 @@ async fn headers_that_are_forwarded_and_headers_that_are_not() {
             "muster-invocation-id",
             "te",
             "traceparent",
+            "x-call-id",
             "x-forwarded-for",
             "x-forwarded-host",
             "x-forwarded-prefix",
             "x-forwarded-proto",
             "x-mine",
+            "x-start-time",
         ];
         assert_eq!(names, want, "entry {entry}");
         assert_eq!(seen.headers["host"], ["example.org"]);
