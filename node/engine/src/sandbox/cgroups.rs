@@ -17,6 +17,8 @@ const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 const PIDS_MAX: u64 = 512;
 const MEMORY_MIN_MB: u32 = 6;
 const CPU_MIN_MILLIS: u32 = 10;
+/// Version 1 does not count them as memory. Version 2 does, and has no such setting.
+const SOCKET_BUFFERS: &str = "memory.kmem.tcp.limit_in_bytes";
 
 /// One cgroup, with its folder for each controller that the host allows. In version 2 these are all the same.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -109,8 +111,10 @@ impl Cgroups {
                 ("cpu.shares", millis),
             ],
         };
-        for (name, value) in settings.into_iter().chain([("pids.max", PIDS_MAX)]) {
-            if let Some(file) = self.file(name).filter(|file| name != swap || file.exists()) {
+        for (name, value) in settings.into_iter().chain([("pids.max", PIDS_MAX), (SOCKET_BUFFERS, memory)]) {
+            if let Some(file) =
+                self.file(name).filter(|file| ![swap, SOCKET_BUFFERS].contains(&name) || file.exists())
+            {
                 fs::write(file, value.to_string())
                     .map_err(|error| io::Error::other(format!("{name}: {error}")))?;
             }

@@ -104,6 +104,7 @@ async fn a_function_has_no_privileges_and_sees_nothing_of_its_host() {
         ("echo hello >/dev/stdout", "hello\n"),
         ("exec 3<>/dev/ptmx; ls /dev/pts", "0\nptmx\n"),
         ("grep -cx $HOSTNAME /etc/hostname", "1\n"),
+        ("cat /sys/fs/cgroup/memory{/memory.kmem.tcp.limit_in_bytes,.max} 2>&- | grep -cxE [0-9]{8}", "1\n"),
         (&data, "No such file or directory\n"),
         ("ls /etc/shadow /home /var/lib /run /sys/kernel 2>&1 | grep -c 'No such'", "5\n"),
         // CVE-2024-21626: an open folder of the host. The fourth file is the one that is listed.
