@@ -24,7 +24,7 @@ use crate::keys::RecordKind;
 use crate::records;
 
 /// The version of the store's files and keys. Each record also begins with a format of its own.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 2;
 
 /// Format of the database record that holds [`FORMAT`].
 pub(crate) const RECORD_FORMAT: u8 = 1;
