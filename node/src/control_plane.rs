@@ -27,7 +27,7 @@ pub(crate) struct ReplicatedControlPlane {
 
 impl ControlPlane for ReplicatedControlPlane {
     fn state(&self) -> Arc<ClusterState> {
-        Arc::clone(&self.consensus.state().state)
+        self.consensus.cluster_state()
     }
 
     fn now(&self) -> Timestamp {

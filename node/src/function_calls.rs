@@ -65,10 +65,11 @@ impl FunctionCalls {
         let listener = listen(address)?;
         let address = listener.local_addr()?;
         let calls = self.0.calls.clone();
-        let handler = move |request: Request<Incoming>, caller: Caller| {
+        let handler = move |mut request: Request<Incoming>, caller: Caller| {
             let calls = calls.clone();
             async move {
                 if is_call(&request) {
+                    request.extensions_mut().insert(caller.connection);
                     return Box::pin(answer_call(
                         &calls,
                         muster_net::with_lingering_close(request),
@@ -77,7 +78,7 @@ impl FunctionCalls {
                     .await;
                 }
                 if muster_gateway::is_invocation(&request) {
-                    return calls.gateway.handle(request, caller.address).await;
+                    return calls.gateway.handle(request, caller).await;
                 }
                 let refusal = ApiError::no_such_path(request.uri()).into_response();
                 refusal.map(Body::stream)

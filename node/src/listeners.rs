@@ -74,7 +74,8 @@ pub(crate) async fn serve_peers(
     stop: CancellationToken,
 ) {
     let tls = ListenerTls::Peers(tls, service.log_limiter());
-    let handler = move |request: Request<Incoming>, caller| service.clone().handle(request, caller);
+    let service = Arc::new(service);
+    let handler = move |request, caller| Arc::clone(&service).handle(request, caller);
     let limits = Limits::for_peers(OpenFiles::of_process().peer_connections());
     muster_net::serve(listener, tls, handler, limits, stop).await;
 }
@@ -88,59 +89,76 @@ pub(crate) async fn serve_public(
     limits: Limits,
     stop: CancellationToken,
 ) {
-    let identities = app.identities.clone();
     let admin = crate::http::router(app.clone());
-    let log_limiter = LogLimiter::default();
-    let handler = move |mut request: Request<Incoming>, caller: Caller| {
-        let (gateway, admin, log_limiter) = (Arc::clone(&gateway), admin.clone(), log_limiter.clone());
-        let (app, identities) = (app.clone(), identities.clone());
-        async move {
-            let is_dashboard = app.dashboard.is_own_host(request.uri(), request.headers());
-            let routing = match is_dashboard {
-                true => Routing::NoRoutes,
-                false => gateway.route(&mut request),
-            };
-            redirect_cancel(&app.calls, &mut request);
-            let uri = request.uri().clone();
-            let identified = identities.replace_token(request.headers_mut()).await;
-            let response = if let Err(error) = identified {
-                ApiError::from(error).into_response().map(Body::stream)
-            } else if routing == Routing::NoMatch {
-                ApiError::NotFound("no route of this host name matches the path".into())
-                    .into_response()
-                    .map(Body::stream)
-            } else if (is_call(&request) || muster_gateway::is_invocation(&request)) && is_dashboard {
-                let detail = "functions do not answer under the host name of the dashboard";
-                ApiError::NotFound(detail.into()).into_response().map(Body::stream)
-            } else if is_call(&request) {
-                Box::pin(answer_call(&app.calls, with_lingering_close(request), caller.address)).await
-            } else if muster_gateway::is_invocation(&request) {
-                // Boxed, so that requests to the admin API do not need space for its large future.
-                Box::pin(gateway.handle(request, caller.address)).await
-            } else if request.method() == Method::OPTIONS && uri.path() == "*" {
-                // Asks about the server as a whole (RFC 9110, section 9.3.7).
-                no_content()
-            } else {
-                let address = gateway.client_address(request.headers(), caller.address.ip());
-                request.extensions_mut().insert(ClientAddress(address));
-                let response = admin.oneshot(with_lingering_close(request)).await;
-                response.unwrap_or_else(|never| match never {}).map(Body::stream)
-            };
-            // Responses of functions have this header. Their refusals are not counted.
-            let is_functions = response.headers().contains_key(headers::INSTANCE);
-            if !is_functions && gateway.metrics().count_refusal(response.status()) {
-                let (remote, status) = (caller.address, response.status().as_u16());
-                let reason = response.status().canonical_reason().unwrap_or_default();
-                if let Some(suppressed) = log_limiter.check(remote.ip(), None, reason) {
-                    let path = logged_path(&uri);
-                    let why = response.extensions().get::<Refusal>().map(|refusal| refusal.0.as_str());
-                    tracing::warn!(%remote, path, status, why, suppressed, "a caller was refused at the public port");
-                }
-            }
-            response
-        }
-    };
+    let service = Arc::new(PublicService { gateway, app, admin, log_limiter: LogLimiter::default() });
+    let handler = move |request, caller| Arc::clone(&service).handle(request, caller);
     muster_net::serve(listener, tls, handler, limits, stop).await;
+}
+
+struct PublicService {
+    gateway: Arc<Gateway>,
+    app: App,
+    admin: axum::Router,
+    log_limiter: LogLimiter,
+}
+
+impl PublicService {
+    async fn handle(self: Arc<Self>, mut request: Request<Incoming>, caller: Caller) -> Response<Body> {
+        let PublicService { gateway, app, .. } = &*self;
+        let is_dashboard = app.dashboard.is_own_host(request.uri(), request.headers());
+        let routing = if is_dashboard { Routing::NoRoutes } else { gateway.route(&mut request) };
+        redirect_cancel(&app.calls, &mut request);
+        let (uri, remote) = (request.uri().clone(), caller.address);
+        let identified = app.identities.replace_token(request.headers_mut()).await;
+        let (is_call, is_invocation) = (is_call(&request), muster_gateway::is_invocation(&request));
+        let refuse = |error: ApiError| error.into_response().map(Body::stream);
+        let response = if let Err(error) = identified {
+            refuse(error.into())
+        } else if routing == Routing::NoMatch {
+            refuse(ApiError::NotFound("no route of this host name matches the path".into()))
+        } else if (is_call || is_invocation) && is_dashboard {
+            refuse(ApiError::NotFound("functions do not answer under the host name of the dashboard".into()))
+        } else if is_invocation && !is_call {
+            gateway.handle(request, caller).await
+        } else {
+            // Boxed, so that invocations do not copy its large future.
+            Box::pin(self.answer(request, caller)).await
+        };
+        if !response.status().is_success() {
+            self.note_refusal(&response, &uri, remote);
+        }
+        response
+    }
+
+    /// Answers a call in the background, or a request to the admin API.
+    async fn answer(&self, mut request: Request<Incoming>, caller: Caller) -> Response<Body> {
+        request.extensions_mut().insert(caller.connection);
+        if is_call(&request) {
+            return answer_call(&self.app.calls, with_lingering_close(request), caller.address).await;
+        }
+        if request.method() == Method::OPTIONS && request.uri().path() == "*" {
+            // Asks about the server as a whole (RFC 9110, section 9.3.7).
+            return no_content();
+        }
+        let address = self.gateway.client_address(request.headers(), caller.address.ip());
+        request.extensions_mut().insert(ClientAddress(address));
+        let Ok(response) = self.admin.clone().oneshot(with_lingering_close(request)).await;
+        response.map(Body::stream)
+    }
+
+    /// Counts and logs the response if Muster has refused the caller.
+    fn note_refusal(&self, response: &Response<Body>, uri: &Uri, remote: SocketAddr) {
+        let is_from_function = response.headers().contains_key(headers::INSTANCE);
+        let reason = response.status().canonical_reason().unwrap_or_default();
+        if !is_from_function
+            && self.gateway.metrics().count_refusal(response.status())
+            && let Some(suppressed) = self.log_limiter.check(remote.ip(), None, reason)
+        {
+            let (path, status) = (logged_path(uri), response.status().as_u16());
+            let why = response.extensions().get::<Refusal>().map(|refusal| refusal.0.as_str());
+            tracing::warn!(%remote, path, status, why, suppressed, "a caller was refused at the public port");
+        }
+    }
 }
 
 fn no_content() -> Response<Body> {

@@ -37,13 +37,13 @@ const ENROLLMENTS_MAX: usize = 4;
 const ENROLLMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// Serves the listener for other nodes.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct PeerService {
     parts: Services,
     /// The validity of certificates for joining nodes.
     certificate_lasts: Duration,
     log_limiter: LogLimiter,
-    enrollments: Arc<Semaphore>,
+    enrollments: Semaphore,
 }
 
 /// Whether a node is still a member. Checked for each request, because removed nodes may have open connections.
@@ -53,7 +53,7 @@ fn is_permitted(state: &ClusterState, node: NodeId) -> bool {
 
 impl PeerService {
     pub(crate) fn new(parts: Services, certificate_lasts: Duration) -> Self {
-        let enrollments = Arc::new(Semaphore::new(ENROLLMENTS_MAX));
+        let enrollments = Semaphore::new(ENROLLMENTS_MAX);
         PeerService { parts, certificate_lasts, log_limiter: LogLimiter::default(), enrollments }
     }
 
@@ -61,10 +61,14 @@ impl PeerService {
         self.log_limiter.clone()
     }
 
-    pub(crate) async fn handle(self, request: Request<Incoming>, caller: Caller) -> Response<Body> {
+    pub(crate) async fn handle(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        caller: Caller,
+    ) -> Response<Body> {
         let path = request.uri().path().to_owned();
         if request.method() == Method::POST && path == ENROLL_PATH {
-            return self.enroll(request, caller).await;
+            return Box::pin(self.enroll(request, caller)).await;
         }
         let Some(node) = caller.node else {
             return self.refuse(caller, &path, StatusCode::UNAUTHORIZED, "it showed no node's certificate");
@@ -77,8 +81,20 @@ impl PeerService {
             return self.refuse(caller, &path, StatusCode::FORBIDDEN, reason);
         }
         if path.starts_with(GATEWAY_PREFIX) {
-            return self.parts.gateway.handle_peer(request).await;
+            return self.parts.gateway.handle_peer(request, caller).await;
         }
+        // Boxed, so that invocations do not copy its large future.
+        Box::pin(self.answer(node, caller, path, request)).await
+    }
+
+    /// Answers a member's request that is not for the gateway.
+    async fn answer(
+        &self,
+        node: NodeId,
+        caller: Caller,
+        path: String,
+        request: Request<Incoming>,
+    ) -> Response<Body> {
         if path == logs::PEER_PATH {
             return self.logs(node, request).await;
         }
@@ -112,7 +128,7 @@ impl PeerService {
     }
 
     fn refuse(&self, caller: Caller, path: &str, status: StatusCode, reason: &'static str) -> Response<Body> {
-        let Caller { address: remote, node } = caller;
+        let Caller { address: remote, node, .. } = caller;
         if let Some(suppressed) = self.log_limiter.check(remote.ip(), node, reason) {
             let (node, path) = (node.map(|node| node.0), shortened(path));
             tracing::warn!(%remote, node, path, reason, suppressed, "a caller was refused at the peer port");
@@ -123,7 +139,7 @@ impl PeerService {
     }
 
     /// Answers a node that has no certificate yet.
-    async fn enroll(self, request: Request<Incoming>, caller: Caller) -> Response<Body> {
+    async fn enroll(&self, request: Request<Incoming>, caller: Caller) -> Response<Body> {
         let body = match read(request, join::MESSAGE_MAX).await {
             Ok(body) => body,
             Err(refusal) => return refusal,
@@ -140,7 +156,7 @@ impl PeerService {
     }
 
     /// Sends the key for secrets to a member that lacks it.
-    async fn secrets_key(self, request: Request<Incoming>) -> Response<Body> {
+    async fn secrets_key(&self, request: Request<Incoming>) -> Response<Body> {
         match read(request, secrets::MESSAGE_MAX).await.map(|id| self.parts.secrets.answer(&id)) {
             Ok(Some(key)) => Response::new(Body::from(key)),
             Ok(None) => plain(StatusCode::NOT_FOUND, "this node does not have the key"),
@@ -149,7 +165,7 @@ impl PeerService {
     }
 
     /// Sends a package, or fetches a copy of one.
-    async fn packages(self, caller: NodeId, reads: bool, request: Request<Incoming>) -> Response<Body> {
+    async fn packages(&self, caller: NodeId, reads: bool, request: Request<Incoming>) -> Response<Body> {
         let body = match read(request, packages::request_max()).await {
             Ok(body) => body,
             Err(refusal) => return refusal,
@@ -166,7 +182,7 @@ impl PeerService {
     }
 
     /// Stores or sends a request or an answer of a call in the background.
-    async fn call_content(self, path: &str, request: Request<Incoming>) -> Response<Body> {
+    async fn call_content(&self, path: &str, request: Request<Incoming>) -> Response<Body> {
         let body = match read(request, MESSAGE_MAX_BYTES).await {
             Ok(body) => body,
             Err(refusal) => return refusal,
@@ -179,7 +195,7 @@ impl PeerService {
     }
 
     /// Sends this node's part of a function's output until the caller closes the connection.
-    async fn logs(self, caller: NodeId, request: Request<Incoming>) -> Response<Body> {
+    async fn logs(&self, caller: NodeId, request: Request<Incoming>) -> Response<Body> {
         let body = match read(request, logs::REQUEST_MAX).await {
             Ok(body) => body,
             Err(refusal) => return refusal,

@@ -254,6 +254,11 @@ impl Consensus {
         self.replica.state.load_full()
     }
 
+    /// The newest applied state, without its position in the log.
+    pub fn cluster_state(&self) -> Arc<ClusterState> {
+        Arc::clone(&self.replica.state.load().state)
+    }
+
     /// Reads the newest applied state. Cheaper than [`state`](Self::state), because it counts no reference.
     pub fn with_state<R>(&self, read: impl FnOnce(&ClusterState) -> R) -> R {
         read(&self.replica.state.load().state)

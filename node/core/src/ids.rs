@@ -330,6 +330,13 @@ name!(
     /// The name of a function, which is part of the URL that invokes it.
     FunctionName, "function name", check_function_name
 );
+
+impl FunctionName {
+    pub(crate) fn shared_text(&self) -> Arc<str> {
+        Arc::clone(&self.0)
+    }
+}
+
 name!(
     /// The name of an alias of a function, such as `live` in `/function/alpha:live`.
     AliasName, "alias name", check_alias_name

@@ -315,7 +315,10 @@ pub(crate) fn called(path_and_query: &str) -> &str {
 fn split_version(called: &str) -> (&str, Option<&str>) {
     let called =
         called.strip_suffix(OPENFAAS_NAMESPACE).and_then(|name| name.strip_suffix('.')).unwrap_or(called);
-    let split = [":", "%3A", "%3a"].iter().find_map(|colon| called.split_once(colon));
+    let split = called.bytes().position(|byte| matches!(byte, b':' | b'%')).and_then(|at| {
+        let (name, rest) = called.split_at(at);
+        Some((name, [":", "%3A", "%3a"].iter().find_map(|colon| rest.strip_prefix(colon))?))
+    });
     split.map_or((called, None), |(name, version)| (name, Some(version)))
 }
 

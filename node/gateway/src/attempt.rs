@@ -10,8 +10,8 @@ use crate::metering::Billing;
 use crate::request_body::RequestBody;
 use crate::tunnel::Upgrade;
 
-pub(crate) struct Attempt {
-    pub(crate) invocation: Arc<str>,
+pub(crate) struct Attempt<'a> {
+    pub(crate) invocation: &'a str,
     pub(crate) billing: Billing,
     /// When the request was queued, if it was.
     pub(crate) queued_at: Option<Instant>,
@@ -23,12 +23,12 @@ pub(crate) struct Attempt {
 }
 
 /// The request for the function.
-pub(crate) struct Message {
+pub(crate) struct Message<'a> {
     pub(crate) method: Method,
     /// Path and query, as the function sees them.
     pub(crate) target: Uri,
-    /// Filtered by [`headers::from_client`](crate::headers::from_client).
-    pub(crate) headers: Arc<HeaderMap>,
+    /// Filtered by [`headers::strip_from_client`](crate::headers::strip_from_client).
+    pub(crate) headers: &'a HeaderMap,
     pub(crate) body: RequestBody,
     /// Whether the client can read trailers.
     pub(crate) accepts_trailers: bool,

@@ -18,13 +18,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::admit::{called, no_key};
 use crate::anonymous::{Permit, UnverifiedMemory};
-use crate::entry::{VALUES_BYTES, admit_fresh, invoke_in_background, too_many_connections};
+use crate::entry::{admit_fresh, invoke_in_background, too_many_connections};
 use crate::error::InvocationError;
 use crate::forwarded::{Arrival, client_address};
 use crate::gateway::Gateway;
 use crate::metrics::InvocationTimer;
 use crate::pool::Pool;
-use crate::value_buffer::ValueBuffer;
 use crate::webhook::Unverified;
 use crate::{headers, trace_context};
 
@@ -138,10 +137,9 @@ impl Gateway {
             route: head.extensions.get(),
             proxies,
         };
-        let mut values = ValueBuffer::new(VALUES_BYTES);
-        arrival.describe(&mut headers, &mut values);
-        trace_context::start_if_missing(&mut headers, invocation, &mut values);
-        headers::stamp(&mut headers, invocation, &mut values);
+        arrival.describe(&mut headers);
+        trace_context::start_if_missing(&mut headers, invocation);
+        headers::stamp(&mut headers, invocation);
         let request = BackgroundRequest {
             account: admitted.account,
             callee: admitted.callee,

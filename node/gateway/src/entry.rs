@@ -16,7 +16,7 @@ use muster_api::InvocationState;
 use muster_core::functions::{Callee, Spec};
 use muster_core::ids::{AccountName, AliasName, NodeId};
 use muster_core::{ClusterState, mutant};
-use muster_net::{Body, ClientConnection, linger};
+use muster_net::{Body, Caller, ClientConnection, linger};
 use tokio::time::{Instant, timeout_at};
 
 use crate::admit::{
@@ -28,7 +28,7 @@ use crate::api_key::api_key;
 use crate::attempt::{Attempt, Message};
 use crate::background::{BackgroundRequest, MaySend, Waiting};
 use crate::cors::Page;
-use crate::deps::NotReserved;
+use crate::deps::{BoxFuture, NotReserved};
 use crate::error::{ErrorKind, InvocationError};
 use crate::forward::{AVOID_FOR, forward};
 use crate::forwarded::{Arrival, add_prefix_to_location, client_address};
@@ -44,42 +44,52 @@ use crate::trace_context;
 use crate::traces::Recording;
 use crate::tunnel::Upgrade;
 use crate::unserved::queue_timeout;
-use crate::value_buffer::ValueBuffer;
 use crate::webhook::BODY_MAX_BYTES;
 
 /// How often an idempotent function may run for one invocation.
 const RUNS_MAX: u32 = 3;
-/// Enough for the values of the headers that a function gets from Muster.
-pub(crate) const VALUES_BYTES: usize = 320;
 /// `Retry-After` of errors that are likely to pass soon.
 const SOON_S: u64 = 1;
 
 impl Gateway {
     /// Answers a request of the public listener whose path starts with `/function/`.
-    pub async fn handle(self: &Arc<Self>, request: Request<Incoming>, remote: SocketAddr) -> Response<Body> {
-        self.answer(request.map(Unread::Body), remote).await
+    ///
+    /// The future is boxed, so that it is compiled with the optimizations of this crate.
+    #[inline(never)]
+    pub fn handle(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        caller: Caller,
+    ) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(self.answer(request.map(Unread::Body), caller.address, Some(caller.connection)))
     }
 
     /// Like [`handle`](Self::handle), for a request whose body is in memory.
-    pub async fn handle_whole(
+    pub fn handle_whole(
         self: &Arc<Self>,
         request: Request<Bytes>,
         remote: SocketAddr,
-    ) -> Response<Body> {
-        self.answer(request.map(Unread::Whole), remote).await
+    ) -> BoxFuture<'_, Response<Body>> {
+        let client = request.extensions().get().cloned();
+        Box::pin(self.answer(request.map(Unread::Whole), remote, client))
     }
 
-    async fn answer(self: &Arc<Self>, request: Request<Unread>, remote: SocketAddr) -> Response<Body> {
-        let (head, mut unread) = request.into_parts();
+    async fn answer(
+        self: &Arc<Self>,
+        request: Request<Unread>,
+        remote: SocketAddr,
+        client: Option<Arc<ClientConnection>>,
+    ) -> Response<Body> {
+        let (mut head, mut unread) = request.into_parts();
         let page = Page::of(&head);
         if let Some(answer) = page.preflight(&*self.control) {
             return answer;
         }
         let mut timer = InvocationTimer::start(&self.metrics);
-        let invocation = self.ids.next();
+        let invocation = &*self.ids.next();
         let expects_continue = head.headers.contains_key(EXPECT);
         let is_http1 = head.version < Version::HTTP_2;
-        let served = invoke(self, &invocation, head, &mut unread, remote, &mut timer).await;
+        let served = invoke(self, invocation, &mut head, &mut unread, remote, client, &mut timer).await;
         let mut response = match served {
             Ok((response, held)) => {
                 self.metrics.answered();
@@ -99,7 +109,7 @@ impl Gateway {
                 if let Some(answer) = page.preflight(&*self.control) {
                     return answer;
                 }
-                let mut response = error.into_response(&invocation);
+                let mut response = error.into_response(invocation);
                 response
                     .headers_mut()
                     .entry(headers::NODE)
@@ -150,18 +160,19 @@ impl Unread {
 /// Also returns what must be kept until the response ends.
 async fn invoke(
     gateway: &Arc<Gateway>,
-    invocation: &Arc<str>,
-    mut head: Parts,
+    invocation: &str,
+    head: &mut Parts,
     unread: &mut Unread,
     remote: SocketAddr,
+    client: Option<Arc<ClientConnection>>,
     timer: &mut InvocationTimer,
 ) -> Result<(Response<ResponseBody>, Held), InvocationError> {
     let proxies = &gateway.config.trusted_proxies;
     let address = client_address(&head.headers, remote.ip(), proxies);
-    let admitted = admit_fresh(gateway, &head, Some(address)).await;
+    let admitted = admit_fresh(gateway, head, Some(address)).await;
     let Admitted { key, account, callee, alias, spec, target, unverified } =
         admitted.inspect_err(|error| {
-            let function = permitted_function(&gateway.control.state(), &head, error.kind);
+            let function = permitted_function(&gateway.control.state(), head, error.kind);
             timer.pool = function.map(|function| gateway.instances.pool(&function.into()));
         })?;
     let pool = gateway.instances.pool(&callee);
@@ -170,7 +181,6 @@ async fn invoke(
     }
     pool.function_counts().started();
     timer.pool = Some(Arc::clone(&pool));
-    let client = head.extensions.get::<Arc<ClientConnection>>().cloned();
     let permit = match (&key, &client) {
         // Connections of strangers do not count for the owner, and are closed first if there are too many.
         (None, _) => Some(Arc::new(gateway.anonymous.admit(address, &callee.function)?)),
@@ -180,7 +190,7 @@ async fn invoke(
         }
         (Some(_), None) => None,
     };
-    let upgrade = Upgrade::take(&mut head, permit.clone());
+    let upgrade = Upgrade::take(head, permit.clone());
     let mut held = Held { permit, limited: None };
     let deadline = timer.arrived + spec.time_limit().to_duration();
     let verified = match &unverified {
@@ -197,7 +207,7 @@ async fn invoke(
     if let Some(reserving) = gateway.control.reserve(&account, &callee.function) {
         held.limited = Some(reserving.await.map_err(|why| not_reserved(why, key.is_none()))?);
     }
-    let mut headers = head.headers;
+    let mut headers = std::mem::take(&mut head.headers);
     let accepts_trailers = headers::accept_trailers(&headers);
     headers::strip_from_client(&mut headers);
     let is_https = gateway.config.is_https;
@@ -210,10 +220,9 @@ async fn invoke(
         route: head.extensions.get(),
         proxies,
     };
-    let mut values = ValueBuffer::new(VALUES_BYTES);
-    arrival.describe(&mut headers, &mut values);
-    trace_context::start_if_missing(&mut headers, invocation, &mut values);
-    headers::stamp(&mut headers, invocation, &mut values);
+    arrival.describe(&mut headers);
+    trace_context::start_if_missing(&mut headers, invocation);
+    headers::stamp(&mut headers, invocation);
     timer.recording = gateway.record(&mut headers, invocation, &callee, timer.arrived);
     let payload = match verified {
         Some(payload) => payload,
@@ -221,7 +230,7 @@ async fn invoke(
     };
     let mut invocation = Invocation {
         gateway,
-        id: Arc::clone(invocation),
+        id: invocation,
         pool,
         is_anonymous: key.is_none(),
         key,
@@ -231,9 +240,9 @@ async fn invoke(
         deadline,
         upgrade,
         accepts_trailers,
-        method: head.method,
+        method: head.method.clone(),
         target,
-        headers: Arc::new(headers),
+        headers,
         payload,
         client,
         is_background: false,
@@ -322,7 +331,7 @@ pub(crate) async fn reserve_slot(
     let Admitted { key, account, callee, spec, target, .. } = admit_fresh(gateway, head, None).await?;
     let invocation = Invocation {
         gateway,
-        id: "reserved".into(),
+        id: "reserved",
         pool: gateway.instances.pool(&callee),
         is_anonymous: key.is_none(),
         key,
@@ -332,7 +341,7 @@ pub(crate) async fn reserve_slot(
         spec,
         method: Method::POST,
         target,
-        headers: Arc::default(),
+        headers: HeaderMap::new(),
         accepts_trailers: false,
         upgrade: None,
         payload: Payload::Whole(Bytes::new()),
@@ -389,7 +398,7 @@ pub(crate) async fn invoke_in_background(
     }
     let invocation = Invocation {
         gateway,
-        id: id.into(),
+        id,
         pool: gateway.instances.pool(&callee),
         key: None,
         account,
@@ -399,7 +408,7 @@ pub(crate) async fn invoke_in_background(
         spec,
         method,
         target,
-        headers: Arc::new(headers),
+        headers,
         accepts_trailers: false,
         upgrade: None,
         payload: Payload::Whole(body),
@@ -502,7 +511,7 @@ async fn read_whole(streamed: &Arc<StreamedBody>) -> Option<Bytes> {
 /// An admitted invocation.
 struct Invocation<'a> {
     gateway: &'a Arc<Gateway>,
-    id: Arc<str>,
+    id: &'a str,
     pool: Arc<Pool>,
     key: Option<String>,
     account: AccountName,
@@ -513,7 +522,7 @@ struct Invocation<'a> {
     deadline: Instant,
     method: Method,
     target: Uri,
-    headers: Arc<HeaderMap>,
+    headers: HeaderMap,
     accepts_trailers: bool,
     upgrade: Option<Upgrade>,
     payload: Payload,
@@ -633,7 +642,7 @@ impl Invocation<'_> {
         {
             return Ok(Route::Node(node));
         }
-        Ok(Route::Slot(self.wait_for_slot(queued_at).await?))
+        Ok(Route::Slot(Box::pin(self.wait_for_slot(queued_at)).await?))
     }
 
     /// Waits in the queue. A request that is queued again after a failed attempt keeps its age.
@@ -699,7 +708,7 @@ impl Invocation<'_> {
             recording.sent();
         }
         let attempt = Attempt {
-            invocation: Arc::clone(&self.id),
+            invocation: self.id,
             billing: self.billing(may_retry),
             queued_at,
             deadline: self.deadline,
@@ -709,7 +718,7 @@ impl Invocation<'_> {
         let message = Message {
             method: self.method.clone(),
             target: self.target.clone(),
-            headers: Arc::clone(&self.headers),
+            headers: &self.headers,
             body,
             accepts_trailers: self.accepts_trailers,
             upgrade: self.upgrade.clone(),

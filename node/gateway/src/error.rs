@@ -7,8 +7,8 @@ use muster_core::ids::{InstanceId, NodeId};
 use muster_net::Body;
 use serde::{Deserialize, Serialize};
 
+use crate::header_value;
 use crate::headers::{COLD_START, INSTANCE, INVOCATION_ID, NODE, VERSION};
-use crate::value_buffer::ValueBuffer;
 
 /// Why an authenticated caller was refused, in the extensions of a response, for the node's log.
 #[derive(Clone, Debug)]
@@ -109,10 +109,9 @@ pub(crate) struct Location {
 impl Location {
     pub(crate) fn write(&self, to: &mut HeaderMap) {
         const PRINTABLE: &str = "ids are printable ASCII";
-        let mut values = ValueBuffer::new(48);
-        to.insert(NODE, values.value(self.node).expect(PRINTABLE));
-        to.insert(INSTANCE, values.value(self.instance).expect(PRINTABLE));
-        to.insert(VERSION, values.value(self.version).expect(PRINTABLE));
+        to.insert(NODE, header_value::display(self.node).expect(PRINTABLE));
+        to.insert(INSTANCE, header_value::display(self.instance).expect(PRINTABLE));
+        to.insert(VERSION, header_value::display(self.version).expect(PRINTABLE));
         let cold = if self.cold_start { "true" } else { "false" };
         to.insert(COLD_START, HeaderValue::from_static(cold));
     }

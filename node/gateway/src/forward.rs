@@ -1,4 +1,6 @@
 //! Forwards a request to an instance on this node.
+//!
+//! The futures of rare steps are boxed, so that the future of every request stays small.
 
 use std::io;
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use muster_net::{BoxError, with_causes};
 use crate::attempt::{Attempt, Message};
 use crate::error::{ErrorKind, InvocationError, Location};
 use crate::h2c::{H2cClient, H2cResponse};
+use crate::header_value;
 use crate::headers::{self, ACCOUNT, INVOCATION_ID};
 use crate::incoming::Incoming;
 use crate::instance::Instance;
@@ -35,16 +38,18 @@ pub(crate) async fn forward(
     node: NodeId,
     instances: &Instances,
     slot: SlotGuard,
-    attempt: Attempt,
-    mut message: Message,
+    attempt: Attempt<'_>,
+    mut message: Message<'_>,
 ) -> Result<Response<ResponseBody>, InvocationError> {
     let instance = Arc::clone(&slot.instance);
     let was_queued_for_it = attempt.queued_at.is_some_and(|since| since < instance.ready_at);
     let cold_start = was_queued_for_it && !instance.adopted;
     let location = Location { node, instance: instance.id, version: instance.version, cold_start };
-    let mut limits = Limits::new(attempt.deadline, instance.removed.clone());
+    let mut limits = Limits::new(attempt.deadline, Arc::clone(&instance.removal));
     // Before metering starts, so that callers are not billed for it.
-    resume(instances, &slot, &mut limits).await.map_err(|error| error.at(location))?;
+    if instance.may_be_paused() {
+        Box::pin(resume(instances, &slot, &mut limits)).await.map_err(|error| error.at(location))?;
+    }
 
     let streamed = message.body.streamed().cloned();
     let upgrade = message.upgrade.take();
@@ -56,7 +61,7 @@ pub(crate) async fn forward(
     let request = InstanceRequest {
         instance: &instance,
         caller: caller.as_ref(),
-        invocation: &attempt.invocation,
+        invocation: attempt.invocation,
         protocol: upgrade.as_ref().map(|upgrade| &upgrade.protocol),
         closes: is_last && !instance.connections.is_shared(),
         head_max_bytes: instances.config.upstream_head_max_bytes,
@@ -68,10 +73,10 @@ pub(crate) async fn forward(
             let (instance, caller) = (Arc::clone(&instance), caller.clone());
             let call = InstanceCall::new(instance, meter, caller, attempt.deadline, is_reusable);
             let sent = request.send(message, call, &mut limits).await;
-            sent.map(|response| response.map(|body| Incoming::Instance(Box::new(body))))
+            sent.map(|response| response.map(Incoming::Instance))
         }
         Some(client) => {
-            let sent = request.send_h2c(client, message, meter, &mut limits).await;
+            let sent = Box::pin(request.send_h2c(client, message, meter, &mut limits)).await;
             sent.map(|response| response.map(|body| Incoming::H2c(Box::new(body))))
         }
     };
@@ -91,7 +96,7 @@ pub(crate) async fn forward(
     headers::strip_from_function(&mut head.headers);
     headers::announce_grpc_trailers(&mut head.headers);
     location.write(&mut head.headers);
-    head.headers.insert(INVOCATION_ID, printable(&attempt.invocation));
+    head.headers.insert(INVOCATION_ID, printable(attempt.invocation));
     if head.status == StatusCode::SWITCHING_PROTOCOLS
         && let Incoming::Instance(body) = &mut incoming
         && let Some((mut upgraded, upgrade)) = body.upgrade().zip(upgrade)
@@ -141,11 +146,11 @@ struct InstanceRequest<'a> {
     head_max_bytes: usize,
 }
 
-type SendError = muster_http1::SendError<RequestBody, InstanceCall>;
+type SendError = Box<muster_http1::SendError<RequestBody, InstanceCall>>;
 
 /// Why an instance gave no answer.
 enum Failure {
-    Unreachable(io::Error, InstanceCall),
+    Unreachable(io::Error, Box<InstanceCall>),
     Broken(SendError),
     BrokenH2c {
         was_sent: bool,
@@ -162,10 +167,10 @@ enum Failure {
 impl InstanceRequest<'_> {
     async fn send(
         &self,
-        message: Message,
+        message: Message<'_>,
         mut call: InstanceCall,
         limits: &mut Limits,
-    ) -> Result<Response<InstanceResponse>, Failure> {
+    ) -> Result<Response<Box<InstanceResponse>>, Failure> {
         let Message { method, target, headers, body, accepts_trailers, .. } = message;
         let connections = &self.instance.connections;
         let host = (!headers.contains_key(HOST)).then(|| connections.address().to_string());
@@ -192,7 +197,7 @@ impl InstanceRequest<'_> {
         let request = muster_http1::Request {
             method: &method,
             target,
-            headers: &headers,
+            headers,
             pass: |_| true, // they were filtered before
             added: &added[..count],
         };
@@ -200,9 +205,9 @@ impl InstanceRequest<'_> {
         loop {
             let connection = match connections.take(self.caller) {
                 Some(connection) => connection,
-                None => match limits.apply(connections.connect()).await {
+                None => match limits.apply(Box::pin(connections.connect())).await {
                     Ok(Ok(connection)) => connection,
-                    Ok(Err(error)) => return Err(Failure::Unreachable(error, call)),
+                    Ok(Err(error)) => return Err(Failure::Unreachable(error, Box::new(call))),
                     Err(Interruption::Removed) => return Err(Failure::Removed(None)),
                     Err(Interruption::Deadline) => return Err(Failure::Deadline { was_sent: false }),
                 },
@@ -238,12 +243,12 @@ impl InstanceRequest<'_> {
     async fn send_h2c(
         &self,
         client: &H2cClient,
-        message: Message,
+        message: Message<'_>,
         mut meter: AttemptMeter,
         limits: &mut Limits,
     ) -> Result<Response<H2cResponse>, Failure> {
         let Message { method, target, headers, body, accepts_trailers, .. } = message;
-        let mut headers = Arc::unwrap_or_clone(headers);
+        let mut headers = headers.clone();
         headers.remove(CONTENT_LENGTH);
         if let Some(account) = self.caller {
             headers.insert(ACCOUNT, printable(account.as_str()));
@@ -346,5 +351,5 @@ fn end_metering(error: &mut SendError, kind: ErrorKind) -> bool {
 }
 
 fn printable(text: &str) -> HeaderValue {
-    HeaderValue::try_from(text).expect("names and ids are printable ASCII")
+    header_value::concat(&[text]).expect("names and ids are printable ASCII")
 }

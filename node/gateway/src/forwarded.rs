@@ -15,9 +15,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::admit::PREFIX;
+use crate::header_value;
 use crate::headers::remove_where;
 use crate::routes::RoutePrefix;
-use crate::value_buffer::ValueBuffer;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const HOST_SEEN: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -64,6 +64,9 @@ fn is_trusted(address: IpAddr, proxies: &[Network]) -> bool {
 
 /// The address of the client behind all trusted proxies.
 pub(crate) fn client_address(headers: &HeaderMap, peer: IpAddr, proxies: &[Network]) -> IpAddr {
+    if !is_trusted(peer, proxies) {
+        return peer;
+    }
     let mut client = peer;
     let mut route = entries(headers, &FOR).collect::<Vec<_>>().into_iter().rev();
     while is_trusted(client, proxies)
@@ -88,37 +91,40 @@ pub(crate) struct Arrival<'a> {
 
 impl Arrival<'_> {
     /// Writes the headers for the function.
-    pub(crate) fn describe(&self, headers: &mut HeaderMap, values: &mut ValueBuffer) {
+    pub(crate) fn describe(&self, headers: &mut HeaderMap) {
         let peer = self.peer.to_canonical();
         let is_trusted = is_trusted(peer, self.proxies);
-        if !is_trusted {
+        // Most requests have none of these headers, so one pass saves many look-ups.
+        let has_some = headers.keys().any(is_of_this_kind);
+        if has_some && !is_trusted {
             remove_claims(headers);
         }
-        let prefix =
-            first(headers, &PATH_PREFIX).filter(|prefix| prefix.starts_with('/')).unwrap_or_default();
-        let prefix = prefix.trim_end_matches('/');
+        let sent = has_some.then_some(&*headers);
+        let claim = |name, key| sent.and_then(|sent| first(sent, &name).or_else(|| parameter(sent, key)));
+
+        let prefix = sent.and_then(|sent| first(sent, &PATH_PREFIX)).filter(|prefix| prefix.starts_with('/'));
+        let prefix = prefix.unwrap_or_default().trim_end_matches('/');
         let prefix = match self.route {
-            Some(RoutePrefix(own)) => {
-                values.value(format_args!("{prefix}{own}")).filter(|all| !all.is_empty())
-            }
-            None => values.value(format_args!("{prefix}{PREFIX}{}", self.called)),
+            Some(RoutePrefix(own)) => header_value::concat(&[prefix, own]).filter(|all| !all.is_empty()),
+            None => header_value::concat(&[prefix, PREFIX, self.called]),
         };
-        let own_scheme = if self.is_https { "https" } else { "http" };
-        let scheme = first(headers, &PROTO).or_else(|| parameter(headers, "proto")).unwrap_or(own_scheme);
-        let host = first(headers, &HOST_SEEN).or_else(|| parameter(headers, "host"));
-        let host = host.or_else(|| self.host(headers)).filter(|host| is_authority(host));
-        let forwarded = match join(headers, &FORWARDED) {
-            Some(before) => values.value(format_args!("{before}, for={}", Node(peer))),
+        let scheme = claim(PROTO, "proto").unwrap_or(if self.is_https { "https" } else { "http" });
+        let host = claim(HOST_SEEN, "host").or_else(|| self.host(headers)).filter(|host| is_authority(host));
+        let forwarded = match sent.and_then(|sent| join(sent, &FORWARDED)) {
+            Some(before) => header_value::display(format_args!("{before}, for={}", Node(peer))),
             None => {
-                let before = entries(headers, &FOR).filter(|_| is_trusted).map(address);
-                values.write(|text| write_forwarded(text, before.chain([Some(peer)]), scheme, host))
+                let before = sent.filter(|_| is_trusted).into_iter().flat_map(|sent| entries(sent, &FOR));
+                header_value::write(|text| {
+                    write_forwarded(text, before.map(address).chain([Some(peer)]), scheme, host)
+                })
             }
         };
-        let route = match join(headers, &FOR) {
-            Some(before) => values.value(format_args!("{before}, {peer}")),
-            None => values.value(peer),
+        let route = match sent.and_then(|sent| join(sent, &FOR)) {
+            Some(before) => header_value::display(format_args!("{before}, {peer}")),
+            None => header_value::display(peer),
         };
-        let (scheme, host) = (values.value(scheme), host.and_then(|host| values.value(host)));
+        let (scheme, host) =
+            (header_value::concat(&[scheme]), host.and_then(|host| header_value::concat(&[host])));
         for (name, value) in
             [(PATH_PREFIX, prefix), (PROTO, scheme), (HOST_SEEN, host), (FORWARDED, forwarded), (FOR, route)]
         {
@@ -151,7 +157,11 @@ pub(crate) fn remove_all(headers: &mut HeaderMap) {
 }
 
 fn remove_claims(headers: &mut HeaderMap) {
-    remove_where(headers, |name| *name == FORWARDED || name.as_str().starts_with(NAMES) && *name != FOR);
+    remove_where(headers, |name| is_of_this_kind(name) && *name != FOR);
+}
+
+fn is_of_this_kind(name: &HeaderName) -> bool {
+    *name == FORWARDED || name.as_str().starts_with(NAMES)
 }
 
 /// Writes the value of `Forwarded` (RFC 7239) for a request that passed these addresses. The first element describes what the
@@ -224,8 +234,8 @@ fn address(entry: &str) -> Option<IpAddr> {
 /// Makes the redirects of functions work that do not know their prefix: the client would take `Location: /login` for a path of
 /// this node. `request` has the headers that the function got.
 pub(crate) fn add_prefix_to_location(answer: &mut HeaderMap, request: &HeaderMap) {
-    let location = answer.get(LOCATION).and_then(|location| location.to_str().ok());
-    let Some((location, prefix)) = location.zip(first(request, &PATH_PREFIX)) else { return };
+    let Some(location) = answer.get(LOCATION).and_then(|location| location.to_str().ok()) else { return };
+    let Some(prefix) = first(request, &PATH_PREFIX) else { return };
     let own_host = first(request, &HOST_SEEN).or_else(|| first(request, &HOST));
     let path = match location.split_once("://") {
         Some(("http" | "https", rest)) => {
@@ -268,7 +278,7 @@ mod tests {
         let peer = peer.parse().unwrap();
         let mut headers = map(rows);
         Arrival { peer, is_https: false, uri: &uri, called: "alpha", route: None, proxies: &proxies }
-            .describe(&mut headers, &mut ValueBuffer::new(0));
+            .describe(&mut headers);
         let text = |value: &HeaderValue| value.to_str().unwrap().to_owned();
         let mut described: Vec<_> =
             headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();

@@ -1,6 +1,7 @@
 //! The gateway of one node: its parts, and what the rest of the node sees of them.
 
 use std::net::IpAddr;
+use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
@@ -133,10 +134,12 @@ impl InvocationIds {
         InvocationIds { key, next: AtomicU64::new(1) }
     }
 
-    pub(crate) fn next(&self) -> Arc<str> {
+    pub(crate) fn next(&self) -> impl Deref<Target = str> + use<> {
         let number = self.next.fetch_add(1, Relaxed);
         let hash = blake3::keyed_hash(&self.key, &number.to_le_bytes());
-        Arc::from(&hash.to_hex()[..ID_DIGITS])
+        let mut digits = hash.to_hex();
+        digits.truncate(ID_DIGITS);
+        digits
     }
 
     /// The number of ids so far.
@@ -154,7 +157,7 @@ mod tests {
     #[test]
     fn invocation_ids_are_unique_and_unpredictable() {
         let ids = InvocationIds::new();
-        let made: Vec<Arc<str>> = (0..1_000).map(|_| ids.next()).collect();
+        let made: Vec<_> = (0..1_000).map(|_| ids.next()).collect();
         for digits in [0..8, 8..16, 16..24, 24..32] {
             let parts: HashSet<&str> = made.iter().map(|id| &id[digits.clone()]).collect();
             assert!(parts.len() > 990, "digits {digits:?} repeat in consecutive ids");

@@ -10,7 +10,7 @@ use muster_http1::is_hop_by_hop;
 
 use crate::api_key::remove_api_key;
 use crate::forwarded;
-use crate::value_buffer::ValueBuffer;
+use crate::header_value;
 
 pub(crate) const INVOCATION_ID: HeaderName = HeaderName::from_static(muster_api::headers::INVOCATION_ID);
 pub(crate) const NODE: HeaderName = HeaderName::from_static(muster_api::headers::NODE);
@@ -50,6 +50,8 @@ pub(crate) fn strip_from_client(headers: &mut HeaderMap) {
 
 /// Removes the headers of a function's answer that the client must not get.
 pub(crate) fn strip_from_function(headers: &mut HeaderMap) {
+    // Many functions send it with each answer, and this way needs no allocation.
+    headers.remove(MUSTER_KEEP_ALIVE);
     strip_invalid_length(headers);
     strip_named_in_connection(headers);
     remove_where(headers, |name| {
@@ -61,11 +63,11 @@ pub(crate) fn strip_from_function(headers: &mut HeaderMap) {
 }
 
 /// Gives a request its time of arrival in nanoseconds since 1970, and a call id unless it has one.
-pub(crate) fn stamp(request: &mut HeaderMap, invocation: &str, values: &mut ValueBuffer) {
-    if let Some(id) = values.value(invocation) {
+pub(crate) fn stamp(request: &mut HeaderMap, invocation: &str) {
+    if let Some(id) = header_value::concat(&[invocation]) {
         request.entry(CALL_ID).or_insert(id);
     }
-    if let Some(now) = values.value(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()) {
+    if let Some(now) = header_value::display(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()) {
         request.insert(START_TIME, now);
     }
 }

@@ -4,6 +4,7 @@
 //! has succeeded. An instance is paused only while none of its slots is taken. This is checked after the instance was
 //! marked as paused, so a request that takes a slot later sees the mark and resumes the instance.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -11,11 +12,11 @@ use muster_core::authority::ConnectionToken;
 use muster_core::ids::{Generation, InstanceId};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::connections::Connections;
 use crate::deps::InstancePauser;
 use crate::h2c::H2cClient;
+use crate::limits::Removal;
 use crate::metrics::Metrics;
 
 pub(crate) struct Instance {
@@ -34,7 +35,7 @@ pub(crate) struct Instance {
     pub(crate) ends_with_connection: bool,
     pub(crate) connection_token: Option<ConnectionToken>,
     /// Cancelled when the instance is removed. Requests that still run on it get no response.
-    pub(crate) removed: CancellationToken,
+    pub(crate) removal: Arc<Removal>,
     /// Notified when its last slot becomes free.
     pub(crate) idle: Notify,
     /// Requests in a row that reached their deadline before the instance had sent a response head.

@@ -79,7 +79,7 @@ impl InstanceCall {
             };
             let ended = tokio::select! {
                 ended = timeout_at(until, finishing) => ended.is_ok(),
-                () = instance.removed.cancelled() => true,
+                () = instance.removal.token.cancelled() => true,
             };
             if !ended && !meter.has_response {
                 instance.has_overrun.store(true, Relaxed);

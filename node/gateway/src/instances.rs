@@ -13,7 +13,6 @@ use muster_core::observation::InstanceLoad;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::connections::Connections;
@@ -93,7 +92,7 @@ impl Instances {
                 .then(|| H2cClient::new(ready.addr, ready.concurrency, &self.config)),
             ends_with_connection: ready.protocol == Protocol::Stdio,
             connection_token: ready.connection_token,
-            removed: CancellationToken::new(),
+            removal: Arc::default(),
             idle: Notify::new(),
             unanswered: AtomicU32::new(0),
             last_failed: AtomicBool::new(false),
@@ -232,7 +231,7 @@ impl Instances {
 impl Entry {
     fn remove(&self) {
         self.pool.remove(&self.instance);
-        self.instance.removed.cancel();
+        self.instance.removal.token.cancel();
     }
 }
 

@@ -46,6 +46,7 @@ mod forward;
 mod forwarded;
 mod gateway;
 mod h2c;
+mod header_value;
 mod headers;
 mod incoming;
 mod instance;
@@ -68,7 +69,6 @@ mod trace_context;
 mod traces;
 mod tunnel;
 mod unserved;
-mod value_buffer;
 mod webhook;
 
 use http::Request;

@@ -2,8 +2,11 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -15,42 +18,72 @@ pub(crate) enum Interruption {
     Removed,
 }
 
-/// The limits of one attempt. They are registered only when the attempt has to be waited for: most need no waiting.
-pub(crate) struct Limits {
-    deadline: Pin<Box<Sleep>>,
-    removed: Removed,
+/// Tells attempts that their instance or node was removed.
+#[derive(Default)]
+pub(crate) struct Removal {
+    pub(crate) token: CancellationToken,
+    /// Left by earlier attempts, and still registered. Moving a timer to a later time is much cheaper than starting one.
+    spare: Mutex<Vec<Alarms>>,
 }
 
-enum Removed {
-    Unregistered(CancellationToken),
-    Registered(Pin<Box<WaitForCancellationFutureOwned>>),
-    Never,
+impl Removal {
+    pub(crate) fn new(token: CancellationToken) -> Arc<Self> {
+        Arc::new(Removal { token, spare: Mutex::default() })
+    }
+
+    fn alarms(&self, deadline: Instant) -> Alarms {
+        let Some(mut alarms) = self.spare.lock().pop() else {
+            let removed = FuturesUnordered::from_iter([self.token.clone().cancelled_owned()]);
+            return Alarms { deadline: Box::pin(sleep_until(deadline)), removed };
+        };
+        alarms.deadline.as_mut().reset(deadline);
+        alarms
+    }
+}
+
+struct Alarms {
+    deadline: Pin<Box<Sleep>>,
+    /// One future. The set polls it only after it was woken, which saves the locks of the token.
+    removed: FuturesUnordered<WaitForCancellationFutureOwned>,
+}
+
+/// The limits of one attempt.
+pub(crate) struct Limits {
+    deadline: Instant,
+    removal: Arc<Removal>,
+    ignores_removal: bool,
+    /// Set when the attempt first has to wait.
+    alarms: Option<Alarms>,
+}
+
+impl Drop for Limits {
+    fn drop(&mut self) {
+        if let Some(alarms) = self.alarms.take() {
+            self.removal.spare.lock().push(alarms);
+        }
+    }
 }
 
 impl Limits {
-    pub(crate) fn new(deadline: Instant, removed: CancellationToken) -> Self {
-        Limits { deadline: Box::pin(sleep_until(deadline)), removed: Removed::Unregistered(removed) }
+    pub(crate) fn new(deadline: Instant, removal: Arc<Removal>) -> Self {
+        Limits { deadline, removal, ignores_removal: false, alarms: None }
     }
 
     /// Ignores the removal from now on.
     pub(crate) fn ignore_removal(&mut self) {
-        self.removed = Removed::Never;
+        self.ignores_removal = true;
     }
 
     pub(crate) fn deadline(&self) -> Instant {
-        self.deadline.deadline()
+        self.deadline
     }
 
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Interruption> {
-        if let Removed::Unregistered(token) = &self.removed {
-            self.removed = Removed::Registered(Box::pin(token.clone().cancelled_owned()));
-        }
-        if let Removed::Registered(removed) = &mut self.removed
-            && removed.as_mut().poll(context).is_ready()
-        {
+        let alarms = self.alarms.get_or_insert_with(|| self.removal.alarms(self.deadline));
+        if !self.ignores_removal && alarms.removed.poll_next_unpin(context).is_ready() {
             return Poll::Ready(Interruption::Removed);
         }
-        self.deadline.as_mut().poll(context).map(|()| Interruption::Deadline)
+        alarms.deadline.as_mut().poll(context).map(|()| Interruption::Deadline)
     }
 
     /// The result of a future, unless a limit is reached first.
@@ -61,5 +94,34 @@ impl Limits {
             Poll::Pending => self.poll(context).map(Err),
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_attempt_does_not_inherit_the_limits_of_an_earlier_one() {
+        let removal = Arc::new(Removal::default());
+        let limits =
+            |seconds| Limits::new(Instant::now() + Duration::from_secs(seconds), Arc::clone(&removal));
+        for (earlier, seconds) in [(60, 2), (2, 60)] {
+            let mut first = limits(earlier);
+            first.ignore_removal();
+            assert_eq!(first.apply(tokio::task::yield_now()).await, Ok(()));
+            drop(first);
+            let began = Instant::now();
+            assert_eq!(limits(seconds).apply(pending::<()>()).await, Err(Interruption::Deadline));
+            assert_eq!(began.elapsed().as_secs(), seconds);
+        }
+        removal.token.cancel();
+        for _ in 0..2 {
+            assert_eq!(limits(1).apply(pending::<()>()).await, Err(Interruption::Removed));
+        }
+        assert_eq!(removal.spare.lock().len(), 1);
     }
 }

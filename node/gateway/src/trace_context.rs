@@ -3,7 +3,7 @@
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 
-use crate::value_buffer::ValueBuffer;
+use crate::header_value;
 
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -13,14 +13,14 @@ const SPAN_ID_DIGITS: usize = 16;
 
 /// Starts a trace unless the caller has sent a valid one. The id of the new trace is the invocation's id, which has the same
 /// form.
-pub(crate) fn start_if_missing(headers: &mut HeaderMap, invocation: &str, values: &mut ValueBuffer) {
+pub(crate) fn start_if_missing(headers: &mut HeaderMap, invocation: &str) {
     let mut parents = headers.get_all(TRACEPARENT).iter();
     if parents.next().is_some_and(is_valid) && parents.next().is_none() {
         return;
     }
     headers.remove(TRACESTATE);
     let span = invocation.get(..SPAN_ID_DIGITS).unwrap_or_default();
-    if let Some(parent) = values.value(format_args!("00-{invocation}-{span}-01")) {
+    if let Some(parent) = header_value::concat(&["00-", invocation, "-", span, "-01"]) {
         headers.insert(TRACEPARENT, parent);
     }
 }
@@ -89,7 +89,7 @@ mod tests {
             for parent in &sent {
                 headers.append(TRACEPARENT, parent.parse().unwrap());
             }
-            start_if_missing(&mut headers, invocation, &mut ValueBuffer::new(0));
+            start_if_missing(&mut headers, invocation);
             assert_eq!(headers.contains_key(TRACESTATE), is_kept, "{sent:?}");
             let parents: Vec<_> = headers.get_all(TRACEPARENT).iter().map(|v| v.to_str().unwrap()).collect();
             let started = format!("00-{invocation}-0123456789abcdef-01");

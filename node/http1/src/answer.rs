@@ -17,7 +17,7 @@ use crate::request::{has_token, is_hop_by_hop, is_named_in_connection};
 /// As many as hyper accepts.
 pub(crate) const HEADERS_MAX: usize = 100;
 /// Room for headers that the caller adds to an answer.
-const HEADERS_ADDED: usize = 6;
+const HEADERS_ADDED: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Head {

@@ -27,8 +27,8 @@ const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 #[must_use = "nothing is sent before it is polled"]
 pub struct Exchange<S, B, F: Finish<S>> {
-    /// Dropping it ends the exchange; there until this is ready.
-    body: Option<ResponseBody<S, B, F>>,
+    /// Dropping it ends the exchange; there until this is ready. Boxed, because it is large and moves often.
+    body: Option<Box<ResponseBody<S, B, F>>>,
     /// The head of a complete answer, which waits for its release.
     head: Option<Parts>,
     wishes: Wishes,
@@ -70,7 +70,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let transmission = Transmission::new(output, body, framing, request.pass, !wishes.expect_continue);
         let incoming = Incoming::new(self, head_max_bytes, *request.method == Method::HEAD);
         Exchange {
-            body: Some(ResponseBody::new(incoming, transmission, finish)),
+            body: Some(Box::new(ResponseBody::new(incoming, transmission, finish))),
             head: None,
             wishes,
             continue_timer: (wishes.expect_continue && has_body).then(|| Box::pin(sleep(CONTINUE_TIMEOUT))),
@@ -104,22 +104,22 @@ where
     /// # Panics
     ///
     /// If it was ready.
-    pub fn abort(mut self) -> SendError<B, F> {
+    pub fn abort(mut self) -> Box<SendError<B, F>> {
         self.fail(Error::Aborted)
     }
 
-    fn fail(&mut self, error: Error) -> SendError<B, F> {
+    fn fail(&mut self, error: Error) -> Box<SendError<B, F>> {
         let mut body = self.body.take().expect("it was not ready");
         let link = body.link.take();
         // Without the link, the answer was complete and waited for its release.
-        SendError {
+        Box::new(SendError {
             error,
             is_sent: link.as_ref().is_none_or(|link| link.transmission.is_sent),
             has_answered: link.as_ref().is_none_or(|link| link.incoming.has_answered),
             was_reused: self.was_reused,
             finish: body.finish.take().filter(|_| link.is_some()),
             body: link.and_then(|mut link| link.transmission.take_unsent()),
-        }
+        })
     }
 
     fn poll_head(&mut self, context: &mut Context<'_>) -> Poll<Result<Parts, Error>> {
@@ -183,14 +183,14 @@ where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin,
     F: Finish<S> + Unpin,
 {
-    type Output = Result<Response<ResponseBody<S, B, F>>, SendError<B, F>>;
+    type Output = Result<Response<Box<ResponseBody<S, B, F>>>, Box<SendError<B, F>>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
         if this.head.is_none() {
             match ready!(this.poll_head(context)) {
                 Ok(head) => {
-                    if let Some(finish) = this.body.as_mut().and_then(ResponseBody::finish_mut) {
+                    if let Some(finish) = this.body.as_deref_mut().and_then(ResponseBody::finish_mut) {
                         finish.answered(&head);
                     }
                     this.head = Some(head);

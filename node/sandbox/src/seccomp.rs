@@ -63,10 +63,14 @@ fn filters(architecture: TargetArch) -> anyhow::Result<[BpfProgram; 2]> {
         .map(|it| argument(0, json!("ne"), it));
     let other_netlink =
         [argument(0, json!("eq"), libc::AF_NETLINK), argument(2, json!("ne"), libc::NETLINK_ROUTE)];
+    let other_protocol = [0, libc::IPPROTO_TCP, libc::IPPROTO_UDP, libc::IPPROTO_ICMP, libc::IPPROTO_ICMPV6]
+        .map(|it| argument(2, json!("ne"), it));
     refused.extend([
         json!({ "syscall": "clone", "args": [new_user] }),
         json!({ "syscall": "socket", "args": other_family }),
         json!({ "syscall": "socket", "args": other_netlink }),
+        // Only TCP, UDP and ICMP: rare protocols such as SCTP and MPTCP have had many vulnerabilities.
+        json!({ "syscall": "socket", "args": other_protocol }),
         json!({ "syscall": "socketpair", "args": [argument(0, json!("ne"), libc::AF_UNIX)] }),
     ]);
     let both = json!({

@@ -81,14 +81,14 @@ impl PartialOrd for Pattern {
 impl Pattern {
     /// The pattern that matches only this function.
     pub(crate) fn exact(function: &FunctionName) -> Self {
-        Pattern::of(function.as_str())
+        Pattern::of(function.shared_text())
     }
 
-    fn of(text: &str) -> Self {
+    fn of(text: Arc<str>) -> Self {
         let mut head = [0; HEAD_BYTES];
         head[0] = u8::from(!text.as_bytes().contains(&b'*'));
         head[1..].iter_mut().zip(text.bytes()).for_each(|(to, byte)| *to = byte);
-        Pattern { head, text: text.into() }
+        Pattern { head, text }
     }
 
     pub(crate) fn is_exact(&self) -> bool {
@@ -98,7 +98,7 @@ impl Pattern {
     pub fn new(text: &str) -> Result<Self, InvalidId> {
         let allowed = |b: u8| b.is_ascii_alphanumeric() || b"-_*".contains(&b);
         if (1..=FUNCTION_NAME_MAX).contains(&text.len()) && text.bytes().all(allowed) {
-            return Ok(Pattern::of(text));
+            return Ok(Pattern::of(text.into()));
         }
         Err(InvalidId {
             kind: "function pattern",

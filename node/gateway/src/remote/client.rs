@@ -29,7 +29,7 @@ use crate::deps::ControlPlane;
 use crate::error::{ErrorKind, InvocationError};
 use crate::headers::{PEER_INVOCATION, PEER_RESULT, strip_hop_by_hop};
 use crate::incoming::{self, NodeResponse};
-use crate::limits::Limits;
+use crate::limits::{Limits, Removal};
 use crate::metering::Billing;
 use crate::metrics::Metrics;
 use crate::request_body::StreamedBody;
@@ -113,8 +113,8 @@ impl RemoteGateways {
         &self,
         node: NodeId,
         token: Option<Token>,
-        attempt: Attempt,
-        mut message: Message,
+        attempt: Attempt<'_>,
+        mut message: Message<'_>,
         metrics: &Metrics,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let peer = self.peer(node).ok_or_else(|| not_started(format!("node {node} has no address")))?;
@@ -126,7 +126,7 @@ impl RemoteGateways {
             InvocationError::not_started(ErrorKind::Malformed, detail)
         })?;
         metrics.forwarded.fetch_add(1, Relaxed);
-        let mut deadline = Box::pin(sleep_until(attempt.deadline + EXTRA_TIME));
+        let deadline = sleep_until(attempt.deadline + EXTRA_TIME);
         let began = Instant::now();
         let lost = async {
             peer.lost().cancelled().await;
@@ -141,7 +141,7 @@ impl RemoteGateways {
             biased;
             sent = peer.send(request, |sent| is_sent.store(sent, Relaxed)) => sent,
             () = lost => return Err(failed(ErrorKind::Broken, format!("node {node} went down"))),
-            () = &mut deadline => {
+            () = deadline => {
                 self.avoid(node);
                 let detail = format!("node {node} did not answer before the deadline");
                 return Err(failed(ErrorKind::Deadline, detail));
@@ -156,7 +156,7 @@ impl RemoteGateways {
         &self,
         mut response: Response<Incoming>,
         lease: Lease,
-        forwarded: Forwarded,
+        forwarded: Forwarded<'_>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let Forwarded { node, peer, streamed, attempt, upgrade } = forwarded;
         let protocol = response.headers().get(UPGRADE).cloned();
@@ -169,7 +169,8 @@ impl RemoteGateways {
                 if let Some(body) = &streamed {
                     body.answer_began();
                 }
-                let mut limits = Limits::new(attempt.deadline + EXTRA_TIME, peer.lost().clone());
+                let mut limits =
+                    Limits::new(attempt.deadline + EXTRA_TIME, Removal::new(peer.lost().clone()));
                 // A node that answers although it counts as lost was restarted before the request arrived.
                 if peer.lost().is_cancelled() {
                     limits.ignore_removal();
@@ -235,23 +236,23 @@ impl RemoteGateways {
 }
 
 /// An attempt whose response begins to arrive.
-struct Forwarded {
+struct Forwarded<'a> {
     node: NodeId,
     peer: Peer,
     streamed: Option<Arc<StreamedBody>>,
-    attempt: Attempt,
+    attempt: Attempt<'a>,
     upgrade: Option<Upgrade>,
 }
 
 fn request(
     peer: &Peer,
     token: Option<Token>,
-    attempt: &Attempt,
-    message: Message,
+    attempt: &Attempt<'_>,
+    message: Message<'_>,
     protocol: Option<HeaderValue>,
 ) -> Result<Request<Body>, BoxError> {
     let Message { method, target, headers, body, accepts_trailers, .. } = message;
-    let mut headers = Arc::unwrap_or_clone(headers);
+    let mut headers = headers.clone();
     let token = token.map_or(ANY_SLOT.to_owned(), |token| token.to_string());
     let uri: Uri = format!("{INVOKE_PATH}{token}{target}").parse()?;
     headers.insert(PEER_INVOCATION, serde_json::to_string(&envelope(attempt))?.try_into()?);
@@ -271,7 +272,7 @@ fn request(
     Ok(request)
 }
 
-fn envelope(attempt: &Attempt) -> Envelope {
+fn envelope(attempt: &Attempt<'_>) -> Envelope {
     let left = attempt.deadline.saturating_duration_since(Instant::now());
     let Billing { account, is_anonymous, function, durability, may_retry } = attempt.billing.clone();
     Envelope {

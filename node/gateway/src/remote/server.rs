@@ -9,7 +9,7 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use muster_core::functions::Callee;
 use muster_net::peers::GREETING_PATH;
-use muster_net::{Body, ClientConnection, linger};
+use muster_net::{Body, Caller, ClientConnection, linger};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
@@ -18,6 +18,7 @@ use super::messages::{
     ANY_SLOT, Envelope, INVOKE_PATH, RELEASE_PATH, SLOTS_MAX, SLOTS_PATH, SlotRequest, SlotTokens, Token,
 };
 use crate::attempt::{Attempt, Message};
+use crate::deps::BoxFuture;
 use crate::error::InvocationError;
 use crate::forward::forward;
 use crate::gateway::Gateway;
@@ -33,12 +34,21 @@ const POLL_MAX: Duration = Duration::from_secs(60);
 impl Gateway {
     /// Answers a request of the peer listener whose path starts with `/peer/gateway/`. The caller must be another node of
     /// the cluster.
-    pub async fn handle_peer(self: &Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+    #[inline(never)]
+    pub fn handle_peer(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        caller: Caller,
+    ) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(self.answer_peer(request, caller))
+    }
+
+    async fn answer_peer(self: &Arc<Self>, request: Request<Incoming>, caller: Caller) -> Response<Body> {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
         if let Some(rest) = path.strip_prefix(INVOKE_PATH) {
             let token = rest.split('/').next().unwrap_or_default().to_owned();
-            return invoke(self, head, body, &token).await;
+            return invoke(self, head, body, &token, caller).await;
         }
         match (&head.method, path) {
             (&Method::GET, GREETING_PATH) => status(StatusCode::NO_CONTENT),
@@ -76,7 +86,13 @@ async fn release_slots(gateway: &Gateway, body: Incoming) -> Response<Body> {
     status(StatusCode::OK)
 }
 
-async fn invoke(gateway: &Gateway, mut head: Parts, body: Incoming, token: &str) -> Response<Body> {
+async fn invoke(
+    gateway: &Gateway,
+    mut head: Parts,
+    body: Incoming,
+    token: &str,
+    caller: Caller,
+) -> Response<Body> {
     let envelope = head.headers.get(PEER_INVOCATION).and_then(|v| serde_json::from_slice(v.as_bytes()).ok());
     let target = target(&head.uri, token);
     let (Some(envelope), Some(target)) = (envelope, target) else {
@@ -87,15 +103,14 @@ async fn invoke(gateway: &Gateway, mut head: Parts, body: Incoming, token: &str)
         linger(body);
         return with_result(status(StatusCode::CONFLICT), "refused");
     };
-    let attempt = attempt(envelope, head.extensions.get::<Arc<ClientConnection>>().cloned());
+    let attempt = attempt(&envelope, Some(caller.connection));
     let upgrade = Upgrade::take(&mut head, None);
     let mut headers = head.headers;
     let accepts_trailers = accept_trailers(&headers);
     strip_own(&mut headers);
     let body = RequestBody::from_peer(body);
     let streamed = body.streamed().cloned();
-    let message =
-        Message { method: head.method, target, headers: Arc::new(headers), body, accepts_trailers, upgrade };
+    let message = Message { method: head.method, target, headers: &headers, body, accepts_trailers, upgrade };
     match forward(gateway.config.node, &gateway.instances, slot, attempt, message).await {
         Ok(response) => with_result(response.map(Body::stream), "answer"),
         Err(error) => {
@@ -116,12 +131,13 @@ fn take_slot(gateway: &Gateway, token: &str, envelope: &Envelope) -> Option<Slot
     gateway.instances.pool(&callee).try_take()
 }
 
-fn attempt(envelope: Envelope, client: Option<Arc<ClientConnection>>) -> Attempt {
+fn attempt(envelope: &Envelope, client: Option<Arc<ClientConnection>>) -> Attempt<'_> {
     let now = Instant::now();
-    let Envelope { invocation, account, is_anonymous, function, durability, may_retry, .. } = envelope;
+    let Envelope { is_anonymous, durability, may_retry, .. } = *envelope;
+    let (account, function) = (envelope.account.clone(), envelope.function.clone());
     let waited = envelope.waited_us.map(Duration::from_micros);
     Attempt {
-        invocation: invocation.into(),
+        invocation: &envelope.invocation,
         billing: Billing { account, is_anonymous, function, durability, may_retry },
         queued_at: waited.map(|waited| now.checked_sub(waited).unwrap_or(now)),
         deadline: now + Duration::from_millis(envelope.left_ms),

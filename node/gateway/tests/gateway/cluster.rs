@@ -191,14 +191,14 @@ impl Cluster {
         let invoke = Arc::clone(&gateway);
         let handler = move |request, caller: Caller| {
             let gateway = Arc::clone(&invoke);
-            async move { gateway.handle(request, caller.address).await }
+            async move { gateway.handle(request, caller).await }
         };
         tokio::spawn(serve(public, ListenerTls::None, handler, limits, self.stop.clone()));
         let asked = Arc::clone(&node.asked);
-        let handler = move |request: Request<Incoming>, _| {
+        let handler = move |request: Request<Incoming>, caller| {
             let gateway = Arc::clone(&gateway);
             asked.fetch_add(u64::from(request.uri().path() == "/peer/gateway/slots"), SeqCst);
-            async move { gateway.handle_peer(request).await }
+            async move { gateway.handle_peer(request, caller).await }
         };
         tokio::spawn(serve(
             peer,

@@ -84,7 +84,7 @@ async fn one_account_with_slow_bodies_does_not_keep_other_accounts_out() {
         let gateway = Arc::clone(&cluster.nodes[0].gateway);
         let handler = move |request, caller: Caller| {
             let gateway = Arc::clone(&gateway);
-            async move { gateway.handle(request, caller.address).await }
+            async move { gateway.handle(request, caller).await }
         };
         tokio::spawn(serve(listener, ListenerTls::None, handler, limits, cluster.stop.clone()));
         let mut held = Vec::new();

@@ -58,7 +58,7 @@ async fn echo(request: Request<Incoming>) -> Result<Response<Either<Incoming, Em
     Ok(answer)
 }
 
-type Forwarded = Response<ResponseBody<DuplexStream, Incoming, Pool>>;
+type Forwarded = Response<Box<ResponseBody<DuplexStream, Incoming, Pool>>>;
 
 async fn forward(
     pool: Pool,

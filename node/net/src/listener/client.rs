@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::connection_table::{ActiveRequest, ConnectionRecord};
 use super::exchange::Exchange;
 
-/// The connection of a request, in the request's extensions. Over HTTP/2 each request has its own, because a connection
+/// The connection of a request. Over HTTP/2 each request has its own, because a connection
 /// carries many at once.
 #[derive(Debug)]
 pub struct ClientConnection {

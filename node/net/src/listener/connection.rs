@@ -7,11 +7,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Request, Response};
-use hyper::body::Incoming;
 use hyper::rt::Write;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use muster_core::ids::NodeId;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -25,8 +24,7 @@ use super::graceful_close::CloseState;
 use super::http2::{self, Streams};
 use super::lifetime::{End, Lifetime, shutdown_delay};
 use super::service::{Requests, Service};
-use super::{Caller, Limits, ListenerTls};
-use crate::body::Body;
+use super::{Handler, Limits, ListenerTls};
 use crate::log_limiter::shortened;
 
 /// How long a TLS handshake may take.
@@ -47,16 +45,13 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn serve<H, F>(
+    pub(super) async fn serve(
         self,
         tls: ListenerTls,
-        handler: H,
+        handler: Handler,
         limits: Limits,
         shutdown: CancellationToken,
-    ) where
-        H: Fn(Request<Incoming>, Caller) -> F + Send + Sync + 'static,
-        F: Future<Output = Response<Body>> + Send + 'static,
-    {
+    ) {
         let Connection { stream, remote, entry, tasks } = self;
         let record = Arc::clone(&entry.0);
         let accepted = tokio::select! {
@@ -64,8 +59,8 @@ impl Connection {
             () = shutdown_delay(&shutdown) => None,
             () = record.abort.cancelled() => None,
         };
-        let Some((stream, caller)) = accepted else { return };
-        if caller.node.is_some() {
+        let Some((stream, node)) = accepted else { return };
+        if node.is_some() {
             record.set_authenticated();
         }
         let is_http2 = tokio::select! {
@@ -81,7 +76,7 @@ impl Connection {
         let lifetime = Lifetime { record: &record, limits: &limits, shutdown: &shutdown, remote };
         let service = |requests| {
             let (shutdown, close_state) = (shutdown.clone(), close_state.clone());
-            Arc::new(Service { handler, caller, is_peer, shutdown, close_state, requests })
+            Arc::new(Service { handler, address: remote, node, is_peer, shutdown, close_state, requests })
         };
         let stream = |watch| {
             let (unread_timeout, close_state) = (limits.unread_timeout, close_state.clone());
@@ -152,7 +147,11 @@ async fn speaks_http2(tls: &ListenerTls, stream: &Stream) -> bool {
 }
 
 /// Does the TLS handshake, if there is one. `None` if it fails.
-async fn handshake(tls: &ListenerTls, stream: TcpStream, address: SocketAddr) -> Option<(Stream, Caller)> {
+async fn handshake(
+    tls: &ListenerTls,
+    stream: TcpStream,
+    address: SocketAddr,
+) -> Option<(Stream, Option<NodeId>)> {
     let handshake = async {
         Ok::<_, io::Error>(match tls {
             ListenerTls::None => (Stream::Left(stream), None),
@@ -165,7 +164,7 @@ async fn handshake(tls: &ListenerTls, stream: TcpStream, address: SocketAddr) ->
     };
     let done = timeout(HANDSHAKE_LIMIT, handshake).await;
     let error = match done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok((stream, node)) => return Some((stream, Caller { address, node })),
+        Ok(accepted) => return Some(accepted),
         Err(error) => error,
     };
     match tls {

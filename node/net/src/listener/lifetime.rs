@@ -2,9 +2,12 @@
 
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use futures_util::future::Either;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Limits;
@@ -39,45 +42,55 @@ impl Lifetime<'_> {
     where
         C: Future<Output = Result<(), hyper::Error>>,
     {
-        let Limits { head_timeout, idle_timeout, .. } = *self.limits;
-        let close_asked = async {
+        let was_idle = AtomicBool::new(false);
+        let must_end = pin!(async {
+            Some(tokio::select! {
+                () = self.record.abort.cancelled() => End::Closed,
+                () = self.close_overdue() => End::Closed,
+                end = self.client_overdue(&was_idle) => end,
+            })
+        });
+        let must_close = pin!(async {
             tokio::select! {
-                () = shutdown_delay(self.shutdown) => {}
-                () = self.record.close.cancelled() => {}
+                () = shutdown_delay(self.shutdown) => None,
+                () = self.record.close.cancelled() => None,
             }
-        };
-        let mut close_asked = pin!(close_asked);
-        let mut close_overdue = pin!(self.close_overdue());
-        let mut next_check = pin!(sleep(head_timeout.min(idle_timeout)));
-        let (mut is_closing, mut was_idle) = (false, false);
+        });
+        // The set polls a future only after it was woken. Otherwise every request would take the locks of these two.
+        let mut events = FuturesUnordered::from_iter([Either::Left(must_end), Either::Right(must_close)]);
         loop {
             tokio::select! {
+                biased;
+                Some(event) = events.next() => match event {
+                    Some(end) => return end,
+                    None => close(serving.as_mut(), was_idle.load(Relaxed)),
+                },
                 ended = &mut serving => {
                     if let Err(error) = ended {
                         tracing::debug!(remote = %self.remote, %error, "connection ended early");
                     }
                     return End::Closed;
                 }
-                () = self.record.abort.cancelled() => return End::Closed,
-                () = &mut close_overdue => return End::Closed,
-                () = &mut close_asked, if !is_closing => {
-                    is_closing = true;
-                    close(serving.as_mut(), was_idle);
-                }
-                () = &mut next_check => {
-                    let left = match self.record.check(head_timeout, idle_timeout) {
-                        Ok(left) => left,
-                        Err(Overdue::Head) => return End::HeadTooSlow,
-                        Err(Overdue::FirstRequest) => return End::Closed,
-                        Err(Overdue::NextRequest) => {
-                            was_idle = true;
-                            self.record.close.cancel();
-                            head_timeout
-                        }
-                    };
-                    next_check.as_mut().reset(Instant::now() + left);
-                }
             }
+        }
+    }
+
+    /// Resolves when the client is too late with a request. A connection that is only idle is asked to close.
+    async fn client_overdue(&self, was_idle: &AtomicBool) -> End {
+        let Limits { head_timeout, idle_timeout, .. } = *self.limits;
+        let mut left = head_timeout.min(idle_timeout);
+        loop {
+            sleep(left).await;
+            left = match self.record.check(head_timeout, idle_timeout) {
+                Ok(left) => left,
+                Err(Overdue::Head) => return End::HeadTooSlow,
+                Err(Overdue::FirstRequest) => return End::Closed,
+                Err(Overdue::NextRequest) => {
+                    was_idle.store(true, Relaxed);
+                    self.record.close.cancel();
+                    head_timeout
+                }
+            };
         }
     }
 

@@ -17,8 +17,10 @@ mod write_timeout;
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use muster_core::ids::NodeId;
@@ -29,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::accept::{AcceptErrors, accept, close_listener};
+use self::client::ClientConnection;
 use self::connection::Connection;
 use self::connection_table::{ConnectionLimits, ConnectionTable};
 use crate::body::Body;
@@ -127,11 +130,12 @@ pub enum ListenerTls {
 }
 
 /// Where a request comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Caller {
     pub address: SocketAddr,
     /// The node whose certificate the client has shown.
     pub node: Option<NodeId>,
+    pub connection: Arc<ClientConnection>,
 }
 
 /// Serves a listener until `shutdown`, then lets the current requests finish within the grace.
@@ -142,9 +146,34 @@ pub async fn serve<H, F>(
     limits: Limits,
     shutdown: CancellationToken,
 ) where
-    H: Fn(Request<Incoming>, Caller) -> F + Clone + Send + Sync + 'static,
+    H: Fn(Request<Incoming>, Caller) -> F + Send + Sync + 'static,
     F: Future<Output = Response<Body>> + Send + 'static,
 {
+    let handler: Handler = Arc::new(move |request, caller| Box::pin(handler(request, caller)));
+    serve_boxed(listener, tls, handler, limits, shutdown).await;
+}
+
+type Handler = Arc<dyn Fn(Request<Incoming>, Caller) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
+/// Neither generic nor `async`, so the servers for HTTP are compiled once, in this crate.
+#[inline(never)]
+fn serve_boxed(
+    listener: TcpListener,
+    tls: ListenerTls,
+    handler: Handler,
+    limits: Limits,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(accept_and_serve(listener, tls, handler, limits, shutdown))
+}
+
+async fn accept_and_serve(
+    listener: TcpListener,
+    tls: ListenerTls,
+    handler: Handler,
+    limits: Limits,
+    shutdown: CancellationToken,
+) {
     let table = ConnectionTable::new(limits.connections);
     let tasks = TaskTracker::new();
     let abort_all = CancellationToken::new();
@@ -158,7 +187,7 @@ pub async fn serve<H, F>(
             return;
         }
         let connection = Connection { stream, remote, entry, tasks: tasks.clone() };
-        tasks.spawn(connection.serve(tls.clone(), handler.clone(), limits.clone(), shutdown.clone()));
+        tasks.spawn(connection.serve(tls.clone(), handler.clone(), limits.clone(), shutdown.child_token()));
     };
     let mut errors = AcceptErrors::default();
     loop {

@@ -1,6 +1,7 @@
 //! Passes requests of a connection to the listener's handler, and its responses to hyper.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -8,9 +9,9 @@ use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Version};
 use hyper::body::{Body as _, Incoming};
+use muster_core::ids::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use super::Caller;
 use super::client::ClientConnection;
 use super::connection_table::ActiveRequest;
 use super::exchange::Stage;
@@ -18,12 +19,14 @@ use super::graceful_close::CloseState;
 use super::http2::Streams;
 use super::request_rules;
 use super::response_body::{Framing, ResponseBody};
+use super::{Caller, Handler};
 use crate::body::Body;
 
 /// What all requests of a connection share.
-pub(super) struct Service<H> {
-    pub(super) handler: H,
-    pub(super) caller: Caller,
+pub(super) struct Service {
+    pub(super) handler: Handler,
+    pub(super) address: SocketAddr,
+    pub(super) node: Option<NodeId>,
     /// Whether the client is another node. Its requests need no checks.
     pub(super) is_peer: bool,
     pub(super) shutdown: CancellationToken,
@@ -37,11 +40,7 @@ pub(super) enum Requests {
     Http2(Streams),
 }
 
-impl<H, F> Service<H>
-where
-    H: Fn(Request<Incoming>, Caller) -> F,
-    F: Future<Output = Response<Body>>,
-{
+impl Service {
     /// Answers a request. It is in progress from this call until its response is dropped.
     pub(super) fn call(
         self: Arc<Self>,
@@ -63,10 +62,8 @@ where
             true => Ok(()),
             false => request_rules::apply(&mut request),
         };
-        let handled = checked.map(|()| {
-            request.extensions_mut().insert(Arc::clone(&client));
-            (self.handler)(request, self.caller)
-        });
+        let caller = Caller { address: self.address, node: self.node, connection: Arc::clone(&client) };
+        let handled = checked.map(|()| (self.handler)(request, caller));
         async move {
             let response = match handled {
                 Ok(response) => response.await,

@@ -26,8 +26,8 @@ fn get(path: &str) -> Request<ClientBody> {
 }
 
 /// Answers by path. Requests for `/wait` wait for the gate.
-async fn answer(request: Request<Incoming>, gate: Arc<Semaphore>) -> Response<Body> {
-    request.extensions().get::<Arc<ClientConnection>>().unwrap().set_authenticated();
+async fn answer(request: Request<Incoming>, caller: Caller, gate: Arc<Semaphore>) -> Response<Body> {
+    caller.connection.set_authenticated();
     let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), HeaderValue::from_static("0"))]);
     match request.uri().path() {
         "/wait" => {
@@ -59,7 +59,7 @@ async fn answer(request: Request<Incoming>, gate: Arc<Semaphore>) -> Response<Bo
 async fn listen_http2(gate: Arc<Semaphore>, limits: Limits, stop: CancellationToken) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let handler = move |request, _| answer(request, Arc::clone(&gate));
+    let handler = move |request, caller| answer(request, caller, Arc::clone(&gate));
     tokio::spawn(serve(listener, ListenerTls::None, handler, limits, stop));
     addr
 }
@@ -143,7 +143,7 @@ async fn http2_connections_finish_their_requests_at_shutdown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let opened = Arc::clone(&gate);
-    let handler = move |request, _| answer(request, Arc::clone(&opened));
+    let handler = move |request, caller| answer(request, caller, Arc::clone(&opened));
     let server = tokio::spawn(serve(listener, ListenerTls::None, handler, Limits::default(), stop.clone()));
     let (mut busy, mut idle) = (connect(addr).await, connect(addr).await);
     assert_eq!(text(within(idle.send_request(get("/"))).await.unwrap()).await, "ok");

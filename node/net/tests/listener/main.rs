@@ -15,7 +15,7 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use muster_api::InvocationState;
-use muster_net::{Body, ClientConnection, Limits, ListenerTls, serve};
+use muster_net::{Body, Caller, Limits, ListenerTls, serve};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
@@ -49,11 +49,11 @@ async fn raw(addr: SocketAddr, text: &str) -> (TcpStream, String) {
 async fn listen(gate: Arc<Semaphore>, stop: CancellationToken) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let handler = move |request: Request<Incoming>, _| {
+    let handler = move |request: Request<Incoming>, caller: Caller| {
         let gate = Arc::clone(&gate);
         async move {
             if request.uri().path() == "/known" {
-                request.extensions().get::<Arc<ClientConnection>>().unwrap().set_authenticated();
+                caller.connection.set_authenticated();
                 gate.acquire().await.unwrap().forget();
             }
             Response::new(match request.uri().path() {
@@ -273,8 +273,8 @@ async fn current_requests_finish_at_shutdown() {
 }
 
 /// An upgraded connection echoes what it is sent.
-async fn echo(mut request: Request<Incoming>) -> Response<Body> {
-    request.extensions().get::<Arc<ClientConnection>>().unwrap().set_authenticated();
+async fn echo(mut request: Request<Incoming>, caller: Caller) -> Response<Body> {
+    caller.connection.set_authenticated();
     if request.uri().path() != "/echo" {
         return Response::new(Body::from("ok"));
     }
@@ -292,8 +292,7 @@ async fn an_upgraded_connection_is_in_use_until_the_grace_ends() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (addr, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
     let limits = Limits { grace: Duration::from_millis(300), ..Limits::for_public(2, 2) };
-    let handler = |request: Request<Incoming>, _| echo(request);
-    let server = tokio::spawn(serve(listener, ListenerTls::None, handler, limits, stop.clone()));
+    let server = tokio::spawn(serve(listener, ListenerTls::None, echo, limits, stop.clone()));
     let ask = "GET /echo HTTP/1.1\r\nhost: any\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
     let (mut upgraded, head) = raw(addr, ask).await;
     assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
