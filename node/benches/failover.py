@@ -164,8 +164,9 @@ def main():
     with Scope() as scope:
         muster = Muster(scope, extra=arguments.config).start()
         muster.api(1).json("POST", "/v1/accounts", {"name": "bench-0"})
-        path = "/v1/accounts/bench-0/grants/function-0"
-        to_muster = lambda address: raw_request("PUT", address, path, {"actions": ["invoke"]}, muster.key)
+        # Not a grant: a repeated one counts as a revocation, which waits for the lease of the dead node.
+        path = "/v1/accounts/bench-0/limits"
+        to_muster = lambda address: raw_request("PUT", address, path, {"functions": 100}, muster.key)
         results["muster"] = series("muster", muster, to_muster, arguments.trials)
         if arguments.planned_trials:
             results["muster-planned"] = series(

@@ -51,7 +51,7 @@ def waiting_calls(muster):
     return next(int(line[1]) for line in lines if line[0] == "muster_calls_waiting")
 
 
-def queue_calls(run, number):
+def queue_calls(run, number, size):
     """The functions never answer, so the calls stay in their queues."""
     program = bench_binary("load")
     with Scope() as scope:
@@ -62,11 +62,11 @@ def queue_calls(run, number):
         before = measure()
         while (waiting := waiting_calls(muster)) < number:
             report.say(f"{waiting} calls wait")
-            closed_loop(program, "calls", muster, 256, 10, muster.dir / "root.key", 200)
+            closed_loop(program, "calls", muster, 256 if size < 4096 else 12, 3, muster.dir / "root.key", size)
         time.sleep(SETTLE_SECS)
         after = measure()
         rows = [[n, f"{before[n]} MiB", f"{after[n]} MiB", round((after[n] - before[n]) * 2**20 / waiting)] for n in muster.ids]
-        report.table(f"Memory of a node with {waiting} waiting calls of 200 bytes", ["node", "before", "after", "bytes per call"], rows)
+        report.table(f"Memory of a node with {waiting} waiting calls of {size} bytes", ["node", "before", "after", "bytes per call"], rows)
         run.finish(scope, {"waiting": waiting, "before_mib": before, "after_mib": after})
 
 
@@ -74,10 +74,11 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--speed", type=float, default=10.0, help="speed of the load; 1 is real time")
     parser.add_argument("--calls", type=int, help="queue so many calls, and measure the memory that they take")
+    parser.add_argument("--bytes", type=int, default=200, help="size of the body of each call")
     arguments = parser.parse_args()
     run = report.Run("memory", arguments)
     if arguments.calls:
-        return queue_calls(run, arguments.calls)
+        return queue_calls(run, arguments.calls, arguments.bytes)
     with Scope() as scope:
         muster = Muster(scope).start()
         time.sleep(SETTLE_SECS)

@@ -62,7 +62,7 @@ def main():
             victim = next(n for n in muster.ids if n != leader)
             web = muster.api(leader)
             for write in range(arguments.writes):
-                web.json("PUT", f"/v1/accounts/account-0000/grants/function-{write % 50}", {"actions": ["invoke"]})
+                web.json("PUT", "/v1/accounts/account-0000/limits", {"functions": 100 + write % 50})
             wait_for("the follower has it too", lambda: muster.caught_up(victim))
             muster.kill_node(victim)
             times.append(timed_start(muster, victim))

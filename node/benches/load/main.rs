@@ -24,7 +24,7 @@ const LATENCY_MAX_US: u64 = 60_000_000;
 const ACCOUNTS: u64 = 16;
 /// The number of keys per account. It is fixed, so that the state does not grow during the measurement.
 const KEYS: u64 = 50;
-const GRANT: &str = r#"{"actions":["invoke"]}"#;
+const VALUE: &str = r#"{"functions":100}"#;
 /// The pause before a broken connection is replaced.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 
@@ -39,7 +39,7 @@ struct Arguments {
     connections: u32,
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// The size of each value or request body. Grants have a fixed size.
+    /// The size of each value or request body. Limits have a fixed size.
     #[arg(long)]
     bytes: Option<usize>,
     /// The warm-up before the measurement.
@@ -55,7 +55,7 @@ struct Arguments {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum System {
-    /// `PUT /v1/accounts/{name}/grants/{pattern}`.
+    /// `PUT /v1/accounts/{name}/limits`. Not a grant: a repeated one counts as a revocation, which waits for all nodes.
     Muster,
     /// `POST /async-function/{name}`.
     Calls,
@@ -107,7 +107,7 @@ async fn main() -> anyhow::Result<()> {
             target: *target,
             authorization: key.as_ref().map(|key| format!("Bearer {}", key.trim())),
             number: u64::from(number),
-            value: arguments.bytes.map_or_else(|| GRANT.to_owned(), |bytes| "x".repeat(bytes)),
+            value: arguments.bytes.map_or_else(|| VALUE.to_owned(), |bytes| "x".repeat(bytes)),
         };
         writers.spawn(writer.run(span));
     }
@@ -197,9 +197,11 @@ impl Writer {
     fn request(&self, sequence: u64) -> anyhow::Result<Request<Full<Bytes>>> {
         let (account, key) = (self.number % ACCOUNTS, (sequence + self.number) % KEYS);
         let (method, path, body) = match self.system {
-            System::Muster => {
-                (Method::PUT, format!("/v1/accounts/bench-{account}/grants/function-{key}"), GRANT.to_owned())
-            }
+            System::Muster => (
+                Method::PUT,
+                format!("/v1/accounts/bench-{account}/limits"),
+                format!(r#"{{"functions":{}}}"#, key + 1),
+            ),
             System::Calls => (Method::POST, format!("/async-function/bench-{account}"), self.value.clone()),
             System::Etcd => (Method::POST, "/v3/kv/put".to_owned(), etcd_put(account, key, &self.value)),
         };

@@ -114,5 +114,5 @@ def wait_for(what, condition, secs=60.0, every=0.02):
         if value:
             return value
         if time.monotonic() >= deadline:
-            raise TimeoutError(f"waited {secs} s in vain until {what}")
+            raise TimeoutError(f"timed out after {secs} s waiting until {what}")
         time.sleep(every)
