@@ -124,6 +124,15 @@ fn it_serves_until_interrupted_and_continues_with_its_state() {
     assert_eq!(keys[0], keys[1], "the state is kept");
     assert!(run(&dir, "dev wipe").status.success());
     assert!(!dir.exists());
+
+    // A cluster can still be ended after its files were damaged or deleted.
+    assert!(run(&dir, &format!("dev up --engine process {start}")).status.success());
+    fs::write(dir.join("settings"), "").unwrap();
+    let damaged = run(&dir, "dev down");
+    fs::rename(&dir, parent.path().join("deleted")).unwrap();
+    assert!(run(&dir, "dev down").status.success());
+    assert_eq!(nodes_of(&dir), Vec::<String>::new());
+    assert!(errors(&damaged).contains("settings is missing or damaged"), "{damaged:?}");
 }
 
 #[test]

@@ -79,10 +79,34 @@ impl Cluster {
         Some(Cluster { folder, settings })
     }
 
-    /// Makes the cluster in a folder, or takes the one that is there. Starts nothing.
+    /// Kills the nodes whose folder was deleted while they ran. Returns their number.
     ///
     /// # Errors
-    /// Where the request does not fit the cluster that is there, or this machine.
+    /// If a node cannot be killed.
+    pub async fn kill_abandoned(dir: &Path) -> Result<usize, Error> {
+        let dir = std::path::absolute(dir).during("find the folder")?;
+        // The nodes were started with a resolved path.
+        let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(dir.strip_prefix(above).ok()?));
+        let Some(dir) = dir.ancestors().find_map(resolve) else { return Ok(0) };
+        let configs = (1..=NODES_MAX).map(|n| dir.join(format!("node{n}.toml")));
+        let deleted: Vec<_> = configs.filter(|config| !config.exists()).collect();
+        let mut nodes = Process::all();
+        nodes.retain(|node| {
+            node.was_started_with(Path::new("--config"))
+                && deleted.iter().any(|config| node.was_started_with(config))
+        });
+        nodes.iter().try_for_each(|node| node.signal(Signal::SIGKILL)).during("kill a node")?;
+        let began = Instant::now();
+        while nodes.iter().any(|node| Process::find(node.pid).is_some()) && began.elapsed() < STOP_WITHIN {
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(nodes.len())
+    }
+
+    /// Creates the cluster in a folder, or opens the existing one. Starts nothing.
+    ///
+    /// # Errors
+    /// If the request does not fit the existing cluster or this machine.
     pub fn prepare(folder: Folder, requested: &Requested) -> Result<Self, Error> {
         let program = find_program("muster-node")?;
         // Until a node has data, everything can still be chosen.

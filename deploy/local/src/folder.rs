@@ -54,6 +54,10 @@ impl Folder {
         match folder.settings() {
             Some(_) => Ok(Some(folder)),
             None if is_empty => Ok(None),
+            None if folder.file("node1.toml").exists() => Err(Error::refused(format!(
+                "{} is missing or damaged. If this was a local cluster, delete the folder; `down` then ends its nodes",
+                folder.file(SETTINGS_FILE).display()
+            ))),
             None => Err(Error::refused(foreign)),
         }
     }

@@ -119,6 +119,12 @@ async fn run(output: &Output, arguments: Arguments) -> Result<(), Failure> {
             "options of the start belong behind `up`: `muster dev up --nodes 3`".into(),
         ));
     }
+    if matches!(command, None | Some(Command::Up(_) | Command::Down | Command::Wipe))
+        && matches!(Folder::find(&dir), Ok(None))
+        && Cluster::kill_abandoned(&dir).await? > 0
+    {
+        note(&format!("killed the nodes of the deleted cluster in {}", dir.display()));
+    }
     let command = match command {
         None => return foreground::run(output, &dir, &start).await,
         Some(Command::Up(start)) => return up(output, &dir, &start).await,
