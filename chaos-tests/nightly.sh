@@ -26,14 +26,17 @@ deadline=$(($(date +%s) + hours * 3600))
 reports=target/chaos/nightly
 rm -rf "$reports"
 mkdir -p "$reports"
-cargo build --quiet -p muster-chaos --bins
+cargo build --workspace
 chaos=target/debug/muster-chaos
 
 engines=(process)
+if [ "$(id -u)" -eq 0 ] && target/debug/muster-node check-sandbox; then
+    engines+=(sandbox)
+fi
 if docker info >/dev/null 2>&1; then
     engines+=(docker)
 else
-    echo "Docker is not available: functions run as processes only"
+    echo "Docker is not available: its faults are skipped"
 fi
 
 passed=0 failures=() inconclusive=()
@@ -90,7 +93,7 @@ chaos-tests/interop/run.sh -m slow | tee "$reports/interop.txt" || deployed=no
 
 survivors=no
 if [ "$mutants" = yes ]; then
-    cargo run --quiet -p muster-chaos --bin muster-mutants | tee "$reports/mutants.md" || survivors=yes
+    target/debug/muster-mutants | tee "$reports/mutants.md" || survivors=yes
 fi
 
 echo

@@ -267,10 +267,10 @@ async fn a_stopped_node_keeps_serving_containers_and_removes_prepared_ones() {
     let admin = cluster.client();
     admin.put_function("stays", &spec).await.unwrap();
     let prepared = || async {
-        let bodies = cluster.bodies().await?;
-        ensure!(bodies.iter().any(|body| body.node == 2), "nothing runs on node 2: {bodies:?}");
+        let instances = cluster.running_instances().await?;
+        ensure!(instances.iter().any(|running| running.node == 2), "nothing runs on node 2: {instances:?}");
         ensure!(cluster.waiting(2).await?.len() > 1, "too few containers are prepared");
-        Ok(bodies.into_iter().filter(|body| body.node == 2).collect::<Vec<_>>())
+        Ok(instances.into_iter().filter(|running| running.node == 2).collect::<Vec<_>>())
     };
     let serving =
         until("there are serving and prepared containers", Duration::from_secs(60), prepared).await.unwrap();
@@ -278,8 +278,8 @@ async fn a_stopped_node_keeps_serving_containers_and_removes_prepared_ones() {
     cluster.terminate(2).unwrap();
     assert!(cluster.ended(2, SOON).await.unwrap().success());
     assert_eq!(cluster.waiting(2).await.unwrap(), Vec::<String>::new(), "{}", cluster.log(2));
-    let bodies = cluster.bodies().await.unwrap();
-    assert!(serving.iter().all(|body| bodies.contains(body)), "{serving:?} of {bodies:?}");
+    let instances = cluster.running_instances().await.unwrap();
+    assert!(serving.iter().all(|running| instances.contains(running)), "{serving:?} of {instances:?}");
     cluster.start_all().await.unwrap();
 }
 

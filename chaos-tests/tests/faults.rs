@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use muster_api::InvocationState::{self, NotStarted, Started, Unknown};
-use muster_chaos::cluster::Blow;
+use muster_chaos::cluster::InstanceSignal;
 use muster_chaos::load::Load;
 use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Settings, functions};
@@ -196,25 +196,25 @@ async fn hanging_instances_are_replaced() {
         admin.wait_ready(name, SOON).await.unwrap();
     }
     cluster.spread().await.unwrap();
-    let before = cluster.bodies().await.unwrap();
+    let before = cluster.running_instances().await.unwrap();
     let entry = cluster.entry(1, cluster.root_key());
     let asking = Load::start(2, Duration::from_millis(10), move |_, _| {
         let entry = entry.clone();
         async move { entry.invoke("asked", "").await.map(|answer| answer.status) }
     });
-    for body in before.iter().filter(|body| body.function != "well") {
-        assert!(cluster.strike(body, Blow::Freeze).await.unwrap());
+    for running in before.iter().filter(|running| running.function != "well") {
+        assert!(cluster.signal_instance(running, InstanceSignal::Freeze).await.unwrap());
     }
     let replaced = || async {
-        for body in &before {
-            let ever = cluster.instances_ever(&body.function).await?;
-            let old = ever.iter().find(|i| i.id == body.instance).context("the old one is not listed")?;
-            if body.function == "well" {
+        for running in &before {
+            let ever = cluster.instances_ever(&running.function).await?;
+            let old = ever.iter().find(|i| i.id == running.instance).context("the old one is not listed")?;
+            if running.function == "well" {
                 ensure!(old.phase == "ready", "{old:?}");
                 continue;
             }
             // The first is found by a probe, the second by its request, which still runs long after the deadline.
-            let (phase, why) = match body.function.as_str() {
+            let (phase, why) = match running.function.as_str() {
                 "idle" => ("failed", "does not answer any more"),
                 _ => ("stopped", "long after the request's deadline"),
             };
@@ -234,8 +234,8 @@ async fn hanging_instances_are_replaced() {
     until("both serve", SOON, served).await.unwrap();
     asking.stop().await;
     let left = || async {
-        let bodies = cluster.bodies().await?;
-        ensure!(bodies.len() == 3, "{bodies:?}");
+        let instances = cluster.running_instances().await?;
+        ensure!(instances.len() == 3, "{instances:?}");
         Ok(())
     };
     until("the old instances have left nothing behind", SOON, left).await.unwrap();

@@ -35,11 +35,11 @@ fn state(kind: &Kind) -> Result<String> {
 /// Waits until the only instance is paused.
 async fn paused(cluster: &Cluster) -> Kind {
     let still = || async {
-        let bodies = cluster.bodies().await?;
-        ensure!(bodies.len() == 1, "{bodies:?}");
-        let state = state(&bodies[0].kind)?;
+        let instances = cluster.running_instances().await?;
+        ensure!(instances.len() == 1, "{instances:?}");
+        let state = state(&instances[0].kind)?;
         ensure!(["T", "paused"].contains(&state.as_str()), "it is {state}");
-        Ok(bodies[0].kind.clone())
+        Ok(instances[0].kind.clone())
     };
     until("the instance is paused", SOON, still).await.unwrap()
 }
@@ -85,7 +85,10 @@ async fn an_idle_process_is_paused_and_resumed() {
     paused(&cluster).await;
     cluster.client().delete_function("restful", true).await.unwrap();
     let gone = || async {
-        ensure!(cluster.bodies().await?.is_empty() && cluster.remains().await?.is_empty(), "it is there");
+        ensure!(
+            cluster.running_instances().await?.is_empty() && cluster.remains().await?.is_empty(),
+            "it is there"
+        );
         Ok(())
     };
     until("a paused instance is stopped", SOON, gone).await.unwrap();

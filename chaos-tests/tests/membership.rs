@@ -145,8 +145,11 @@ async fn a_node_that_was_given_up_leaves_no_containers() {
     let leader = cluster.leader().await.unwrap();
     for (n, dies) in cluster.others(leader).into_iter().take(2).zip([false, true]) {
         let hosts = || async {
-            let bodies = cluster.bodies().await?;
-            ensure!(bodies.iter().any(|body| body.node == n), "nothing runs on node {n}: {bodies:?}");
+            let instances = cluster.running_instances().await?;
+            ensure!(
+                instances.iter().any(|running| running.node == n),
+                "nothing runs on node {n}: {instances:?}"
+            );
             Ok(())
         };
         until("an instance on the node", ENGINE_SOON, hosts).await.unwrap();

@@ -94,8 +94,8 @@ async fn is_kept_secret(cluster: &Cluster, image: Option<&str>) {
         let said = Command::new("docker").args(["inspect", &container]).output().unwrap();
         shown.push_str(&String::from_utf8_lossy(&said.stdout));
     }
-    for body in cluster.bodies().await.unwrap() {
-        if let muster_chaos::cluster::Kind::Process(pid) = body.kind {
+    for running in cluster.running_instances().await.unwrap() {
+        if let muster_chaos::cluster::Kind::Process(pid) = running.kind {
             for file in ["cmdline", "environ"] {
                 shown.push_str(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).unwrap()));
             }

@@ -42,7 +42,7 @@ pub struct Faults {
     /// The mean time between two faults.
     pause_ms: u64,
     mends: BTreeMap<(u64, u64), Mend>,
-    struck: BTreeMap<&'static str, u64>,
+    injected: BTreeMap<&'static str, u64>,
     count: u64,
     trap: Option<Trap>,
 }
@@ -60,13 +60,13 @@ impl Faults {
         let mut dice = Rng::new(seed, 3);
         let pause_ms = *dice.pick(&[300, 700, 1_500, 4_000]);
         let drift_most = if keeps_time(seed) { DRIFT_MOST_UNDER_LEASES } else { DRIFT_MOST };
-        let (mends, struck) = (BTreeMap::new(), BTreeMap::new());
-        Faults { dice, drift_most, next_ms: now_ms, pause_ms, mends, struck, count: 0, trap: None }
+        let (mends, injected) = (BTreeMap::new(), BTreeMap::new());
+        Faults { dice, drift_most, next_ms: now_ms, pause_ms, mends, injected, count: 0, trap: None }
     }
 
     /// The number of faults by kind.
-    pub fn struck(&self) -> &BTreeMap<&'static str, u64> {
-        &self.struck
+    pub fn injected(&self) -> &BTreeMap<&'static str, u64> {
+        &self.injected
     }
 
     /// Injects and heals what is due.
@@ -82,8 +82,8 @@ impl Faults {
         self.spring(now_ms, hosts, network, checks);
         if now_ms >= self.next_ms {
             self.next_ms = now_ms + self.dice.between(1, 2 * self.pause_ms);
-            let kind = self.strike(now_ms, hosts, network, checks);
-            *self.struck.entry(kind).or_default() += 1;
+            let kind = self.inject(now_ms, hosts, network, checks);
+            *self.injected.entry(kind).or_default() += 1;
         }
     }
 
@@ -109,7 +109,7 @@ impl Faults {
         self.mends.insert((at, self.count), mend);
     }
 
-    fn strike(
+    fn inject(
         &mut self,
         now_ms: u64,
         hosts: &mut [Host],
@@ -213,7 +213,7 @@ impl Faults {
         for (at, host) in hosts.iter_mut().enumerate() {
             if std::mem::take(&mut host.disk_failed) {
                 checks.forget(host.id);
-                *self.struck.entry("end of a failed sync").or_default() += 1;
+                *self.injected.entry("end of a failed sync").or_default() += 1;
                 self.later(now_ms, 10, 3_000, Mend::Start(at));
             }
         }
@@ -245,7 +245,7 @@ impl Faults {
         }
         let Some(elected) = (0..hosts.len()).find(|at| *at != leader && hosts[*at].leads()) else { return };
         self.trap = None;
-        *self.struck.entry("trap sprung").or_default() += 1;
+        *self.injected.entry("trap sprung").or_default() += 1;
         for at in (0..hosts.len()).filter(|at| *at != leader && *at != elected) {
             hosts[at].crash_forgetting(now_ms);
             checks.forget(hosts[at].id);

@@ -63,7 +63,7 @@ struct Process {
     runtime: Runtime,
     starting: Option<JoinHandle<anyhow::Result<Services>>>,
     parts: Option<Services>,
-    /// Why it could not go on, once it can't.
+    /// The reason for a fatal failure, if there was one.
     ended: Arc<Mutex<Option<String>>>,
     behind: Duration,
 }

@@ -120,7 +120,7 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool) -> Outcome {
         entries: world.checks.newest(),
         instances: state.map_or(0, |state| state.state.instances.last_generation().0),
         figures: world.history.figures(),
-        faults: faults.struck().clone(),
+        faults: faults.injected().clone(),
     }
 }
 

@@ -259,8 +259,8 @@ async fn agree(context: &RunContext) -> Result<()> {
 /// The number of running processes or containers by instance.
 pub(super) async fn running(context: &RunContext) -> Result<BTreeMap<String, u64>> {
     let mut counts = BTreeMap::new();
-    for body in context.cluster.bodies().await? {
-        *counts.entry(body.instance).or_default() += 1;
+    for running in context.cluster.running_instances().await? {
+        *counts.entry(running.instance).or_default() += 1;
     }
     Ok(counts)
 }

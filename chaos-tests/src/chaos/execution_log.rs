@@ -2,17 +2,20 @@
 //! a collector on this host. In both cases the record is complete before the function does anything else.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::fs::Permissions;
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result, ensure};
 use muster_api::FunctionSpec;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::process::Command;
 use tokio::task::JoinSet;
+use tokio_util::net::Listener;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::recorder;
@@ -26,8 +29,8 @@ const COLLECTOR_VARIABLE: &str = "COLLECTOR";
 pub enum ExecutionLog {
     /// In this folder, with one file for each instance.
     Files(PathBuf),
-    /// At the collector, by instances of this image.
-    Collected { image: String, collector: Collector },
+    /// At the collector, by instances of this image or else of the program.
+    Collected { image: Option<String>, collector: Collector },
 }
 
 impl ExecutionLog {
@@ -42,7 +45,21 @@ impl ExecutionLog {
             return Ok(ExecutionLog::Files(dir));
         };
         let collector = Collector::start().await?;
-        Ok(ExecutionLog::Collected { image: image.to_owned(), collector })
+        Ok(ExecutionLog::Collected { image: Some(image.to_owned()), collector })
+    }
+
+    /// Starts the collector in a folder that sandboxes see. They cannot reach a port of this host.
+    ///
+    /// # Errors
+    /// If its socket cannot be created.
+    pub fn for_sandboxes(shared: &Path) -> Result<Self> {
+        let path = shared.join("collector");
+        let listener = UnixListener::bind(&path).context("cannot open the collector's socket")?;
+        std::fs::set_permissions(&path, Permissions::from_mode(0o666))?;
+        Ok(ExecutionLog::Collected {
+            image: None,
+            collector: Collector::with(listener, path.display().to_string()),
+        })
     }
 
     /// The spec of the function that records its executions.
@@ -52,9 +69,9 @@ impl ExecutionLog {
     pub fn function(&self) -> Result<FunctionSpec> {
         match self {
             ExecutionLog::Files(dir) => recorder::spec(dir),
-            ExecutionLog::Collected { image, collector } => {
-                let mut spec = functions::faulty_image(image, "record");
-                spec.env.insert(COLLECTOR_VARIABLE.into(), collector.address.to_string());
+            ExecutionLog::Collected { collector, .. } => {
+                let mut spec = self.faulty("record");
+                spec.env.insert(COLLECTOR_VARIABLE.into(), collector.address.clone());
                 Ok(spec)
             }
         }
@@ -64,7 +81,7 @@ impl ExecutionLog {
     /// given up and repeated would overload it.
     pub fn startup_timeout_ms(&self) -> u64 {
         match self {
-            ExecutionLog::Files(_) => 6_000,
+            ExecutionLog::Files(_) | ExecutionLog::Collected { image: None, .. } => 6_000,
             ExecutionLog::Collected { .. } => 20_000,
         }
     }
@@ -72,8 +89,8 @@ impl ExecutionLog {
     /// The function `faulty` in one of its modes.
     pub fn faulty(&self, mode: &str) -> FunctionSpec {
         match self {
-            ExecutionLog::Files(_) => functions::faulty(mode),
-            ExecutionLog::Collected { image, .. } => functions::faulty_image(image, mode),
+            ExecutionLog::Files(_) | ExecutionLog::Collected { image: None, .. } => functions::faulty(mode),
+            ExecutionLog::Collected { image: Some(image), .. } => functions::faulty_image(image, mode),
         }
     }
 
@@ -92,7 +109,7 @@ impl ExecutionLog {
 /// Receives one token per connection and acknowledges it after it was counted.
 #[derive(Debug)]
 pub struct Collector {
-    address: SocketAddr,
+    address: String,
     counts: Arc<Mutex<BTreeMap<u64, u64>>>,
     _serving: AbortOnDropHandle<()>,
 }
@@ -105,9 +122,13 @@ impl Collector {
     async fn on(address: IpAddr) -> Result<Self> {
         let listener = TcpListener::bind((address, 0)).await.context("cannot open the collector's port")?;
         let address = listener.local_addr().context("the collector has no address")?;
+        Ok(Self::with(listener, address.to_string()))
+    }
+
+    fn with(listener: impl Listener<Io: Send + Unpin, Addr: Send> + Send + 'static, address: String) -> Self {
         let counts = Arc::default();
         let serving = tokio::spawn(serve(listener, Arc::clone(&counts)));
-        Ok(Collector { address, counts, _serving: AbortOnDropHandle::new(serving) })
+        Collector { address, counts, _serving: AbortOnDropHandle::new(serving) }
     }
 
     fn counts(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
@@ -139,7 +160,10 @@ async fn bridge() -> Result<IpAddr> {
     Ok(socket.local_addr().context("this host has no address in Docker's network")?.ip())
 }
 
-async fn serve(listener: TcpListener, counts: Arc<Mutex<BTreeMap<u64, u64>>>) {
+async fn serve(
+    mut listener: impl Listener<Io: Send + Unpin + 'static>,
+    counts: Arc<Mutex<BTreeMap<u64, u64>>>,
+) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -154,7 +178,10 @@ async fn serve(listener: TcpListener, counts: Arc<Mutex<BTreeMap<u64, u64>>>) {
 }
 
 /// An incomplete message is not acknowledged, and its function has done nothing yet.
-async fn take(stream: TcpStream, counts: Arc<Mutex<BTreeMap<u64, u64>>>) -> Result<()> {
+async fn take(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    counts: Arc<Mutex<BTreeMap<u64, u64>>>,
+) -> Result<()> {
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     stream.read_line(&mut line).await?;
@@ -176,7 +203,7 @@ mod tests {
         for (sent, acknowledged) in
             [("3\n", true), ("3\n", true), ("4\n", true), ("4", false), ("x\n", false)]
         {
-            let mut stream = TcpStream::connect(collector.address).await.unwrap();
+            let mut stream = tokio::net::TcpStream::connect(&collector.address).await.unwrap();
             stream.write_all(sent.as_bytes()).await.unwrap();
             stream.shutdown().await.unwrap();
             let mut answer = Vec::new();

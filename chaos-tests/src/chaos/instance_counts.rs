@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::workload::{RunContext, Seen, rest};
-use crate::cluster::{Body, Kind};
+use crate::cluster::{Kind, RunningInstance};
 
 /// Between two counts: about the time of a launch.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
@@ -42,7 +42,7 @@ impl InstanceCounts {
         &mut self,
         at_us: u64,
         known: Option<Vec<Instance>>,
-        bodies: Option<Vec<Body>>,
+        instances: Option<Vec<RunningInstance>>,
         doubles: BTreeSet<String>,
     ) {
         if let Some(known) = known {
@@ -51,9 +51,9 @@ impl InstanceCounts {
             let names: Vec<String> = known.iter().map(|i| format!("{} v{}", i.function, i.version)).collect();
             raise(&mut self.most, names.iter().map(String::as_str), at_us);
         }
-        if let Some(bodies) = bodies {
+        if let Some(instances) = instances {
             self.looked += 1;
-            raise(&mut self.most_running, bodies.iter().map(|body| body.function.as_str()), at_us);
+            raise(&mut self.most_running, instances.iter().map(|running| running.function.as_str()), at_us);
         }
         let room = DOUBLES_MAX.saturating_sub(self.doubles.len());
         self.doubles.extend(doubles.into_iter().take(room).map(|instance| (instance, at_us)));
@@ -73,15 +73,15 @@ pub(super) async fn watch(
         }
         let known = known(&context, turn % nodes + 1).await;
         let at_us = context.recorder.now_us();
-        let bodies = context.cluster.bodies().await.ok();
-        let doubles = match &bodies {
-            Some(bodies) => still_doubled(&context, bodies).await,
+        let instances = context.cluster.running_instances().await.ok();
+        let doubles = match &instances {
+            Some(instances) => still_doubled(&context, instances).await,
             None => BTreeSet::new(),
         };
         seen.lock()
             .unwrap_or_else(PoisonError::into_inner)
             .instance_counts
-            .add(at_us, known, bodies, doubles);
+            .add(at_us, known, instances, doubles);
         rest(&stop, LOOK_EVERY).await;
     }
     Ok(())
@@ -99,20 +99,21 @@ async fn known(context: &RunContext, node: u64) -> Option<Vec<Instance>> {
 
 /// Instances are listed one after the other, so one may have ended before its duplicate started. Only duplicates in two
 /// consecutive lists are real.
-async fn still_doubled(context: &RunContext, bodies: &[Body]) -> BTreeSet<String> {
-    let doubled = doubled(bodies);
+async fn still_doubled(context: &RunContext, instances: &[RunningInstance]) -> BTreeSet<String> {
+    let doubled = doubled(instances);
     if doubled.is_empty() {
         return BTreeSet::new();
     }
-    let again = context.cluster.bodies().await.unwrap_or_default();
-    let both: Vec<Body> = again.into_iter().filter(|body| bodies.contains(body)).collect();
+    let again = context.cluster.running_instances().await.unwrap_or_default();
+    let both: Vec<RunningInstance> =
+        again.into_iter().filter(|running| instances.contains(running)).collect();
     self::doubled(&both).intersection(&doubled).cloned().collect()
 }
 
-fn doubled(bodies: &[Body]) -> BTreeSet<String> {
+fn doubled(instances: &[RunningInstance]) -> BTreeSet<String> {
     let mut by_instance: BTreeMap<&str, Vec<&Kind>> = BTreeMap::new();
-    for body in bodies {
-        by_instance.entry(&body.instance).or_default().push(&body.kind);
+    for running in instances {
+        by_instance.entry(&running.instance).or_default().push(&running.kind);
     }
     by_instance.retain(|_, kinds| kinds.len() > 1);
     by_instance.into_keys().map(str::to_owned).collect()
@@ -141,14 +142,14 @@ mod tests {
         raise(&mut most, ["a", "b", "a"].into_iter(), 1);
         raise(&mut most, ["a", "b", "b"].into_iter(), 2);
         assert_eq!(most, BTreeMap::from([("a".to_owned(), (2, 1)), ("b".to_owned(), (2, 2))]));
-        let body = |instance: &str, pid| Body {
+        let running = |instance: &str, pid| RunningInstance {
             node: 1,
             instance: instance.into(),
             function: "f".into(),
             kind: Kind::Process(pid),
         };
-        let bodies = [body("i-1", 1), body("i-2", 2), body("i-1", 3)];
-        assert_eq!(doubled(&bodies), BTreeSet::from(["i-1".to_owned()]));
-        assert!(doubled(&bodies[..2]).is_empty());
+        let instances = [running("i-1", 1), running("i-2", 2), running("i-1", 3)];
+        assert_eq!(doubled(&instances), BTreeSet::from(["i-1".to_owned()]));
+        assert!(doubled(&instances[..2]).is_empty());
     }
 }

@@ -33,7 +33,7 @@ pub struct Plan {
     pub seed: u64,
     pub seconds: u64,
     pub nodes: u64,
-    pub docker: bool,
+    pub engine: Engine,
     pub faults: Vec<String>,
     pub workers: u64,
     pub schedule: Vec<PlannedFault>,
@@ -74,17 +74,13 @@ impl Plan {
             seed,
             seconds,
             nodes,
-            docker: engine == Engine::Docker,
+            engine,
             faults: faults.to_vec(),
             workers: 2 * nodes.min(3),
             schedule: Vec::new(),
         };
         plan.schedule = plan.schedule();
         plan
-    }
-
-    pub fn engine(&self) -> Engine {
-        if self.docker { Engine::Docker } else { Engine::Process }
     }
 
     /// The command that repeats this run.
@@ -94,7 +90,7 @@ impl Plan {
 
     /// The arguments that give the same plan.
     pub fn arguments(&self) -> Vec<String> {
-        let engine = if self.docker { "docker" } else { "process" };
+        let engine = muster_local::Engine::from(self.engine).to_string();
         let faults = if self.faults.is_empty() { "none".to_owned() } else { self.faults.join(",") };
         let numbers = [("--seed", self.seed), ("--seconds", self.seconds), ("--nodes", self.nodes)];
         let numbers = numbers.into_iter().flat_map(|(name, number)| [name.to_owned(), number.to_string()]);

@@ -16,7 +16,7 @@ use super::op::Verdict;
 /// With fewer acknowledged operations per second, the run is inconclusive.
 const DONE_PER_SECOND_MIN: u64 = 5;
 /// With a smaller part of the planned faults injected, in percent, the run is inconclusive.
-const STRUCK_PERCENT_MIN: usize = 50;
+const INJECTED_PERCENT_MIN: usize = 50;
 
 /// The most changes of leadership in the text.
 const LEADERS_MAX: usize = 40;
@@ -173,9 +173,9 @@ fn too_little(run: &Evidence) -> Vec<String> {
             ));
         }
     }
-    let (planned, struck) = (run.plan.schedule.len(), run.windows.len());
-    if struck * 100 < planned * STRUCK_PERCENT_MIN {
-        problems.push(format!("only {struck} of {planned} planned faults were injected"));
+    let (planned, injected) = (run.plan.schedule.len(), run.windows.len());
+    if injected * 100 < planned * INJECTED_PERCENT_MIN {
+        problems.push(format!("only {injected} of {planned} planned faults were injected"));
     }
     let done =
         run.entries.iter().filter(|e| e.outcome().is_some_and(|o| o.verdict == Verdict::Done)).count() as u64;

@@ -36,8 +36,8 @@ const KEEP_ENTRIES: i64 = 100;
 /// If the run itself fails. Violations are no errors.
 pub async fn run(plan: Plan, bounds: Bounds, report_dir: &Path) -> Result<Evidence> {
     fs::create_dir_all(report_dir).with_context(|| format!("cannot make {}", report_dir.display()))?;
-    let image = match plan.engine() {
-        Engine::Process => None,
+    let image = match plan.engine {
+        Engine::Process | Engine::Sandbox => None,
         Engine::Docker => Some(
             tokio::task::spawn_blocking(programs::image)
                 .await
@@ -47,25 +47,34 @@ pub async fn run(plan: Plan, bounds: Bounds, report_dir: &Path) -> Result<Eviden
     };
     let settings = Settings::default()
         .nodes(plan.nodes)
-        .engine(plan.engine())
+        .engine(plan.engine)
         .set("raft.propose_timeout_ms", PROPOSE_TIMEOUT_MS)
         .set("raft.read_timeout_ms", READ_TIMEOUT_MS)
         .set("raft.snapshot_after_entries", SNAPSHOT_AFTER_ENTRIES)
         .set("raft.keep_entries", KEEP_ENTRIES);
-    let mut settings = match plan.engine() {
+    let shared = tempfile::tempdir().context("cannot make a folder for the collector")?;
+    let mut settings = match plan.engine {
         Engine::Process => settings,
+        Engine::Sandbox => settings
+            .set("engine.host_paths", vec![shared.path().display().to_string()])
+            // The default has the addresses of the nodes' own network.
+            .set("engine.sandbox_network", "10.199.0.0/16"),
         // The functions connect to a collector on this host.
         Engine::Docker => settings.set("engine.firewall", false).set("engine.prepared_namespaces", 1),
     };
     for name in &plan.faults {
         let fault = faults::by_name(name).with_context(|| format!("there is no fault {name}"))?;
-        if let Some(reason) = fault.info().needs.unmet(plan.engine()) {
+        if let Some(reason) = fault.info().needs.unmet(plan.engine) {
             bail!("the fault {name} does not work here: {reason}");
         }
         settings = fault.info().needs.fit(settings);
     }
     let cluster = Arc::new(Cluster::start(settings).await.context("the cluster did not start")?);
-    let outcome = on(&cluster, plan, bounds, report_dir, image).await;
+    let executions = match plan.engine {
+        Engine::Sandbox => ExecutionLog::for_sandboxes(shared.path())?,
+        Engine::Process | Engine::Docker => ExecutionLog::take(cluster.dir(), image).await?,
+    };
+    let outcome = on(&cluster, plan, bounds, report_dir, executions).await;
     let logs = cluster.numbers().into_iter().map(|node| (node, cluster.log(node)));
     for (node, log) in logs.chain(cluster.guest_numbers().into_iter().map(|n| (n, cluster.guest_log(n)))) {
         let path = report_dir.join(format!("node{node}.log"));
@@ -91,16 +100,15 @@ async fn on(
     plan: Plan,
     bounds: Bounds,
     report_dir: &Path,
-    image: Option<&str>,
+    executions: ExecutionLog,
 ) -> Result<Evidence> {
-    let executions = ExecutionLog::take(cluster.dir(), image).await?;
     let recorder = Arc::new(Recorder::create(&report_dir.join("history.jsonl"))?);
     let context = RunContext {
         cluster: Arc::clone(cluster),
         recorder,
         keys: Arc::default(),
         bounds: bounds.clone(),
-        engine: plan.engine(),
+        engine: plan.engine,
     };
     prepare(&context.cluster, &context.keys, &plan, &executions)
         .await

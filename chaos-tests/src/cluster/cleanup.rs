@@ -76,7 +76,7 @@ impl Drop for Guard {
 }
 
 /// Processes that belong to the cluster in `dir`: nodes, with a path in the folder among their arguments, and
-/// instances, whose working directory is in it.
+/// instances, whose working directory or sandbox is in it.
 pub fn processes_of(dir: &Path) -> Vec<u32> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let inside = dir.as_os_str().as_encoded_bytes();
@@ -85,7 +85,11 @@ pub fn processes_of(dir: &Path) -> Vec<u32> {
             let mut words = words.split(|byte| *byte == 0);
             words.any(|word| word.strip_prefix(inside).is_some_and(|rest| rest.starts_with(b"/")))
         });
-        named || fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(dir))
+        let link =
+            |name| fs::read_link(format!("/proc/{pid}/{name}")).ok().filter(|path| path.starts_with(dir));
+        named
+            || link("cwd").is_some()
+            || link("fd/1").is_some_and(|pipe| pipe.iter().any(|name| name == "sandbox"))
     };
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     pids.filter(belongs).collect()

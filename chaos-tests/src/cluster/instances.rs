@@ -15,7 +15,7 @@ use super::{Cluster, Engine, processes_of};
 
 /// A process or a container of an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Body {
+pub struct RunningInstance {
     pub node: u64,
     pub instance: String,
     pub function: String,
@@ -28,9 +28,9 @@ pub enum Kind {
     Container(String),
 }
 
-/// What can be done to a body.
+/// A signal for the process or container of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blow {
+pub enum InstanceSignal {
     Kill,
     /// SIGSTOP, or `docker pause`.
     Freeze,
@@ -38,13 +38,15 @@ pub enum Blow {
 }
 
 impl Cluster {
-    /// The bodies that run now, frozen ones included.
+    /// The running instances, frozen ones included.
     ///
     /// # Errors
     /// Where Docker does not answer.
-    pub async fn bodies(&self) -> Result<Vec<Body>> {
+    pub async fn running_instances(&self) -> Result<Vec<RunningInstance>> {
         match self.engine {
-            Engine::Process => Ok(processes_of(self.dir()).into_iter().filter_map(process).collect()),
+            Engine::Process | Engine::Sandbox => {
+                Ok(processes_of(self.dir()).into_iter().filter_map(process).collect())
+            }
             Engine::Docker => containers(self.id(), &[]).await,
         }
     }
@@ -60,12 +62,18 @@ impl Cluster {
                 let ended =
                     ["--filter", "status=exited", "--filter", "status=created", "--filter", "status=dead"];
                 let ended = containers(self.id(), &[&["--all"], ended.as_slice()].concat()).await?;
-                let ended = ended.into_iter().map(|body| body.instance);
+                let ended = ended.into_iter().map(|running| running.instance);
                 let gone = self.gone_guests();
                 let waiting =
                     all_waiting(self.id()).await?.into_iter().filter(|(_, node)| gone.contains(node));
                 let waiting = waiting.map(|(id, node)| format!("an instance of node {node} to come ({id})"));
                 Ok(ended.chain(waiting).collect())
+            }
+            Engine::Sandbox => {
+                let nodes = self.numbers().into_iter().chain(self.guest_numbers());
+                let folders =
+                    nodes.flat_map(|node| fs::read_dir(self.data_dirs(node).0.join("sandbox/sandboxes-1")));
+                Ok(folders.flatten().filter_map(|folder| occupant(&folder.ok()?.path())).collect())
             }
             Engine::Process => {
                 let mut names = Vec::new();
@@ -99,6 +107,7 @@ impl Cluster {
 
     /// Removes all containers of a node whose process has ended, as an operator would.
     pub(super) async fn clear_host_of(&self, node: u64) -> Result<()> {
+        self.remove_sandboxes(node)?;
         if self.engine == Engine::Docker {
             let (cluster, node) =
                 (format!("label=muster.cluster={}", self.id()), format!("label=muster.node={node}"));
@@ -110,6 +119,15 @@ impl Cluster {
                 // Errors do not matter: what is left shows at the end of the test.
                 docker(&[&["rm", "--force", "--volumes"], ids.as_slice()].concat()).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Removes the sandboxes of a node whose process has ended, with their cgroups and network.
+    pub(super) fn remove_sandboxes(&self, node: u64) -> Result<()> {
+        if self.engine == Engine::Sandbox {
+            let config = self.dir().join(format!("node{node}.toml"));
+            muster_local::sandbox::remove_all(&super::programs::built().join("muster-node"), &config)?;
         }
         Ok(())
     }
@@ -136,44 +154,44 @@ impl Cluster {
     /// Where Docker does not answer.
     pub fn networks(&self) -> Result<Vec<String>> {
         match self.engine {
-            Engine::Process => Ok(Vec::new()),
+            Engine::Process | Engine::Sandbox => Ok(Vec::new()),
             Engine::Docker => Ok(muster_local::docker::networks(self.id())?),
         }
     }
 
-    /// Does something to a body. False if it no longer exists.
+    /// Sends a signal to an instance. False if it no longer exists.
     ///
     /// # Errors
     /// Where Docker cannot be run.
-    pub async fn strike(&self, body: &Body, blow: Blow) -> Result<bool> {
-        match &body.kind {
+    pub async fn signal_instance(&self, running: &RunningInstance, signal: InstanceSignal) -> Result<bool> {
+        match &running.kind {
             Kind::Process(pid) => {
                 // The system may have reused its pid.
-                let same = u32::try_from(*pid).ok().and_then(process).is_some_and(|now| now == *body);
-                let signal = match blow {
-                    Blow::Kill => Signal::SIGKILL,
-                    Blow::Freeze => Signal::SIGSTOP,
-                    Blow::Thaw => Signal::SIGCONT,
+                let same = u32::try_from(*pid).ok().and_then(process).is_some_and(|now| now == *running);
+                let signal = match signal {
+                    InstanceSignal::Kill => Signal::SIGKILL,
+                    InstanceSignal::Freeze => Signal::SIGSTOP,
+                    InstanceSignal::Thaw => Signal::SIGCONT,
                 };
                 Ok(same && kill(Pid::from_raw(*pid), signal).is_ok())
             }
             Kind::Container(id) => {
-                let command = match blow {
-                    Blow::Kill => "kill",
-                    Blow::Freeze => "pause",
-                    Blow::Thaw => "unpause",
+                let command = match signal {
+                    InstanceSignal::Kill => "kill",
+                    InstanceSignal::Freeze => "pause",
+                    InstanceSignal::Thaw => "unpause",
                 };
                 Ok(docker(&[command, id]).await?.status.success())
             }
         }
     }
 
-    /// Whether a body is frozen now.
+    /// Whether an instance is frozen now.
     ///
     /// # Errors
     /// Where Docker cannot be run.
-    pub async fn is_frozen(&self, body: &Body) -> Result<bool> {
-        match &body.kind {
+    pub async fn is_frozen(&self, running: &RunningInstance) -> Result<bool> {
+        match &running.kind {
             Kind::Process(pid) => {
                 let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
                 // The state follows the name in parentheses.
@@ -188,15 +206,27 @@ impl Cluster {
 }
 
 /// The instance that a process belongs to; `None` for a node, and for a process that is just ending.
-fn process(pid: u32) -> Option<Body> {
-    let folder = fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
-    let (node, instance) = place(&folder)?;
-    let env = fs::read(format!("/proc/{pid}/environ")).ok()?;
-    let mut words = env.split(|byte| *byte == 0);
+fn process(pid: u32) -> Option<RunningInstance> {
+    let env = fs::read_to_string(format!("/proc/{pid}/environ")).ok()?;
     // Absent between fork and exec.
-    let function = words.find_map(|word| word.strip_prefix(b"MUSTER_FUNCTION="))?;
-    let function = String::from_utf8_lossy(function).into_owned();
-    Some(Body { node, instance, function, kind: Kind::Process(i32::try_from(pid).ok()?) })
+    let variable = |name| env.split('\0').find_map(|word| word.strip_prefix(name)).map(str::to_owned);
+    let function = variable("MUSTER_FUNCTION=")?;
+    let link = |name| fs::read_link(format!("/proc/{pid}/{name}")).ok();
+    let (node, instance) = place(&link("cwd")?).or_else(|| {
+        // A sandbox writes its output into the folder of its node.
+        let node =
+            link("fd/1")?.iter().rev().find_map(|name| name.to_str()?.strip_prefix("node")?.parse().ok());
+        node.zip(variable("MUSTER_INSTANCE="))
+    })?;
+    Some(RunningInstance { node, instance, function, kind: Kind::Process(i32::try_from(pid).ok()?) })
+}
+
+/// The instance in the folder of a sandbox. A prepared sandbox has none.
+fn occupant(folder: &Path) -> Option<String> {
+    let record: serde_json::Value =
+        serde_json::from_slice(&fs::read(folder.join("instance.json")).ok()?).ok()?;
+    let id = &record["origin"]["instance"];
+    Some(id.as_u64().map_or_else(|| record.to_string(), |id| format!("i-{id:016x}")))
 }
 
 /// The node and the instance of a working folder: `…/node2/instances/i-…`.
@@ -206,7 +236,7 @@ fn place(folder: &Path) -> Option<(u64, String)> {
     name.starts_with("i-").then(|| (node, name.to_owned()))
 }
 
-async fn containers(cluster: &str, filters: &[&str]) -> Result<Vec<Body>> {
+async fn containers(cluster: &str, filters: &[&str]) -> Result<Vec<RunningInstance>> {
     let label = format!("label=muster.cluster={cluster}");
     let format =
         r#"{{.ID}} {{.Label "muster.node"}} {{.Label "muster.instance"}} {{.Label "muster.function"}}"#;
@@ -250,13 +280,13 @@ async fn joined_containers(cluster: &str) -> Result<Vec<String>> {
     Ok(modes.lines().filter_map(|mode| mode.strip_prefix("container:")).map(str::to_owned).collect())
 }
 
-fn container(line: &str) -> Result<Body> {
+fn container(line: &str) -> Result<RunningInstance> {
     let [id, node, instance, function] = line.split(' ').collect::<Vec<_>>()[..] else {
         anyhow::bail!("docker ps says {line}");
     };
     let node = node.parse().context("not a node")?;
     let (instance, function) = (instance.to_owned(), function.to_owned());
-    Ok(Body { node, instance, function, kind: Kind::Container(id.to_owned()) })
+    Ok(RunningInstance { node, instance, function, kind: Kind::Container(id.to_owned()) })
 }
 
 async fn docker(words: &[&str]) -> Result<Output> {
@@ -268,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_are_known_by_their_folder_or_labels() {
+    fn instances_are_identified_by_their_folder_or_labels() {
         for (folder, found) in [
             ("/tmp/x/node2/instances/i-7f", Some((2, "i-7f"))),
             ("/tmp/x/node12/instances/i-7f (deleted)", Some((12, "i-7f"))),
@@ -278,8 +308,8 @@ mod tests {
         ] {
             assert_eq!(place(Path::new(folder)), found.map(|(n, i)| (n, i.to_owned())), "{folder}");
         }
-        let body = container("ab12 3 i-7f cold").unwrap();
-        assert_eq!((body.node, body.instance.as_str(), body.function.as_str()), (3, "i-7f", "cold"));
+        let running = container("ab12 3 i-7f cold").unwrap();
+        assert_eq!((running.node, running.instance.as_str(), running.function.as_str()), (3, "i-7f", "cold"));
         assert!(container("ab12 3").is_err());
     }
 }

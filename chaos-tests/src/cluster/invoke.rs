@@ -31,7 +31,7 @@ impl Answer {
     /// The body as JSON.
     ///
     /// # Errors
-    /// With the body, where it is none.
+    /// If the body is not JSON. The error includes the body.
     pub fn json(&self) -> Result<serde_json::Value> {
         serde_json::from_slice(&self.body)
             .with_context(|| format!("{} with {:?}", self.status, String::from_utf8_lossy(&self.body)))

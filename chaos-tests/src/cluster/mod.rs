@@ -43,7 +43,7 @@ use tempfile::TempDir;
 pub use cleanup::processes_of;
 pub use clock::Clock;
 pub use docker_proxy::{DockerProxy, Trouble};
-pub use instances::{Blow, Body, Kind};
+pub use instances::{InstanceSignal, Kind, RunningInstance};
 pub use invoke::{Answer, Entry, send};
 
 pub use network::Network;
@@ -91,7 +91,7 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// Nodes whose process is there and not paused.
+    /// Nodes whose process is running and not paused.
     pub fn running(&self) -> Vec<u64> {
         let paused = self.paused().clone();
         let alive = self.nodes.iter().filter(|(_, node)| node.pid().is_some());

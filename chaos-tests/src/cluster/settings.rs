@@ -7,17 +7,33 @@ use muster_local::config::{self, Address};
 use toml::{Table, Value};
 
 /// The engines whose instances the harness can watch.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,
+)]
+#[serde(rename_all = "lowercase")]
 pub enum Engine {
     #[default]
     Process,
+    Sandbox,
     Docker,
+}
+
+impl Engine {
+    /// What its instances are.
+    pub fn instances(self) -> &'static str {
+        match self {
+            Engine::Process => "processes",
+            Engine::Sandbox => "sandboxes",
+            Engine::Docker => "containers",
+        }
+    }
 }
 
 impl From<Engine> for muster_local::Engine {
     fn from(engine: Engine) -> Self {
         match engine {
             Engine::Process => Self::Process,
+            Engine::Sandbox => Self::Sandbox,
             Engine::Docker => Self::Docker,
         }
     }

@@ -28,6 +28,9 @@ impl Cluster {
             }
         }
         troubles.extend(self.end_guests().err().map(|error| format!("{error:#}")));
+        for node in self.numbers().into_iter().chain(self.guest_numbers()) {
+            troubles.extend(self.remove_sandboxes(node).err().map(|error| format!("{error:#}")));
+        }
         troubles.extend(cleanup::kill_processes_of(self.dir.path()).err());
         if self.engine == Engine::Docker && !self.id.is_empty() {
             let removed =

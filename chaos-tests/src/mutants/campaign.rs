@@ -57,14 +57,14 @@ async fn control(proof: Proof) -> Result<()> {
     let mut last = Seen::default();
     let attempts: &[u64] = match proof {
         Proof::Chaos { seeds, .. } => seeds,
-        Proof::Tests { package, .. } => {
+        Proof::Tests { .. } => {
             // Compile first, so that a compile error is not taken for a failed test.
-            programs::done(programs::tests(package).args(["--quiet", "--no-run"]))?;
+            programs::done(programs::tests().arg("--no-run"))?;
             &[0]
         }
         Proof::Simulation { .. } => &[0],
         Proof::Cluster { .. } => {
-            programs::done(programs::cluster_tests().args(["--quiet", "--no-run"]))?;
+            programs::done(programs::cluster_tests().arg("--no-run"))?;
             &[0]
         }
     };
@@ -112,7 +112,7 @@ async fn once(mutant: Option<&str>, proof: Proof, seed: u64) -> Result<Seen> {
             eprintln!("{}: {}", mutant.unwrap_or("control"), dir.display());
             Ok(seen)
         }
-        Proof::Tests { package, filter } => trial::tests(mutant, package, filter).await,
+        Proof::Tests { filter, .. } => trial::tests(mutant, filter).await,
         Proof::Simulation { seconds, seeds } => trial::simulation(mutant, seconds, seeds).await,
         Proof::Cluster { filter } => trial::cluster(mutant, filter).await,
     }

@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::programs::repository;
 
-/// The programs for chaos runs and the simulation. Only the first two have the feature.
-const PACKAGES: [&str; 7] =
-    ["muster-node", "muster-simulation", "muster-client", "muster-adapter", "alpha", "beta", "faulty"];
+/// The packages whose tests must catch bugs. They are always built together: cargo would compile the dependencies of each
+/// one again, with other features.
+const TESTED: [&str; 4] = ["muster-consensus", "muster-core", "muster-gateway", "muster-storage"];
 const FEATURES: &str = "muster-node/mutants,muster-simulation/mutants";
 
 /// The target folder for builds with the feature.
@@ -33,33 +33,25 @@ pub fn chaos() -> Result<PathBuf> {
 /// # Errors
 /// If something does not compile.
 pub fn build() -> Result<()> {
-    let mut node = cargo("build");
-    node.arg("--quiet");
-    for package in PACKAGES {
-        node.args(["-p", package]);
-    }
-    done(node.args(["--features", FEATURES, "--target-dir"]).arg(target_dir()))?;
+    done(cargo("build").args(["--workspace", "--features", FEATURES, "--target-dir"]).arg(target_dir()))?;
     let program = chaos()?;
     let release = program.components().any(|part| part.as_os_str() == "release");
     let mut breaker = cargo("build");
-    done(
-        breaker
-            .args(["--quiet", "-p", "muster-chaos", "--bin", "muster-chaos"])
-            .args(release.then_some("--release")),
-    )
+    done(breaker.args(["--workspace", "--bin", "muster-chaos"]).args(release.then_some("--release")))
 }
 
-/// `cargo test` of a package with the feature.
-pub fn tests(package: &str) -> Command {
+/// `cargo test` with the feature.
+pub fn tests() -> Command {
     let mut command = cargo("test");
-    command.args(["-p", package, "--features", "mutants", "--target-dir"]).arg(target_dir());
+    command.args(TESTED.map(|package| format!("--package={package}")));
+    command.args(["--tests", "--features", "mutants", "--target-dir"]).arg(target_dir());
     command
 }
 
 /// `cargo test` for the cluster tests, built without the feature.
 pub fn cluster_tests() -> Command {
     let mut command = cargo("test");
-    command.args(["-p", "muster-chaos"]);
+    command.args(["--workspace", "--test", "clusters"]);
     command
 }
 

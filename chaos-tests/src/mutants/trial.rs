@@ -70,8 +70,8 @@ pub async fn chaos(mutant: Option<&str>, faults: &str, seconds: u64, seed: u64) 
 ///
 /// # Errors
 /// If cargo cannot be started.
-pub async fn tests(mutant: Option<&str>, package: &str, filter: &str) -> Result<Seen> {
-    test(with(mutant, programs::tests(package)), filter).await
+pub async fn tests(mutant: Option<&str>, filter: &str) -> Result<Seen> {
+    test(with(mutant, programs::tests()), filter).await
 }
 
 /// Runs the simulation with seeds from 1 to `seeds`.

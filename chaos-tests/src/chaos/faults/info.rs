@@ -94,14 +94,16 @@ impl Needs {
     pub fn unmet(self, engine: Engine) -> Option<String> {
         match (self, engine) {
             (Needs::Nothing | Needs::Log(_), _) => None,
+            (Needs::Disks, Engine::Sandbox) => Some("the failing disk has no pipes and sockets".into()),
             (Needs::Disks, _) => no_disk(),
             (Needs::Clocks, _) => (!cfg!(target_os = "linux")).then(|| "changing clocks needs Linux".into()),
-            (Needs::Network, Engine::Process) => network::unfit(),
+            (Needs::Network, Engine::Process | Engine::Sandbox) => network::unfit(),
             (Needs::Network, Engine::Docker) => {
                 Some("a node in a network namespace cannot reach Docker's networks".into())
             }
             (Needs::DockerProxy | Needs::MemoryLimits, Engine::Docker) => None,
-            (Needs::DockerProxy, Engine::Process) => Some("the nodes do not use Docker".into()),
+            (Needs::MemoryLimits, Engine::Sandbox) => Some("only Docker reports the effect".into()),
+            (Needs::DockerProxy, _) => Some("the nodes do not use Docker".into()),
             (Needs::MemoryLimits, Engine::Process) => Some("child processes have no memory limit".into()),
         }
     }

@@ -9,13 +9,13 @@ use async_trait::async_trait;
 
 use super::{Fault, FaultInfo, Layer, Target, instances};
 use crate::Cluster;
-use crate::cluster::{Blow, Body};
+use crate::cluster::{InstanceSignal, RunningInstance};
 
 const INFO: FaultInfo = FaultInfo::new("instance-hang", Layer::Engine, (200, 10_000));
 
 #[derive(Default)]
 pub(super) struct InstanceHang {
-    frozen: Mutex<Vec<Body>>,
+    frozen: Mutex<Vec<RunningInstance>>,
 }
 
 #[async_trait]
@@ -25,20 +25,21 @@ impl Fault for InstanceHang {
     }
 
     async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>> {
-        let frozen = instances::each(cluster, target, |body| async move {
-            Ok(cluster.strike(&body, Blow::Freeze).await? && cluster.is_frozen(&body).await?)
+        let frozen = instances::each(cluster, target, |running| async move {
+            Ok(cluster.signal_instance(&running, InstanceSignal::Freeze).await?
+                && cluster.is_frozen(&running).await?)
         });
         let frozen = frozen.await?;
-        let affected: BTreeSet<u64> = frozen.iter().map(|body| body.node).collect();
+        let affected: BTreeSet<u64> = frozen.iter().map(|running| running.node).collect();
         *self.frozen.lock().unwrap_or_else(PoisonError::into_inner) = frozen;
         Ok(affected.into_iter().collect())
     }
 
     async fn heal(&self, cluster: &Cluster, _target: &Target) -> Result<()> {
         let frozen = std::mem::take(&mut *self.frozen.lock().unwrap_or_else(PoisonError::into_inner));
-        for body in frozen {
+        for running in frozen {
             // The cluster may have removed it already.
-            let _there = cluster.strike(&body, Blow::Thaw).await?;
+            let _there = cluster.signal_instance(&running, InstanceSignal::Thaw).await?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Fault, FaultInfo, Layer, Target, instances};
 use crate::Cluster;
 use crate::chaos::rng::Rng;
-use crate::cluster::Blow;
+use crate::cluster::InstanceSignal;
 
 /// The most instances that one fault kills on all its nodes. More kills would only increase the function's back-off.
 const KILLS_MAX: u32 = 6;
@@ -37,14 +37,15 @@ impl Fault for InstanceKill {
     }
 
     async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>> {
-        let affected =
-            instances::each(cluster, target, |body| async move { cluster.strike(&body, Blow::Kill).await });
-        let affected = affected.await?.into_iter().map(|body| body.node).collect::<BTreeSet<u64>>();
+        let affected = instances::each(cluster, target, |running| async move {
+            cluster.signal_instance(&running, InstanceSignal::Kill).await
+        });
+        let affected = affected.await?.into_iter().map(|running| running.node).collect::<BTreeSet<u64>>();
         let stop = CancellationToken::new();
         let (cluster, nodes, token) =
             (Arc::clone(&target.context().cluster), target.nodes.clone(), stop.clone());
         let rng = Rng::new(target.choice, STREAM);
-        let task = AbortOnDropHandle::new(tokio::spawn(go_on(cluster, nodes, rng, token)));
+        let task = AbortOnDropHandle::new(tokio::spawn(kill_repeatedly(cluster, nodes, rng, token)));
         *self.killing.lock().unwrap_or_else(PoisonError::into_inner) = Some(Killing { stop, task });
         Ok(affected.into_iter().collect())
     }
@@ -57,17 +58,22 @@ impl Fault for InstanceKill {
     }
 }
 
-async fn go_on(cluster: Arc<Cluster>, nodes: Vec<u64>, mut rng: Rng, stop: CancellationToken) -> Result<()> {
+async fn kill_repeatedly(
+    cluster: Arc<Cluster>,
+    nodes: Vec<u64>,
+    mut rng: Rng,
+    stop: CancellationToken,
+) -> Result<()> {
     for _ in 0..KILLS_MAX {
         let pause = Duration::from_millis(rng.between(100, 1_000));
         if tokio::time::timeout(pause, stop.cancelled()).await.is_ok() {
             return Ok(());
         }
-        let mut bodies = cluster.bodies().await?;
-        bodies.retain(|body| nodes.contains(&body.node));
-        if !bodies.is_empty() {
+        let mut instances = cluster.running_instances().await?;
+        instances.retain(|running| nodes.contains(&running.node));
+        if !instances.is_empty() {
             // The instance may have ended already.
-            let _struck = cluster.strike(rng.pick(&bodies), Blow::Kill).await?;
+            let _signaled = cluster.signal_instance(rng.pick(&instances), InstanceSignal::Kill).await?;
         }
     }
     Ok(())

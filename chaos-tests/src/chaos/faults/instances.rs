@@ -6,31 +6,35 @@ use anyhow::{Result, ensure};
 
 use super::Target;
 use crate::Cluster;
-use crate::cluster::Body;
+use crate::cluster::RunningInstance;
 use crate::wait::until;
 
 /// A node that is down gets instances only after its restart.
 const FOUND_WITHIN: Duration = Duration::from_secs(45);
 
-/// Applies `blow` to one instance on each node. If `blow` returns false, the instance was just ending, and another one is
+/// Applies `inject` to one instance on each node. If `inject` returns false, the instance was just ending, and another one is
 /// selected. Returns the affected instances.
-pub(super) async fn each<F>(cluster: &Cluster, target: &Target, blow: impl Fn(Body) -> F) -> Result<Vec<Body>>
+pub(super) async fn each<F>(
+    cluster: &Cluster,
+    target: &Target,
+    inject: impl Fn(RunningInstance) -> F,
+) -> Result<Vec<RunningInstance>>
 where
     F: Future<Output = Result<bool>>,
 {
-    let mut struck = Vec::new();
+    let mut affected = Vec::new();
     for node in &target.nodes {
         let look = || async {
-            let mut bodies = cluster.bodies().await?;
-            bodies.retain(|body| body.node == *node);
-            ensure!(!bodies.is_empty(), "node {node} has no instance");
-            let chosen = usize::try_from(target.choice % bodies.len() as u64).expect("an index");
-            let body = bodies.swap_remove(chosen);
-            ensure!(blow(body.clone()).await?, "{} has ended", body.instance);
-            Ok(body)
+            let mut instances = cluster.running_instances().await?;
+            instances.retain(|running| running.node == *node);
+            ensure!(!instances.is_empty(), "node {node} has no instance");
+            let chosen = usize::try_from(target.choice % instances.len() as u64).expect("an index");
+            let running = instances.swap_remove(chosen);
+            ensure!(inject(running.clone()).await?, "{} has ended", running.instance);
+            Ok(running)
         };
         // A timeout is no error: the result has only the affected instances.
-        struck.extend(until("an instance is affected", FOUND_WITHIN, look).await.ok());
+        affected.extend(until("an instance is affected", FOUND_WITHIN, look).await.ok());
     }
-    Ok(struck)
+    Ok(affected)
 }

@@ -25,7 +25,7 @@ pub(super) fn section(to: &mut String, run: &Evidence, report: &Report) -> Resul
         Escaped(&plan.command())
     )?;
     tiles(to, run, report)?;
-    let engine = if plan.docker { "containers (Docker)" } else { "processes" };
+    let engine = plan.engine.instances();
     write!(to, "<div class=card><dl>")?;
     let machine = &run.machine;
     for (name, text) in [

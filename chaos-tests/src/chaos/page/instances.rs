@@ -51,7 +51,7 @@ pub(super) fn section(to: &mut String, run: &Evidence, _: &Report) -> Result {
     for (place, function) in functions.iter().enumerate() {
         write!(to, "<span><i class=c{}></i>{}</span>", place.min(COLORS - 1), Escaped(function))?;
     }
-    let what = if run.plan.docker { "containers" } else { "processes" };
+    let what = run.plan.engine.instances();
     writeln!(
         to,
         "<span>dashed: running {what}</span></div>{}</div>",

@@ -35,7 +35,7 @@ pub enum Trouble {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Delivery {
     Delivered,
     Lost,
     /// Delivered at this time.
@@ -100,50 +100,50 @@ impl Rules {
     }
 
     /// Decides about a packet of this many bytes that is on `link` now.
-    pub(super) fn fate(&mut self, link: Link, bytes: usize, now: Instant) -> Fate {
+    pub(super) fn delivery(&mut self, link: Link, bytes: usize, now: Instant) -> Delivery {
         let (mut due, mut lost) = (now, false);
         // Each fault counts the packet, also if another one has lost it already.
         for imposed in self.imposed.values_mut() {
-            match imposed.fate(link, bytes, due, now) {
-                Fate::Lost => lost = true,
-                Fate::Late(later) => due = later,
-                Fate::Delivered => {}
+            match imposed.delivery(link, bytes, due, now) {
+                Delivery::Lost => lost = true,
+                Delivery::Late(later) => due = later,
+                Delivery::Delivered => {}
             }
         }
         if lost {
-            return Fate::Lost;
+            return Delivery::Lost;
         }
         *self.delivered.entry(link).or_default() += 1;
-        if due > now { Fate::Late(due) } else { Fate::Delivered }
+        if due > now { Delivery::Late(due) } else { Delivery::Delivered }
     }
 }
 
 impl Imposed {
-    /// `sent` is when the packet would go on without this trouble.
-    fn fate(&mut self, link: Link, bytes: usize, sent: Instant, now: Instant) -> Fate {
-        let Some(state) = self.links.get_mut(&link) else { return Fate::Delivered };
-        let fate = match self.trouble {
-            Trouble::Cut => Fate::Lost,
-            Trouble::Flap(span) if is_down(now.duration_since(self.since), span) => Fate::Lost,
-            Trouble::Lose { percent } if self.rng.chance(percent) => Fate::Lost,
-            Trouble::Flap(_) | Trouble::Lose { .. } => Fate::Delivered,
+    /// `sent` is when the packet would be forwarded without this fault.
+    fn delivery(&mut self, link: Link, bytes: usize, sent: Instant, now: Instant) -> Delivery {
+        let Some(state) = self.links.get_mut(&link) else { return Delivery::Delivered };
+        let delivery = match self.trouble {
+            Trouble::Cut => Delivery::Lost,
+            Trouble::Flap(span) if is_down(now.duration_since(self.since), span) => Delivery::Lost,
+            Trouble::Lose { percent } if self.rng.chance(percent) => Delivery::Lost,
+            Trouble::Flap(_) | Trouble::Lose { .. } => Delivery::Delivered,
             Trouble::Delay { least, most } => {
                 let late = Duration::from_micros(self.rng.between(micros(least), micros(most)));
                 let due = state.last_due.map_or(sent + late, |last| last.max(sent + late));
                 state.last_due = Some(due);
-                Fate::Late(due)
+                Delivery::Late(due)
             }
             Trouble::Narrow { bytes_per_ms } => {
                 let begins = state.last_due.map_or(sent, |last| last.max(sent));
                 let due = begins + Duration::from_micros(bytes as u64 * 1_000 / bytes_per_ms);
                 state.last_due = Some(due);
-                Fate::Late(due)
+                Delivery::Late(due)
             }
         };
-        if fate != Fate::Delivered {
+        if delivery != Delivery::Delivered {
             state.touched += 1;
         }
-        fate
+        delivery
     }
 }
 
@@ -168,14 +168,20 @@ mod tests {
         let (mut rules, now) = (Rules::default(), Instant::now());
         let both = rules.impose(Trouble::Cut, Link::between(1, 2), 0, now);
         let one = rules.impose(Trouble::Cut, [AB], 0, now);
-        assert_eq!([rules.fate(AB, 100, now), rules.fate(BA, 100, now)], [Fate::Lost, Fate::Lost]);
-        assert_eq!(rules.fate(Link { from: 1, to: 3 }, 100, now), Fate::Delivered);
+        assert_eq!(
+            [rules.delivery(AB, 100, now), rules.delivery(BA, 100, now)],
+            [Delivery::Lost, Delivery::Lost]
+        );
+        assert_eq!(rules.delivery(Link { from: 1, to: 3 }, 100, now), Delivery::Delivered);
         assert_eq!(rules.touched(both), BTreeMap::from([(AB, 1), (BA, 1)]));
         assert_eq!(rules.touched(one), BTreeMap::from([(AB, 1)]), "both have touched it");
         rules.lift(both);
-        assert_eq!([rules.fate(AB, 100, now), rules.fate(BA, 100, now)], [Fate::Lost, Fate::Delivered]);
+        assert_eq!(
+            [rules.delivery(AB, 100, now), rules.delivery(BA, 100, now)],
+            [Delivery::Lost, Delivery::Delivered]
+        );
         rules.lift(one);
-        assert_eq!(rules.fate(AB, 100, now), Fate::Delivered);
+        assert_eq!(rules.delivery(AB, 100, now), Delivery::Delivered);
         assert_eq!((rules.delivered(AB), rules.delivered(BA)), (1, 1));
     }
 
@@ -183,8 +189,9 @@ mod tests {
     fn a_flapping_link_is_down_first_and_then_up() {
         let (mut rules, now) = (Rules::default(), Instant::now());
         rules.impose(Trouble::Flap(100 * MS), [AB], 0, now);
-        let fates = [0, 99, 100, 199, 200, 300].map(|ms| rules.fate(AB, 100, now + ms * MS) == Fate::Lost);
-        assert_eq!(fates, [true, true, false, false, true, false]);
+        let lost =
+            [0, 99, 100, 199, 200, 300].map(|ms| rules.delivery(AB, 100, now + ms * MS) == Delivery::Lost);
+        assert_eq!(lost, [true, true, false, false, true, false]);
     }
 
     #[test]
@@ -192,7 +199,7 @@ mod tests {
         let draw = |seed| {
             let (mut rules, now) = (Rules::default(), Instant::now());
             rules.impose(Trouble::Lose { percent: 30 }, [AB], seed, now);
-            (0..10_000).map(|_| rules.fate(AB, 100, now) == Fate::Lost).collect::<Vec<_>>()
+            (0..10_000).map(|_| rules.delivery(AB, 100, now) == Delivery::Lost).collect::<Vec<_>>()
         };
         let lost = draw(1).into_iter().filter(|lost| *lost).count();
         assert!((2_800..3_200).contains(&lost), "{lost} of 10,000");
@@ -206,13 +213,13 @@ mod tests {
         rules.impose(Trouble::Delay { least: 20 * MS, most: 50 * MS }, [AB], 7, now);
         let mut last = now;
         for sent in (0..100).map(|ms| now + ms * MS) {
-            let Fate::Late(due) = rules.fate(AB, 100, sent) else { panic!("not late") };
+            let Delivery::Late(due) = rules.delivery(AB, 100, sent) else { panic!("not late") };
             assert!(due >= sent + 20 * MS && due >= last && due <= sent + 50 * MS, "{:?}", due - sent);
             last = due;
         }
         rules.impose(Trouble::Delay { least: 100 * MS, most: 101 * MS }, [AB], 7, now);
         let sent = now + 1_000 * MS;
-        let Fate::Late(due) = rules.fate(AB, 100, sent) else { panic!("not late") };
+        let Delivery::Late(due) = rules.delivery(AB, 100, sent) else { panic!("not late") };
         assert!(due >= sent + 120 * MS, "{:?}", due - sent);
     }
 
@@ -220,7 +227,7 @@ mod tests {
     fn a_narrow_link_takes_one_packet_after_the_other() {
         let (mut rules, now) = (Rules::default(), Instant::now());
         rules.impose(Trouble::Narrow { bytes_per_ms: 10 }, [AB], 0, now);
-        let due = [(100, 0), (50, 1), (100, 40)].map(|(bytes, ms)| rules.fate(AB, bytes, now + ms * MS));
-        assert_eq!(due, [10, 15, 50].map(|ms| Fate::Late(now + ms * MS)));
+        let due = [(100, 0), (50, 1), (100, 40)].map(|(bytes, ms)| rules.delivery(AB, bytes, now + ms * MS));
+        assert_eq!(due, [10, 15, 50].map(|ms| Delivery::Late(now + ms * MS)));
     }
 }

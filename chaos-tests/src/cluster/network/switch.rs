@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::rules::{Fate, Link, Rules};
+use super::rules::{Delivery, Link, Rules};
 
 /// Larger than any packet. A read returns one whole packet.
 const PACKET_MAX: usize = 16 * 1024;
@@ -133,11 +133,12 @@ impl Exchange {
         let Some(at) = destination(packet, self.network) else { return Ok(()) };
         let Some((to, _)) = self.stations.get(&at) else { return Ok(()) };
         let (link, now) = (Link { from, to: *to }, Instant::now());
-        let fate = self.rules.lock().unwrap_or_else(PoisonError::into_inner).fate(link, packet.len(), now);
-        match fate {
-            Fate::Lost => Ok(()),
-            Fate::Delivered => self.deliver(at, packet),
-            Fate::Late(due) => {
+        let delivery =
+            self.rules.lock().unwrap_or_else(PoisonError::into_inner).delivery(link, packet.len(), now);
+        match delivery {
+            Delivery::Lost => Ok(()),
+            Delivery::Delivered => self.deliver(at, packet),
+            Delivery::Late(due) => {
                 self.received += 1;
                 if self.late.len() < LATE_MAX {
                     let late = Late { due, number: self.received, to: at, packet: packet.to_vec() };

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use muster_runtime::{BODY_LIMIT_BYTES, Failure, Request, read_body};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
 
 use crate::{MID_REQUEST_STATUS, query_number, query_text};
 
-/// The collector's `host:port`.
+/// The collector's `host:port`, or the path of its Unix socket.
 const COLLECTOR_VARIABLE: &str = "COLLECTOR";
 const WORK_MS_MAX: u64 = 3_600_000;
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -47,7 +47,13 @@ async fn answer(collector: String, request: Request) -> Result<String, Failure> 
 }
 
 async fn note(collector: &str, token: &str) -> std::io::Result<()> {
-    let mut stream = TcpStream::connect(collector).await?;
+    match collector.starts_with('/') {
+        true => send(UnixStream::connect(collector).await?, token).await,
+        false => send(TcpStream::connect(collector).await?, token).await,
+    }
+}
+
+async fn send(mut stream: impl AsyncRead + AsyncWrite + Unpin, token: &str) -> std::io::Result<()> {
     stream.write_all(format!("{token}\n").as_bytes()).await?;
     // The collector acknowledges with one byte.
     stream.read_u8().await.map(drop)
