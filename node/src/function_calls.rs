@@ -21,7 +21,7 @@ use crate::listeners::listen;
 /// Connections of all instances of this host.
 const CONNECTIONS_MAX: usize = 1_000;
 
-/// The addresses at which this host's instances invoke functions. A clone is a handle to the same.
+/// The addresses at which this host's instances invoke functions. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct FunctionCalls(Arc<Inner>);
 

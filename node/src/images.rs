@@ -40,7 +40,7 @@ const LOG_EVERY: Duration = Duration::from_secs(5);
 const DOCKER_LIMIT: Duration = Duration::from_secs(3);
 const REGISTRY_LIMIT: Duration = Duration::from_secs(10);
 
-/// A clone is a handle to the same.
+/// Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Images {
     consensus: Consensus,

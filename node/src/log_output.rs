@@ -23,7 +23,7 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// The pause before a write to a full non-blocking output is repeated.
 const FULL_PAUSE: Duration = Duration::from_millis(10);
 
-/// The writer for `tracing_subscriber`. A clone is a handle to the same.
+/// The writer for `tracing_subscriber`. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct LogOutput(Arc<Shared>);
 

@@ -42,7 +42,7 @@ struct Batch {
 
 type SumKey = (AccountName, FunctionName, InstanceId, Hour);
 
-/// Receives usage from the gateway. A clone is a handle to the same.
+/// Receives usage from the gateway. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Meter(Arc<Inner>);
 
@@ -76,7 +76,7 @@ impl Meter {
         incarnation: Incarnation,
         journal: Journal,
         consensus: Consensus,
-        vital: &CriticalTasks,
+        critical_tasks: &CriticalTasks,
     ) -> Self {
         let meter = Meter(Arc::new(Inner {
             consensus: consensus.clone(),
@@ -92,8 +92,8 @@ impl Meter {
             next_batch: 1,
             journaled_through: 0,
         };
-        vital.spawn(flusher.run());
-        vital.spawn(ship(meter.clone(), node, journal, consensus));
+        critical_tasks.spawn(flusher.run());
+        critical_tasks.spawn(ship(meter.clone(), node, journal, consensus));
         meter
     }
 

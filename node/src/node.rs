@@ -116,7 +116,7 @@ impl Node {
         let gateway = Arc::clone(&services.gateway);
         let app = services.app(stop_public.clone());
         let serving = serve_public(public_listener, public_tls, gateway, app, limits, stop_public.clone());
-        public.spawn(services.vital.clone().watch(serving));
+        public.spawn(services.critical_tasks.clone().watch(serving));
         tracing::info!(node = %id, %incarnation, address = %public_address, "listening");
         Ok(Node { store, services, incarnation, public_address, stop_public, public })
     }

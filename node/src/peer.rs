@@ -39,7 +39,7 @@ const ENROLLMENT_WAIT: Duration = Duration::from_secs(5);
 /// Serves the listener for other nodes.
 #[derive(Debug)]
 pub(crate) struct PeerService {
-    parts: Services,
+    services: Services,
     /// The validity of certificates for joining nodes.
     certificate_lasts: Duration,
     log_limiter: LogLimiter,
@@ -52,9 +52,9 @@ fn is_permitted(state: &ClusterState, node: NodeId) -> bool {
 }
 
 impl PeerService {
-    pub(crate) fn new(parts: Services, certificate_lasts: Duration) -> Self {
+    pub(crate) fn new(services: Services, certificate_lasts: Duration) -> Self {
         let enrollments = Semaphore::new(ENROLLMENTS_MAX);
-        PeerService { parts, certificate_lasts, log_limiter: LogLimiter::default(), enrollments }
+        PeerService { services, certificate_lasts, log_limiter: LogLimiter::default(), enrollments }
     }
 
     pub(crate) fn log_limiter(&self) -> LogLimiter {
@@ -76,12 +76,12 @@ impl PeerService {
         // A removed node may connect and ask whether it was removed.
         let asks_whether_removed =
             [GREETING_PATH, muster_consensus::REMOVAL_CHECK_PATH].contains(&path.as_str());
-        if !asks_whether_removed && !self.parts.consensus.with_state(|state| is_permitted(state, node)) {
+        if !asks_whether_removed && !self.services.consensus.with_state(|state| is_permitted(state, node)) {
             let reason = "the node was removed from the cluster";
             return self.refuse(caller, &path, StatusCode::FORBIDDEN, reason);
         }
         if path.starts_with(GATEWAY_PREFIX) {
-            return self.parts.gateway.handle_peer(request, caller).await;
+            return self.services.gateway.handle_peer(request, caller).await;
         }
         // Boxed, so that invocations do not copy its large future.
         Box::pin(self.answer(node, caller, path, request)).await
@@ -111,7 +111,7 @@ impl PeerService {
             Ok(body) => body,
             Err(refusal) => return refusal,
         };
-        let Some(answer) = self.parts.answer_peer(node, &path, &body).await else {
+        let Some(answer) = self.services.answer_peer(node, &path, &body).await else {
             return plain(StatusCode::NOT_FOUND, "there is no such peer request");
         };
         match answer {
@@ -149,7 +149,7 @@ impl PeerService {
             return plain(StatusCode::SERVICE_UNAVAILABLE, "too many nodes ask to join; ask again");
         };
         let (lasts, remote) = (self.certificate_lasts, caller.address);
-        match join::answer(&self.parts, lasts, &body, remote, &self.log_limiter).await {
+        match join::answer(&self.services, lasts, &body, remote, &self.log_limiter).await {
             Ok(bytes) => Response::new(Body::from(bytes)),
             Err(problem) => plain(StatusCode::BAD_REQUEST, &problem),
         }
@@ -157,7 +157,7 @@ impl PeerService {
 
     /// Sends the key for secrets to a member that lacks it.
     async fn secrets_key(&self, request: Request<Incoming>) -> Response<Body> {
-        match read(request, secrets::MESSAGE_MAX).await.map(|id| self.parts.secrets.answer(&id)) {
+        match read(request, secrets::MESSAGE_MAX).await.map(|id| self.services.secrets.answer(&id)) {
             Ok(Some(key)) => Response::new(Body::from(key)),
             Ok(None) => plain(StatusCode::NOT_FOUND, "this node does not have the key"),
             Err(refusal) => refusal,
@@ -171,8 +171,8 @@ impl PeerService {
             Err(refusal) => return refusal,
         };
         let answered = match reads {
-            true => self.parts.packages.answer_read(&body).await,
-            false => self.parts.packages.answer_copy(caller, &body).await.map(Some),
+            true => self.services.packages.answer_read(&body).await,
+            false => self.services.packages.answer_copy(caller, &body).await.map(Some),
         };
         match answered {
             Ok(Some(bytes)) => self.stream(caller, bytes),
@@ -187,7 +187,7 @@ impl PeerService {
             Ok(body) => body,
             Err(refusal) => return refusal,
         };
-        match self.parts.calls.contents.answer(path, body).await {
+        match self.services.calls.contents.answer(path, body).await {
             Ok(Some(bytes)) => Response::new(Body::from(bytes)),
             Ok(None) => plain(StatusCode::NOT_FOUND, "the file is not here"),
             Err(problem) => plain(StatusCode::SERVICE_UNAVAILABLE, &problem),
@@ -200,7 +200,7 @@ impl PeerService {
             Ok(body) => body,
             Err(refusal) => return refusal,
         };
-        match self.parts.logs.answer_peer(&body, self.parts.stop.clone()).await {
+        match self.services.logs.answer_peer(&body, self.services.stop.clone()).await {
             Ok(lines) => self.stream(caller, lines),
             Err(problem) => plain(StatusCode::SERVICE_UNAVAILABLE, &problem),
         }
@@ -208,7 +208,7 @@ impl PeerService {
 
     /// A response that may take long. It ends when the node that reads it is removed.
     fn stream(&self, reader: NodeId, body: axum::body::Body) -> Response<Body> {
-        let consensus = self.parts.consensus.clone();
+        let consensus = self.services.consensus.clone();
         let is_member = move || consensus.with_state(|state| is_permitted(state, reader));
         Response::new(Body::stream(while_allowed(body, is_member)))
     }

@@ -37,7 +37,7 @@ const REFUSED_FOR: Duration = Duration::from_millis(20);
 /// Without calls for this long, a subject is forgotten.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// A clone is a handle to the same.
+/// Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Quotas(Arc<Inner>);
 

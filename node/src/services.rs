@@ -83,7 +83,7 @@ impl std::fmt::Debug for Dependencies {
     }
 }
 
-/// The running services. A clone is a handle to the same.
+/// The running services. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Services {
     dashboard: muster_dashboard::Settings,
@@ -109,7 +109,7 @@ pub struct Services {
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
     /// Watches the tasks without which the node cannot work.
-    pub(crate) vital: CriticalTasks,
+    pub(crate) critical_tasks: CriticalTasks,
 }
 
 impl Services {
@@ -133,8 +133,8 @@ impl Services {
         let consensus = Consensus::start(identity, &config.raft, &store, Arc::clone(&transport));
         let consensus = consensus.await.context("cannot start consensus")?;
         let cluster = store.identity().cluster;
-        let vital = CriticalTasks::default();
-        let meter = Meter::spawn(node, incarnation, store.journal(), consensus.clone(), &vital);
+        let critical_tasks = CriticalTasks::default();
+        let meter = Meter::spawn(node, incarnation, store.journal(), consensus.clone(), &critical_tasks);
         let gateway_config =
             muster_gateway::Config { node, is_https: config.is_https(), ..config.gateway.clone() };
         let dashboard = muster_dashboard::Settings {
@@ -183,10 +183,10 @@ impl Services {
             has_begun: Arc::new(AtomicBool::new(config.bootstrap.is_none())),
             stop,
             tasks,
-            vital,
+            critical_tasks,
         };
         export_traces(&config.telemetry, &services)?;
-        services.vital.spawn(services.gateway.recheck_queues());
+        services.critical_tasks.spawn(services.gateway.recheck_queues());
         services.spawn_critical(services.controller.clone().run(services.stop.clone()));
         services.spawn_endless(quotas.run(services.meter.clone()));
         services.spawn_critical(services.packages.clone().keep(services.stop.clone()));
@@ -203,7 +203,7 @@ impl Services {
 
     /// Spawns a task that runs until the node stops. The node ends if the task panics.
     pub(crate) fn spawn_critical(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.vital.clone().watch(task));
+        self.tasks.spawn(self.critical_tasks.clone().watch(task));
     }
 
     /// Spawns endless work, which is cancelled when the node stops. The node ends if the work panics.
@@ -277,7 +277,7 @@ impl Services {
     pub async fn failed(&self) -> String {
         tokio::select! {
             reason = self.consensus.stopped() => format!("consensus has stopped: {reason}"),
-            () = self.vital.panicked() => "a task of the node panicked: see the log".to_owned(),
+            () = self.critical_tasks.panicked() => "a task of the node panicked: see the log".to_owned(),
         }
     }
 }

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 const DEADLINE: Duration = Duration::from_secs(30);
 const VERIFIER: &str = "a-secret-of-the-command-line-that-the-browser-never-sees";
 
-/// An identity provider. A clone is a handle to the same.
+/// An identity provider. Clones share the same state.
 #[derive(Clone)]
 struct Provider {
     issuer: String,

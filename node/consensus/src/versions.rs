@@ -25,7 +25,7 @@ use crate::types::TypeConfig;
 
 /// For one member to answer.
 const ASK_LIMIT: Duration = Duration::from_millis(500);
-/// What a leader has told is of no use after this: it asks more often.
+/// A leader's report expires after this time. The leader polls more often than that.
 const TOLD_HOLDS: Duration = Duration::from_secs(10);
 
 /// What every member has said of itself; `None` of those that said nothing.
@@ -44,14 +44,14 @@ impl Notice {
     }
 }
 
-/// What this node supports and what it knows of the others. A clone is a handle to the same.
+/// What this node supports and what it knows of the others. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Versions(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     own: Support,
-    /// By whoever led at last, and when.
+    /// The members' supported versions as last reported by a leader, and when that report arrived.
     told: ArcSwapOption<(Instant, Said)>,
     /// Set once this node has heard of a version that it does not support.
     ended: watch::Sender<Option<Unsupported>>,
@@ -152,12 +152,12 @@ impl Consensus {
         self.versions.range()
     }
 
-    /// What the members have said of themselves, as the leader told it at last; empty where none did lately.
+    /// The members' supported versions as last reported by the leader; empty if there is no recent report.
     pub fn members_support(&self) -> Said {
         self.versions.told()
     }
 
-    /// What stands in the way of the next version, by what the leader told.
+    /// What blocks the next version, according to the leader's last report.
     pub fn next_version(&self) -> Step {
         version::next(self.version(), &self.members_support())
     }

@@ -54,7 +54,7 @@ const SOON_S: u64 = 1;
 impl Gateway {
     /// Answers a request of the public listener whose path starts with `/function/`.
     ///
-    /// The future is boxed, so that it is compiled with the optimizations of this crate.
+    /// The future is boxed, so that it is compiled once, in this crate.
     #[inline(never)]
     pub fn handle(
         self: &Arc<Self>,

@@ -17,9 +17,9 @@ use crate::instance::Instance;
 use crate::metering::{AttemptMeter, Outcome, Recording};
 use crate::request_body::RequestBody;
 
-/// What is read of an answer that nobody wants any more. If there is more, the connection is closed.
+/// How much of an abandoned response is drained. If there is more, the connection is closed.
 const UNWANTED_MAX_BYTES: u64 = 64 * 1024;
-/// How long a function may take to end an answer that nobody reads any more. It notices at the latest when the connection
+/// How long a function may take to finish an abandoned response. It notices at the latest when the connection
 /// is closed.
 const UNWANTED_MAX: Duration = Duration::from_secs(1);
 
@@ -71,7 +71,7 @@ impl InstanceCall {
         };
         runtime.spawn(async move {
             let finishing = async {
-                // Otherwise the function would wait for the rest of the request, or work for nobody.
+                // Otherwise the function would wait for the rest of the request, or do work that is discarded.
                 if !unfinished.is_request_complete() || instance.ends_with_connection {
                     unfinished.end_request().await.map_err(muster_http1::Error::Write)?;
                 }

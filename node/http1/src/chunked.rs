@@ -56,7 +56,7 @@ impl Chunked {
         matches!(self.state, State::End) && self.trailers.is_none()
     }
 
-    /// Reads what stands between the data, as far as it is there.
+    /// Parses the chunk framing received so far.
     fn read_framing(&mut self, input: &mut BytesMut) -> Result<(), Error> {
         loop {
             self.state = match self.state {

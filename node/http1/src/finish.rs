@@ -48,7 +48,7 @@ pub struct Outcome<S> {
 
 #[derive(Debug)]
 pub enum End<S> {
-    /// The answer is complete. The connection is there if it can carry another request.
+    /// The answer is complete. Contains the connection if it can carry another request.
     Complete(Option<Connection<S>>),
     /// The answer broke off or is not valid.
     Failed,

@@ -1,4 +1,4 @@
-//! The answer on its way from the socket.
+//! Reads the response from the socket.
 
 use std::task::{Context, Poll, ready};
 

@@ -1,4 +1,4 @@
-//! The request on its way to the socket: the head, then the body as it comes.
+//! Writes the request to the socket: the head, then the body as it comes.
 
 use std::io::{self, IoSlice, Write};
 use std::ops::Range;

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const KEYS_MAX: usize = 256;
 const OTHERS: Key = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), None, "");
 
-/// Decides which refusals are logged. A clone is a handle to the same.
+/// Decides which refusals are logged. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct LogLimiter(Arc<Mutex<HashMap<Key, Line>>>);
 

@@ -21,7 +21,7 @@ use crate::{CONTROL, ENDED, Ended, OUTPUTS, Request, receive, sys};
 const CAP_KILL: u32 = 1 << 5;
 /// All processes of the namespace but this one.
 const ALL: Pid = Pid::from_raw(-1);
-/// How often it looks whether the node's data was deleted. Then nobody would ever stop the sandbox.
+/// How often to check whether the node's data was deleted, in which case no node would ever stop the sandbox.
 const CHECK_EVERY_MS: u16 = 5_000;
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 /// Listening sockets come first in the kernel's tables.

@@ -73,6 +73,11 @@ fn filters(architecture: TargetArch) -> anyhow::Result<[BpfProgram; 2]> {
         json!({ "syscall": "socket", "args": other_protocol }),
         json!({ "syscall": "socketpair", "args": [argument(0, json!("ne"), libc::AF_UNIX)] }),
     ]);
+    // With the protocol 0, these types select SCTP and DCCP. The higher bits are flags.
+    refused.extend([libc::SOCK_SEQPACKET, libc::SOCK_DCCP].map(|kind| {
+        let args = [argument(0, json!("ne"), libc::AF_UNIX), argument(1, json!({ "masked_eq": 0xf }), kind)];
+        json!({ "syscall": "socket", "args": args })
+    }));
     let both = json!({
         "first": { "match_action": "allow", "mismatch_action": { "errno": libc::ENOSYS }, "filter": allowed },
         "second": { "match_action": { "errno": libc::EPERM }, "mismatch_action": "allow", "filter": refused },

@@ -1,4 +1,4 @@
-//! Observes an instance while it starts, so that those who wait for it learn what keeps it from being ready.
+//! Observes an instance while it starts, so that waiting clients learn why it is not ready.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

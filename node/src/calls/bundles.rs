@@ -11,7 +11,7 @@ pub(super) const CONTENT_MAX: usize = 32 << 10;
 /// To read one content, the whole file is read.
 const FILE_MAX: usize = 256 << 10;
 
-/// A clone is a handle to the same. `T` is what is known about a stored file.
+/// Clones share the same state. `T` is what is known about a stored file.
 #[derive(Clone, Debug)]
 pub(super) struct Bundles<T> {
     /// Takes new contents.

@@ -29,7 +29,7 @@ const REMOVE_EVERY: Duration = Duration::from_secs(30);
 /// The pause before a new node asks for missing files again.
 const COPY_PAUSE: Duration = Duration::from_secs(5);
 
-/// A clone is a handle to the same.
+/// Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Contents {
     consensus: Consensus,

@@ -39,7 +39,7 @@ pub(crate) enum ReadError<E> {
     Body(E),
 }
 
-/// Permits of which each account has the same number. A clone is a handle to the same.
+/// Permits of which each account has the same number. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct PerAccount {
     permits: usize,

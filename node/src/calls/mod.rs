@@ -120,7 +120,7 @@ pub(crate) struct Draft {
     pub(crate) callback: Option<String>,
 }
 
-/// A clone is a handle to the same.
+/// Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Calls {
     own: Worker,

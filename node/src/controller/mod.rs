@@ -39,7 +39,7 @@ const QUORUM_AGE_MAX: Duration = Duration::from_secs(1);
 /// The pause between plans while an instance is stopped to make room for another. The function may have none meanwhile.
 const PLAN_SOON: Duration = Duration::from_millis(50);
 
-/// A clone is a handle to the same.
+/// Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Controller(Arc<Inner>);
 

@@ -72,7 +72,7 @@ pub(crate) use problem::ApiError;
 pub(crate) use time::time;
 pub(crate) use usage::row as usage_row;
 
-/// What handlers need. A clone is a handle to the same.
+/// What handlers need. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct App(Arc<Handles>);
 

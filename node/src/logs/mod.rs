@@ -44,7 +44,7 @@ const OPEN_LIMIT: Duration = Duration::from_secs(5);
 /// The most records that are sent in one chunk.
 const CHUNK_RECORDS: usize = 64;
 
-/// A clone is a handle to the same.
+/// Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Logs {
     node: NodeId,

@@ -41,7 +41,7 @@ pub(crate) enum IdentityError {
     Unavailable(String),
 }
 
-/// The identity providers of this node. A clone is a handle to the same.
+/// The identity providers of this node. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Identities(Arc<Inner>);
 

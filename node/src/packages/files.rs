@@ -19,7 +19,7 @@ const PARTIAL: &str = ".partial";
 /// An empty file that says that a new node has got the files of others.
 const COPIED: &str = "copied";
 
-/// A clone is a handle to the same.
+/// Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Files(Arc<Inner>);
 

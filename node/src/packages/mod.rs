@@ -41,7 +41,7 @@ const UPLOADS_MAX: usize = 16;
 /// The most uploads of one account at the same time.
 const UPLOADS_PER_ACCOUNT_MAX: usize = 4;
 
-/// A clone is a handle to the same.
+/// Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Packages {
     node: NodeId,

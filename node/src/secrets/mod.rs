@@ -34,7 +34,7 @@ const ASK_LIMIT: Duration = Duration::from_secs(2);
 /// How often a node checks whether it has the cluster's key.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// The secrets of the cluster's accounts, and this node's keys for them. A clone is a handle to the same.
+/// The secrets of the cluster's accounts, and this node's keys for them. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Secrets(Arc<Inner>);
 

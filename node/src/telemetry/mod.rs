@@ -18,7 +18,7 @@ pub(crate) use self::config::TelemetryConfig;
 pub(crate) use self::output::forward_output;
 pub(crate) use self::spans::export_traces;
 
-/// Counts what was not delivered. A clone is a handle to the same.
+/// Counts what was not delivered. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Telemetry {
     pub(crate) dropped_traces: Arc<AtomicU64>,

@@ -22,7 +22,7 @@ use crate::{Authority, Validity};
 /// Key and certificates are in one file, so that after a crash they always belong together.
 const FILE: &str = "node.pem";
 
-/// A node's private key. A clone is a handle to the same.
+/// A node's private key. Clones share the same state.
 #[derive(Clone)]
 pub struct NodeKey(Arc<KeyPair>);
 

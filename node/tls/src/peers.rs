@@ -19,7 +19,7 @@ use crate::credentials::Credentials;
 use crate::error::Error;
 use crate::name::Fingerprint;
 
-/// Makes and accepts connections between the nodes of one cluster. A clone is a handle to the same.
+/// Makes and accepts connections between the nodes of one cluster. Clones share the same state.
 ///
 /// **Invariant.** [`connect`](Self::connect) returns a connection to the given node and no other, and
 /// [`accept`](Self::accept) returns the node at the other end. Each node has proved that it has the key of a certificate

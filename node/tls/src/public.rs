@@ -21,7 +21,7 @@ use tokio_rustls::{TlsAcceptor, server};
 
 use crate::error::Error;
 
-/// Accepts connections of clients with TLS 1.3 or 1.2. A clone is a handle to the same.
+/// Accepts connections of clients with TLS 1.3 or 1.2. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct PublicTls(Arc<Inner>);
 

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Connects to servers whose certificates the host's system trusts. A clone is a handle to the same.
+/// Connects to servers whose certificates the host's system trusts. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct WebTls(Arc<OnceLock<TlsConnector>>);
 

@@ -94,7 +94,7 @@ impl ScheduleState {
     }
 }
 
-/// A due time that has passed, or the time of a run that somebody asked for.
+/// A due time that has passed, or the time of a manual run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     pub due: Timestamp,
@@ -168,7 +168,7 @@ impl Schedules {
         }
     }
 
-    /// Remembers a run that somebody asked for.
+    /// Remembers a manual run.
     pub(crate) fn add_run(&mut self, key: &ScheduleKey, run: Run) {
         let known = self.0.entry(key.clone()).or_insert_with(|| ScheduleState {
             rule: UNPLANNED,

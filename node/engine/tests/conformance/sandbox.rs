@@ -114,7 +114,8 @@ async fn a_function_has_no_privileges_and_sees_nothing_of_its_host() {
         // CVE-2025-31133, CVE-2025-52881: files with which the kernel runs programs, or stops.
         ("test -w /proc/sys/kernel/core_pattern -o -w /proc/sysrq-trigger || echo refused", "refused\n"),
         ("cat /proc/kcore /proc/keys /proc/timer_list 2>/dev/null | wc -c | sed s/^/=/", "=0\n"),
-        // MPTCP.
+        // SCTP and MPTCP.
+        ("perl -e 'socket(S, 2, 5, 0) or print $!, $/'", "Operation not permitted\n"),
         ("perl -e 'socket(S, 2, 1, 262) or print $!, $/'", "Operation not permitted\n"),
         // CVE-2022-0492, CVE-2022-0185: capabilities in a new user namespace.
         ("unshare --user true", "Operation not permitted\n"),

@@ -137,7 +137,7 @@ const ANSWERS: &[Row] = &[
     ("SSH-2.0-OpenSSH_9.6\r\n", "\r\n", "error", Agrees),
 ];
 
-/// Without the fate of the connection, which hyper does not tell.
+/// Omits whether the connection is reusable, which hyper does not report.
 fn content(outcome: &str) -> &str {
     outcome.trim_end_matches(" kept").trim_end_matches(" closed")
 }

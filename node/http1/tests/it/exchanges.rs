@@ -132,7 +132,7 @@ async fn a_kept_connection_carries_many_requests_until_the_server_closes_it() {
     }
     serving.await.unwrap();
     assert!(!connection.is_idle());
-    // Even a body that can be read once is there for another connection.
+    // Even a body that can be read only once is still available for another connection.
     let body = Upload::new(Full::<Bytes>::from("hello"));
     let failed = connection.send(&request, body, (), HEAD_MAX_BYTES).await.unwrap_err();
     assert!(matches!(failed.error, Error::Stale) && !failed.is_sent && failed.was_reused);

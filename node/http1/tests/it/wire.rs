@@ -147,7 +147,7 @@ pub(crate) async fn read(method: &Method, wire: Wire) -> String {
     format!("{} {}", describe(status, body), if kept { "kept" } else { "closed" })
 }
 
-/// The same by hyper, without the fate of the connection.
+/// The same with hyper, which does not report whether the connection is reusable.
 pub(crate) async fn read_by_hyper(method: &Method, wire: Wire) -> String {
     use http_body_util::BodyExt;
 

@@ -57,7 +57,7 @@ fn last_response(status: u16, reason: &str, title: &str, detail: &str) -> Vec<u8
     (head + &body).into_bytes()
 }
 
-/// Decides whether a last response is written. A clone is a handle to the same.
+/// Decides whether a last response is written. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CloseState(Arc<Flags>);
 

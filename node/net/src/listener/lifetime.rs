@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::Limits;
 use super::connection_table::{ConnectionRecord, Overdue};
 
-/// How long an idle connection is kept after a shutdown began: a request may be on its way. Connections in use close
+/// How long an idle connection is kept after a shutdown began: a request may be in flight. Connections in use close
 /// after their current request.
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(250);
 /// How long a connection without a request may take to close when it was asked to. It may have to send the rest of the
@@ -60,7 +60,6 @@ impl Lifetime<'_> {
         let mut events = FuturesUnordered::from_iter([Either::Left(must_end), Either::Right(must_close)]);
         loop {
             tokio::select! {
-                biased;
                 Some(event) = events.next() => match event {
                     Some(end) => return end,
                     None => close(serving.as_mut(), was_idle.load(Relaxed)),

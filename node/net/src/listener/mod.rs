@@ -40,7 +40,7 @@ use crate::peers::HEADERS_MAX;
 
 /// Connections of a listener, unless there are not enough file descriptors for them.
 pub const CONNECTIONS_MAX: usize = 10_000;
-/// Longer than load balancers keep their connections to a server: 60 s by default. Otherwise a request can be on its way when
+/// Longer than load balancers keep their connections to a server: 60 s by default. Otherwise a request can be in flight when
 /// the server closes the connection.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// For a response, longer than networks and clients usually pause.

@@ -39,7 +39,7 @@ struct FaultyNetwork {
     faults: Vec<Fault>,
     /// Whether the receiver supports offers.
     offers: bool,
-    /// How long a part is on its way.
+    /// The network delay of each part.
     part_delay: Duration,
     receiver: Mutex<ReceivingNode>,
 }
