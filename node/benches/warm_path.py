@@ -117,7 +117,7 @@ def instance_port(node_pid):
     return None
 
 
-def start_routes(scope, durability):
+def start_routes(scope, durability, nginx_headers=False):
     """A cluster with one instance, and the proxies before the same instance."""
     muster = Muster(scope, extra=CONFIG).start()
     spec = {
@@ -142,7 +142,7 @@ def start_routes(scope, durability):
     pid = lambda n: muster.process[n].pid
     path = f"/function/{FUNCTION}"
     return {
-        NGINX: Route(*start_nginx(scope, upstream, WORKERS)),
+        NGINX: Route(*start_nginx(scope, upstream, WORKERS, nginx_headers)),
         HAPROXY: Route(*start_haproxy(scope, upstream, WORKERS)),
         LOCAL: Route(muster.http[host], [pid(host)], path, key),
         REMOTE: Route(muster.http[remote], [pid(host), pid(remote)], path, key),
@@ -163,6 +163,7 @@ def main():
     parser.add_argument("--large-mib", type=int, default=1024, help="size of the large bodies")
     parser.add_argument("--quick", action="store_true", help="about a minute: 2 rounds of 2 s, bodies of 256 MiB")
     parser.add_argument("--durability", default="interval", choices=["interval", "acknowledged", "replicated"])
+    parser.add_argument("--nginx-headers", action="store_true", help="nginx adds headers like Muster's; HAProxy still adds none")
     arguments = parser.parse_args()
     if arguments.quick:
         arguments.rounds, arguments.seconds, arguments.large_mib = 2, 2, 256
@@ -171,7 +172,7 @@ def main():
     os.environ["TOKIO_WORKER_THREADS"] = str(WORKERS)
     run, results = report.Run("warm_path", arguments), Results()
     with Scope() as scope:
-        routes = start_routes(scope, arguments.durability)
+        routes = start_routes(scope, arguments.durability, arguments.nginx_headers)
         file = scope.dir / "large"
         with open(file, "wb") as large:
             large.truncate(arguments.large_mib * 2**20)

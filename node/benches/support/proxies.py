@@ -43,6 +43,7 @@ http {{
             proxy_pass http://function;
             proxy_http_version 1.1;
             proxy_set_header Connection "";
+            {headers}
             proxy_request_buffering off;
             proxy_buffers 16 64k;
             proxy_busy_buffers_size 128k;
@@ -50,6 +51,27 @@ http {{
         }}
     }}
 }}
+"""
+
+# Headers like those that Muster adds. The function and the client need time to read them, too.
+NGINX_HEADERS = """
+proxy_set_header forwarded 'for=$remote_addr;host="$http_host";proto=$scheme';
+proxy_set_header x-forwarded-for $proxy_add_x_forwarded_for;
+proxy_set_header x-forwarded-host $http_host;
+proxy_set_header x-forwarded-prefix /function/warm;
+proxy_set_header x-forwarded-proto $scheme;
+proxy_set_header traceparent 00-$request_id-0123456789abcdef-01;
+proxy_set_header x-call-id $request_id;
+proxy_set_header x-start-time $msec;
+proxy_set_header muster-account caller;
+proxy_set_header muster-invocation-id $request_id;
+add_header muster-node 1;
+add_header muster-instance i-0123456789abcdef;
+add_header muster-version 1;
+add_header muster-cold-start false;
+add_header muster-invocation-id $request_id;
+add_header x-call-id $request_id;
+add_header x-start-time $msec;
 """
 
 HAPROXY = """
@@ -97,9 +119,10 @@ def find(program):
     return shutil.which(program, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin")
 
 
-def start_nginx(scope, upstream, workers):
+def start_nginx(scope, upstream, workers, adds_headers):
     """Returns the address, and the ids of its processes."""
-    return start(scope, "nginx", NGINX, upstream, workers, lambda config: ["-c", config, "-p", config.parent])
+    template = NGINX.replace("{headers}", NGINX_HEADERS if adds_headers else "")
+    return start(scope, "nginx", template, upstream, workers, lambda config: ["-c", config, "-p", config.parent])
 
 
 def start_haproxy(scope, upstream, workers):
