@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
@@ -44,6 +44,22 @@ pub(crate) struct Admitted {
     pub(crate) target: Uri,
     /// Set if the request must have a valid signature.
     pub(crate) unverified: Option<Unverified>,
+    pub(crate) checked: Checked,
+}
+
+/// The state and the time at which permissions were checked. Another check with the same two has the same result.
+#[derive(Default)]
+pub(crate) struct Checked(Option<(Weak<ClusterState>, Timestamp)>);
+
+impl Checked {
+    pub(crate) fn new(state: &Arc<ClusterState>, now: Timestamp) -> Self {
+        Checked(Some((Arc::downgrade(state), now)))
+    }
+
+    pub(crate) fn is_for(&self, state: &Arc<ClusterState>, now: Timestamp) -> bool {
+        // The weak reference keeps other states from getting the same address.
+        self.0.as_ref().is_some_and(|(checked, at)| checked.as_ptr() == Arc::as_ptr(state) && *at == now)
+    }
 }
 
 /// Checks the head of a request. The key comes first, so that callers without one learn only of public functions.
@@ -137,6 +153,7 @@ pub(crate) fn admit(
         alias,
         spec: Arc::clone(&called.version.spec),
         target: Uri::from(target),
+        checked: Checked::default(),
     })
 }
 
@@ -308,7 +325,7 @@ pub(crate) fn called_name(path_and_query: &str) -> &str {
 /// What a path calls: the name of a function, perhaps with a version or alias, such as `alpha:live`.
 pub(crate) fn called(path_and_query: &str) -> &str {
     let rest = path_and_query.strip_prefix(PREFIX).unwrap_or_default();
-    rest.split(['/', '?']).next().unwrap_or_default()
+    rest.bytes().position(|byte| matches!(byte, b'/' | b'?')).map_or(rest, |end| &rest[..end])
 }
 
 /// Splits off the version or alias. Some clients encode the colon, and faas-cli appends a namespace.

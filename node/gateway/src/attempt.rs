@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Uri};
+use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
 use tokio::time::Instant;
 
@@ -29,6 +30,8 @@ pub(crate) struct Message<'a> {
     pub(crate) target: Uri,
     /// Filtered by [`headers::strip_from_client`](crate::headers::strip_from_client).
     pub(crate) headers: &'a HeaderMap,
+    /// The headers that the entry node adds.
+    pub(crate) lines: Option<&'a HeaderLines>,
     pub(crate) body: RequestBody,
     /// Whether the client can read trailers.
     pub(crate) accepts_trailers: bool,

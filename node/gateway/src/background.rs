@@ -16,16 +16,15 @@ use muster_core::ids::AccountName;
 use muster_net::{Body, ClientConnection};
 use tokio::time::{Instant, sleep};
 
-use crate::admit::{called, no_key};
+use crate::admit::no_key;
 use crate::anonymous::{Permit, UnverifiedMemory};
-use crate::entry::{admit_fresh, invoke_in_background, too_many_connections};
+use crate::entry::{admit_fresh, headers_for_function, invoke_in_background, too_many_connections};
 use crate::error::InvocationError;
-use crate::forwarded::{Arrival, client_address};
+use crate::forwarded::client_address;
 use crate::gateway::Gateway;
 use crate::metrics::InvocationTimer;
 use crate::pool::Pool;
 use crate::webhook::Unverified;
-use crate::{headers, trace_context};
 
 /// How long a call in the background lets callers go first who wait for the same function.
 const YIELD_MAX: Duration = Duration::from_secs(10);
@@ -123,23 +122,10 @@ impl Gateway {
             // Otherwise strangers could fill the disks.
             (None, None) => return Err(refused(no_key(&head.headers))),
         };
-        let mut headers = std::mem::take(&mut head.headers);
-        headers::strip_from_client(&mut headers);
+        let (mut headers, lines, _) = headers_for_function(self, &mut head, remote.ip(), invocation);
+        lines.copy_to(&mut headers);
         // The body is sent in one piece.
         headers.remove(CONTENT_LENGTH);
-        let is_https = self.config.is_https;
-        let called = called(head.uri.path());
-        let arrival = Arrival {
-            peer: remote.ip(),
-            is_https,
-            uri: &head.uri,
-            called,
-            route: head.extensions.get(),
-            proxies,
-        };
-        arrival.describe(&mut headers);
-        trace_context::start_if_missing(&mut headers, invocation);
-        headers::stamp(&mut headers, invocation);
         let request = BackgroundRequest {
             account: admitted.account,
             callee: admitted.callee,

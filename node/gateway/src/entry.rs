@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{CONNECTION, EXPECT, HeaderValue};
+use http::header::{CONNECTION, EXPECT, HeaderValue, LOCATION};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, Uri, Version};
 use http_body_util::BodyExt;
@@ -16,11 +16,12 @@ use muster_api::InvocationState;
 use muster_core::functions::{Callee, Spec};
 use muster_core::ids::{AccountName, AliasName, NodeId};
 use muster_core::{ClusterState, mutant};
+use muster_http1::HeaderLines;
 use muster_net::{Body, Caller, ClientConnection, linger};
 use tokio::time::{Instant, timeout_at};
 
 use crate::admit::{
-    Admitted, admit, called, crash_loop, manages, other_version, permitted, permitted_function,
+    Admitted, Checked, admit, called, crash_loop, manages, other_version, permitted, permitted_function,
     still_admitted,
 };
 use crate::anonymous::Held;
@@ -33,7 +34,8 @@ use crate::error::{ErrorKind, InvocationError};
 use crate::forward::{AVOID_FOR, forward};
 use crate::forwarded::{Arrival, add_prefix_to_location, client_address};
 use crate::gateway::Gateway;
-use crate::headers;
+use crate::header_value;
+use crate::headers::{self, Stamp};
 use crate::metering::Billing;
 use crate::metrics::InvocationTimer;
 use crate::pool::{Pool, Slot, SlotGuard};
@@ -86,7 +88,8 @@ impl Gateway {
             return answer;
         }
         let mut timer = InvocationTimer::start(&self.metrics);
-        let invocation = &*self.ids.next();
+        let id = self.ids.next();
+        let invocation = id.as_str();
         let expects_continue = head.headers.contains_key(EXPECT);
         let is_http1 = head.version < Version::HTTP_2;
         let served = invoke(self, invocation, &mut head, &mut unread, remote, client, &mut timer).await;
@@ -170,7 +173,7 @@ async fn invoke(
     let proxies = &gateway.config.trusted_proxies;
     let address = client_address(&head.headers, remote.ip(), proxies);
     let admitted = admit_fresh(gateway, head, Some(address)).await;
-    let Admitted { key, account, callee, alias, spec, target, unverified } =
+    let Admitted { key, account, callee, alias, spec, target, unverified, checked } =
         admitted.inspect_err(|error| {
             let function = permitted_function(&gateway.control.state(), head, error.kind);
             timer.pool = function.map(|function| gateway.instances.pool(&function.into()));
@@ -207,23 +210,12 @@ async fn invoke(
     if let Some(reserving) = gateway.control.reserve(&account, &callee.function) {
         held.limited = Some(reserving.await.map_err(|why| not_reserved(why, key.is_none()))?);
     }
-    let mut headers = std::mem::take(&mut head.headers);
-    let accepts_trailers = headers::accept_trailers(&headers);
-    headers::strip_from_client(&mut headers);
-    let is_https = gateway.config.is_https;
-    let called = called(head.uri.path());
-    let arrival = Arrival {
-        peer: remote.ip(),
-        is_https,
-        uri: &head.uri,
-        called,
-        route: head.extensions.get(),
-        proxies,
-    };
-    arrival.describe(&mut headers);
-    trace_context::start_if_missing(&mut headers, invocation);
-    headers::stamp(&mut headers, invocation);
-    timer.recording = gateway.record(&mut headers, invocation, &callee, timer.arrived);
+    let accepts_trailers = headers::accept_trailers(&head.headers);
+    let (mut headers, mut lines, stamp) = headers_for_function(gateway, head, remote.ip(), invocation);
+    if gateway.tracer.get().is_some() {
+        std::mem::take(&mut lines).copy_to(&mut headers);
+        timer.recording = gateway.record(&mut headers, invocation, &callee, timer.arrived);
+    }
     let payload = match verified {
         Some(payload) => payload,
         None => receive(gateway, unread, deadline, client.clone()).await?,
@@ -243,6 +235,8 @@ async fn invoke(
         method: head.method.clone(),
         target,
         headers,
+        lines,
+        checked,
         payload,
         client,
         is_background: false,
@@ -265,9 +259,35 @@ async fn invoke(
             error.reason.is_some() && manages(&gateway.control.state(), caller, &invocation.callee.function);
         error.disclosed(may_read)
     })?;
-    add_prefix_to_location(response.headers_mut(), &invocation.headers);
-    headers::repeat_stamp(response.headers_mut(), &invocation.headers);
+    if response.headers().contains_key(LOCATION) {
+        invocation.lines.copy_to(&mut invocation.headers);
+        add_prefix_to_location(response.headers_mut(), &invocation.headers);
+    }
+    stamp.repeat(response.headers_mut());
     Ok((response, held))
+}
+
+/// Takes the client's headers that the function may get, and makes those that this node adds.
+pub(crate) fn headers_for_function(
+    gateway: &Gateway,
+    head: &mut Parts,
+    peer: IpAddr,
+    invocation: &str,
+) -> (HeaderMap, HeaderLines, Stamp) {
+    let (mut headers, mut lines) = (std::mem::take(&mut head.headers), header_value::lines());
+    headers::strip_from_client(&mut headers);
+    let arrival = Arrival {
+        peer,
+        is_https: gateway.config.is_https,
+        uri: &head.uri,
+        called: called(head.uri.path()),
+        route: head.extensions.get(),
+        proxies: &gateway.config.trusted_proxies,
+    };
+    arrival.describe(&mut headers, &mut lines);
+    trace_context::start_if_missing(&mut headers, &mut lines, invocation);
+    let stamp = Stamp::new(&headers, &mut lines, invocation);
+    (headers, lines, stamp)
 }
 
 /// `is_anonymous`: the caller learns nothing about the owner's limits.
@@ -309,8 +329,11 @@ pub(crate) async fn admit_fresh(
         .map_err(|error| InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string()))?;
     let key = key.as_deref();
     let state = permissions(gateway, key);
-    let admit = |state: &ClusterState| {
-        admit(state, gateway.control.now(), head, key, body_max_bytes, address, &gateway.alias_calls)
+    let admit = |state: &Arc<ClusterState>| {
+        let now = gateway.control.now();
+        let mut admitted = admit(state, now, head, key, body_max_bytes, address, &gateway.alias_calls)?;
+        admitted.checked = Checked::new(state, now);
+        Ok::<_, InvocationError>(admitted)
     };
     match admit(&state) {
         // The key, function or grant may have been created through another node a moment ago.
@@ -342,6 +365,8 @@ pub(crate) async fn reserve_slot(
         method: Method::POST,
         target,
         headers: HeaderMap::new(),
+        lines: HeaderLines::default(),
+        checked: Checked::default(),
         accepts_trailers: false,
         upgrade: None,
         payload: Payload::Whole(Bytes::new()),
@@ -409,6 +434,8 @@ pub(crate) async fn invoke_in_background(
         method,
         target,
         headers,
+        lines: HeaderLines::default(),
+        checked: Checked::default(),
         accepts_trailers: false,
         upgrade: None,
         payload: Payload::Whole(body),
@@ -523,6 +550,8 @@ struct Invocation<'a> {
     method: Method,
     target: Uri,
     headers: HeaderMap,
+    lines: HeaderLines,
+    checked: Checked,
     accepts_trailers: bool,
     upgrade: Option<Upgrade>,
     payload: Payload,
@@ -620,10 +649,11 @@ impl Invocation<'_> {
 
     fn check_rights(&self) -> Result<(), InvocationError> {
         let state = permissions(self.gateway, self.key.as_deref());
-        let function = &self.callee.function;
+        let (function, now) = (&self.callee.function, self.gateway.control.now());
         match self.is_background {
             true => permitted(&state, Some(&self.account), function).map(drop),
-            false => still_admitted(&state, self.gateway.control.now(), self.key.as_deref(), function),
+            false if self.checked.is_for(&state, now) => Ok(()),
+            false => still_admitted(&state, now, self.key.as_deref(), function),
         }
     }
 
@@ -719,6 +749,7 @@ impl Invocation<'_> {
             method: self.method.clone(),
             target: self.target.clone(),
             headers: &self.headers,
+            lines: Some(&self.lines),
             body,
             accepts_trailers: self.accepts_trailers,
             upgrade: self.upgrade.clone(),

@@ -7,7 +7,7 @@ use muster_core::ids::{InstanceId, NodeId};
 use muster_net::Body;
 use serde::{Deserialize, Serialize};
 
-use crate::header_value;
+use crate::header_value::printable;
 use crate::headers::{COLD_START, INSTANCE, INVOCATION_ID, NODE, VERSION};
 
 /// Why an authenticated caller was refused, in the extensions of a response, for the node's log.
@@ -108,10 +108,14 @@ pub(crate) struct Location {
 
 impl Location {
     pub(crate) fn write(&self, to: &mut HeaderMap) {
-        const PRINTABLE: &str = "ids are printable ASCII";
-        to.insert(NODE, header_value::display(self.node).expect(PRINTABLE));
-        to.insert(INSTANCE, header_value::display(self.instance).expect(PRINTABLE));
-        to.insert(VERSION, header_value::display(self.version).expect(PRINTABLE));
+        self.write_with(&self.instance.to_string(), to);
+    }
+
+    /// For a caller that has the instance's id as text.
+    pub(crate) fn write_with(&self, instance: &str, to: &mut HeaderMap) {
+        to.insert(NODE, printable(itoa::Buffer::new().format(self.node.0)));
+        to.insert(INSTANCE, printable(instance));
+        to.insert(VERSION, printable(itoa::Buffer::new().format(self.version)));
         let cold = if self.cold_start { "true" } else { "false" };
         to.insert(COLD_START, HeaderValue::from_static(cold));
     }

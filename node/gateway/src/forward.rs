@@ -17,8 +17,8 @@ use muster_net::{BoxError, with_causes};
 use crate::attempt::{Attempt, Message};
 use crate::error::{ErrorKind, InvocationError, Location};
 use crate::h2c::{H2cClient, H2cResponse};
-use crate::header_value;
-use crate::headers::{self, ACCOUNT, INVOCATION_ID};
+use crate::header_value::printable;
+use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders};
 use crate::incoming::Incoming;
 use crate::instance::Instance;
 use crate::instance_call::{InstanceCall, InstanceResponse};
@@ -95,7 +95,7 @@ pub(crate) async fn forward(
     let protocol = head.headers.get(UPGRADE).cloned();
     headers::strip_from_function(&mut head.headers);
     headers::announce_grpc_trailers(&mut head.headers);
-    location.write(&mut head.headers);
+    location.write_with(&instance.id_text, &mut head.headers);
     head.headers.insert(INVOCATION_ID, printable(attempt.invocation));
     if head.status == StatusCode::SWITCHING_PROTOCOLS
         && let Incoming::Instance(body) = &mut incoming
@@ -171,35 +171,26 @@ impl InstanceRequest<'_> {
         mut call: InstanceCall,
         limits: &mut Limits,
     ) -> Result<Response<Box<InstanceResponse>>, Failure> {
-        let Message { method, target, headers, body, accepts_trailers, .. } = message;
+        let Message { method, target, headers, lines, body, accepts_trailers, .. } = message;
         let connections = &self.instance.connections;
         let host = (!headers.contains_key(HOST)).then(|| connections.address().to_string());
         let connection = match self.protocol {
             Some(_) => Some(&b"upgrade"[..]),
             None => self.closes.then_some(&b"close"[..]),
         };
-        let optional = [
+        let added = OptionalHeaders::new([
             (ACCOUNT, self.caller.map(|account| account.as_str().as_bytes())),
             (INVOCATION_ID, Some(self.invocation.as_bytes())),
             (HOST, host.as_deref().map(str::as_bytes)),
             (TE, accepts_trailers.then_some(&b"trailers"[..])),
             (CONNECTION, connection),
             (UPGRADE, self.protocol.map(HeaderValue::as_bytes)),
-        ];
-        let (mut added, mut count) = ([const { (HOST, b"" as &[u8]) }; 6], 0);
-        for (name, value) in optional {
-            if let Some(value) = value {
-                added[count] = (name, value);
-                count += 1;
-            }
-        }
+        ]);
         let target = target.path_and_query().map_or("/", |target| target.as_str());
         let request = muster_http1::Request {
-            method: &method,
-            target,
-            headers,
-            pass: |_| true, // they were filtered before
-            added: &added[..count],
+            lines,
+            added: added.present(),
+            ..muster_http1::Request::new(&method, target, headers)
         };
         let mut body = Upload::new(body);
         loop {
@@ -247,8 +238,11 @@ impl InstanceRequest<'_> {
         mut meter: AttemptMeter,
         limits: &mut Limits,
     ) -> Result<Response<H2cResponse>, Failure> {
-        let Message { method, target, headers, body, accepts_trailers, .. } = message;
+        let Message { method, target, headers, lines, body, accepts_trailers, .. } = message;
         let mut headers = headers.clone();
+        if let Some(lines) = lines {
+            lines.copy_to(&mut headers);
+        }
         headers.remove(CONTENT_LENGTH);
         if let Some(account) = self.caller {
             headers.insert(ACCOUNT, printable(account.as_str()));
@@ -261,7 +255,8 @@ impl InstanceRequest<'_> {
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, target, headers);
         let error = match limits.apply(client.send(request, || meter.sent = true)).await {
             Ok(Ok(response)) => {
-                let (head, body) = response.into_parts();
+                let (mut head, body) = response.into_parts();
+                headers::strip_invalid_length(&mut head.headers);
                 meter.is_error = head.status.is_server_error();
                 let mut body = H2cResponse::new(body, meter);
                 if body.has_finished() {
@@ -348,8 +343,4 @@ fn end_metering(error: &mut SendError, kind: ErrorKind) -> bool {
         meter.end_failed(kind);
     }
     error.is_sent
-}
-
-fn printable(text: &str) -> HeaderValue {
-    header_value::concat(&[text]).expect("names and ids are printable ASCII")
 }

@@ -4,18 +4,18 @@
 //! Clients can claim anything in such headers. So only claims of trusted proxies are passed on. `X-Forwarded-For` is the
 //! exception: every proxy appends to it, and its last entry is always from this node.
 
-use std::fmt::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
+use bytes::BytesMut;
 use http::Uri;
 use http::header::{FORWARDED, HOST, HeaderMap, HeaderName, HeaderValue, LOCATION};
 use http::uri::Authority;
 use ipnet::IpNet;
+use muster_http1::HeaderLines;
 use serde::{Deserialize, Serialize};
 
 use crate::admit::PREFIX;
-use crate::header_value;
 use crate::headers::remove_where;
 use crate::routes::RoutePrefix;
 
@@ -90,8 +90,8 @@ pub(crate) struct Arrival<'a> {
 }
 
 impl Arrival<'_> {
-    /// Writes the headers for the function.
-    pub(crate) fn describe(&self, headers: &mut HeaderMap) {
+    /// Adds the headers for the function to `lines`, and removes those that they replace from `headers`.
+    pub(crate) fn describe(&self, headers: &mut HeaderMap, lines: &mut HeaderLines) {
         let peer = self.peer.to_canonical();
         let is_trusted = is_trusted(peer, self.proxies);
         // Most requests have none of these headers, so one pass saves many look-ups.
@@ -104,32 +104,36 @@ impl Arrival<'_> {
 
         let prefix = sent.and_then(|sent| first(sent, &PATH_PREFIX)).filter(|prefix| prefix.starts_with('/'));
         let prefix = prefix.unwrap_or_default().trim_end_matches('/');
-        let prefix = match self.route {
-            Some(RoutePrefix(own)) => header_value::concat(&[prefix, own]).filter(|all| !all.is_empty()),
-            None => header_value::concat(&[prefix, PREFIX, self.called]),
-        };
+        match self.route {
+            Some(RoutePrefix(own)) if prefix.is_empty() && own.is_empty() => {}
+            Some(RoutePrefix(own)) => lines.push(&PATH_PREFIX, &[prefix, own]),
+            None => lines.push(&PATH_PREFIX, &[prefix, PREFIX, self.called]),
+        }
         let scheme = claim(PROTO, "proto").unwrap_or(if self.is_https { "https" } else { "http" });
         let host = claim(HOST_SEEN, "host").or_else(|| self.host(headers)).filter(|host| is_authority(host));
-        let forwarded = match sent.and_then(|sent| join(sent, &FORWARDED)) {
-            Some(before) => header_value::display(format_args!("{before}, for={}", Node(peer))),
+        lines.push(&PROTO, &[scheme]);
+        if let Some(host) = host {
+            lines.push(&HOST_SEEN, &[host]);
+        }
+        lines.push_with(&FORWARDED, |text| match sent.and_then(|sent| join(sent, &FORWARDED)) {
+            Some(before) => {
+                append(text, [&before, ", "]);
+                write_for(text, Some(peer));
+            }
             None => {
                 let before = sent.filter(|_| is_trusted).into_iter().flat_map(|sent| entries(sent, &FOR));
-                header_value::write(|text| {
-                    write_forwarded(text, before.map(address).chain([Some(peer)]), scheme, host)
-                })
+                write_forwarded(text, before.map(address).chain([Some(peer)]), scheme, host);
             }
-        };
-        let route = match sent.and_then(|sent| join(sent, &FOR)) {
-            Some(before) => header_value::display(format_args!("{before}, {peer}")),
-            None => header_value::display(peer),
-        };
-        let (scheme, host) =
-            (header_value::concat(&[scheme]), host.and_then(|host| header_value::concat(&[host])));
-        for (name, value) in
-            [(PATH_PREFIX, prefix), (PROTO, scheme), (HOST_SEEN, host), (FORWARDED, forwarded), (FOR, route)]
-        {
-            if let Some(value) = value {
-                headers.insert(name, value);
+        });
+        lines.push_with(&FOR, |text| {
+            if let Some(before) = sent.and_then(|sent| join(sent, &FOR)) {
+                append(text, [&before, ", "]);
+            }
+            write_address(text, peer);
+        });
+        if has_some {
+            for (name, _) in lines.iter() {
+                headers.remove(name);
             }
         }
     }
@@ -167,37 +171,48 @@ fn is_of_this_kind(name: &HeaderName) -> bool {
 /// Writes the value of `Forwarded` (RFC 7239) for a request that passed these addresses. The first element describes what the
 /// client sees. `None` is an address that is not known.
 fn write_forwarded(
-    text: &mut impl Write,
-    route: impl Iterator<Item = Option<IpAddr>>,
+    text: &mut BytesMut,
+    mut route: impl Iterator<Item = Option<IpAddr>>,
     scheme: &str,
     host: Option<&str>,
-) -> fmt::Result {
-    for (index, address) in route.enumerate() {
-        let separator = if index == 0 { "" } else { ", " };
-        match address {
-            Some(address) => write!(text, "{separator}for={}", Node(address))?,
-            None => write!(text, "{separator}for=unknown")?,
+) {
+    write_for(text, route.next().flatten());
+    match host {
+        Some(host) if host.bytes().any(|byte| matches!(byte, b':' | b'[')) => {
+            append(text, [";host=\"", host, "\""])
         }
-        if index == 0 {
-            if let Some(host) = host {
-                let quote = if host.contains([':', '[']) { "\"" } else { "" };
-                write!(text, ";host={quote}{host}{quote}")?;
-            }
-            write!(text, ";proto={scheme}")?;
-        }
+        Some(host) => append(text, [";host=", host]),
+        None => {}
     }
-    Ok(())
+    append(text, [";proto=", scheme]);
+    for address in route {
+        append(text, [", "]);
+        write_for(text, address);
+    }
 }
 
-/// An address as `Forwarded` has it.
-struct Node(IpAddr);
+fn write_for(text: &mut BytesMut, address: Option<IpAddr>) {
+    append(text, ["for="]);
+    match address {
+        Some(IpAddr::V6(address)) => append(text, ["\"[", &address.to_string(), "]\""]),
+        Some(address) => write_address(text, address),
+        None => append(text, ["unknown"]),
+    }
+}
 
-impl fmt::Display for Node {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            IpAddr::V4(address) => write!(f, "{address}"),
-            IpAddr::V6(address) => write!(f, "\"[{address}]\""),
-        }
+/// For IPv4, this is several times as fast as `fmt`.
+fn write_address(text: &mut BytesMut, address: IpAddr) {
+    let IpAddr::V4(address) = address else { return append(text, [&address.to_string()]) };
+    for octet in address.octets() {
+        append(text, [itoa::Buffer::new().format(octet), "."]);
+    }
+    text.truncate(text.len() - 1);
+}
+
+#[inline]
+fn append<const N: usize>(text: &mut BytesMut, parts: [&str; N]) {
+    for part in parts {
+        text.extend_from_slice(part.as_bytes());
     }
 }
 
@@ -276,9 +291,11 @@ mod tests {
         let uri = Uri::from_static(uri);
         let proxies = ["10.0.0.0/8", "::1"].map(|network| network.parse().unwrap());
         let peer = peer.parse().unwrap();
-        let mut headers = map(rows);
+        let (mut headers, mut lines) = (map(rows), HeaderLines::default());
         Arrival { peer, is_https: false, uri: &uri, called: "alpha", route: None, proxies: &proxies }
-            .describe(&mut headers);
+            .describe(&mut headers, &mut lines);
+        assert!(lines.iter().all(|(name, _)| !headers.contains_key(name)), "a header is sent twice");
+        lines.copy_to(&mut headers);
         let text = |value: &HeaderValue| value.to_str().unwrap().to_owned();
         let mut described: Vec<_> =
             headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();

@@ -1,7 +1,6 @@
 //! The gateway of one node: its parts, and what the rest of the node sees of them.
 
 use std::net::IpAddr;
-use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
@@ -120,6 +119,14 @@ impl std::fmt::Debug for Gateway {
     }
 }
 
+pub(crate) struct InvocationId([u8; ID_DIGITS]);
+
+impl InvocationId {
+    pub(crate) fn as_str(&self) -> &str {
+        str::from_utf8(&self.0).expect("digits are ASCII")
+    }
+}
+
 /// Makes invocation ids that are unique in the cluster. They are hashes of a counter: this needs no random numbers for
 /// each request, and an id reveals neither the number of invocations nor other ids.
 pub(crate) struct InvocationIds {
@@ -134,11 +141,12 @@ impl InvocationIds {
         InvocationIds { key, next: AtomicU64::new(1) }
     }
 
-    pub(crate) fn next(&self) -> impl Deref<Target = str> + use<> {
+    pub(crate) fn next(&self) -> InvocationId {
         let number = self.next.fetch_add(1, Relaxed);
         let hash = blake3::keyed_hash(&self.key, &number.to_le_bytes());
-        let mut digits = hash.to_hex();
-        digits.truncate(ID_DIGITS);
+        let mut digits = [0; ID_DIGITS];
+        data_encoding::HEXLOWER.encode_mut(&hash.as_bytes()[..ID_DIGITS / 2], &mut digits);
+        InvocationId(digits).truncate(ID_DIGITS);
         digits
     }
 
@@ -159,7 +167,7 @@ mod tests {
         let ids = InvocationIds::new();
         let made: Vec<_> = (0..1_000).map(|_| ids.next()).collect();
         for digits in [0..8, 8..16, 16..24, 24..32] {
-            let parts: HashSet<&str> = made.iter().map(|id| &id[digits.clone()]).collect();
+            let parts: HashSet<&str> = made.iter().map(|id| &id.as_str()[digits.clone()]).collect();
             assert!(parts.len() > 990, "digits {digits:?} repeat in consecutive ids");
         }
     }

@@ -1,37 +1,42 @@
 //! Makes the values of headers without an allocation for each: they share a block of memory that belongs to the thread.
-//!
-//! All functions return `None` if a header cannot have the value.
 
 use std::cell::RefCell;
-use std::fmt::{self, Display, Write};
 
 use bytes::BytesMut;
 use http::HeaderValue;
+use muster_http1::HeaderLines;
 
 /// Small, because one value keeps its whole block in memory.
-const BLOCK_BYTES: usize = 4096;
-/// Enough for nearly every value.
-const ROOM_MIN_BYTES: usize = 128;
+const BLOCK_BYTES: usize = 8192;
+/// Enough for the lines that most requests get.
+const LINES_BYTES: usize = 448;
 
-pub(crate) fn concat(parts: &[&str]) -> Option<HeaderValue> {
-    write(|block| parts.iter().try_for_each(|part| block.write_str(part)))
+/// `None` if a header cannot have the value.
+pub(crate) fn new(text: &str) -> Option<HeaderValue> {
+    let mut value = buffer(text.len());
+    value.extend_from_slice(text.as_bytes());
+    HeaderValue::from_maybe_shared(value.freeze()).ok()
 }
 
-pub(crate) fn display(text: impl Display) -> Option<HeaderValue> {
-    write(|block| write!(block, "{text}"))
+/// For names, ids and numbers.
+pub(crate) fn printable(text: &str) -> HeaderValue {
+    new(text).expect("names, ids and numbers are printable ASCII")
 }
 
-/// `fill` must not make another value.
-pub(crate) fn write(fill: impl FnOnce(&mut BytesMut) -> fmt::Result) -> Option<HeaderValue> {
+pub(crate) fn lines() -> HeaderLines {
+    HeaderLines::new(buffer(LINES_BYTES))
+}
+
+fn buffer(bytes: usize) -> BytesMut {
     thread_local! {
         static BLOCK: RefCell<BytesMut> = RefCell::default();
     }
     BLOCK.with_borrow_mut(|block| {
-        if block.capacity() < ROOM_MIN_BYTES {
-            *block = BytesMut::with_capacity(BLOCK_BYTES);
+        if block.capacity() < bytes {
+            *block = BytesMut::with_capacity(BLOCK_BYTES.max(bytes));
         }
-        fill(block).expect("writing to memory cannot fail");
-        HeaderValue::from_maybe_shared(block.split().freeze()).ok()
+        let rest = block.split_off(bytes);
+        std::mem::replace(block, rest)
     })
 }
 
@@ -41,9 +46,9 @@ mod tests {
 
     #[test]
     fn values_do_not_mix() {
-        assert_eq!(display("a\nb"), None);
+        assert_eq!(new("a\nb"), None);
         let long = "x".repeat(2 * BLOCK_BYTES);
-        let values = [display(7), display(&long), concat(&[]), concat(&["a", "b"])];
+        let values = ["7", &long, "", "ab"].map(new);
         assert_eq!(values.map(|value| value.unwrap()), ["7", &long, "", "ab"]);
     }
 }

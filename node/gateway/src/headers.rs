@@ -6,11 +6,11 @@ use http::header::{
     AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, HOST, HeaderMap, HeaderName,
     HeaderValue, TE, TRAILER, TRANSFER_ENCODING,
 };
-use muster_http1::is_hop_by_hop;
+use muster_http1::{HeaderLines, is_hop_by_hop};
 
 use crate::api_key::remove_api_key;
 use crate::forwarded;
-use crate::header_value;
+use crate::header_value::printable;
 
 pub(crate) const INVOCATION_ID: HeaderName = HeaderName::from_static(muster_api::headers::INVOCATION_ID);
 pub(crate) const NODE: HeaderName = HeaderName::from_static(muster_api::headers::NODE);
@@ -45,6 +45,7 @@ pub(crate) fn strip_from_client(headers: &mut HeaderMap) {
             || *name == "proxy"
             // The entry node sends `100 Continue` when it reads the body.
             || *name == EXPECT
+            || *name == START_TIME
     });
 }
 
@@ -52,7 +53,6 @@ pub(crate) fn strip_from_client(headers: &mut HeaderMap) {
 pub(crate) fn strip_from_function(headers: &mut HeaderMap) {
     // Many functions send it with each answer, and this way needs no allocation.
     headers.remove(MUSTER_KEEP_ALIVE);
-    strip_invalid_length(headers);
     strip_named_in_connection(headers);
     remove_where(headers, |name| {
         concerns_connection(name)
@@ -62,22 +62,51 @@ pub(crate) fn strip_from_function(headers: &mut HeaderMap) {
     });
 }
 
-/// Gives a request its time of arrival in nanoseconds since 1970, and a call id unless it has one.
-pub(crate) fn stamp(request: &mut HeaderMap, invocation: &str) {
-    if let Some(id) = header_value::concat(&[invocation]) {
-        request.entry(CALL_ID).or_insert(id);
+/// The call id of a request, and its time of arrival in nanoseconds since 1970. The answer repeats both.
+pub(crate) struct Stamp {
+    call_id: HeaderValue,
+    start_time: HeaderValue,
+}
+
+impl Stamp {
+    /// Stamps a request. It keeps its call id if it has one.
+    pub(crate) fn new(request: &HeaderMap, lines: &mut HeaderLines, invocation: &str) -> Self {
+        let call_id = request.get(CALL_ID).cloned().unwrap_or_else(|| {
+            lines.push(&CALL_ID, &[invocation]);
+            printable(invocation)
+        });
+        let mut digits = itoa::Buffer::new();
+        let now = digits.format(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
+        lines.push(&START_TIME, &[now]);
+        Stamp { call_id, start_time: printable(now) }
     }
-    if let Some(now) = header_value::display(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()) {
-        request.insert(START_TIME, now);
+
+    pub(crate) fn repeat(self, answer: &mut HeaderMap) {
+        answer.insert(CALL_ID, self.call_id);
+        answer.insert(START_TIME, self.start_time);
     }
 }
 
-/// Repeats in the answer what [`stamp`] has added to the request.
-pub(crate) fn repeat_stamp(answer: &mut HeaderMap, request: &HeaderMap) {
-    for name in [CALL_ID, START_TIME] {
-        if let Some(value) = request.get(&name) {
-            answer.insert(name, value.clone());
+/// Selects the headers that have a value, without an allocation.
+pub(crate) struct OptionalHeaders<'a, const N: usize> {
+    headers: [(HeaderName, &'a [u8]); N],
+    count: usize,
+}
+
+impl<'a, const N: usize> OptionalHeaders<'a, N> {
+    pub(crate) fn new(all: [(HeaderName, Option<&'a [u8]>); N]) -> Self {
+        let (mut headers, mut count) = ([const { (HOST, b"" as &[u8]) }; N], 0);
+        for (name, value) in all {
+            if let Some(value) = value {
+                headers[count] = (name, value);
+                count += 1;
+            }
         }
+        OptionalHeaders { headers, count }
+    }
+
+    pub(crate) fn present(&self) -> &[(HeaderName, &'a [u8])] {
+        &self.headers[..self.count]
     }
 }
 
@@ -115,12 +144,7 @@ pub(crate) fn announce_grpc_trailers(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes headers that apply to one connection only (RFC 9110, section 7.6.1).
-pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    strip_named_in_connection(headers);
-    remove_where(headers, concerns_connection);
-}
-
+/// RFC 9110, section 7.6.1.
 fn concerns_connection(name: &HeaderName) -> bool {
     is_hop_by_hop(name) || *name == TRANSFER_ENCODING
 }
@@ -144,7 +168,7 @@ fn strip_named_in_connection(headers: &mut HeaderMap) {
 /// Removes a `Content-Length` that is not exactly one number: hyper would close the connection instead of sending it, and
 /// a response to HEAD may have one. Also removes one beside a `Transfer-Encoding`, which overrides it (RFC 9112, section
 /// 6.3). If the length of a body is known, hyper adds the header again.
-fn strip_invalid_length(headers: &mut HeaderMap) {
+pub(crate) fn strip_invalid_length(headers: &mut HeaderMap) {
     let mut lengths = headers.get_all(CONTENT_LENGTH).iter();
     let is_number =
         |length: &HeaderValue| !length.is_empty() && length.as_bytes().iter().all(u8::is_ascii_digit);
@@ -162,7 +186,8 @@ pub(crate) fn strip_own(headers: &mut HeaderMap) {
 /// Whether a name is `Muster-…` or `X-Muster-…`, or similar: CGI turns both `Muster-Account` and `Muster_Account` into the variable
 /// `HTTP_MUSTER_ACCOUNT`.
 fn belongs_to_muster(name: &HeaderName) -> bool {
-    is_own(name.as_str()) || is_similar_to_own(name.as_str())
+    let name = name.as_str();
+    matches!(name.as_bytes(), [b'm' | b'x', ..]) && (is_own(name) || is_similar_to_own(name))
 }
 
 fn is_own(name: &str) -> bool {

@@ -21,6 +21,8 @@ use crate::metrics::Metrics;
 
 pub(crate) struct Instance {
     pub(crate) id: InstanceId,
+    /// The id as each answer names it.
+    pub(crate) id_text: String,
     pub(crate) generation: Generation,
     /// The version of the function that it runs.
     pub(crate) version: u64,

@@ -98,6 +98,7 @@ impl Instances {
             last_failed: AtomicBool::new(false),
             overrun_max: Duration::from_millis(self.config.overrun_max_ms),
             has_overrun: AtomicBool::new(false),
+            id_text: ready.instance.to_string(),
             pause: PauseState::new(ready.maybe_paused),
         });
         let replaced = {

@@ -2,8 +2,7 @@
 
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
-
-use crate::header_value;
+use muster_http1::HeaderLines;
 
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -13,16 +12,15 @@ const SPAN_ID_DIGITS: usize = 16;
 
 /// Starts a trace unless the caller has sent a valid one. The id of the new trace is the invocation's id, which has the same
 /// form.
-pub(crate) fn start_if_missing(headers: &mut HeaderMap, invocation: &str) {
+pub(crate) fn start_if_missing(headers: &mut HeaderMap, lines: &mut HeaderLines, invocation: &str) {
     let mut parents = headers.get_all(TRACEPARENT).iter();
     if parents.next().is_some_and(is_valid) && parents.next().is_none() {
         return;
     }
+    headers.remove(TRACEPARENT);
     headers.remove(TRACESTATE);
     let span = invocation.get(..SPAN_ID_DIGITS).unwrap_or_default();
-    if let Some(parent) = header_value::concat(&["00-", invocation, "-", span, "-01"]) {
-        headers.insert(TRACEPARENT, parent);
-    }
+    lines.push(&TRACEPARENT, &["00-", invocation, "-", span, "-01"]);
 }
 
 /// The content of `traceparent`.
@@ -89,7 +87,10 @@ mod tests {
             for parent in &sent {
                 headers.append(TRACEPARENT, parent.parse().unwrap());
             }
-            start_if_missing(&mut headers, invocation);
+            let mut lines = HeaderLines::default();
+            start_if_missing(&mut headers, &mut lines, invocation);
+            assert_eq!(headers.contains_key(TRACEPARENT), is_kept, "{sent:?}");
+            lines.copy_to(&mut headers);
             assert_eq!(headers.contains_key(TRACESTATE), is_kept, "{sent:?}");
             let parents: Vec<_> = headers.get_all(TRACEPARENT).iter().map(|v| v.to_str().unwrap()).collect();
             let started = format!("00-{invocation}-0123456789abcdef-01");

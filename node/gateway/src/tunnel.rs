@@ -10,6 +10,7 @@ use http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use muster_http1::Upgraded;
+use muster_net::http1::{Lease, Socket};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio_util::io::{InspectReader, InspectWriter};
@@ -82,13 +83,9 @@ impl Upgrade {
     }
 
     /// Connects the client with another node, which runs the instance.
-    pub(crate) fn connect_node(self, node: OnUpgrade, mut limits: Limits) {
+    pub(crate) fn connect_node(self, node: Upgraded<Box<dyn Socket>, Lease>, mut limits: Limits) {
         tokio::spawn(async move {
-            let connected = async {
-                let node = node.await.map_err(io::Error::other)?;
-                self.copy(&[], TokioIo::new(node)).await
-            };
-            let ended = limits.apply(connected).await;
+            let ended = limits.apply(self.copy(&node.read, node.io)).await;
             tracing::debug!(?ended, "a tunnel to another node ended");
         });
     }

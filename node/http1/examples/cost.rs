@@ -117,6 +117,7 @@ async fn by_this(address: SocketAddr, body: &Bytes, times: u32) {
             target: "/path?query",
             headers: &headers,
             pass: |name| *name != http::header::AUTHORIZATION,
+            lines: None,
             added: &[(OWN, b"alice")],
         };
         let body = Upload::new(Full::new(body.clone()));

@@ -16,6 +16,8 @@ use crate::request::{has_token, is_hop_by_hop, is_named_in_connection};
 
 /// As many as hyper accepts.
 pub(crate) const HEADERS_MAX: usize = 100;
+/// The same for an answer that has passed a proxy, which adds some.
+pub const PROXIED_HEADERS_MAX: usize = 128;
 /// Room for headers that the caller adds to an answer.
 const HEADERS_ADDED: usize = 8;
 
@@ -55,10 +57,14 @@ pub(crate) fn find_end(input: &[u8], scanned: &mut usize) -> Option<usize> {
 }
 
 /// Reads a complete head.
-pub(crate) fn parse(head: &Bytes, is_head_request: bool) -> Result<Head, Error> {
-    let mut lines = [const { MaybeUninit::<Header<'_>>::uninit() }; HEADERS_MAX];
+pub(crate) fn parse(head: &Bytes, is_head_request: bool, headers_max: usize) -> Result<Head, Error> {
+    let mut lines = [const { MaybeUninit::<Header<'_>>::uninit() }; PROXIED_HEADERS_MAX];
     let mut answer = httparse::Response::new(&mut []);
-    match ParserConfig::default().parse_response_with_uninit_headers(&mut answer, head, &mut lines) {
+    match ParserConfig::default().parse_response_with_uninit_headers(
+        &mut answer,
+        head,
+        &mut lines[..headers_max],
+    ) {
         Ok(httparse::Status::Complete(bytes)) if bytes == head.len() => {}
         Err(httparse::Error::TooManyHeaders) => return Err(Error::HeadTooLarge),
         _ => return Err(Error::Answer("the head cannot be parsed")),

@@ -5,9 +5,11 @@ use std::task::{Context, Poll, Waker};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-/// How much is read at once: little at first, as most answers are small. What fills that buffer is probably large.
+use crate::answer::{HEADERS_MAX, PROXIED_HEADERS_MAX};
+
+/// How much is read at once: little at first, as most answers are small. The size grows with each read that fills the buffer.
 const READ_BYTES: usize = 4 * 1024;
-const READ_LARGE_BYTES: usize = 64 * 1024;
+const READ_MAX_BYTES: usize = 256 * 1024;
 /// An idle connection keeps a buffer up to this size for its next request.
 const OUTPUT_KEPT_MAX_BYTES: usize = 4 * 1024;
 
@@ -20,12 +22,25 @@ pub struct Connection<S> {
     /// An empty buffer for the next request.
     pub(crate) output: Vec<u8>,
     read_size: usize,
+    pub(crate) headers_max: usize,
     pub(crate) is_reused: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub fn new(io: S) -> Self {
-        Connection { io, input: BytesMut::new(), output: Vec::new(), read_size: READ_BYTES, is_reused: false }
+        Connection {
+            io,
+            input: BytesMut::new(),
+            output: Vec::new(),
+            read_size: READ_BYTES,
+            headers_max: HEADERS_MAX,
+            is_reused: false,
+        }
+    }
+
+    /// A connection whose answers may have [`PROXIED_HEADERS_MAX`] headers.
+    pub fn to_proxy(io: S) -> Self {
+        Connection { headers_max: PROXIED_HEADERS_MAX, ..Self::new(io) }
     }
 
     pub fn get_ref(&self) -> &S {
@@ -56,7 +71,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Poll::Ready(Ok(bytes)) = read
             && bytes == room
         {
-            self.read_size = READ_LARGE_BYTES;
+            self.read_size = (4 * self.read_size).min(READ_MAX_BYTES);
         }
         read
     }

@@ -66,7 +66,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Incoming<S> {
     }
 
     fn take_head(&mut self, end: usize) -> Result<Parts, Error> {
-        let head = answer::parse(&self.connection.input.split_to(end).freeze(), self.is_head_request)?;
+        let head = self.connection.input.split_to(end).freeze();
+        let head = answer::parse(&head, self.is_head_request, self.connection.headers_max)?;
         let status = head.parts.status;
         if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
             self.informational_bytes += end;

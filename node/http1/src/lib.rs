@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 client for the gateway's side towards instances. It does one exchange at a time over a connection, in
+//! A small HTTP/1.1 client for requests to instances and other nodes. It does one exchange at a time over a connection, in
 //! the caller's task: no other task, no channel, no copy of the headers.
 //!
 //! * [`Connection`] is a socket with its buffers. The caller opens it and keeps it while it is idle.
@@ -32,6 +32,7 @@
 //!     target: "/resize?width=100",
 //!     headers: &client_headers,
 //!     pass: |name| *name != http::header::AUTHORIZATION,
+//!     lines: None,
 //!     added: &[(http::header::HOST, b"127.0.0.1:8080")],
 //! };
 //! let body = Upload::new(Full::<bytes::Bytes>::from("an image"));
@@ -59,15 +60,18 @@ mod error;
 mod exchange;
 mod finish;
 mod incoming;
+mod lines;
 mod request;
 mod response_body;
 mod unfinished;
 mod upload;
 
+pub use answer::PROXIED_HEADERS_MAX;
 pub use connection::Connection;
 pub use error::{BoxError, Error, SendError};
 pub use exchange::Exchange;
 pub use finish::{End, Finish, Outcome};
+pub use lines::HeaderLines;
 pub use request::{Request, is_hop_by_hop};
 pub use response_body::{ResponseBody, Upgraded};
 pub use unfinished::Unfinished;

@@ -7,6 +7,7 @@ use http::header::{
 };
 
 use crate::error::Error;
+use crate::lines::HeaderLines;
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
@@ -22,6 +23,8 @@ pub struct Request<'a> {
     pub headers: &'a HeaderMap,
     /// Which of the other headers, and of the trailers, may pass.
     pub pass: fn(&HeaderName) -> bool,
+    /// More headers, which are not filtered.
+    pub lines: Option<&'a HeaderLines>,
     /// Headers to add as they are: `Host` if the client sent none, `TE: trailers` if it can read trailers. Three of them have
     /// an effect here: `Connection: close` ends the connection after the answer, `Upgrade` allows the answer 101, and
     /// `Expect: 100-continue` holds the body back until the server asks for it, or for a second.
@@ -44,7 +47,12 @@ pub(crate) struct Wishes {
     pub(crate) expect_continue: bool,
 }
 
-impl Request<'_> {
+impl<'a> Request<'a> {
+    /// A request that adds no headers and has no filter of its own.
+    pub fn new(method: &'a Method, target: &'a str, headers: &'a HeaderMap) -> Self {
+        Request { method, target, headers, pass: |_| true, lines: None, added: &[] }
+    }
+
     pub(crate) fn write(&self, framing: Framing, output: &mut Vec<u8>) -> Result<Wishes, Error> {
         if *self.method == Method::CONNECT {
             return Err(Error::Request("CONNECT is not supported"));
@@ -79,6 +87,7 @@ impl Request<'_> {
             has_cookie |= *name == COOKIE;
             write_header(name, value.as_bytes(), output);
         }
+        output.extend_from_slice(self.lines.map_or(&[], HeaderLines::as_bytes));
         let wishes = self.write_added(output)?;
         match framing {
             Framing::Length(bytes) => write_length(bytes, output),
@@ -99,7 +108,7 @@ impl Request<'_> {
             if is_framing(name) {
                 return Err(Error::Request("the length of the body is not the caller's to say"));
             }
-            if value.iter().any(|byte| *byte < b' ' && *byte != b'\t' || *byte == 0x7f) {
+            if !is_value(value) {
                 return Err(Error::Request("an added header has a control character"));
             }
             match *name {
@@ -124,6 +133,11 @@ pub(crate) fn write_header(name: &HeaderName, value: &[u8], output: &mut Vec<u8>
 fn write_length(bytes: u64, output: &mut Vec<u8>) {
     use std::io::Write;
     write!(output, "content-length: {bytes}\r\n").expect("writing to a vector cannot fail");
+}
+
+/// Whether a header can have this value. Without an early exit, the compiler checks many bytes at once.
+pub(crate) fn is_value(value: &[u8]) -> bool {
+    value.iter().fold(true, |valid, byte| valid & (*byte >= b' ' && *byte != 0x7f || *byte == b'\t'))
 }
 
 pub(crate) fn is_framing(name: &HeaderName) -> bool {

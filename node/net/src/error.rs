@@ -13,16 +13,24 @@ pub enum SendError {
     #[error("cannot connect")]
     Connect(#[source] io::Error),
     #[error("the node did not answer the greeting")]
-    Greeting(#[source] hyper::Error),
+    Greeting(#[source] muster_http1::Error),
     #[error("the node rejected the greeting with status {0}")]
     Rejected(StatusCode),
     #[error("the connection closed before the request was sent")]
-    Unsent(#[source] hyper::Error),
+    Unsent(#[source] muster_http1::Error),
     #[error("the connection broke")]
-    Broken(#[source] hyper::Error),
+    Broken(#[source] muster_http1::Error),
 }
 
 impl SendError {
+    pub(crate) fn new(error: muster_http1::Error, is_sent: bool) -> Self {
+        // TLS may have sent some records of a write that fails.
+        match is_sent || matches!(error, muster_http1::Error::Write(_)) {
+            true => SendError::Broken(error),
+            false => SendError::Unsent(error),
+        }
+    }
+
     /// Whether it is certain that the server received nothing of the request.
     pub fn is_unsent(&self) -> bool {
         !matches!(self, SendError::Broken(_))
@@ -32,7 +40,9 @@ impl SendError {
     /// nodes forward what functions write.
     pub fn is_connection_failure(&self) -> bool {
         match self {
-            SendError::Broken(error) => !error.is_parse() && !error.is_user(),
+            SendError::Broken(error) | SendError::Unsent(error) => {
+                error.is_lost_connection() || matches!(error, muster_http1::Error::CutOff)
+            }
             _ => true,
         }
     }

@@ -11,7 +11,6 @@
 
 mod body;
 mod error;
-mod head_limit;
 pub mod http1;
 mod lingering_close;
 pub mod listener;

@@ -7,18 +7,18 @@ use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{HOST, HeaderValue};
-use http::{Method, Request, Response, StatusCode, Uri};
+use http::header::HOST;
+use http::{HeaderMap, Method, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
 use muster_core::ClusterState;
 use muster_core::ids::{Incarnation, NodeId};
 use muster_core::nodes::Condition;
+use muster_http1::{Error, Upload};
 use muster_tls::{Fingerprint, JoinTls, PeerTls};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::body::Body;
 use crate::error::{CallError, SendError};
-use crate::http1::{Connection, HeadLimits, Lease, Pool};
+use crate::http1::{Connection, Lease, Pool, Request, ResponseBody, send_once};
 
 /// `GET`: a node answers 204 to members of its cluster.
 pub const GREETING_PATH: &str = "/peer/gateway/hello";
@@ -36,7 +36,9 @@ pub const GREETING_PATH: &str = "/peer/gateway/hello";
 pub const MESSAGE_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// Headers of a message between nodes. Clients and functions may send 100, hyper's own limit, and nodes add some. So the
 /// limits for clients and functions are the same through every node.
-pub(crate) const HEADERS_MAX: usize = 128;
+pub(crate) const HEADERS_MAX: usize = muster_http1::PROXIED_HEADERS_MAX;
+/// The largest head of a response that does not come from a function.
+const OWN_HEAD_MAX_BYTES: usize = 16 * 1024;
 /// Shorter than the listener of the other node keeps an idle connection.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -73,7 +75,7 @@ struct Settings {
     tls: PeerTls,
     /// For TCP, TLS and the greeting together.
     connect_timeout: Duration,
-    head: HeadLimits,
+    head_max_bytes: usize,
 }
 
 /// What is known of one node.
@@ -106,8 +108,7 @@ pub struct Peer {
 impl PeerClient {
     /// `connect_timeout` covers TCP, TLS and the greeting. `head_max_bytes` is the largest head of a response.
     pub fn new(tls: PeerTls, connect_timeout: Duration, head_max_bytes: usize) -> Self {
-        let head = HeadLimits { max_bytes: head_max_bytes, max_headers: Some(HEADERS_MAX) };
-        let settings = Some(Settings { tls, connect_timeout, head });
+        let settings = Some(Settings { tls, connect_timeout, head_max_bytes });
         PeerClient(Arc::new(Inner { settings, nodes: Mutex::default() }))
     }
 
@@ -149,7 +150,8 @@ impl PeerClient {
         }
         known.connections.retain(|old| !old.pool.is_empty() || Arc::strong_count(old) > 1);
         let (address, settings) = (address.to_owned(), settings.clone());
-        let connections = Arc::new(Connections { node, address, settings, pool: Pool::new(IDLE_TIMEOUT) });
+        let pool = Pool::new(IDLE_TIMEOUT, settings.head_max_bytes);
+        let connections = Arc::new(Connections { node, address, settings, pool });
         known.connections.push(Arc::clone(&connections));
         Some(Peer { connections, lost })
     }
@@ -167,14 +169,14 @@ impl PeerClient {
     ) -> Result<PeerStream, CallError> {
         let address = self.0.nodes.lock().get(&node).and_then(|known| known.address.clone());
         let peer = address.and_then(|address| self.peer(node, &address)).ok_or_else(no_address)?;
-        let request = peer.post(path, message)?;
+        let request = request(&Method::POST, path);
         let sent = tokio::select! {
-            sent = timeout(limit, peer.send(request, |_| ())) => sent,
+            sent = timeout(limit, peer.send(&request, message.into(), || ())) => sent,
             () = peer.lost.cancelled() => return Err(CallError::Broken("the node went down".into())),
         };
-        let (response, lease) = sent.map_err(|late| CallError::Broken(late.into()))??;
+        let response = sent.map_err(|late| CallError::Broken(late.into()))??;
         match response.status() {
-            StatusCode::OK => Ok(PeerStream { body: response.into_body(), lost: peer.lost, _lease: lease }),
+            StatusCode::OK => Ok(PeerStream { body: response.into_body(), lost: peer.lost }),
             status => Err(CallError::Refused(status.as_u16())),
         }
     }
@@ -207,17 +209,18 @@ impl Peer {
         &self.lost
     }
 
-    /// Sends a request and waits for the head of its response. See [`Pool::send`] for `on_sent`.
+    /// Sends a request and waits for the head of its response. Calls `on_sent` when the node may have received it.
     ///
     /// # Errors
     /// If there is no head.
     pub async fn send(
         &self,
-        request: Request<Body>,
-        on_sent: impl FnMut(bool),
-    ) -> Result<(Response<Incoming>, Lease), SendError> {
-        let connect = Arc::clone(&self.connections).connect();
-        self.connections.pool.send(request, connect, on_sent).await
+        request: &Request<'_>,
+        body: Body,
+        on_sent: impl Fn(),
+    ) -> Result<Response<ResponseBody>, SendError> {
+        let connect = || Arc::clone(&self.connections).connect();
+        self.connections.pool.send(request, body, connect, on_sent).await
     }
 
     /// Posts `body` and returns the body of the response. Takes at most `limit`.
@@ -225,14 +228,10 @@ impl Peer {
     /// # Errors
     /// Says whether the node may have received the call.
     pub async fn call(&self, path: &str, body: Bytes, limit: Duration) -> Result<Bytes, CallError> {
-        let request = self.post(path, body)?;
+        let request = request(&Method::POST, path);
         let is_sent = AtomicBool::new(false);
-        let calling = async {
-            let (response, lease) = self.send(request, |sent| is_sent.store(sent, Relaxed)).await?;
-            let answer = read(response).await?;
-            lease.give_back();
-            Ok::<_, CallError>(answer)
-        };
+        let calling =
+            async { read(self.send(&request, body.into(), || is_sent.store(true, Relaxed)).await?).await };
         match timeout(limit, calling).await {
             Ok(Err(CallError::Broken(error))) => {
                 // The node was probably restarted, which ended its other connections too.
@@ -250,19 +249,12 @@ impl Peer {
     /// # Errors
     /// If the node cannot be reached.
     pub async fn keep_warm(&self) -> Result<(), SendError> {
-        let connection = match self.connections.pool.take().await {
-            Some(mut connection) => {
-                greet(&mut connection).await?;
-                connection
-            }
+        let connection = match self.connections.pool.take() {
+            Some(connection) => greet(connection).await?,
             None => Arc::clone(&self.connections).connect().await?,
         };
         self.connections.pool.put(connection);
         Ok(())
-    }
-
-    fn post(&self, path: &str, body: Bytes) -> Result<Request<Body>, CallError> {
-        post(self.address(), path, body)
     }
 }
 
@@ -279,13 +271,11 @@ impl Connections {
     }
 
     async fn dial(&self) -> Result<Connection, SendError> {
-        let Settings { tls, connect_timeout, head } = &self.settings;
+        let Settings { tls, connect_timeout, .. } = &self.settings;
         let dialling = async {
             let stream = tcp(&self.address).await.map_err(SendError::Connect)?;
             let stream = tls.connect(self.node, stream).await.map_err(SendError::Connect)?;
-            let mut connection = Connection::new(stream, *head).await?;
-            greet(&mut connection).await?;
-            Ok::<_, SendError>(connection)
+            greet(Connection::to_proxy(Box::new(stream))).await
         };
         let dialled = timeout(*connect_timeout, dialling).await;
         dialled.unwrap_or_else(|_| Err(SendError::Connect(io::ErrorKind::TimedOut.into())))
@@ -295,9 +285,8 @@ impl Connections {
 /// A response that a node sends bit by bit. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct PeerStream {
-    body: Incoming,
+    body: ResponseBody,
     lost: CancellationToken,
-    _lease: Lease,
 }
 
 impl PeerStream {
@@ -333,13 +322,10 @@ pub async fn call_without_certificate(
     path: &str,
     body: Bytes,
 ) -> Result<Bytes, CallError> {
-    let request = post(address, path, body)?;
     let stream = tcp(address).await.map_err(SendError::Connect)?;
     let stream = tls.connect(stream).await.map_err(SendError::Connect)?;
-    let head = HeadLimits { max_bytes: 16 * 1024, max_headers: None };
-    let mut connection = Connection::new(stream, head).await?;
-    let response = connection.send(request).await;
-    read(response.map_err(|error| CallError::Broken(error.into_error().into()))?).await
+    read(send_once(Box::new(stream), &request(&Method::POST, path), body.into(), OWN_HEAD_MAX_BYTES).await?)
+        .await
 }
 
 async fn tcp(address: &str) -> io::Result<TcpStream> {
@@ -348,24 +334,25 @@ async fn tcp(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-async fn greet(connection: &mut Connection) -> Result<(), SendError> {
-    let mut greeting = Request::new(Body::empty());
-    *greeting.uri_mut() = Uri::from_static(GREETING_PATH);
-    greeting.headers_mut().insert(HOST, HeaderValue::from_static("node"));
-    let response = connection.send(greeting).await;
-    let status = response.map_err(|error| SendError::Greeting(error.into_error()))?.status();
-    if status != StatusCode::NO_CONTENT {
-        return Err(SendError::Rejected(status));
+async fn greet(connection: Connection) -> Result<Connection, SendError> {
+    let (greeting, body) = (request(&Method::GET, GREETING_PATH), Upload::new(Body::empty()));
+    let answered = connection.send(&greeting, body, Lease::Caller(None), OWN_HEAD_MAX_BYTES).await;
+    let mut response = answered.map_err(|failed| SendError::Greeting(failed.error))?;
+    match (response.status(), response.body_mut().finish_mut()) {
+        (StatusCode::NO_CONTENT, Some(Lease::Caller(connection))) => {
+            connection.take().ok_or(SendError::Greeting(Error::Closed))
+        }
+        (status, _) => Err(SendError::Rejected(status)),
     }
-    connection.ready().await.map_err(SendError::Greeting)
 }
 
-fn post(address: &str, path: &str, body: Bytes) -> Result<Request<Body>, CallError> {
-    let request = Request::builder().method(Method::POST).uri(path).header(HOST, address).body(body.into());
-    request.map_err(|error| CallError::Unreachable(error.into()))
+fn request<'a>(method: &'a Method, path: &'a str) -> Request<'a> {
+    static HEADERS: LazyLock<HeaderMap> =
+        LazyLock::new(|| HeaderMap::from_iter([(HOST, http::HeaderValue::from_static("node"))]));
+    Request::new(method, path, &HEADERS)
 }
 
-async fn read(response: Response<Incoming>) -> Result<Bytes, CallError> {
+async fn read(response: Response<ResponseBody>) -> Result<Bytes, CallError> {
     let status = response.status();
     let body = Limited::new(response.into_body(), MESSAGE_MAX_BYTES).collect().await;
     let body = body.map_err(CallError::Broken)?.to_bytes();

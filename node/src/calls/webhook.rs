@@ -6,11 +6,9 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use http::header::{HOST, HeaderValue, USER_AGENT};
 use http::uri::{Authority, Scheme};
-use http::{HeaderMap, HeaderName, Method, Request, Response, Uri};
-use hyper::body::Incoming;
+use http::{HeaderMap, HeaderName, Method, Response, Uri};
 use muster_core::calls::WebhookSecret;
-use muster_net::Body;
-use muster_net::http1::{Connection, HeadLimits};
+use muster_net::http1::{Request, Socket, send_once};
 use muster_tls::WebTls;
 use ring::hmac;
 use tokio::time::timeout;
@@ -63,38 +61,35 @@ fn signed_at(
 /// Posts to a URL. Redirects are not followed.
 pub(super) async fn post(
     url: &str,
-    headers: HeaderMap,
+    mut headers: HeaderMap,
     body: Bytes,
     tls: &WebTls,
     allow_private: bool,
-) -> Result<Response<Incoming>, String> {
+) -> Result<Response<()>, String> {
     let posting = async {
         let uri: Uri = url.parse().map_err(|_| format!("`{url}` is not a URL"))?;
         let host = uri.host().ok_or("the URL has no host")?;
         let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let stream = connect(host, port, allow_private).await?;
-        let limits = HeadLimits { max_bytes: HEAD_MAX_BYTES, max_headers: None };
-        let connection = match is_secure {
+        let socket: Box<dyn Socket> = match is_secure {
             true => {
                 let name = host.trim_start_matches('[').trim_end_matches(']');
                 let stream = tls.connect(name, stream).await;
-                Connection::new(stream.map_err(|error| with_causes(&error))?, limits).await
+                Box::new(stream.map_err(|error| with_causes(&error))?)
             }
-            false => Connection::new(stream, limits).await,
+            false => Box::new(stream),
         };
-        let mut connection = connection.map_err(|error| with_causes(&error))?;
-        let mut request = Request::new(Body::from(body));
-        *request.method_mut() = Method::POST;
-        *request.headers_mut() = headers;
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
-        *request.uri_mut() = target.parse().map_err(|_| format!("`{url}` is not a URL"))?;
         let authority = uri.authority().map_or(host, Authority::as_str);
         let authority = authority.rsplit('@').next().unwrap_or(authority);
         let authority = HeaderValue::try_from(authority).map_err(|_| format!("`{url}` is not a URL"))?;
-        request.headers_mut().insert(HOST, authority);
-        request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("muster"));
-        connection.send(request).await.map_err(|error| with_causes(&error.into_error()))
+        headers.insert(HOST, authority);
+        headers.insert(USER_AGENT, HeaderValue::from_static("muster"));
+        let sent =
+            send_once(socket, &Request::new(&Method::POST, target, &headers), body.into(), HEAD_MAX_BYTES)
+                .await;
+        sent.map(|response| response.map(drop)).map_err(|error| with_causes(&error))
     };
     timeout(LIMIT, posting).await.unwrap_or_else(|_| Err(format!("no answer within {} s", LIMIT.as_secs())))
 }

@@ -85,7 +85,9 @@ pub fn format_key(id: KeyId, secret: &[u8; SECRET_BYTES]) -> String {
 /// Splits a key into its id and the text of its secret; `None` if it has another form.
 pub fn parse_key(text: &str) -> Option<(KeyId, &str)> {
     let (id, secret) = text.strip_prefix("mk_")?.split_once('_')?;
-    let shaped = secret.len() == 2 * SECRET_BYTES && secret.bytes().all(|b| b.is_ascii_hexdigit());
+    // Without an early exit, the compiler checks many bytes at once.
+    let shaped =
+        secret.len() == 2 * SECRET_BYTES && secret.bytes().fold(true, |all, b| all & b.is_ascii_hexdigit());
     if shaped { Some((id.parse().ok()?, secret)) } else { None }
 }
 

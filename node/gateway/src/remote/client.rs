@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{HOST, HeaderValue, TE, UPGRADE};
-use http::{Request, Response, StatusCode, Uri};
+use http::header::{CONNECTION, HOST, HeaderValue, TE, UPGRADE};
+use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
+use hyper::body::Body;
 use muster_core::ids::NodeId;
 use muster_core::nodes::Condition;
 use muster_core::{ClusterState, mutant};
-use muster_net::http1::Lease;
+use muster_net::http1::{Request, ResponseBody as NodeResponse};
 use muster_net::peers::Peer;
-use muster_net::{Body, BoxError, CallError, PeerClient, SendError, with_causes};
+use muster_net::{BoxError, CallError, PeerClient, SendError, with_causes};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -27,8 +27,8 @@ use crate::attempt::{Attempt, Message};
 use crate::config::Config;
 use crate::deps::ControlPlane;
 use crate::error::{ErrorKind, InvocationError};
-use crate::headers::{PEER_INVOCATION, PEER_RESULT, strip_hop_by_hop};
-use crate::incoming::{self, NodeResponse};
+use crate::headers::{OptionalHeaders, PEER_INVOCATION, PEER_RESULT};
+use crate::incoming::Incoming;
 use crate::limits::{Limits, Removal};
 use crate::metering::Billing;
 use crate::metrics::Metrics;
@@ -114,17 +114,26 @@ impl RemoteGateways {
         node: NodeId,
         token: Option<Token>,
         attempt: Attempt<'_>,
-        mut message: Message<'_>,
+        message: Message<'_>,
         metrics: &Metrics,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let peer = self.peer(node).ok_or_else(|| not_started(format!("node {node} has no address")))?;
-        let streamed = message.body.streamed().cloned();
-        let upgrade = message.upgrade.take();
+        let Message { method, target, headers, lines, body, accepts_trailers, upgrade } = message;
+        let streamed = body.streamed().cloned();
+        let token = token.map(|token| token.to_string());
+        let target = target.path_and_query().map_or("/", |target| target.as_str());
+        let target = [INVOKE_PATH, token.as_deref().unwrap_or(ANY_SLOT), target].concat();
+        let envelope = serde_json::to_vec(&envelope(&attempt)).expect("an envelope is plain data");
         let protocol = upgrade.as_ref().map(|upgrade| upgrade.protocol.clone());
-        let request = request(&peer, token, &attempt, message, protocol).map_err(|error| {
-            let detail = format!("the request cannot be forwarded to node {node}: {error}");
-            InvocationError::not_started(ErrorKind::Malformed, detail)
-        })?;
+        let address = (!headers.contains_key(HOST)).then(|| peer.address().to_owned());
+        let added = OptionalHeaders::new([
+            (PEER_INVOCATION, Some(&envelope)),
+            (HOST, address.as_deref().map(str::as_bytes)),
+            (TE, accepts_trailers.then_some(b"trailers")),
+            (CONNECTION, protocol.is_some().then_some(b"upgrade")),
+            (UPGRADE, protocol.as_ref().map(HeaderValue::as_bytes)),
+        ]);
+        let request = Request { lines, added: added.present(), ..Request::new(&method, &target, headers) };
         metrics.forwarded.fetch_add(1, Relaxed);
         let deadline = sleep_until(attempt.deadline + EXTRA_TIME);
         let began = Instant::now();
@@ -139,7 +148,7 @@ impl RemoteGateways {
         };
         let sent = tokio::select! {
             biased;
-            sent = peer.send(request, |sent| is_sent.store(sent, Relaxed)) => sent,
+            sent = peer.send(&request, body.into(), || is_sent.store(true, Relaxed)) => sent,
             () = lost => return Err(failed(ErrorKind::Broken, format!("node {node} went down"))),
             () = deadline => {
                 self.avoid(node);
@@ -147,22 +156,18 @@ impl RemoteGateways {
                 return Err(failed(ErrorKind::Deadline, detail));
             }
         };
-        let (response, lease) = sent.map_err(|error| self.send_failed(node, &error, streamed.as_deref()))?;
+        let response = sent.map_err(|error| self.send_failed(node, &error, streamed.as_deref()))?;
         let forwarded = Forwarded { node, peer, streamed, attempt, upgrade };
-        self.read_response(response, lease, forwarded).await
+        self.read_response(response, forwarded).await
     }
 
     async fn read_response(
         &self,
-        mut response: Response<Incoming>,
-        lease: Lease,
+        response: Response<NodeResponse>,
         forwarded: Forwarded<'_>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let Forwarded { node, peer, streamed, attempt, upgrade } = forwarded;
-        let protocol = response.headers().get(UPGRADE).cloned();
-        let to_node = upgrade.map(|upgrade| (upgrade, hyper::upgrade::on(&mut response)));
-        let (mut head, incoming) = response.into_parts();
-        strip_hop_by_hop(&mut head.headers);
+        let (mut head, mut incoming) = response.into_parts();
         let result = head.headers.remove(PEER_RESULT);
         match result.as_ref().map(HeaderValue::as_bytes) {
             Some(b"answer") => {
@@ -175,22 +180,16 @@ impl RemoteGateways {
                 if peer.lost().is_cancelled() {
                     limits.ignore_removal();
                 }
-                if head.status == StatusCode::SWITCHING_PROTOCOLS
-                    && let (Some((upgrade, node)), Some(protocol)) = (to_node, protocol)
-                {
-                    Upgrade::write(protocol, &mut head.headers);
+                if let Some((upgrade, node)) = upgrade.zip(incoming.upgrade()) {
                     upgrade.connect_node(node, limits);
                     return Ok(Response::from_parts(head, ResponseBody::empty()));
                 }
-                let incoming = incoming::Incoming::Node(NodeResponse::new(incoming, lease, streamed));
+                let incoming = Incoming::Node(incoming);
                 Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, attempt.client)))
             }
             Some(b"failed") => {
                 let left = attempt.deadline.saturating_duration_since(Instant::now()) + EXTRA_TIME;
                 let text = timeout(left, read_message(incoming)).await.ok().and_then(Result::ok);
-                if streamed.is_none_or(|body| body.is_ended()) {
-                    lease.give_back();
-                }
                 let error = text.and_then(|text| serde_json::from_slice(&text).ok());
                 Err(error.unwrap_or_else(|| {
                     let detail = format!("node {node} reported an error that cannot be read");
@@ -219,6 +218,10 @@ impl RemoteGateways {
         if let Some(error) = streamed.and_then(StreamedBody::error) {
             return InvocationError::unknown(error.kind(), error.to_string());
         }
+        // Another attempt would fail in the same way.
+        if let SendError::Unsent(error @ muster_http1::Error::Request(_)) = error {
+            return InvocationError::not_started(ErrorKind::Malformed, error.to_string());
+        }
         if error.is_connection_failure() {
             self.avoid(node);
         }
@@ -244,34 +247,6 @@ struct Forwarded<'a> {
     upgrade: Option<Upgrade>,
 }
 
-fn request(
-    peer: &Peer,
-    token: Option<Token>,
-    attempt: &Attempt<'_>,
-    message: Message<'_>,
-    protocol: Option<HeaderValue>,
-) -> Result<Request<Body>, BoxError> {
-    let Message { method, target, headers, body, accepts_trailers, .. } = message;
-    let mut headers = headers.clone();
-    let token = token.map_or(ANY_SLOT.to_owned(), |token| token.to_string());
-    let uri: Uri = format!("{INVOKE_PATH}{token}{target}").parse()?;
-    headers.insert(PEER_INVOCATION, serde_json::to_string(&envelope(attempt))?.try_into()?);
-    if accepts_trailers {
-        headers.insert(TE, HeaderValue::from_static("trailers"));
-    }
-    if let Some(protocol) = protocol {
-        Upgrade::write(protocol, &mut headers);
-    }
-    if !headers.contains_key(HOST) {
-        headers.insert(HOST, peer.address().try_into()?);
-    }
-    let mut request = Request::new(body.into());
-    *request.method_mut() = method;
-    *request.uri_mut() = uri;
-    *request.headers_mut() = headers;
-    Ok(request)
-}
-
 fn envelope(attempt: &Attempt<'_>) -> Envelope {
     let left = attempt.deadline.saturating_duration_since(Instant::now());
     let Billing { account, is_anonymous, function, durability, may_retry } = attempt.billing.clone();
@@ -294,6 +269,8 @@ fn not_started(detail: String) -> InvocationError {
 }
 
 /// Reads a message of at most [`MESSAGE_MAX_BYTES`].
-pub(super) async fn read_message(body: Incoming) -> Result<Bytes, BoxError> {
+pub(super) async fn read_message(
+    body: impl Body<Data = Bytes, Error: Into<BoxError>>,
+) -> Result<Bytes, BoxError> {
     Ok(Limited::new(body, MESSAGE_MAX_BYTES).collect().await?.to_bytes())
 }

@@ -110,7 +110,15 @@ async fn invoke(
     strip_own(&mut headers);
     let body = RequestBody::from_peer(body);
     let streamed = body.streamed().cloned();
-    let message = Message { method: head.method, target, headers: &headers, body, accepts_trailers, upgrade };
+    let message = Message {
+        method: head.method,
+        target,
+        headers: &headers,
+        lines: None,
+        body,
+        accepts_trailers,
+        upgrade,
+    };
     match forward(gateway.config.node, &gateway.instances, slot, attempt, message).await {
         Ok(response) => with_result(response.map(Body::stream), "answer"),
         Err(error) => {

@@ -70,6 +70,7 @@ async fn forward(
         target: head.uri.path(),
         headers: &head.headers,
         pass: |_| true,
+        lines: None,
         added: &[(http::header::TE, b"trailers")],
     };
     let exchange = pool.take().send(&request, Upload::new(body), pool.clone(), HEAD_MAX_BYTES);

@@ -111,7 +111,7 @@ pub(crate) fn empty() -> Upload<http_body_util::Empty<Bytes>> {
 }
 
 pub(crate) fn request<'a>(method: &'a Method, headers: &'a HeaderMap) -> Request<'a> {
-    Request { method, target: "/", headers, pass: |_| true, added: &[] }
+    Request { method, target: "/", headers, pass: |_| true, lines: None, added: &[] }
 }
 
 /// Reads an answer to a request without a body. The result is the status, the body, the trailers, and whether the
