@@ -8,6 +8,8 @@ use http::HeaderMap;
 use muster_core::functions::Callee;
 use muster_core::observation::{QueueLoad, VersionCalls};
 use muster_net::PeerClient;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
 use tokio::sync::Notify;
 
 use crate::aliases::AliasCalls;
@@ -17,7 +19,7 @@ use crate::deps::{ControlPlane, Meter};
 use crate::forwarded::client_address;
 use crate::instances::Instances;
 use crate::key_uses::KeyUses;
-use crate::metrics::{Metrics, functions};
+use crate::metrics::{MetricWriter, Metrics, functions};
 use crate::remote::client::RemoteGateways;
 use crate::traces::Tracer;
 
@@ -104,12 +106,13 @@ impl Gateway {
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
+}
 
-    /// Appends the gateway's metrics in Prometheus' text format. With tracing, buckets end with an exemplar, as
-    /// OpenMetrics writes it.
-    pub fn render_metrics(&self, out: &mut String) {
-        self.metrics.render(out);
-        functions::render(out, &self.instances.pools(), &self.metrics.other_functions, &self.control.state());
+impl Collector for Gateway {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        let out = &mut MetricWriter(encoder);
+        self.metrics.encode(out)?;
+        functions::encode(out, &self.instances.pools(), &self.metrics.other_functions, &self.control.state())
     }
 }
 

@@ -83,7 +83,7 @@ pub use forwarded::Network;
 pub use gateway::Gateway;
 pub use instances::{Instances, ReadyInstance};
 pub use key_uses::KeyUses;
-pub use metrics::Metrics;
+pub use metrics::{MetricWriter, Metrics};
 pub use routes::{Routing, host_name};
 pub use simulation::{Refused, Reservation};
 pub use traces::{Trace, Tracer};

@@ -1,24 +1,27 @@
-//! The gateway's metrics, in Prometheus' text format.
+//! The gateway's metrics.
 
 pub(crate) mod functions;
 mod timer;
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
+use std::fmt;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use http::StatusCode;
-use parking_lot::Mutex;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric, MetricEncoder};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::exemplar::HistogramWithExemplars;
+use prometheus_client::metrics::gauge::ConstGauge;
 
 use self::functions::Counts;
 pub(crate) use self::timer::InvocationTimer;
 use crate::error::ErrorKind;
 
-/// Upper bounds of the latency buckets in microseconds: 1-2-5 steps from 100 µs to 60 s.
-const BUCKETS_US: [u64; 18] = [
-    100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000,
-    2_000_000, 5_000_000, 10_000_000, 30_000_000, 60_000_000,
+/// Upper bounds of the latency buckets in seconds.
+const BUCKETS: [f64; 18] = [
+    0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0,
+    60.0,
 ];
 
 /// Statuses for missing authentication or permissions, and their labels.
@@ -46,39 +49,33 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Appends everything in Prometheus' text format.
-    pub fn render(&self, out: &mut String) {
-        head(
-            out,
+    pub(crate) fn encode(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
+        let failed = ErrorKind::ALL.map(|kind| (kind.label(), &self.failed[kind.index()]));
+        let outcomes = [("answered", &self.answered)].into_iter().chain(failed);
+        let help = "Invocations that entered at this node, by outcome.";
+        out.counters(
             "muster_invocations_total",
-            "counter",
-            "Invocations that entered at this node, by outcome.",
-        );
-        line(out, "muster_invocations_total{outcome=\"answered\"}", self.answered.load(Relaxed));
-        for kind in ErrorKind::ALL {
-            let name = format!("muster_invocations_total{{outcome=\"{}\"}}", kind.label());
-            line(out, &name, self.failed[kind.index()].load(Relaxed));
-        }
-        let refused = "muster_refused_requests_total";
+            help,
+            outcomes.map(|(outcome, count)| ([("outcome", outcome)], count.load(Relaxed))),
+        )?;
+        let refusals = REFUSALS
+            .iter()
+            .zip(&self.refused)
+            .map(|((_, reason), count)| ([("reason", *reason)], count.load(Relaxed)));
         let help = "Requests to the public port without a valid key or without permission.";
-        head(out, refused, "counter", help);
-        for ((_, label), count) in REFUSALS.iter().zip(&self.refused) {
-            line(out, &format!("{refused}{{reason=\"{label}\"}}"), count.load(Relaxed));
-        }
+        out.counters("muster_refused_requests_total", help, refusals)?;
         let durations = "Time from an invocation's arrival to the end of its answer.";
         for (name, help, histogram) in [
             ("muster_invocation_duration_seconds", durations, &self.durations),
             ("muster_queue_wait_seconds", "Time invocations waited for a slot.", &self.waits),
         ] {
-            head(out, name, "histogram", help);
-            histogram.render(out, name, &[]);
+            out.single(name, help, &histogram)?;
         }
         for (name, help, value) in [
             ("muster_requests_waiting", "Requests waiting for a slot at this node.", &self.waiting),
             ("muster_slots_in_use", "Slots of this node's instances that are taken.", &self.in_flight),
         ] {
-            head(out, name, "gauge", help);
-            line(out, name, value.load(Relaxed));
+            out.single(name, help, &ConstGauge::new(value.load(Relaxed)))?;
         }
         for (name, help, value) in [
             (
@@ -105,9 +102,9 @@ impl Metrics {
                 &self.resumed,
             ),
         ] {
-            head(out, name, "counter", help);
-            line(out, name, value.load(Relaxed));
+            out.counter(name, help, value.load(Relaxed))?;
         }
+        Ok(())
     }
 
     pub(crate) fn answered(&self) {
@@ -141,13 +138,14 @@ impl Metrics {
     }
 }
 
-#[derive(Debug, Default)]
-struct Histogram {
-    /// One per bound, and one for longer durations.
-    buckets: [AtomicU64; BUCKETS_US.len() + 1],
-    sum_us: AtomicU64,
-    /// For each bucket, the id of the last trace in it, and its microseconds.
-    exemplars: Mutex<BTreeMap<usize, (u128, u64)>>,
+/// Durations. Each bucket has the id of its last trace as exemplar.
+#[derive(Debug)]
+struct Histogram(HistogramWithExemplars<[(&'static str, String); 1]>);
+
+impl Default for Histogram {
+    fn default() -> Self {
+        Histogram(HistogramWithExemplars::new(BUCKETS.into_iter()))
+    }
 }
 
 impl Histogram {
@@ -156,90 +154,74 @@ impl Histogram {
     }
 
     fn observe_traced(&self, span: Duration, trace: Option<u128>) {
-        let us = whole_us(span);
-        let bucket = BUCKETS_US.partition_point(|bound| *bound < us);
-        self.buckets[bucket].fetch_add(1, Relaxed);
-        self.sum_us.fetch_add(us, Relaxed);
-        if let Some(trace) = trace {
-            self.exemplars.lock().insert(bucket, (trace, us));
-        }
-    }
-
-    fn render(&self, out: &mut String, name: &str, labels: &[(&str, &str)]) {
-        let bucket_name = format!("{name}_bucket");
-        let mut count = 0;
-        for (index, bucket) in self.buckets.iter().enumerate() {
-            count += bucket.load(Relaxed);
-            let bound = BUCKETS_US.get(index).map_or("+Inf".to_owned(), |us| seconds(*us));
-            let value = match self.exemplars.lock().get(&index) {
-                Some((trace, us)) => format!("{count} # {{trace_id=\"{trace:032x}\"}} {}", seconds(*us)),
-                None => count.to_string(),
-            };
-            sample(out, &bucket_name, &[labels, &[("le", &bound)]].concat(), value);
-        }
-        sample(out, &format!("{name}_sum"), labels, seconds(self.sum_us.load(Relaxed)));
-        sample(out, &format!("{name}_count"), labels, count);
+        self.0.observe(span.as_secs_f64(), trace.map(|id| [("trace_id", format!("{id:032x}"))]), None);
     }
 }
 
-fn whole_us(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
-}
+impl EncodeMetric for &Histogram {
+    fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
+        self.0.encode(encoder)
+    }
 
-/// Microseconds as decimal seconds, without floats: `1500` is `0.0015`.
-fn seconds(us: u64) -> String {
-    let text = format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
-fn head(out: &mut String, name: &str, kind: &str, help: &str) {
-    writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("writing to a String cannot fail");
-}
-
-fn line(out: &mut String, name: &str, value: impl std::fmt::Display) {
-    writeln!(out, "{name} {value}").expect("writing to a String cannot fail");
-}
-
-fn sample(out: &mut String, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
-    let escaped = |value: &str| value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-    let labels: Vec<_> =
-        labels.iter().map(|(label, value)| format!("{label}=\"{}\"", escaped(value))).collect();
-    match labels.is_empty() {
-        true => line(out, name, value),
-        false => line(out, &format!("{name}{{{}}}", labels.join(",")), value),
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Writes metrics whose values are read at the time of a scrape. Names of counters end in `_total`, as in queries.
+#[derive(Debug)]
+pub struct MetricWriter<'a>(pub DescriptorEncoder<'a>);
 
-    #[test]
-    fn histograms_are_cumulative() {
-        let metrics = Metrics::default();
-        for us in [50, 100, 101, 70_000_000] {
-            metrics.lasted(Duration::from_micros(us));
-        }
-        metrics.failed(ErrorKind::Deadline);
-        assert!(
-            metrics.count_refusal(StatusCode::FORBIDDEN) && !metrics.count_refusal(StatusCode::NOT_FOUND)
-        );
-        let mut text = String::new();
-        metrics.render(&mut text);
-        sample(&mut text, "escaped", &[("a", "\"\\\n")], 1);
-        for want in [
-            "muster_invocation_duration_seconds_bucket{le=\"0.0001\"} 2\n",
-            "muster_invocation_duration_seconds_bucket{le=\"0.0002\"} 3\n",
-            "muster_invocation_duration_seconds_bucket{le=\"60\"} 3\n",
-            "muster_invocation_duration_seconds_bucket{le=\"+Inf\"} 4\n",
-            "muster_invocation_duration_seconds_sum 70.000251\n",
-            "muster_invocation_duration_seconds_count 4\n",
-            "muster_invocations_total{outcome=\"deadline\"} 1\n",
-            "muster_refused_requests_total{reason=\"unauthenticated\"} 0\n",
-            "muster_refused_requests_total{reason=\"forbidden\"} 1\n",
-            "escaped{a=\"\\\"\\\\\\n\"} 1\n",
-        ] {
-            assert!(text.contains(want), "{want} in\n{text}");
-        }
+impl MetricWriter<'_> {
+    pub fn gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        self.single(name, help, &gauge(value))
     }
+
+    pub fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        self.single(name, help, &ConstCounter::new(value))
+    }
+
+    /// One counter for each set of labels.
+    pub fn counters<L: EncodeLabelSet>(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: impl IntoIterator<Item = (L, u64)>,
+    ) -> fmt::Result {
+        self.family(
+            name,
+            MetricType::Counter,
+            help,
+            series.into_iter().map(|(labels, count)| (labels, ConstCounter::new(count))),
+        )
+    }
+
+    fn single(&mut self, name: &str, help: &str, metric: &dyn EncodeMetric) -> fmt::Result {
+        metric.encode(self.describe(name, metric.metric_type(), help)?)
+    }
+
+    fn family<L: EncodeLabelSet, M: EncodeMetric>(
+        &mut self,
+        name: &str,
+        kind: MetricType,
+        help: &str,
+        mut series: impl Iterator<Item = (L, M)>,
+    ) -> fmt::Result {
+        let mut family = self.describe(name, kind, help)?;
+        series.try_for_each(|(labels, metric)| metric.encode(family.encode_family(&labels)?))
+    }
+
+    fn describe<'s>(
+        &'s mut self,
+        name: &'s str,
+        kind: MetricType,
+        help: &str,
+    ) -> Result<MetricEncoder<'s>, fmt::Error> {
+        // The library appends the suffix where the format has it.
+        self.0.encode_descriptor(name.trim_end_matches("_total"), help, None, kind)
+    }
+}
+
+fn gauge(value: u64) -> ConstGauge {
+    ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
 }

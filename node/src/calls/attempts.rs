@@ -1,9 +1,10 @@
 //! Counts the attempts of this node, for its metrics.
 
-use std::fmt::Write;
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use muster_core::calls::Next;
+use muster_gateway::MetricWriter;
 
 #[derive(Debug, Default)]
 pub(crate) struct Attempts {
@@ -24,17 +25,13 @@ impl Attempts {
         counter.fetch_add(1, Relaxed);
     }
 
-    /// Appends the counters in Prometheus' text format.
-    pub(crate) fn render(&self, out: &mut String) {
-        const NAME: &str = "muster_call_attempts_total";
+    pub(crate) fn encode(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let help = "Attempts of background calls that ended on this node, by what followed.";
-        write!(out, "# HELP {NAME} {help}\n# TYPE {NAME} counter\n")
-            .expect("writing to a String cannot fail");
-        for (next, counter) in
-            [("succeeded", &self.succeeded), ("retried", &self.retried), ("dead", &self.dead)]
-        {
-            writeln!(out, "{NAME}{{next=\"{next}\"}} {}", counter.load(Relaxed))
-                .expect("writing to a String cannot fail");
-        }
+        let all = [("succeeded", &self.succeeded), ("retried", &self.retried), ("dead", &self.dead)];
+        out.counters(
+            "muster_call_attempts_total",
+            help,
+            all.map(|(next, count)| ([("next", next)], count.load(Relaxed))),
+        )
     }
 }

@@ -1,12 +1,17 @@
 //! The node's metrics, in Prometheus' text format. The gateway adds its own.
 
-use std::fmt::Write;
+use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, header};
 use muster_core::calls::Counts;
+use muster_gateway::MetricWriter;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{self, DescriptorEncoder};
+use prometheus_client::registry::Registry;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -22,93 +27,83 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 /// With `Accept: application/openmetrics-text`, they are in that format, and durations have trace ids as exemplars.
 #[utoipa::path(get, path = "/metrics", responses((status = 200, description = "The metrics.", body = String)))]
 async fn metrics(State(app): State<App>, headers: HeaderMap) -> Response {
-    let mut text = String::new();
-    app.gateway.render_metrics(&mut text);
-    write_node_metrics(&app, &mut text);
-    app.calls.attempts.render(&mut text);
+    let (mut registry, mut text) = (Registry::default(), String::new());
+    registry.register_collector(Box::new(Arc::clone(&app.gateway)));
+    registry.register_collector(Box::new(NodeMetrics(app)));
     let accepted = headers.get(header::ACCEPT).and_then(|kinds| kinds.to_str().ok()).unwrap_or_default();
-    let (kind, text) = match accepted.contains("application/openmetrics-text") {
-        true => ("application/openmetrics-text; version=1.0.0; charset=utf-8", open_metrics(&text)),
-        false => ("text/plain; version=0.0.4", without_exemplars(&text)),
+    let (kind, written) = match accepted.contains("application/openmetrics-text") {
+        true => (
+            "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            encoding::text::encode(&mut text, &registry),
+        ),
+        false => ("text/plain; version=0.0.4", encoding::prometheus_text::encode(&mut text, &registry)),
     };
+    written.expect("writing to a String cannot fail");
     ([(header::CONTENT_TYPE, kind)], text).into_response()
 }
 
-fn without_exemplars(text: &str) -> String {
-    text.lines().flat_map(|line| [line.split_once(" # {").map_or(line, |(sample, _)| sample), "\n"]).collect()
+#[derive(Debug)]
+struct NodeMetrics(App);
+
+impl Collector for NodeMetrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let out = &mut MetricWriter(encoder);
+        self.0.calls.attempts.encode(out)?;
+        write_node_metrics(&self.0, out)
+    }
 }
 
-/// OpenMetrics describes a counter without its suffix, has another word for `untyped`, and marks the end.
-fn open_metrics(text: &str) -> String {
-    let line = |line: &str| match line.starts_with('#') {
-        true => line.replacen("_total ", " ", 1).replace(" untyped\n", " unknown\n"),
-        false => line.to_owned(),
-    };
-    text.split_inclusive('\n').map(line).collect::<String>() + "# EOF\n"
-}
-
-fn write_node_metrics(app: &App, text: &mut String) {
+fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
     let raft = app.consensus.log_metrics();
     let published = app.consensus.state();
     let state = &published.state;
     let (packages, package_bytes) = app.packages.held();
     let (disk_free, disk_reserved) =
         app.disk.space().map_or((0, 0), |space| (space.free_bytes, space.reserved_bytes));
-    let mut metric = |name: &str, kind: &str, help: &str, value: u64| {
-        write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
-            .expect("writing to a String cannot fail");
-    };
     let is_leader = app.consensus.is_leader();
-    metric("muster_raft_term", "gauge", "The current Raft term.", raft.current_term);
-    metric("muster_raft_is_leader", "gauge", "1 if this node believes it leads.", is_leader.into());
+    out.gauge("muster_raft_term", "The current Raft term.", raft.current_term)?;
+    out.gauge("muster_raft_is_leader", "1 if this node believes it leads.", is_leader.into())?;
     let has_quorum = app.consensus.has_quorum();
-    metric("muster_quorum", "gauge", "1 if a quorum confirmed a leader lately.", has_quorum.into());
+    out.gauge("muster_quorum", "1 if a quorum confirmed a leader lately.", has_quorum.into())?;
     let last = raft.last_log_index.unwrap_or(0);
-    metric("muster_raft_last_log_index", "gauge", "The last log entry here.", last);
+    out.gauge("muster_raft_last_log_index", "The last log entry here.", last)?;
     let applied = published.applied_index();
-    metric("muster_raft_applied_index", "gauge", "The last entry applied here.", applied);
+    out.gauge("muster_raft_applied_index", "The last entry applied here.", applied)?;
     let snapshot = raft.snapshot.map_or(0, |last| last.index);
-    metric("muster_raft_snapshot_index", "gauge", "The last entry in the snapshot here.", snapshot);
+    out.gauge("muster_raft_snapshot_index", "The last entry in the snapshot here.", snapshot)?;
     let purged = raft.purged.map_or(0, |last| last.index);
-    metric("muster_raft_purged_index", "gauge", "The last entry that was removed from the log here.", purged);
+    out.gauge("muster_raft_purged_index", "The last entry that was removed from the log here.", purged)?;
     let version = state.version.0.into();
-    metric("muster_cluster_version", "gauge", "The cluster version in effect, as applied here.", version);
+    out.gauge("muster_cluster_version", "The cluster version in effect, as applied here.", version)?;
     let newest = app.consensus.supported().newest.0.into();
     let help = "The newest cluster version that this node supports.";
-    metric("muster_cluster_version_newest", "gauge", help, newest);
-    metric("muster_functions", "gauge", "Functions in the cluster.", state.functions.len() as u64);
+    out.gauge("muster_cluster_version_newest", help, newest)?;
+    out.gauge("muster_functions", "Functions in the cluster.", state.functions.len() as u64)?;
     let readers = app.logs.readers.taken() as u64;
-    metric(
-        "muster_log_readers",
-        "gauge",
-        "Requests for functions' logs that this node is answering.",
-        readers,
-    );
-    metric("muster_packages", "gauge", "Packages that the cluster keeps.", state.packages.len() as u64);
-    metric("muster_packages_here", "gauge", "Packages on this node's disk.", packages);
-    metric("muster_packages_here_bytes", "gauge", "Bytes of packages on this node's disk.", package_bytes);
+    out.gauge("muster_log_readers", "Requests for functions' logs that this node is answering.", readers)?;
+    out.gauge("muster_packages", "Packages that the cluster keeps.", state.packages.len() as u64)?;
+    out.gauge("muster_packages_here", "Packages on this node's disk.", packages)?;
+    out.gauge("muster_packages_here_bytes", "Bytes of packages on this node's disk.", package_bytes)?;
     let live = state.instances.live().count() as u64;
-    metric("muster_instances_live", "gauge", "Live instances in the cluster.", live);
+    out.gauge("muster_instances_live", "Live instances in the cluster.", live)?;
     let Counts { waiting, running, dead } = state.calls.counts();
-    metric("muster_calls_waiting", "gauge", "Background calls that wait for an attempt.", waiting as u64);
-    metric("muster_calls_running", "gauge", "Background calls that are running.", running as u64);
-    metric("muster_calls_dead", "gauge", "Background calls whose attempts are used up.", dead as u64);
+    out.gauge("muster_calls_waiting", "Background calls that wait for an attempt.", waiting as u64)?;
+    out.gauge("muster_calls_running", "Background calls that are running.", running as u64)?;
+    out.gauge("muster_calls_dead", "Background calls whose attempts are used up.", dead as u64)?;
     let late = state.calls.next_due().map_or(0, |due| app.consensus.now().since(due).0 / 1000);
     let help = "How long the oldest background call that may begin has been waiting.";
-    metric("muster_calls_late_seconds", "gauge", help, late);
+    out.gauge("muster_calls_late_seconds", help, late)?;
     let Telemetry { dropped_traces, dropped_lines } = &app.telemetry;
-    metric(
+    out.counter(
         "muster_traces_dropped_total",
-        "counter",
         "Traces that were not delivered.",
         dropped_traces.load(Relaxed),
-    );
-    metric(
+    )?;
+    out.counter(
         "muster_log_lines_dropped_total",
-        "counter",
         "Lines that a receiver did not take.",
         dropped_lines.load(Relaxed),
-    );
+    )?;
     let hosts = || {
         app.acme
             .iter()
@@ -116,24 +111,22 @@ fn write_node_metrics(app: &App, text: &mut String) {
             .filter_map(|host| state.certificates.hosts.get(host))
     };
     let failing = hosts().filter(|host| host.failure.is_some()).count() as u64;
-    metric(
+    out.gauge(
         "muster_certificates_failing",
-        "gauge",
         "Host names whose last order of a certificate failed.",
         failing,
-    );
+    )?;
     if let Some(first) = hosts().filter_map(|host| Some(host.certificate.as_ref()?.expires_at)).min() {
-        metric(
+        out.gauge(
             "muster_certificate_expiry_timestamp_seconds",
-            "gauge",
             "When the first certificate from ACME expires.",
             first.0 / 1000,
-        );
+        )?;
     }
     let bytes = app.store.stats().disk_bytes;
-    metric("muster_storage_bytes", "gauge", "Bytes that this node's store takes on disk.", bytes);
-    metric("muster_disk_free_bytes", "gauge", "Free bytes on the disk with this node's data.", disk_free);
+    out.gauge("muster_storage_bytes", "Bytes that this node's store takes on disk.", bytes)?;
+    out.gauge("muster_disk_free_bytes", "Free bytes on the disk with this node's data.", disk_free)?;
     let help =
         "Below this number of free bytes, the node takes no packages and keeps no output of functions.";
-    metric("muster_disk_reserved_bytes", "gauge", help, disk_reserved);
+    out.gauge("muster_disk_reserved_bytes", help, disk_reserved)
 }

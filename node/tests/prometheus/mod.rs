@@ -89,7 +89,6 @@ fn check(family: &Family) {
         "counter" | "gauge" => &[""],
         // The names of OpenFaaS do not fit their types.
         "untyped" if name.starts_with("gateway_") => &[""],
-        "summary" => &["_sum", "_count"],
         "histogram" => &["_bucket", "_sum", "_count"],
         other => panic!("{name} has the unknown type {other}"),
     };

@@ -3,14 +3,16 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_api::OPENFAAS_NAMESPACE;
 use muster_core::ClusterState;
+use prometheus_client::metrics::MetricType;
 
-use super::{Histogram, head, sample, seconds, whole_us};
+use super::{Histogram, MetricWriter, gauge};
 use crate::pool::Pool;
 
 /// The label of the functions without a name. No function can be called this.
@@ -23,7 +25,7 @@ const OTHER_CODES: &str = "other";
 /// use do not replace each other again and again.
 const MORE_USED_BY: u64 = 10;
 
-/// What one function counts. The pools of its versions share it. Counting takes no lock, and allocates only the first time.
+/// What one function counts. The pools of its versions share it. Counting allocates only the first time.
 #[derive(Debug, Default)]
 pub(crate) struct FunctionMetrics {
     is_named: AtomicBool,
@@ -41,8 +43,7 @@ pub(crate) struct Counts {
     codes: [CodeCount; CODES_MAX],
     other_codes: AtomicU64,
     durations: Histogram,
-    waits: AtomicU64,
-    waited_us: AtomicU64,
+    waits: Histogram,
     cold_starts: AtomicU64,
     started: AtomicU64,
 }
@@ -130,8 +131,7 @@ impl Counts {
     }
 
     pub(crate) fn waited(&self, span: Duration) {
-        self.waits.fetch_add(1, Relaxed);
-        self.waited_us.fetch_add(whole_us(span), Relaxed);
+        self.waits.observe(span);
     }
 
     /// Each status with its label, in order.
@@ -159,8 +159,13 @@ impl CodeCount {
     }
 }
 
-/// Appends the metrics of all functions in Prometheus' text format.
-pub(crate) fn render(out: &mut String, pools: &[Arc<Pool>], others: &Counts, state: &ClusterState) {
+/// Writes the metrics of all functions.
+pub(crate) fn encode(
+    out: &mut MetricWriter<'_>,
+    pools: &[Arc<Pool>],
+    others: &Counts,
+    state: &ClusterState,
+) -> fmt::Result {
     let mut unnamed = Row { function: OTHERS, counts: others, waiting: 0 };
     let mut by_function = BTreeMap::new();
     for pool in pools {
@@ -172,75 +177,51 @@ pub(crate) fn render(out: &mut String, pools: &[Arc<Pool>], others: &Counts, sta
         row.waiting += pool.queued();
     }
     let rows: Vec<Row<'_>> = by_function.into_values().chain([unnamed]).collect();
-    let name = "muster_function_invocations_total";
-    head(out, name, "counter", "Admitted invocations that entered at this node, by function and status.");
-    for row in &rows {
-        for (code, count) in row.counts.by_code() {
-            sample(out, name, &[row.label(), ("code", &code)], count);
-        }
-    }
-    let name = "muster_function_duration_seconds";
-    head(out, name, "histogram", "Time from an invocation's arrival to the end of its answer, by function.");
-    for row in &rows {
-        row.counts.durations.render(out, name, &[row.label()]);
-    }
-    let name = "muster_function_queue_wait_seconds";
-    head(out, name, "summary", "Time invocations waited for a slot, by function.");
-    for row in &rows {
-        let waited = seconds(row.counts.waited_us.load(Relaxed));
-        sample(out, &format!("{name}_sum"), &[row.label()], waited);
-        sample(out, &format!("{name}_count"), &[row.label()], row.counts.waits.load(Relaxed));
-    }
-    let name = "muster_function_requests_waiting";
-    head(out, name, "gauge", "Requests waiting for a slot at this node, by function.");
-    for row in &rows {
-        sample(out, name, &[row.label()], row.waiting);
-    }
-    let name = "muster_function_cold_starts_total";
-    head(out, name, "counter", "Invocations that waited for an instance to be launched, by function.");
-    for row in &rows {
-        sample(out, name, &[row.label()], row.counts.cold_starts.load(Relaxed));
-    }
-    render_for_openfaas(out, &rows, state);
+    let each = || rows.iter().map(|row| ([("function", row.function)], row));
+    let help = "Admitted invocations that entered at this node, by function and status.";
+    out.counters("muster_function_invocations_total", help, each().flat_map(by_code))?;
+    let help = "Time from an invocation's arrival to the end of its answer, by function.";
+    let durations = each().map(|(label, row)| (label, &row.counts.durations));
+    out.family("muster_function_duration_seconds", MetricType::Histogram, help, durations)?;
+    let help = "Time invocations waited for a slot, by function.";
+    let waits = each().map(|(label, row)| (label, &row.counts.waits));
+    out.family("muster_function_queue_wait_seconds", MetricType::Histogram, help, waits)?;
+    let help = "Requests waiting for a slot at this node, by function.";
+    let waiting = each().map(|(label, row)| (label, gauge(row.waiting.into())));
+    out.family("muster_function_requests_waiting", MetricType::Gauge, help, waiting)?;
+    let help = "Invocations that waited for an instance to be launched, by function.";
+    let cold_starts = each().map(|(label, row)| (label, row.counts.cold_starts.load(Relaxed)));
+    out.counters("muster_function_cold_starts_total", help, cold_starts)?;
+    encode_for_openfaas(out, &rows, state)
 }
 
 /// The same values under the names that dashboards and scaling rules for OpenFaaS use. Two of the names break Prometheus'
 /// conventions for their types, so they have no type.
-fn render_for_openfaas(out: &mut String, rows: &[Row<'_>], state: &ClusterState) {
-    const LABEL: &str = "function_name";
+fn encode_for_openfaas(out: &mut MetricWriter<'_>, rows: &[Row<'_>], state: &ClusterState) -> fmt::Result {
     let named = rows.iter().filter(|row| row.function != OTHERS);
     let rows: Vec<_> = named.map(|row| (format!("{}.{OPENFAAS_NAMESPACE}", row.function), row)).collect();
-    let name = "gateway_function_invocation_total";
-    head(out, name, "counter", "Answered invocations that entered at this node.");
-    for (function, row) in &rows {
-        for (code, count) in row.counts.by_code() {
-            sample(out, name, &[(LABEL, function), ("code", &code)], count);
-        }
-    }
-    let name = "gateway_function_invocation_started";
-    head(out, name, "untyped", "Invocations that this node has admitted.");
-    for (function, row) in &rows {
-        sample(out, name, &[(LABEL, function)], row.counts.started.load(Relaxed));
-    }
-    let name = "gateway_functions_seconds";
-    head(out, name, "histogram", "Time from an invocation's arrival to the end of its answer.");
-    for (function, row) in &rows {
-        for place in row.counts.codes.iter().filter(|place| place.count.load(Relaxed) > 0) {
-            let code = place.code.load(Relaxed).to_string();
-            place.durations.render(out, name, &[(LABEL, function), ("code", &code)]);
-        }
-    }
-    let name = "gateway_service_count";
-    head(out, name, "untyped", "Live instances in the cluster.");
-    for (function, row) in &rows {
-        sample(out, name, &[(LABEL, function)], state.instances.of_function(row.function).count());
-    }
+    let each = || rows.iter().map(|(function, row)| ([("function_name", function.as_str())], *row));
+    let help = "Answered invocations that entered at this node.";
+    out.counters("gateway_function_invocation_total", help, each().flat_map(by_code))?;
+    let help = "Invocations that this node has admitted.";
+    let started = each().map(|(label, row)| (label, gauge(row.counts.started.load(Relaxed))));
+    out.family("gateway_function_invocation_started", MetricType::Unknown, help, started)?;
+    let help = "Time from an invocation's arrival to the end of its answer.";
+    let durations = each().flat_map(|(label, row)| {
+        let used = row.counts.codes.iter().filter(|place| place.count.load(Relaxed) > 0);
+        used.map(move |place| ((label, [("code", place.code.load(Relaxed))]), &place.durations))
+    });
+    out.family("gateway_functions_seconds", MetricType::Histogram, help, durations)?;
+    let instances =
+        each().map(|(label, row)| (label, gauge(state.instances.of_function(row.function).count() as u64)));
+    out.family("gateway_service_count", MetricType::Unknown, "Live instances in the cluster.", instances)
 }
 
-impl Row<'_> {
-    fn label(&self) -> (&str, &str) {
-        ("function", self.function)
-    }
+type CodeLabel = [(&'static str, String); 1];
+
+/// A function's invocations, with the status as a further label.
+fn by_code<L: Copy>((label, row): (L, &Row<'_>)) -> impl Iterator<Item = ((L, CodeLabel), u64)> {
+    row.counts.by_code().into_iter().map(move |(code, count)| ((label, [("code", code)]), count))
 }
 
 #[cfg(test)]

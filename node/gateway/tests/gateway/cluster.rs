@@ -522,3 +522,11 @@ pub(crate) fn now() -> Timestamp {
 fn spec() -> Spec {
     Spec { timeout: Millis(10_000), ..Spec::new(Program::Command(vec!["function".into()]).into()) }
 }
+
+/// A gateway's metrics in Prometheus' text format.
+pub(crate) fn metrics(gateway: &Arc<Gateway>) -> String {
+    let (mut registry, mut text) = (prometheus_client::registry::Registry::default(), String::new());
+    registry.register_collector(Box::new(Arc::clone(gateway)));
+    prometheus_client::encoding::prometheus_text::encode(&mut text, &registry).unwrap();
+    text
+}
