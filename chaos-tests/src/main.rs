@@ -235,5 +235,5 @@ fn check(path: &Path, dir: Option<&Path>) -> Result<Verdict> {
 
 fn say(text: &str) {
     // Fails if the reader, for example `head`, has closed the pipe.
-    let _unheard = writeln!(std::io::stdout(), "{text}");
+    let _ignored = writeln!(std::io::stdout(), "{text}");
 }

@@ -12,11 +12,11 @@ const LATE_S: std::ops::RangeInclusive<i64> = -10..=0;
 
 /// The difference between `date` and the real time in seconds.
 fn wrong_by(env: &[(String, String)]) -> i64 {
-    let said = Command::new("date").arg("+%s").envs(env.iter().cloned()).output().unwrap();
-    assert!(said.status.success() && said.stderr.is_empty(), "{said:?}");
-    let said: i64 = String::from_utf8(said.stdout).unwrap().trim().parse().unwrap();
+    let reported = Command::new("date").arg("+%s").envs(env.iter().cloned()).output().unwrap();
+    assert!(reported.status.success() && reported.stderr.is_empty(), "{reported:?}");
+    let reported: i64 = String::from_utf8(reported.stdout).unwrap().trim().parse().unwrap();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-    said - i64::try_from(now).unwrap()
+    reported - i64::try_from(now).unwrap()
 }
 
 #[test]
@@ -24,13 +24,13 @@ fn the_wall_clock_is_shifted() {
     let dir = tempfile::TempDir::new().unwrap();
     let clock = Clock::new(dir.path().join("clock"), programs::clock().unwrap()).unwrap();
     assert!(LATE_S.contains(&wrong_by(&clock.env())));
-    assert_eq!(clock.told_shifted().unwrap(), 0, "a right time must not be counted");
+    assert_eq!(clock.shifted_readings().unwrap(), 0, "a right time must not be counted");
     for shift_s in [7_200, -7_200, 1_000_000] {
-        let before = clock.told_shifted().unwrap();
+        let before = clock.shifted_readings().unwrap();
         clock.shift_ms(shift_s * 1_000).unwrap();
         let wrong = wrong_by(&clock.env()) - shift_s;
         assert!(LATE_S.contains(&wrong), "{shift_s} s became {wrong} s more");
-        assert!(clock.told_shifted().unwrap() > before);
+        assert!(clock.shifted_readings().unwrap() > before);
     }
     clock.shift_ms(0).unwrap();
     assert!(LATE_S.contains(&wrong_by(&clock.env())));
@@ -43,11 +43,11 @@ fn the_wall_clock_is_shifted() {
 fn ahead_ns(clock: &Clock) -> (i128, i128, i128) {
     let now = || i128::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos()).unwrap();
     let before = now();
-    let said = Command::new("date").arg("+%s%N").envs(clock.env()).output().unwrap();
+    let reported = Command::new("date").arg("+%s%N").envs(clock.env()).output().unwrap();
     let after = now();
-    assert!(said.status.success() && said.stderr.is_empty(), "{said:?}");
-    let said: i128 = String::from_utf8(said.stdout).unwrap().trim().parse().unwrap();
-    (said - after, said - before, said)
+    assert!(reported.status.success() && reported.stderr.is_empty(), "{reported:?}");
+    let reported: i128 = String::from_utf8(reported.stdout).unwrap().trim().parse().unwrap();
+    (reported - after, reported - before, reported)
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn clocks_drift_and_recover_without_going_back() {
     // The first direction may have left a small difference.
     let mut left = 0;
     for direction in [1, -1] {
-        let before = clock.told_drifted().unwrap();
+        let before = clock.drifted_readings().unwrap();
         let began = Instant::now();
         clock.drift_ppm(direction * PPM).unwrap();
         for away in [true, false] {
@@ -70,9 +70,9 @@ fn clocks_drift_and_recover_without_going_back() {
                 clock.come_back_ppm(PPM).unwrap();
             }
             loop {
-                let (least, most, said) = ahead_ns(&clock);
-                assert!(said >= last, "the clock went back from {last} to {said}");
-                last = said;
+                let (least, most, reported) = ahead_ns(&clock);
+                assert!(reported >= last, "the clock went back from {last} to {reported}");
+                last = reported;
                 let drifted =
                     i128::try_from(began.elapsed().as_nanos()).unwrap() * i128::from(PPM) / 1_000_000;
                 let bound = left + drifted;
@@ -88,8 +88,8 @@ fn clocks_drift_and_recover_without_going_back() {
                 assert!(Instant::now() < deadline, "{least} to {most} ns ahead, away: {away}");
             }
         }
-        assert!(clock.told_drifted().unwrap() > before);
-        assert_eq!(clock.told_shifted().unwrap(), 0, "the wall clock was not shifted");
+        assert!(clock.drifted_readings().unwrap() > before);
+        assert_eq!(clock.shifted_readings().unwrap(), 0, "the wall clock was not shifted");
     }
 }
 
@@ -104,9 +104,9 @@ fn frequent_changes_never_set_a_clock_back() {
     let mut last = 0;
     for far_ns in [STEP_NS, 2 * STEP_NS] {
         loop {
-            let (least, most, said) = ahead_ns(&clock);
-            assert!(said >= last, "the clock went back from {last} to {said}");
-            last = said;
+            let (least, most, reported) = ahead_ns(&clock);
+            assert!(reported >= last, "the clock went back from {last} to {reported}");
+            last = reported;
             if least > far_ns {
                 break;
             }

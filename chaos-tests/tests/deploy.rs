@@ -13,7 +13,7 @@ async fn a_deployment_shows_whether_the_function_starts() {
     let file = dir.path().join("function.toml");
     let faulty = programs::built().join("faulty");
     let works = format!("command = [{faulty:?}]\n[env]\nMODE = \"echo\"\n");
-    for (settings, status, said) in [
+    for (settings, status, reported) in [
         // Nothing runs without a request, so one instance is started for the answer.
         (works.clone(), 0, "created, version 1"),
         (works.clone(), 0, "is unchanged, version 1"),
@@ -28,9 +28,9 @@ async fn a_deployment_shows_whether_the_function_starts() {
         let mut command = Command::new(programs::built().join("muster"));
         command.env("MUSTER_URL", cluster.url(2)).env("MUSTER_KEY", cluster.root_key());
         let ran = command.args(["deploy", "--wait"]).current_dir(dir.path()).output().unwrap();
-        let says = String::from_utf8_lossy(&ran.stderr);
-        assert_eq!(ran.status.code(), Some(status), "{settings}: {says}");
-        assert!(says.contains(said), "{settings}: {says}");
+        let stderr_text = String::from_utf8_lossy(&ran.stderr);
+        assert_eq!(ran.status.code(), Some(status), "{settings}: {stderr_text}");
+        assert!(stderr_text.contains(reported), "{settings}: {stderr_text}");
         let instances = cluster.client().instances(Some("tried")).await.unwrap();
         let version = cluster.client().function("tried").await.unwrap().version;
         let ready = instances.iter().any(|one| one.phase == "ready" && one.version == version);

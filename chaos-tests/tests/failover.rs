@@ -304,9 +304,9 @@ async fn serving(cluster: &Cluster, function: &str) -> BTreeMap<String, u64> {
 async fn a_slow_follower_delays_no_writes_and_catches_up() {
     let cluster = Cluster::start(Settings::default().proxied()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
-    let laggard = cluster.others(leader)[0];
+    let lagging = cluster.others(leader)[0];
     let client = cluster.client_at(leader);
-    let slowly = |delay| cluster.peer_link(laggard).set(delay);
+    let slowly = |delay| cluster.peer_link(lagging).set(delay);
 
     slowly(Link::Slow(LAG));
     let began = Instant::now();
@@ -314,28 +314,28 @@ async fn a_slow_follower_delays_no_writes_and_catches_up() {
         client.put_function(&format!("slow-{turn}"), &functions::command("/nowhere")).await.unwrap();
     }
     assert!(began.elapsed() < SOON, "50 writes took {:?}: they wait for the slow follower", began.elapsed());
-    let applied = (cluster.applied(leader).await.unwrap(), cluster.applied(laggard).await.unwrap());
+    let applied = (cluster.applied(leader).await.unwrap(), cluster.applied(lagging).await.unwrap());
     assert!(applied.0 > applied.1, "the slow follower has kept up: {applied:?}");
     slowly(Link::Open);
     cluster.converged(SOON).await.unwrap();
 
     // The same with a process that is stopped repeatedly.
     let leader = cluster.leader().await.unwrap();
-    let laggard = cluster.others(leader)[0];
+    let lagging = cluster.others(leader)[0];
     for turn in 0..4 {
-        cluster.pause(laggard).unwrap();
+        cluster.pause(lagging).unwrap();
         let began = Instant::now();
         let mut written = 0;
         while began.elapsed() < Duration::from_secs(1) {
             let name = format!("stopped-{turn}-{written}");
-            let client = cluster.client_of(&cluster.others(laggard), cluster.root_key());
+            let client = cluster.client_of(&cluster.others(lagging), cluster.root_key());
             client.put_function(&name, &functions::command("/nowhere")).await.unwrap();
             written += 1;
         }
-        cluster.resume(laggard).unwrap();
+        cluster.resume(lagging).unwrap();
         let catches_up = || async {
             let name = format!("/v1/functions/stopped-{turn}-{}?consistency=local", written - 1);
-            cluster.get::<muster_api::Function>(laggard, &name).await.map(drop)
+            cluster.get::<muster_api::Function>(lagging, &name).await.map(drop)
         };
         until("the slow follower has caught up", SOON, catches_up).await.unwrap();
     }

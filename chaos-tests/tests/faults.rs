@@ -106,8 +106,8 @@ async fn a_truncated_response_does_not_look_complete() {
         match cluster.invoke(n, cluster.root_key(), "truncate", "").await {
             Err(error) => assert!(error.is_body() || error.is_decode() || error.is_request(), "{error:?}"),
             Ok(answer) => {
-                let said = matches!(answer.state(), Some(Started | Unknown));
-                assert!(answer.status == 502 && said, "{answer:?}");
+                let reported = matches!(answer.state(), Some(Started | Unknown));
+                assert!(answer.status == 502 && reported, "{answer:?}");
             }
         }
     }

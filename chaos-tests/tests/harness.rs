@@ -13,7 +13,7 @@ use muster_chaos::{Cluster, Settings, functions};
 const SOON: Duration = Duration::from_secs(30);
 /// Set for the process that is killed.
 const VICTIM: &str = "MUSTER_CHAOS_VICTIM";
-const SAYS: &str = "the cluster is in ";
+const DIR_MESSAGE: &str = "the cluster is in ";
 
 async fn cluster_with_an_instance() -> Cluster {
     let cluster = Cluster::start(Settings::default()).await.expect("a cluster");
@@ -58,12 +58,12 @@ async fn a_killed_test_leaves_nothing() {
         .spawn()
         .unwrap();
     let lines = BufReader::new(victim.stdout.take().unwrap()).lines();
-    let said = tokio::task::spawn_blocking(|| {
-        lines.map_while(Result::ok).find_map(|line| Some(PathBuf::from(line.split_once(SAYS)?.1)))
+    let reported = tokio::task::spawn_blocking(|| {
+        lines.map_while(Result::ok).find_map(|line| Some(PathBuf::from(line.split_once(DIR_MESSAGE)?.1)))
     });
     // Long, because other clusters may have to finish first, and the first run builds an image.
-    let said = tokio::time::timeout(Duration::from_secs(900), said).await.unwrap().unwrap();
-    let dir = said.expect("it ended before its cluster was up");
+    let reported = tokio::time::timeout(Duration::from_secs(900), reported).await.unwrap().unwrap();
+    let dir = reported.expect("it ended before its cluster was up");
     assert!(processes_of(&dir).len() >= 4, "three nodes and an instance");
     victim.kill().unwrap();
     victim.wait().unwrap();
@@ -77,7 +77,7 @@ async fn a_test_that_is_killed() {
         return;
     }
     let cluster = cluster_with_an_instance().await;
-    println!("{SAYS}{}", cluster.dir().display());
+    println!("{DIR_MESSAGE}{}", cluster.dir().display());
     std::io::stdout().flush().unwrap();
     std::future::pending::<()>().await;
     drop(cluster);

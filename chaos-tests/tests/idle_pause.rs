@@ -26,8 +26,8 @@ fn state(kind: &Kind) -> Result<String> {
         }
         Kind::Container(id) => {
             let words = ["inspect", "--format", "{{.State.Status}}", id];
-            let said = Command::new("docker").args(words).output()?;
-            Ok(String::from_utf8_lossy(&said.stdout).trim().to_owned())
+            let reported = Command::new("docker").args(words).output()?;
+            Ok(String::from_utf8_lossy(&reported.stdout).trim().to_owned())
         }
     }
 }

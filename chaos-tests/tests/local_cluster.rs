@@ -60,16 +60,16 @@ impl Local {
             if ran.status.success() {
                 return;
             }
-            let says = String::from_utf8_lossy(&ran.stdout);
-            assert!(began.elapsed() < SOON, "{says}\n{}", self.logs());
+            let stderr_text = String::from_utf8_lossy(&ran.stdout);
+            assert!(began.elapsed() < SOON, "{stderr_text}\n{}", self.logs());
         }
     }
 
     /// Runs a command of the script, which must succeed, and returns its output.
     fn run(&self, arguments: &str) -> String {
         let ran = self.try_run(arguments);
-        let says = String::from_utf8_lossy(&ran.stderr);
-        assert!(ran.status.success(), "{arguments}: {says}\n{}", self.logs());
+        let stderr_text = String::from_utf8_lossy(&ran.stderr);
+        assert!(ran.status.success(), "{arguments}: {stderr_text}\n{}", self.logs());
         String::from_utf8(ran.stdout).unwrap()
     }
 
@@ -137,8 +137,8 @@ fn key(dir: &Path, name: &str) -> String {
 
 /// Tests all commands of the script except `down` and `wipe`.
 fn use_all_commands(local: &Local, engine: &str) {
-    let said = local.run(&format!("up --nodes 3 --engine {engine}"));
-    assert!(said.contains("alice") && said.contains(&format!("{}", local.base + 2)), "{said}");
+    let reported = local.run(&format!("up --nodes 3 --engine {engine}"));
+    assert!(reported.contains("alice") && reported.contains(&format!("{}", local.base + 2)), "{reported}");
     for node in 1..=3 {
         local.invoke_as_in_the_readme(node);
         assert_eq!(local.status_of(node, "alice", "beta"), "403");

@@ -41,7 +41,7 @@ async fn print(cluster: &Cluster, n: u64, function: &str, text: &str) -> String 
     answer.instance.unwrap()
 }
 
-fn says(lines: &[LogLine], text: &str) -> bool {
+fn stderr_text(lines: &[LogLine], text: &str) -> bool {
     lines.iter().any(|line| line.text == text)
 }
 
@@ -78,7 +78,7 @@ async fn any_node_returns_the_lines_of_all_instances_to_authorized_accounts() {
         wrote.insert(print(&cluster, node, "writer", &format!("line{number}")).await);
     }
     for node in cluster.numbers() {
-        let told = || async {
+        let described = || async {
             let lines = all(&cluster.client_at(node), "writer", LogQuery::default()).await?;
             for number in 0..3 {
                 for stream in ["stdout", "stderr"] {
@@ -93,17 +93,17 @@ async fn any_node_returns_the_lines_of_all_instances_to_authorized_accounts() {
             ensure!(lines.is_sorted_by(|one, two| one.time <= two.time), "{lines:?}");
             Ok(lines)
         };
-        let lines = until("the node returns all lines", SOON, told).await.unwrap();
+        let lines = until("the node returns all lines", SOON, described).await.unwrap();
 
         let one = lines.iter().find(|line| line.text == "line1 on stdout").unwrap();
         let of_one =
             LogQuery { instance: one.instance.clone(), since: Some(one.time.clone()), follow: false };
         let some = all(&cluster.client_at(node), "writer", of_one).await.unwrap();
         assert!(some.iter().all(|line| line.instance == one.instance), "{some:?}");
-        assert!(says(&some, "line1 on stdout") || says(&some, "line1 on stderr"), "{some:?}");
+        assert!(stderr_text(&some, "line1 on stdout") || stderr_text(&some, "line1 on stderr"), "{some:?}");
     }
 
-    assert!(says(&all(&manager, "writer", LogQuery::default()).await.unwrap(), "line0 on stdout"));
+    assert!(stderr_text(&all(&manager, "writer", LogQuery::default()).await.unwrap(), "line0 on stdout"));
     for (client, function, status) in
         [(&invoker, "writer", 403), (&manager, "other", 403), (&admin, "none", 404)]
     {
@@ -149,7 +149,7 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
     assert_eq!(instances.len(), 2, "{instances:?}");
     // Both instances have ended, but their lines are kept.
     let lines = all(&cluster.client_at(2), "brief", LogQuery::default()).await.unwrap();
-    assert!(says(&lines, "first on stdout") && says(&lines, "second on stderr"), "{lines:?}");
+    assert!(stderr_text(&lines, "first on stdout") && stderr_text(&lines, "second on stderr"), "{lines:?}");
 
     // A closed connection is noticed even if there are no new lines.
     assert_eq!(readers(&cluster).await.unwrap(), 1);

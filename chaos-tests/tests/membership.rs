@@ -284,8 +284,8 @@ async fn nodes_can_change_their_addresses() {
     let n = cluster.numbers()[0];
     cluster.kill(n).unwrap();
     cluster.restart(n).await.unwrap();
-    let told = cluster.log(n).matches("the cluster knows where this node is now").count();
-    assert_eq!(told, 1, "{}", cluster.log(n));
+    let described = cluster.log(n).matches("the cluster knows where this node is now").count();
+    assert_eq!(described, 1, "{}", cluster.log(n));
     cluster.converged(SOON).await.unwrap();
 }
 

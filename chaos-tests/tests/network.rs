@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use muster_chaos::cluster::Network;
-use muster_chaos::cluster::network::{CLIENTS, Link, Trouble, unfit};
+use muster_chaos::cluster::network::{CLIENTS, Impairment, Link, unsupported};
 
 /// The longest time for anything here.
 const LONG: Duration = Duration::from_secs(20);
@@ -18,7 +18,7 @@ const BACK: Link = Link { from: 2, to: 1 };
 
 /// `None`, with a message on stderr, if this machine does not support it.
 fn network(nodes: u64) -> Option<Network> {
-    if let Some(reason) = unfit() {
+    if let Some(reason) = unsupported() {
         eprintln!("skipped: {reason}");
         return None;
     }
@@ -75,7 +75,7 @@ fn cut_links_lose_all_packets_until_they_are_restored() {
         pass([false, false, false, true, true, true]);
     }
     {
-        let _one_way = network.impose(Trouble::Cut, [THERE], 0);
+        let _one_way = network.impose(Impairment::Cut, [THERE], 0);
         pass([false, true, true, true, true, true]);
     }
     {
@@ -89,7 +89,7 @@ fn cut_links_lose_all_packets_until_they_are_restored() {
 fn packets_are_lost_and_delayed() {
     let Some(network) = network(2) else { return };
     let (one, two) = (socket(&network, 1), socket(&network, 2));
-    let lossy = network.impose(Trouble::Lose { percent: 25 }, [THERE], 3);
+    let lossy = network.impose(Impairment::Lose { percent: 25 }, [THERE], 3);
     let packets: u64 = 2_000;
     for _ in 0..packets {
         one.send_to(b"x", two.local_addr().unwrap()).unwrap();
@@ -107,7 +107,7 @@ fn packets_are_lost_and_delayed() {
     // A new socket, because delayed packets may still arrive at the first one.
     let two = socket(&network, 2);
     let (least, most) = (Duration::from_millis(40), Duration::from_millis(80));
-    let delay = network.impose(Trouble::Delay { least, most }, [THERE], 3);
+    let delay = network.impose(Impairment::Delay { least, most }, [THERE], 3);
     for _ in 0..5 {
         let took = send(&one, &two);
         assert!(took >= least, "{took:?}");

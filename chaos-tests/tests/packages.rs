@@ -24,9 +24,9 @@ fn muster(cluster: &Cluster, n: u64, words: &[&str]) -> Output {
 }
 
 fn done(output: &Output) -> String {
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{said}");
-    said
+    let reported = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{reported}");
+    reported
 }
 
 /// A tar file of a folder with `faulty`.
@@ -55,8 +55,8 @@ async fn survives_its_first_node(cluster: &Cluster, file: &Path, option: &str, p
     let leader = cluster.leader().await.unwrap();
     let entry = cluster.others(leader)[0];
     let words = ["deploy", "-f", file.to_str().unwrap(), option, package.to_str().unwrap()];
-    let said = done(&muster(cluster, entry, &words));
-    assert!(said.contains("stored"), "{said}");
+    let reported = done(&muster(cluster, entry, &words));
+    assert!(reported.contains("stored"), "{reported}");
     cluster.kill(entry).unwrap();
     let survivors = cluster.others(entry);
     for n in &survivors {
@@ -139,8 +139,9 @@ async fn packages_are_verified_limited_and_removed_when_unused() {
     assert!(unknown.status() == Some(409) && unknown.to_string().contains(hello), "{unknown}");
 
     let alice = cluster.key_for("alice").await.unwrap();
-    let hers = cluster.request(1, Method::PUT, &format!("/v1/packages/{hello}"), Some(&alice)).body("hello");
-    assert_eq!(send(hers).await.unwrap().status, 403);
+    let by_alice =
+        cluster.request(1, Method::PUT, &format!("/v1/packages/{hello}"), Some(&alice)).body("hello");
+    assert_eq!(send(by_alice).await.unwrap().status, 403);
 
     let stored = put(format!("/v1/packages/{hello}"), b"hello".to_vec()).await.unwrap();
     assert_eq!(stored.status, 201, "{stored:?}");
@@ -167,10 +168,10 @@ async fn backups_contain_packages() {
     done(&muster(&cluster, 1, &deploy));
     let archive = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (whole, without) = (archive("whole"), archive("without"));
-    let said = done(&muster(&cluster, 2, &["cluster", "backup", &whole]));
-    assert!(!said.contains("not in the backup"), "{said}");
-    let said = done(&muster(&cluster, 2, &["cluster", "backup", &without, "--no-packages"]));
-    assert!(said.contains("not in the backup") && said.contains("of packed"), "{said}");
+    let reported = done(&muster(&cluster, 2, &["cluster", "backup", &whole]));
+    assert!(!reported.contains("not in the backup"), "{reported}");
+    let reported = done(&muster(&cluster, 2, &["cluster", "backup", &without, "--no-packages"]));
+    assert!(reported.contains("not in the backup") && reported.contains("of packed"), "{reported}");
     cluster.kill_all().unwrap();
     for archive in [&whole, &without] {
         for n in [1, 2, 3] {
@@ -182,15 +183,15 @@ async fn backups_contain_packages() {
             .output()
             .unwrap();
         done(&restored);
-        let said = String::from_utf8_lossy(&restored.stdout).into_owned();
-        assert_eq!(said.contains("function packed: sha256:"), *archive == without, "{said}");
+        let reported = String::from_utf8_lossy(&restored.stdout).into_owned();
+        assert_eq!(reported.contains("function packed: sha256:"), *archive == without, "{reported}");
         cluster.begin(1).unwrap();
         // `await_ready` expects a higher incarnation at each start, but both backups begin with the same one.
         let ready = || async { Ok(cluster.client_at(1).readyz().await?) };
         until("the restored node is ready", SOON, ready).await.unwrap();
         if *archive == without {
-            let said = done(&muster(&cluster, 1, &deploy));
-            assert!(said.contains("stored") && said.contains("unchanged"), "{said}");
+            let reported = done(&muster(&cluster, 1, &deploy));
+            assert!(reported.contains("stored") && reported.contains("unchanged"), "{reported}");
         }
         let served = || async {
             let answer = cluster.invoke(1, cluster.root_key(), "packed", "hello").await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use http::Method;
-use muster_chaos::cluster::network::unfit;
+use muster_chaos::cluster::network::unsupported;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 
@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// `None`, with a message on stderr, if this machine does not support it.
 async fn cluster() -> Option<Cluster> {
-    if let Some(reason) = unfit() {
+    if let Some(reason) = unsupported() {
         eprintln!("skipped: {reason}");
         return None;
     }

@@ -89,9 +89,9 @@ async fn the_last_node_of_a_lost_majority_becomes_a_new_cluster() {
     let config = cluster.config_file(1).to_str().unwrap().to_owned();
 
     let asked = run("muster-node", &["recover", "--config", &config]);
-    let said = text(&asked);
-    assert!(!asked.status.success() && said.contains("--accept-data-loss"), "{said}");
-    assert!(said.contains("up to log entry") && said.contains("(2, 3)"), "{said}");
+    let reported = text(&asked);
+    assert!(!asked.status.success() && reported.contains("--accept-data-loss"), "{reported}");
+    assert!(reported.contains("up to log entry") && reported.contains("(2, 3)"), "{reported}");
     let done = run("muster-node", &["recover", "--config", &config, "--accept-data-loss"]);
     assert!(done.status.success(), "{}", text(&done));
     let again = run("muster-node", &["recover", "--config", &config, "--accept-data-loss"]);
@@ -236,10 +236,10 @@ fn refuses_what_it_should(cluster: &Cluster, archive: &Path, config: &str) {
         fs::write(&bad, bytes).unwrap();
         let refused =
             run("muster-node", &["restore", "--archive", bad.to_str().unwrap(), "--config", config]);
-        let said = text(&refused);
+        let reported = text(&refused);
         assert!(
-            !refused.status.success() && said.contains(want) && said.contains("bad.backup"),
-            "{name}: {said}"
+            !refused.status.success() && reported.contains(want) && reported.contains("bad.backup"),
+            "{name}: {reported}"
         );
     }
     let refused =
@@ -281,8 +281,8 @@ async fn a_node_with_a_corrupt_store_refuses_to_start_and_is_replaced() {
     let ended = cluster.ended(damaged, SOON).await.unwrap();
     let log = cluster.log(damaged);
     let folder = file.parent().unwrap().display().to_string();
-    for said in ["is corrupt", &folder, "must not serve or vote", "muster cluster replace"] {
-        assert!(log.contains(said), "{ended}, without {said}: {log}");
+    for reported in ["is corrupt", &folder, "must not serve or vote", "muster cluster replace"] {
+        assert!(log.contains(reported), "{ended}, without {reported}: {log}");
     }
     assert!(!ended.success(), "{ended}");
 

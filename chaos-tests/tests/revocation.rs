@@ -66,13 +66,13 @@ impl Setup {
         };
         stays("the account is refused", LOOKED_AT, refused).await.unwrap();
         mended(&self.cluster);
-        let told = || async {
+        let described = || async {
             let status = self.status(self.away).await?;
             assert_ne!(status, 200, "node {} accepts a revoked key", self.away);
             ensure!([401, 403].contains(&status), "it answers {status}");
             Ok(())
         };
-        until("the isolated node refuses it too", SOON, told).await.unwrap();
+        until("the isolated node refuses it too", SOON, described).await.unwrap();
     }
 }
 

@@ -354,11 +354,11 @@ async fn functions_that_cannot_be_placed_show_the_reason() {
         ("vast", "3 nodes are too small: need 1048576 MB and 20 thousandths of a core"),
         ("boxed", "3 nodes lack the docker engine"),
     ] {
-        let said = || async {
+        let reported = || async {
             let holds = decided(&cluster, function, "hold").await;
             ensure!(holds.iter().any(|why| why == reason), "{function}: {holds:?}");
             Ok(())
         };
-        until("the decision shows the missing resource", SOON, said).await.unwrap();
+        until("the decision shows the missing resource", SOON, reported).await.unwrap();
     }
 }

@@ -91,8 +91,8 @@ async fn is_kept_secret(cluster: &Cluster, image: Option<&str>) {
     }
     assert!(shown.contains("db-password"), "{shown}");
     for container in cluster.containers().unwrap() {
-        let said = Command::new("docker").args(["inspect", &container]).output().unwrap();
-        shown.push_str(&String::from_utf8_lossy(&said.stdout));
+        let reported = Command::new("docker").args(["inspect", &container]).output().unwrap();
+        shown.push_str(&String::from_utf8_lossy(&reported.stdout));
     }
     for running in cluster.running_instances().await.unwrap() {
         if let muster_chaos::cluster::Kind::Process(pid) = running.kind {
@@ -198,8 +198,8 @@ async fn accounts_use_only_their_own_secrets() {
     assert!(refused.status == 409 && refused.problem.unwrap().detail.contains("`reader`"));
     assert_eq!(request(Method::DELETE, "/v1/secrets/db?force=true", &root).await.unwrap().status, 204);
     let answer = cluster.invoke(1, &root, "reader", "").await.unwrap();
-    let said = String::from_utf8_lossy(&answer.body).into_owned();
-    assert!(answer.status >= 500 && said.contains("has no secret `db`"), "{answer:?}");
+    let reported = String::from_utf8_lossy(&answer.body).into_owned();
+    assert!(answer.status >= 500 && reported.contains("has no secret `db`"), "{answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -254,8 +254,8 @@ async fn the_command_line_reads_values_from_standard_input() {
         let mut command = Command::new(programs::built().join("muster"));
         command.args(words).env("MUSTER_URL", cluster.url(1)).env("MUSTER_KEY", cluster.root_key());
         let ran = command.stdin(input).output().unwrap();
-        let said = [ran.stdout, ran.stderr].concat();
-        (ran.status.success(), String::from_utf8(said).unwrap())
+        let reported = [ran.stdout, ran.stderr].concat();
+        (ran.status.success(), String::from_utf8(reported).unwrap())
     };
     let input = || Stdio::from(fs::File::open(&file).unwrap());
     let set = muster(&["secret", "set", "db"], input());

@@ -97,8 +97,9 @@ async fn only_managers_see_the_output_of_failures(cluster: &Cluster, bob: &Clien
     })
     .await
     .unwrap();
-    let (told, hidden) = (bob.function("b-crash").await.unwrap(), caller.function("b-crash").await.unwrap());
-    assert!(told.last_failure.is_some_and(|why| why.contains(PRINTED)));
+    let (described, hidden) =
+        (bob.function("b-crash").await.unwrap(), caller.function("b-crash").await.unwrap());
+    assert!(described.last_failure.is_some_and(|why| why.contains(PRINTED)));
     assert!(hidden.last_failure.is_some_and(|why| !why.contains(PRINTED)));
     assert!(hidden.spec.env.is_empty());
     let ended = send(cluster.request(1, Method::GET, "/v1/instances?function=b-crash&all=true", Some(&key)));

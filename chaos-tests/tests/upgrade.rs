@@ -138,17 +138,17 @@ async fn a_rolling_upgrade_under_load_loses_nothing() {
     cluster.claim_versions(n, OLD);
     cluster.begin(n).unwrap();
     assert!(!cluster.ended(n, SOON).await.unwrap().success());
-    let said = cluster.log(n);
+    let reported = cluster.log(n);
     let clear = &format!("the cluster is at version {NEWEST}, and this muster-node supports only 1 to 1");
-    assert!(said.contains(clear), "{said}");
+    assert!(reported.contains(clear), "{reported}");
     cluster.claim_versions(n, NEW);
     cluster.begin(n).unwrap();
     cluster.await_ready(n).await.unwrap();
 
     let joiner = cluster.join().await.unwrap();
     assert!(!cluster.ended(joiner, SOON).await.unwrap().success());
-    let said = cluster.log(joiner);
-    assert!(said.contains("refuses this node") && said.contains(clear), "{said}");
+    let reported = cluster.log(joiner);
+    assert!(reported.contains("refuses this node") && reported.contains(clear), "{reported}");
     cluster.claim_versions(joiner, NEW);
     cluster.begin(joiner).unwrap();
     cluster.await_ready(joiner).await.unwrap();

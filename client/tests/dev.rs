@@ -40,12 +40,12 @@ impl Foreground {
         let mut command = muster(dir);
         let mut child =
             command.arg("dev").args(arguments.split_whitespace()).stdout(Stdio::piped()).spawn().unwrap();
-        let mut said = String::new();
+        let mut reported = String::new();
         let mut lines = BufReader::new(child.stdout.take().unwrap());
-        while !said.contains("stays for the next start") {
-            assert_ne!(lines.read_line(&mut said).unwrap(), 0, "it ended: {said}");
+        while !reported.contains("stays for the next start") {
+            assert_ne!(lines.read_line(&mut reported).unwrap(), 0, "it ended: {reported}");
         }
-        (Foreground(child), said)
+        (Foreground(child), reported)
     }
 
     fn interrupt(mut self) -> ExitStatus {
@@ -104,8 +104,8 @@ fn it_serves_until_interrupted_and_continues_with_its_state() {
 
     let mut keys = Vec::new();
     for _ in 0..2 {
-        let (foreground, said) = Foreground::start(&dir, &start);
-        assert!(said.contains("Functions run") && said.contains("invoke hello"), "{said}");
+        let (foreground, reported) = Foreground::start(&dir, &start);
+        assert!(reported.contains("Functions run") && reported.contains("invoke hello"), "{reported}");
         keys.push(fs::read_to_string(dir.join("root.key")).unwrap());
         let mut invoke = muster(&dir);
         invoke.env("MUSTER_URL", format!("http://127.0.0.1:{}", base + 1));

@@ -292,7 +292,7 @@ async fn wait_ready_explains_what_is_missing() {
     assert!(error.to_string().contains("exit status 1"), "{error}");
     let error = client.wait_ready("impossible", Duration::from_secs(20)).await.unwrap_err();
     assert!(error.status() == Some(409) && error.to_string().contains("docker engine"), "{error}");
-    for (name, minimum, told) in [
+    for (name, minimum, described) in [
         ("blocked", 1, "0 of 1 instances of version 2 after 0 s: 1 node lacks memory"),
         ("pulling", 1, "1 still starting, or waiting for the image or package"),
         ("rolled", 0, "0 of 1 instances of version 2 after 0 s: 1 are still finishing requests"),
@@ -317,6 +317,6 @@ async fn wait_ready_explains_what_is_missing() {
         });
         let client = self::client(&[&node.url]);
         let error = client.wait_ready(name, Duration::ZERO).await.unwrap_err().to_string();
-        assert!(error.contains(told), "{name}: {error}");
+        assert!(error.contains(described), "{name}: {error}");
     }
 }

@@ -79,7 +79,7 @@ pub unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) ->
     if answer == 0 && (wall || monotonic) {
         // SAFETY: the kernel has just written to this pointer.
         let time = unsafe { &mut *time };
-        *time = told(*time, wall);
+        *time = described(*time, wall);
     }
     if answer == 0 { 0 } else { -1 }
 }
@@ -118,7 +118,7 @@ pub unsafe extern "C" fn time(time: *mut time_t) -> time_t {
 }
 
 /// The time to return if the right time is `time`.
-fn told(time: timespec, wall: bool) -> timespec {
+fn described(time: timespec, wall: bool) -> timespec {
     let Some(shared) = shared() else { return time };
     let shift_ns = if wall { shared.shift_ns.load(Ordering::Relaxed) } else { 0 };
     if shift_ns != 0 {
@@ -132,8 +132,8 @@ fn told(time: timespec, wall: bool) -> timespec {
         return time;
     }
     // Times before 1970, or before the machine was started, are impossible.
-    let told = nanoseconds(time).saturating_add(shift_ns).saturating_add(ahead_ns).max(0);
-    timespec { tv_sec: told / SECOND_NS, tv_nsec: told % SECOND_NS }
+    let described = nanoseconds(time).saturating_add(shift_ns).saturating_add(ahead_ns).max(0);
+    timespec { tv_sec: described / SECOND_NS, tv_nsec: described % SECOND_NS }
 }
 
 /// How far ahead all clocks are.

@@ -97,21 +97,21 @@ impl Content {
         self.take_dirty();
     }
 
-    /// The power is cut. Without `dice`, all unsynced changes are lost. With it, each is lost, kept or torn at random.
-    pub fn cut(&mut self, mut dice: Option<&mut ChaCha8Rng>) -> Loss {
+    /// The power is cut. Without `rng`, all unsynced changes are lost. With it, each is lost, kept or torn at random.
+    pub fn cut(&mut self, mut rng: Option<&mut ChaCha8Rng>) -> Loss {
         let mut loss = Loss::default();
         for change in self.take_dirty() {
-            let Some(dice) = dice.as_deref_mut() else {
+            let Some(rng) = rng.as_deref_mut() else {
                 loss.dropped_bytes += change.bytes();
                 continue;
             };
-            match (dice.next_u32() % 3, change) {
+            match (rng.next_u32() % 3, change) {
                 (0, change) => loss.dropped_bytes += change.bytes(),
                 (1, change) => {
                     loss.survived_bytes += change.bytes();
                     change.apply(&mut self.durable);
                 }
-                (_, Change::Write { offset, data }) => self.tear(offset, &data, dice, &mut loss),
+                (_, Change::Write { offset, data }) => self.tear(offset, &data, rng, &mut loss),
                 (_, resize) => resize.apply(&mut self.durable),
             }
         }
@@ -121,14 +121,14 @@ impl Content {
     }
 
     /// Each sector of a write survives or not.
-    fn tear(&mut self, offset: usize, data: &[u8], dice: &mut ChaCha8Rng, loss: &mut Loss) {
+    fn tear(&mut self, offset: usize, data: &[u8], rng: &mut ChaCha8Rng, loss: &mut Loss) {
         let (dropped, survived) = (loss.dropped_bytes, loss.survived_bytes);
         let mut from = 0;
         while from < data.len() {
             let to_boundary = SECTOR_BYTES - (offset + from) % SECTOR_BYTES;
             let to = (from + to_boundary).min(data.len());
             let sector = Change::Write { offset: offset + from, data: data[from..to].to_vec() };
-            if dice.next_u32().is_multiple_of(2) {
+            if rng.next_u32().is_multiple_of(2) {
                 loss.survived_bytes += sector.bytes();
                 sector.apply(&mut self.durable);
             } else {

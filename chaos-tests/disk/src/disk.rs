@@ -47,7 +47,7 @@ struct Handle {
 }
 
 impl Disk {
-    pub fn obey(&mut self, command: &Command) -> Counters {
+    pub fn execute(&mut self, command: &Command) -> Counters {
         match *command {
             Command::Cut { survivors } => self.cut(survivors),
             Command::CutAtWrite { survivors } => self.cut_at_write = Some(survivors),
@@ -221,15 +221,15 @@ impl Disk {
 
     fn cut(&mut self, survivors: Survivors) {
         self.cut_at_write = None;
-        let mut dice = match survivors {
+        let mut rng = match survivors {
             Survivors::None => None,
             Survivors::Some { seed } => Some(ChaCha8Rng::seed_from_u64(seed)),
         };
         let unsynced = self.tree.unsynced();
-        let keep = dice.as_mut().map_or(0, |dice| dice.next_u32() as usize % (unsynced + 1));
+        let keep = rng.as_mut().map_or(0, |rng| rng.next_u32() as usize % (unsynced + 1));
         self.tree.revert(keep);
         for content in self.tree.files_mut() {
-            let loss = content.cut(dice.as_mut());
+            let loss = content.cut(rng.as_mut());
             self.counters.dropped_bytes += loss.dropped_bytes;
             self.counters.survived_bytes += loss.survived_bytes;
             self.counters.torn_writes += loss.torn;

@@ -16,7 +16,7 @@ fn main() -> Result<()> {
     let disk = Arc::new(Mutex::new(Disk::default()));
     let session =
         serve(Arc::clone(&disk), &point).with_context(|| format!("cannot mount at {}", point.display()))?;
-    let served = obey(&disk, lines);
+    let served = execute(&disk, lines);
     // Immediately, even if files are open.
     umount2(&point, MntFlags::MNT_DETACH)
         .with_context(|| format!("cannot unmount {}", point.display()))
@@ -26,9 +26,9 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn obey(disk: &Mutex<Disk>, lines: impl Iterator<Item = std::io::Result<String>>) -> Result<()> {
+fn execute(disk: &Mutex<Disk>, lines: impl Iterator<Item = std::io::Result<String>>) -> Result<()> {
     let answer = |command: &Command| -> Result<()> {
-        let counters = disk.lock().unwrap_or_else(PoisonError::into_inner).obey(command);
+        let counters = disk.lock().unwrap_or_else(PoisonError::into_inner).execute(command);
         let mut out = stdout().lock();
         serde_json::to_writer(&mut out, &counters)?;
         out.write_all(b"\n")?;

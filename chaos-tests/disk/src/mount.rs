@@ -86,7 +86,7 @@ impl Drop for Mount {
     fn drop(&mut self) {
         let daemon = self.daemon.get_mut().unwrap_or_else(PoisonError::into_inner);
         drop(daemon.orders.take());
-        let _whatever_it_says = daemon.process.wait();
+        let _status = daemon.process.wait();
         // Only needed if the process died first.
         let _unmounted = umount2(&self.point, MntFlags::MNT_DETACH);
     }

@@ -63,53 +63,53 @@ pub fn root_key() -> (KeyId, String, KeyHash) {
 }
 
 /// Begins one of them through a node.
-pub fn step(host: &Host, parts: Services, history: &History, dice: &mut Rng, number: u64) {
+pub fn step(host: &Host, services: Services, history: &History, rng: &mut Rng, number: u64) {
     let history = history.clone();
-    match dice.below(8) {
-        0 => host.spawn(appoint(parts, history, format!("d{number}"))),
+    match rng.below(8) {
+        0 => host.spawn(create_admin(services, history, format!("d{number}"))),
         1 => {
             let admin = history.rights(|rights| rights.admins.pop_first());
             if let Some((_, admin)) = admin {
-                let whole = dice.chance(50);
-                host.spawn(deprive(parts, history, admin, whole));
+                let whole = rng.chance(50);
+                host.spawn(revoke_admin(services, history, admin, whole));
             }
         }
         2..=4 => {
-            let changes = dice.chance(50);
+            let changes = rng.chance(50);
             let deprived = history.rights(|rights| rights.deprived.iter().cloned().collect::<Vec<_>>());
-            let admin = if deprived.is_empty() { None } else { Some(dice.pick(&deprived).clone()) };
+            let admin = if deprived.is_empty() { None } else { Some(rng.pick(&deprived).clone()) };
             if let Some(admin) = admin {
-                host.spawn(rule_in_vain(parts, history, admin, changes, number));
+                host.spawn(use_revoked_key(services, history, admin, changes, number));
             }
         }
         5 => {
             let admins = history.rights(|rights| rights.admins.values().cloned().collect::<Vec<_>>());
             if !admins.is_empty() {
-                let admin = dice.pick(&admins).clone();
+                let admin = rng.pick(&admins).clone();
                 host.spawn(async move {
                     // The checks of valid admins are elsewhere.
-                    let _status = rule(&parts, &admin.key, true, number).await;
+                    let _status = use_admin_key(&services, &admin.key, true, number).await;
                 });
             }
         }
-        6 => host.spawn(grant(parts, history, format!("p{number}"))),
+        6 => host.spawn(grant(services, history, format!("p{number}"))),
         _ => {
             let pattern = history.rights(|rights| rights.grants.pop_first());
             if let Some(pattern) = pattern {
-                host.spawn(withdraw(parts, history, pattern));
+                host.spawn(withdraw(services, history, pattern));
             }
         }
     }
 }
 
-async fn appoint(parts: Services, history: History, account: String) {
+async fn create_admin(services: Services, history: History, account: String) {
     let (_, root, _) = root_key();
     let body = json!({ "name": account, "role": "admin" });
-    if ask(&parts, &root, Method::POST, "/v1/accounts", body).await.0 != StatusCode::CREATED {
+    if ask(&services, &root, Method::POST, "/v1/accounts", body).await.0 != StatusCode::CREATED {
         return;
     }
     let path = format!("/v1/accounts/{account}/keys");
-    let (status, made) = ask(&parts, &root, Method::POST, &path, json!({})).await;
+    let (status, made) = ask(&services, &root, Method::POST, &path, json!({})).await;
     if let (StatusCode::CREATED, Some(id), Some(key)) = (status, made["id"].as_str(), made["key"].as_str()) {
         let admin = Admin { account, id: id.to_owned(), key: key.to_owned() };
         history.rights(|rights| {
@@ -120,14 +120,14 @@ async fn appoint(parts: Services, history: History, account: String) {
 }
 
 /// Takes the key away, or the whole account.
-async fn deprive(parts: Services, history: History, admin: Admin, whole: bool) {
+async fn revoke_admin(services: Services, history: History, admin: Admin, whole: bool) {
     let (_, root, _) = root_key();
     let Admin { account, id, .. } = &admin;
     let path = match whole {
         true => format!("/v1/accounts/{account}"),
         false => format!("/v1/accounts/{account}/keys/{id}"),
     };
-    if ask(&parts, &root, Method::DELETE, &path, Value::Null).await.0 == StatusCode::NO_CONTENT {
+    if ask(&services, &root, Method::DELETE, &path, Value::Null).await.0 == StatusCode::NO_CONTENT {
         history.withdrew();
         history.rights(|rights| {
             rights.deprived.push_back(admin);
@@ -139,21 +139,21 @@ async fn deprive(parts: Services, history: History, admin: Admin, whole: bool) {
 }
 
 /// With a key that was taken away before: nothing of it may be done.
-async fn rule_in_vain(parts: Services, history: History, admin: Admin, changes: bool, number: u64) {
-    let status = rule(&parts, &admin.key, changes, number).await;
-    history.ruled_in_vain();
+async fn use_revoked_key(services: Services, history: History, admin: Admin, changes: bool, number: u64) {
+    let status = use_admin_key(&services, &admin.key, changes, number).await;
+    history.count_revoked_use();
     // Without a quorum or within the timeout, the node may be unable to check the key.
     let refused = status == StatusCode::UNAUTHORIZED || status.is_server_error();
     if !refused {
-        let node = parts.consensus.node();
-        history.misjudged(format!(
+        let node = services.consensus.node();
+        history.wrong_decision(format!(
             "node {node} answered {status} to {}, who is no longer an admin",
             admin.account
         ));
     }
 }
 
-async fn rule(parts: &Services, key: &str, changes: bool, number: u64) -> StatusCode {
+async fn use_admin_key(services: &Services, key: &str, changes: bool, number: u64) -> StatusCode {
     let (method, path, body) = match changes {
         true => {
             let env = json!({ "CHANGE": number.to_string() });
@@ -162,38 +162,38 @@ async fn rule(parts: &Services, key: &str, changes: bool, number: u64) -> Status
         }
         false => (Method::GET, "/v1/nodes".to_owned(), Value::Null),
     };
-    ask(parts, key, method, &path, body).await.0
+    ask(services, key, method, &path, body).await.0
 }
 
-async fn grant(parts: Services, history: History, pattern: String) {
+async fn grant(services: Services, history: History, pattern: String) {
     let (_, root, _) = root_key();
     let path = format!("/v1/accounts/{OWNER}/grants/{pattern}");
     let body = json!({ "actions": ["invoke"] });
-    if ask(&parts, &root, Method::PUT, &path, body).await.0 == StatusCode::OK {
+    if ask(&services, &root, Method::PUT, &path, body).await.0 == StatusCode::OK {
         let pattern = Pattern::new(&pattern).expect("a name is a pattern");
         history.rights(|rights| rights.grants.insert(pattern));
     }
 }
 
-async fn withdraw(parts: Services, history: History, pattern: Pattern) {
+async fn withdraw(services: Services, history: History, pattern: Pattern) {
     let (_, root, _) = root_key();
     let path = format!("/v1/accounts/{OWNER}/grants/{pattern}");
-    if ask(&parts, &root, Method::DELETE, &path, Value::Null).await.0 == StatusCode::NO_CONTENT {
+    if ask(&services, &root, Method::DELETE, &path, Value::Null).await.0 == StatusCode::NO_CONTENT {
         history.withdrew();
         history.rights(|rights| rights.withdrawn.insert(pattern));
     }
 }
 
 /// Answers the status, and the body where it is JSON.
-async fn ask(parts: &Services, key: &str, method: Method, path: &str, body: Value) -> (StatusCode, Value) {
+async fn ask(services: &Services, key: &str, method: Method, path: &str, body: Value) -> (StatusCode, Value) {
     let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
     let request = Request::builder().method(method).uri(path).header(AUTHORIZATION, format!("Bearer {key}"));
-    send(parts, request.body(body).expect("a request made here")).await
+    send(services, request.body(body).expect("a request made here")).await
 }
 
 /// As [`ask`], for any request.
-pub(crate) async fn send(parts: &Services, request: Request<Body>) -> (StatusCode, Value) {
-    let answer = parts.answer_admin(request).await;
+pub(crate) async fn send(services: &Services, request: Request<Body>) -> (StatusCode, Value) {
+    let answer = services.answer_admin(request).await;
     let status = answer.status();
     let body = to_bytes(answer.into_body(), ANSWER_MAX).await.unwrap_or_default();
     (status, serde_json::from_slice(&body).unwrap_or_default())

@@ -54,20 +54,20 @@ impl Background {
 }
 
 /// Sends an event through a node: a new one, or an earlier one again, whose response may have been lost.
-pub fn step(host: &Host, parts: Services, history: &History, dice: &mut Rng, number: u64) {
-    let event = if dice.chance(30) { dice.between(1, number) } else { number };
+pub fn step(host: &Host, services: Services, history: &History, rng: &mut Rng, number: u64) {
+    let event = if rng.chance(30) { rng.between(1, number) } else { number };
     history.background(|background| background.sent.insert(event));
-    host.spawn(post(parts, history.clone(), event));
+    host.spawn(post(services, history.clone(), event));
 }
 
-async fn post(parts: Services, history: History, event: u64) {
+async fn post(services: Services, history: History, event: u64) {
     let (_, root, _) = root_key();
     let body = json!({ "specversion": "1.0", "id": event.to_string(), "source": SOURCE, "type": "test" });
     let request = Request::post("/events")
         .header(AUTHORIZATION, format!("Bearer {root}"))
         .header(CONTENT_TYPE, "application/cloudevents+json")
         .body(Body::from(body.to_string()));
-    let (status, answer) = send(&parts, request.expect("a request made here")).await;
+    let (status, answer) = send(&services, request.expect("a request made here")).await;
     if status != StatusCode::ACCEPTED {
         return;
     }
@@ -93,7 +93,7 @@ pub fn function() -> Command {
     spec.background.events = vec![EventFilter { source: Some(SOURCE.into()), ..EventFilter::default() }];
     spec.background.schedules = vec![Schedule {
         name: SCHEDULE.into(),
-        rule: Rule { cron: "*/2 * * * * *".into(), time_zone: "UTC".into() },
+        use_admin_key: Rule { cron: "*/2 * * * * *".into(), time_zone: "UTC".into() },
         body: String::new(),
         is_json: false,
         overlap: Overlap::Allow,

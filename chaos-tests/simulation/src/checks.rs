@@ -68,8 +68,8 @@ impl Checks {
         if let Some(reason) = host.ended() {
             return Err(format!("node {} ended by itself: {reason}", host.id));
         }
-        let Some(parts) = host.parts() else { return Ok(()) };
-        let published = parts.consensus.state();
+        let Some(services) = host.services() else { return Ok(()) };
+        let published = services.consensus.state();
         let applied = published.applied_index();
         let seen = self.seen.entry(host.id).or_default();
         if applied < seen.applied {

@@ -24,7 +24,7 @@ pub struct Containers(Arc<Mutex<Host>>);
 #[derive(Debug)]
 struct Host {
     node: u64,
-    dice: Rng,
+    rng: Rng,
     running: BTreeMap<InstanceId, Running>,
     /// The running requests by instance.
     serving: BTreeMap<InstanceId, u32>,
@@ -41,7 +41,7 @@ impl Containers {
     pub fn new(node: u64, seed: u64) -> Containers {
         Containers(Arc::new(Mutex::new(Host {
             node,
-            dice: Rng::new(seed, 1_000 + node),
+            rng: Rng::new(seed, 1_000 + node),
             running: BTreeMap::new(),
             serving: BTreeMap::new(),
             stopped: BTreeSet::new(),
@@ -67,7 +67,7 @@ impl Containers {
         if alive.is_empty() {
             return;
         }
-        let id = *host.dice.pick(&alive);
+        let id = *host.rng.pick(&alive);
         if let Some(running) = host.running.get_mut(&id) {
             running.state = RunState::Exited(Exit { code: Some(1), ..Exit::default() });
         }
@@ -109,7 +109,7 @@ impl Containers {
         self.lock().violation.clone()
     }
 
-    /// The engine as used by a node's process. Each process connects anew.
+    /// The engine as used by a node's process. Each process connects again.
     pub fn connection(&self) -> Box<dyn Engines> {
         self.lock().changes = Arc::default();
         Box::new(Connection(self.clone()))
@@ -138,7 +138,7 @@ impl Containers {
         let (millis, fails) = {
             let mut host = self.lock();
             let failing = host.failing_percent;
-            (span(&mut host), host.dice.chance(failing))
+            (span(&mut host), host.rng.chance(failing))
         };
         sleep(Duration::from_millis(millis)).await;
         if fails { Err(EngineError::Deadline { operation }) } else { Ok(()) }
@@ -226,18 +226,17 @@ impl Engine for Containers {
     }
 
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
-        self.delay("create a container", |host| host.dice.between(host.launch_ms.0, host.launch_ms.1))
-            .await?;
+        self.delay("create a container", |host| host.rng.between(host.launch_ms.0, host.launch_ms.1)).await?;
         let launched = self.lock().launch(launch);
         // The response may be lost although the container was created.
-        self.delay("start a container", |host| host.dice.below(5)).await?;
+        self.delay("start a container", |host| host.rng.below(5)).await?;
         launched
     }
 
     async fn wait_ready(&self, _: SocketAddr, _: Option<&str>, _: Instant) -> Result<(), NotReady> {
         let millis = {
             let mut host = self.lock();
-            host.dice.between(1, 200)
+            host.rng.between(1, 200)
         };
         sleep(Duration::from_millis(millis)).await;
         Ok(())
@@ -250,12 +249,12 @@ impl Engine for Containers {
     async fn list(&self) -> Result<Vec<Running>, EngineError> {
         // As with Docker, the list may be outdated when it arrives.
         let listed = self.lock().running.values().cloned().collect();
-        self.delay("list containers", |host| host.dice.below(20)).await?;
+        self.delay("list containers", |host| host.rng.below(20)).await?;
         Ok(listed)
     }
 
     async fn stop(&self, instance: InstanceId, _grace: Millis) -> Result<(), EngineError> {
-        self.delay("stop a container", |host| host.dice.below(50)).await?;
+        self.delay("stop a container", |host| host.rng.below(50)).await?;
         let mut host = self.lock();
         if let Some(gone) = host.running.remove(&instance) {
             host.stopped.insert((instance, gone.generation));
@@ -265,16 +264,16 @@ impl Engine for Containers {
     }
 
     async fn pause(&self, instance: InstanceId) -> Result<(), EngineError> {
-        self.delay("pause a container", |host| host.dice.below(10)).await?;
+        self.delay("pause a container", |host| host.rng.below(10)).await?;
         self.set_paused(instance, true);
         // It is paused, but the response may be lost.
-        self.delay("pause a container", |host| host.dice.below(5)).await
+        self.delay("pause a container", |host| host.rng.below(5)).await
     }
 
     async fn resume(&self, instance: InstanceId) -> Result<(), EngineError> {
-        self.delay("unpause a container", |host| host.dice.below(10)).await?;
+        self.delay("unpause a container", |host| host.rng.below(10)).await?;
         self.set_paused(instance, false);
-        self.delay("unpause a container", |host| host.dice.below(5)).await
+        self.delay("unpause a container", |host| host.rng.below(5)).await
     }
 
     fn changes(&self) -> Arc<Notify> {

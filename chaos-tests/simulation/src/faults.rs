@@ -7,13 +7,13 @@ use muster_chaos::chaos::rng::Rng;
 
 use crate::checks::Checks;
 use crate::host::Host;
-use crate::network::{Network, Weather};
+use crate::network::{Conditions, Network};
 
 #[derive(Clone, Copy, Debug)]
-enum Mend {
+enum Repair {
     Start(usize),
     Links,
-    Weather,
+    Conditions,
     Disk(usize),
     Drift(usize),
     Containers(usize),
@@ -36,12 +36,12 @@ const TRAP_MS: u64 = 4_000;
 
 #[derive(Debug)]
 pub struct Faults {
-    dice: Rng,
+    rng: Rng,
     drift_most: u64,
     next_ms: u64,
     /// The mean time between two faults.
     pause_ms: u64,
-    mends: BTreeMap<(u64, u64), Mend>,
+    mends: BTreeMap<(u64, u64), Repair>,
     injected: BTreeMap<&'static str, u64>,
     count: u64,
     trap: Option<Trap>,
@@ -57,11 +57,11 @@ struct Trap {
 
 impl Faults {
     pub fn new(seed: u64, now_ms: u64) -> Faults {
-        let mut dice = Rng::new(seed, 3);
-        let pause_ms = *dice.pick(&[300, 700, 1_500, 4_000]);
+        let mut rng = Rng::new(seed, 3);
+        let pause_ms = *rng.pick(&[300, 700, 1_500, 4_000]);
         let drift_most = if keeps_time(seed) { DRIFT_MOST_UNDER_LEASES } else { DRIFT_MOST };
         let (mends, injected) = (BTreeMap::new(), BTreeMap::new());
-        Faults { dice, drift_most, next_ms: now_ms, pause_ms, mends, injected, count: 0, trap: None }
+        Faults { rng, drift_most, next_ms: now_ms, pause_ms, mends, injected, count: 0, trap: None }
     }
 
     /// The number of faults by kind.
@@ -71,17 +71,18 @@ impl Faults {
 
     /// Injects and heals what is due.
     pub fn tick(&mut self, now_ms: u64, hosts: &mut [Host], network: &Network, checks: &mut Checks) {
-        while let Some(((at, _), mend)) = self.mends.first_key_value().map(|(key, mend)| (*key, *mend)) {
+        while let Some(((at, _), repair)) = self.mends.first_key_value().map(|(key, repair)| (*key, *repair))
+        {
             if at > now_ms {
                 break;
             }
             self.mends.pop_first();
-            mended(mend, now_ms, hosts, network);
+            apply_repair(repair, now_ms, hosts, network);
         }
         self.restart_failed(now_ms, hosts, checks);
         self.spring(now_ms, hosts, network, checks);
         if now_ms >= self.next_ms {
-            self.next_ms = now_ms + self.dice.between(1, 2 * self.pause_ms);
+            self.next_ms = now_ms + self.rng.between(1, 2 * self.pause_ms);
             let kind = self.inject(now_ms, hosts, network, checks);
             *self.injected.entry(kind).or_default() += 1;
         }
@@ -92,21 +93,21 @@ impl Faults {
         self.restart_failed(now_ms, hosts, checks);
         self.mends.clear();
         self.trap = None;
-        mended(Mend::Links, now_ms, hosts, network);
-        mended(Mend::Weather, now_ms, hosts, network);
+        apply_repair(Repair::Links, now_ms, hosts, network);
+        apply_repair(Repair::Conditions, now_ms, hosts, network);
         for at in 0..hosts.len() {
             hosts[at].held_until_ms = 0;
             hosts[at].disk.stop_failing();
-            for mend in [Mend::Start(at), Mend::Disk(at), Mend::Drift(at), Mend::Containers(at)] {
-                mended(mend, now_ms, hosts, network);
+            for repair in [Repair::Start(at), Repair::Disk(at), Repair::Drift(at), Repair::Containers(at)] {
+                apply_repair(repair, now_ms, hosts, network);
             }
         }
     }
 
-    fn later(&mut self, now_ms: u64, least: u64, most: u64, mend: Mend) {
+    fn later(&mut self, now_ms: u64, least: u64, most: u64, repair: Repair) {
         self.count += 1;
-        let at = now_ms + self.dice.between(least, most);
-        self.mends.insert((at, self.count), mend);
+        let at = now_ms + self.rng.between(least, most);
+        self.mends.insert((at, self.count), repair);
     }
 
     fn inject(
@@ -116,9 +117,9 @@ impl Faults {
         network: &Network,
         checks: &mut Checks,
     ) -> &'static str {
-        let at = usize::try_from(self.dice.below(hosts.len() as u64)).unwrap_or(0);
+        let at = usize::try_from(self.rng.below(hosts.len() as u64)).unwrap_or(0);
         let ids: Vec<u64> = hosts.iter().map(|host| host.id).collect();
-        match self.dice.below(20) {
+        match self.rng.below(20) {
             0..=3 => {
                 self.crash(now_ms, at, hosts, checks);
                 "crash"
@@ -130,11 +131,11 @@ impl Faults {
                 "crash of all"
             }
             5 | 6 => {
-                hosts[at].held_until_ms = now_ms + self.dice.between(50, 4_000);
+                hosts[at].held_until_ms = now_ms + self.rng.between(50, 4_000);
                 "pause"
             }
             7 => {
-                let sides: Vec<bool> = ids.iter().map(|_| self.dice.chance(50)).collect();
+                let sides: Vec<bool> = ids.iter().map(|_| self.rng.chance(50)).collect();
                 for (one, from) in ids.iter().enumerate() {
                     for (other, to) in ids.iter().enumerate() {
                         if sides[one] != sides[other] {
@@ -142,51 +143,51 @@ impl Faults {
                         }
                     }
                 }
-                self.later(now_ms, 100, 6_000, Mend::Links);
+                self.later(now_ms, 100, 6_000, Repair::Links);
                 "partition"
             }
             8 => {
                 for id in ids.iter().filter(|id| **id != ids[at]) {
                     network.cut(ids[at], *id);
-                    if self.dice.chance(50) {
+                    if self.rng.chance(50) {
                         network.cut(*id, ids[at]);
                     }
                 }
-                self.later(now_ms, 100, 6_000, Mend::Links);
+                self.later(now_ms, 100, 6_000, Repair::Links);
                 "one-way partition"
             }
             9 | 10 => {
-                let most = *self.dice.pick(&[5, 20, 60, 200]);
-                let weather = Weather {
-                    loss_percent: self.dice.below(30),
-                    repeat_percent: self.dice.below(15),
+                let most = *self.rng.pick(&[5, 20, 60, 200]);
+                let conditions = Conditions {
+                    loss_percent: self.rng.below(30),
+                    repeat_percent: self.rng.below(15),
                     delay_ms: (0, most),
                 };
-                network.set_weather(weather);
-                self.later(now_ms, 200, 5_000, Mend::Weather);
+                network.set_conditions(conditions);
+                self.later(now_ms, 200, 5_000, Repair::Conditions);
                 "bad network"
             }
             11 => {
-                hosts[at].disk.set_barrier(Duration::from_millis(self.dice.between(5, 500)));
-                self.later(now_ms, 200, 4_000, Mend::Disk(at));
+                hosts[at].disk.set_barrier(Duration::from_millis(self.rng.between(5, 500)));
+                self.later(now_ms, 200, 4_000, Repair::Disk(at));
                 "slow disk"
             }
             12 => {
-                let error = i64::try_from(self.dice.below(7_200_000)).unwrap_or(0);
+                let error = i64::try_from(self.rng.below(7_200_000)).unwrap_or(0);
                 hosts[at].wall_error_ms = error - 3_600_000;
                 "wall clock jump"
             }
             13 => {
                 let most = self.drift_most;
-                let drift = self.dice.between(0, 2 * most);
+                let drift = self.rng.between(0, 2 * most);
                 hosts[at].drift_percent = drift.cast_signed() - most.cast_signed();
-                self.later(now_ms, 500, 10_000, Mend::Drift(at));
+                self.later(now_ms, 500, 10_000, Repair::Drift(at));
                 "clock drift"
             }
             16 => {
-                if let Some(parts) = hosts[at].parts().cloned() {
+                if let Some(services) = hosts[at].services().cloned() {
                     hosts[at].spawn(async move {
-                        let _given_or_not = parts.consensus.transfer_leadership(None).await;
+                        let _given_or_not = services.consensus.transfer_leadership(None).await;
                     });
                 }
                 "leadership given away"
@@ -201,8 +202,8 @@ impl Faults {
                 "container killed"
             }
             _ => {
-                hosts[at].containers.set_trouble(self.dice.between(10, 90), (10, 3_000));
-                self.later(now_ms, 500, 5_000, Mend::Containers(at));
+                hosts[at].containers.set_trouble(self.rng.between(10, 90), (10, 3_000));
+                self.later(now_ms, 500, 5_000, Repair::Containers(at));
                 "engine trouble"
             }
         }
@@ -214,7 +215,7 @@ impl Faults {
             if std::mem::take(&mut host.disk_failed) {
                 checks.forget(host.id);
                 *self.injected.entry("end of a failed sync").or_default() += 1;
-                self.later(now_ms, 10, 3_000, Mend::Start(at));
+                self.later(now_ms, 10, 3_000, Repair::Start(at));
             }
         }
     }
@@ -226,11 +227,11 @@ impl Faults {
         };
         hosts[leader].held_until_ms = now_ms + TRAP_MS;
         for at in (0..hosts.len()).filter(|at| *at != leader) {
-            hosts[at].disk.set_barrier(Duration::from_millis(self.dice.between(10, 60)));
-            self.later(now_ms, TRAP_MS, TRAP_MS + 1_000, Mend::Disk(at));
+            hosts[at].disk.set_barrier(Duration::from_millis(self.rng.between(10, 60)));
+            self.later(now_ms, TRAP_MS, TRAP_MS + 1_000, Repair::Disk(at));
         }
         cut_off(leader, hosts, network);
-        self.later(now_ms, TRAP_MS, TRAP_MS, Mend::Links);
+        self.later(now_ms, TRAP_MS, TRAP_MS, Repair::Links);
         self.trap = Some(Trap { leader, until_ms: now_ms + TRAP_MS });
         "trap for voters"
     }
@@ -249,21 +250,21 @@ impl Faults {
         for at in (0..hosts.len()).filter(|at| *at != leader && *at != elected) {
             hosts[at].crash_forgetting(now_ms);
             checks.forget(hosts[at].id);
-            self.later(now_ms, 1, 20, Mend::Start(at));
+            self.later(now_ms, 1, 20, Repair::Start(at));
         }
-        network.mend();
+        network.repair();
         cut_off(elected, hosts, network);
         hosts[leader].held_until_ms = now_ms;
-        self.later(now_ms, 500, 2_500, Mend::Links);
+        self.later(now_ms, 500, 2_500, Repair::Links);
     }
 
     fn crash(&mut self, now_ms: u64, at: usize, hosts: &mut [Host], checks: &mut Checks) {
         hosts[at].crash(now_ms);
         checks.forget(hosts[at].id);
-        if self.dice.chance(20) {
+        if self.rng.chance(20) {
             hosts[at].containers.kill_all();
         }
-        self.later(now_ms, 10, 6_000, Mend::Start(at));
+        self.later(now_ms, 10, 6_000, Repair::Start(at));
     }
 }
 
@@ -274,13 +275,13 @@ fn cut_off(at: usize, hosts: &[Host], network: &Network) {
     }
 }
 
-fn mended(mend: Mend, now_ms: u64, hosts: &mut [Host], network: &Network) {
-    match mend {
-        Mend::Start(at) => hosts[at].start(now_ms),
-        Mend::Links => network.mend(),
-        Mend::Weather => network.set_weather(Weather::CALM),
-        Mend::Disk(at) => hosts[at].disk.set_barrier(Duration::from_millis(1)),
-        Mend::Drift(at) => hosts[at].drift_percent = 0,
-        Mend::Containers(at) => hosts[at].containers.set_trouble(0, (5, 300)),
+fn apply_repair(repair: Repair, now_ms: u64, hosts: &mut [Host], network: &Network) {
+    match repair {
+        Repair::Start(at) => hosts[at].start(now_ms),
+        Repair::Links => network.repair(),
+        Repair::Conditions => network.set_conditions(Conditions::CALM),
+        Repair::Disk(at) => hosts[at].disk.set_barrier(Duration::from_millis(1)),
+        Repair::Drift(at) => hosts[at].drift_percent = 0,
+        Repair::Containers(at) => hosts[at].containers.set_trouble(0, (5, 300)),
     }
 }

@@ -44,7 +44,7 @@ pub struct Host {
     monotonic: Duration,
     process: Option<Process>,
     network: Network,
-    dice: Rng,
+    rng: Rng,
     settings: Settings,
 }
 
@@ -62,7 +62,7 @@ pub struct Settings {
 struct Process {
     runtime: Runtime,
     starting: Option<JoinHandle<anyhow::Result<Services>>>,
-    parts: Option<Services>,
+    services: Option<Services>,
     /// The reason for a fatal failure, if there was one.
     ended: Arc<Mutex<Option<String>>>,
     behind: Duration,
@@ -83,7 +83,7 @@ impl Host {
             monotonic: Duration::from_secs(1_000 * id),
             process: None,
             network,
-            dice: Rng::new(seed, 2_000 + id),
+            rng: Rng::new(seed, 2_000 + id),
             settings,
         }
     }
@@ -104,7 +104,7 @@ impl Host {
             // Each host keeps its disk.
             let own = store.claim_node(node, StoreId(id))?;
             let identity = Identity { node, store: own, incarnation: store.begin_incarnation()? };
-            let surroundings = Dependencies {
+            let dependencies = Dependencies {
                 store,
                 identity,
                 transport: network.transport(id),
@@ -117,13 +117,13 @@ impl Host {
             };
             let mut config = config(id, settings);
             config.raft.versions = versions;
-            Services::start(config, surroundings).await
+            Services::start(config, dependencies).await
         });
         self.held_until_ms = 0;
         self.process = Some(Process {
             runtime,
             starting: Some(starting),
-            parts: None,
+            services: None,
             ended: Arc::default(),
             behind: Duration::ZERO,
         });
@@ -132,8 +132,8 @@ impl Host {
     /// Ends the process and cuts the power. Unsynced data may be lost.
     pub fn crash(&mut self, now_ms: u64) {
         if self.end(now_ms) {
-            let dice = &mut self.dice;
-            self.disk.cut_power(|unsynced| usize::try_from(dice.below(unsynced as u64 + 1)).unwrap_or(0));
+            let rng = &mut self.rng;
+            self.disk.cut_power(|unsynced| usize::try_from(rng.below(unsynced as u64 + 1)).unwrap_or(0));
         }
     }
 
@@ -161,17 +161,17 @@ impl Host {
         self.process.is_some() && now_ms < self.held_until_ms
     }
 
-    pub fn parts(&self) -> Option<&Services> {
-        self.process.as_ref()?.parts.as_ref()
+    pub fn services(&self) -> Option<&Services> {
+        self.process.as_ref()?.services.as_ref()
     }
 
     /// The state with which the node currently checks permissions; `None` if it has no valid lease.
     pub fn admits_by(&self, now_ms: u64) -> Option<Arc<ClusterState>> {
         let process = self.process.as_ref().filter(|_| !self.is_held(now_ms))?;
-        let parts = process.parts.as_ref()?;
+        let services = process.services.as_ref()?;
         // The node measures the lease with its own clock.
         let _its_clock = process.runtime.enter();
-        parts.consensus.holds_lease().then(|| Arc::clone(&parts.consensus.state().state))
+        services.consensus.holds_lease().then(|| Arc::clone(&services.consensus.state().state))
     }
 
     /// Why the process ended by itself, if it did.
@@ -198,14 +198,14 @@ impl Host {
             return;
         }
         let span = std::mem::take(&mut process.behind);
-        let (parts, network) = (process.parts.clone(), self.network.clone());
+        let (services, network) = (process.services.clone(), self.network.clone());
         process.runtime.block_on(async move {
             if span > TICK * 2 {
                 advance(span - TICK).await;
             }
             for request in requests {
-                if let Some(parts) = parts.clone() {
-                    tokio::spawn(answer(parts, network.clone(), request));
+                if let Some(services) = services.clone() {
+                    tokio::spawn(answer(services, network.clone(), request));
                 }
             }
             if !span.is_zero() {
@@ -222,7 +222,7 @@ impl Host {
 
     /// Whether the node considers itself the leader.
     pub fn leads(&self) -> bool {
-        let leader = self.parts().and_then(|parts| parts.consensus.leader());
+        let leader = self.services().and_then(|services| services.consensus.leader());
         leader.is_some_and(|(leader, _)| leader.0 == self.id)
     }
 
@@ -230,7 +230,7 @@ impl Host {
         let percent = self.drift_percent.unsigned_abs();
         match self.drift_percent {
             0 => 1,
-            drift if !self.dice.chance(percent) => u32::from(drift != 0),
+            drift if !self.rng.chance(percent) => u32::from(drift != 0),
             drift => {
                 if drift > 0 {
                     0
@@ -259,17 +259,17 @@ impl Process {
         let ended = Arc::clone(&self.ended);
         let tell = move |reason| *ended.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
         match started {
-            Ok(parts) => {
-                self.parts = Some(parts.clone());
-                self.runtime.spawn(async move { tell(parts.failed().await) });
+            Ok(services) => {
+                self.services = Some(services.clone());
+                self.runtime.spawn(async move { tell(services.failed().await) });
             }
             Err(reason) => tell(reason),
         }
     }
 }
 
-async fn answer(parts: Services, network: Network, request: Request) {
-    let answer = match parts.answer_peer(NodeId(request.from), &request.path, &request.body).await {
+async fn answer(services: Services, network: Network, request: Request) {
+    let answer = match services.answer_peer(NodeId(request.from), &request.path, &request.body).await {
         Some(answer) => answer.map_err(|_problem| 400),
         None => Err(404),
     };

@@ -25,14 +25,14 @@ pub fn address(node: u64) -> String {
 
 /// The behavior of the network, apart from partitions.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct Conditions {
     pub loss_percent: u64,
     pub repeat_percent: u64,
     pub delay_ms: (u64, u64),
 }
 
-impl Weather {
-    pub const CALM: Weather = Weather { loss_percent: 0, repeat_percent: 0, delay_ms: (0, 2) };
+impl Conditions {
+    pub const CALM: Conditions = Conditions { loss_percent: 0, repeat_percent: 0, delay_ms: (0, 2) };
 }
 
 /// A call that arrives at a node.
@@ -59,9 +59,9 @@ pub struct Network(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
-    dice: Rng,
+    rng: Rng,
     now_ms: u64,
-    weather: Weather,
+    conditions: Conditions,
     /// Ordered pairs of nodes between which nothing is transmitted.
     cut: BTreeSet<(u64, u64)>,
     /// Nodes with a slow connection, with their bytes per millisecond.
@@ -78,9 +78,9 @@ struct State {
 impl Network {
     pub fn new(seed: u64, trace: Trace) -> Network {
         Network(Arc::new(Mutex::new(State {
-            dice: Rng::new(seed, 1),
+            rng: Rng::new(seed, 1),
             now_ms: 0,
-            weather: Weather::CALM,
+            conditions: Conditions::CALM,
             cut: BTreeSet::new(),
             slow_lines: BTreeMap::new(),
             under_way: BTreeMap::new(),
@@ -96,8 +96,8 @@ impl Network {
         Arc::new(Link { node, network: self.clone() })
     }
 
-    pub fn set_weather(&self, weather: Weather) {
-        self.lock().weather = weather;
+    pub fn set_conditions(&self, conditions: Conditions) {
+        self.lock().conditions = conditions;
     }
 
     /// Limits the bytes per millisecond that a node receives.
@@ -110,7 +110,7 @@ impl Network {
         self.lock().cut.insert((from, to));
     }
 
-    pub fn mend(&self) {
+    pub fn repair(&self) {
         self.lock().cut.clear();
     }
 
@@ -205,13 +205,13 @@ impl State {
     }
 
     fn arrival(&mut self) -> (u64, u64) {
-        let (least, most) = self.weather.delay_ms;
+        let (least, most) = self.conditions.delay_ms;
         self.sent += 1;
-        (self.now_ms + 1 + self.dice.between(least, most), self.sent)
+        (self.now_ms + 1 + self.rng.between(least, most), self.sent)
     }
 
     fn send_answer(&mut self, from: u64, to: u64, call: u64, outcome: Outcome) {
-        if self.is_cut(from, to) || self.dice.chance(self.weather.loss_percent) {
+        if self.is_cut(from, to) || self.rng.chance(self.conditions.loss_percent) {
             return;
         }
         let arrival = self.arrival();
@@ -223,9 +223,9 @@ impl State {
         if self.is_cut(request.from, request.to) {
             return false;
         }
-        let copies = 1 + u64::from(self.dice.chance(self.weather.repeat_percent));
+        let copies = 1 + u64::from(self.rng.chance(self.conditions.repeat_percent));
         for _ in 0..copies {
-            if self.dice.chance(self.weather.loss_percent) {
+            if self.rng.chance(self.conditions.loss_percent) {
                 continue;
             }
             let (at_ms, number) = self.arrival();

@@ -86,14 +86,14 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool) -> Outcome {
         let mut first = PANIC.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         first.get_or_insert_with(|| format!("a panic: {info}"));
     }));
-    let mut dice = Rng::new(seed, 0);
+    let mut rng = Rng::new(seed, 0);
     let settings = Settings {
-        nodes: *dice.pick(&[3, 3, 5]),
-        snapshot_after_entries: *dice.pick(&[30, 100, 400, 20_000]),
-        keep_entries: *dice.pick(&[5, 50]),
-        pause_idle_after_ms: *dice.pick(&[0, 20, 500]),
+        nodes: *rng.pick(&[3, 3, 5]),
+        snapshot_after_entries: *rng.pick(&[30, 100, 400, 20_000]),
+        keep_entries: *rng.pick(&[5, 50]),
+        pause_idle_after_ms: *rng.pick(&[0, 20, 500]),
     };
-    let joiners = *dice.pick(&[0, 1, 2]);
+    let joiners = *rng.pick(&[0, 1, 2]);
     let trace = Trace::new();
     let network = Network::new(seed, trace.clone());
     let host = |id| Host::new(id, seed, network.clone(), settings);
@@ -110,8 +110,8 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool) -> Outcome {
     world.make_old(&mut Rng::new(seed, 9_000), seconds);
     world.hosts.iter().for_each(|host| host.disk.set_forgetful(lying_disks));
     let mut faults = Faults::new(seed, BOOT_LIMIT_MS);
-    let verdict = world.play(seed, seconds, &mut dice, &mut faults);
-    let state = world.hosts[0].parts().map(|parts| parts.consensus.state());
+    let verdict = world.play(seed, seconds, &mut rng, &mut faults);
+    let state = world.hosts[0].services().map(|services| services.consensus.state());
     Outcome {
         nodes: settings.nodes + joiners,
         violation: verdict.err().map(|what| format!("after {} virtual ms: {what}", world.now_ms)),
@@ -147,13 +147,13 @@ fn enrollments(founders: u64, joiners: &[u64]) -> Vec<Command> {
 impl World {
     /// In every second seed, the first members start as an older release and are upgraded later. Joining nodes always have the new
     /// release, because an old one would be refused.
-    fn make_old(&mut self, dice: &mut Rng, seconds: u64) {
-        if dice.chance(50) {
+    fn make_old(&mut self, rng: &mut Rng, seconds: u64) {
+        if rng.chance(50) {
             return;
         }
         for at in 0..usize::try_from(self.founders).expect("few hosts") {
             self.hosts[at].versions = SUPPORTED;
-            self.upgrades.push((dice.below(seconds * 1_000 + 1), at));
+            self.upgrades.push((rng.below(seconds * 1_000 + 1), at));
         }
     }
 
@@ -171,7 +171,7 @@ impl World {
         }
     }
 
-    fn play(&mut self, seed: u64, seconds: u64, dice: &mut Rng, faults: &mut Faults) -> Result<(), String> {
+    fn play(&mut self, seed: u64, seconds: u64, rng: &mut Rng, faults: &mut Faults) -> Result<(), String> {
         self.boot()?;
         *faults = Faults::new(seed, self.now_ms);
         // This is no fault that is healed: the node must keep up anyway.
@@ -180,22 +180,22 @@ impl World {
             self.network.slow_down(lines.between(1, self.hosts.len() as u64), SLOW_LINE_BYTES_PER_MS);
         }
         let mut workload = Workload::new(seed, self.history.clone(), self.trace.clone());
-        let pause_ms = *dice.pick(&[5, 20, 50, 150]);
+        let pause_ms = *rng.pick(&[5, 20, 50, 150]);
         let mut step_ms = self.now_ms;
         let until = self.now_ms + seconds * 1_000;
-        let mut join_ms = self.now_ms + dice.below(seconds * 500 + 1);
+        let mut join_ms = self.now_ms + rng.below(seconds * 500 + 1);
         while self.now_ms < until {
             self.upgrade(self.now_ms + seconds * 1_000 - until);
             if self.now_ms >= join_ms {
                 // The request may be lost with the node, so it is repeated through others until it succeeds.
-                join_ms = self.now_ms + dice.between(200, 2_000);
-                let at = usize::try_from(dice.below(self.founders)).unwrap_or(0);
+                join_ms = self.now_ms + rng.between(200, 2_000);
+                let at = usize::try_from(rng.below(self.founders)).unwrap_or(0);
                 self.enroll(at);
             }
             faults.tick(self.now_ms, &mut self.hosts, &self.network, &mut self.checks);
             if self.now_ms >= step_ms {
-                step_ms = self.now_ms + dice.between(1, 2 * pause_ms);
-                let at = usize::try_from(dice.below(self.hosts.len() as u64)).unwrap_or(0);
+                step_ms = self.now_ms + rng.between(1, 2 * pause_ms);
+                let at = usize::try_from(rng.below(self.hosts.len() as u64)).unwrap_or(0);
                 workload.step(&self.hosts[at]);
             }
             self.tick()?;
@@ -213,7 +213,7 @@ impl World {
             host.start(0);
         }
         self.until(BOOT_LIMIT_MS, "the nodes start", |world| {
-            world.hosts.iter().all(|host| host.parts().is_some())
+            world.hosts.iter().all(|host| host.services().is_some())
         })?;
         let members: BTreeMap<NodeId, Member> = self
             .hosts
@@ -221,19 +221,19 @@ impl World {
             .filter(|host| host.id <= self.founders)
             .map(|host| (NodeId(host.id), Member { http: address(host.id), peer: address(host.id) }))
             .collect();
-        let parts = self.hosts[0].parts().cloned().expect("it was waited for");
+        let services = self.hosts[0].services().cloned().expect("it was waited for");
         let (key, _, hash) = root_key();
         self.hosts[0].spawn(async move {
-            parts.consensus.initialize(members).await.expect("a pristine node can begin a cluster");
+            services.consensus.initialize(members).await.expect("a pristine node can begin a cluster");
             let bootstrap = Command::Bootstrap { cluster: ClusterId(1), key, hash };
             let mut commands = vec![bootstrap];
             commands.extend(Workload::prepare());
-            while parts.consensus.propose_all(commands.clone()).await.is_err() {}
+            while services.consensus.propose_all(commands.clone()).await.is_err() {}
         });
         self.until(BOOT_LIMIT_MS, "the cluster begins", |world| {
             let begun = |host: &Host| {
-                let parts = host.parts()?;
-                Some(parts.consensus.with_state(|state| state.functions.len()))
+                let services = host.services()?;
+                Some(services.consensus.with_state(|state| state.functions.len()))
             };
             let mut founders = world.hosts.iter().filter(|host| host.id <= world.founders);
             founders.all(|host| begun(host).is_some_and(|functions| functions > 0))
@@ -242,32 +242,34 @@ impl World {
 
     /// Enrolls all joining nodes through one node, unless they are enrolled already.
     fn enroll(&self, at: usize) {
-        let Some(parts) = self.hosts[at].parts().cloned() else { return };
+        let Some(services) = self.hosts[at].services().cloned() else { return };
         let joiners: Vec<u64> = (self.founders + 1..=self.hosts.len() as u64).collect();
         let known = |id: &u64| {
-            parts.consensus.with_state(|state| state.members.enrolled().any(|(node, _)| node == NodeId(*id)))
+            services
+                .consensus
+                .with_state(|state| state.members.enrolled().any(|(node, _)| node == NodeId(*id)))
         };
         if joiners.iter().all(known) {
             return;
         }
         let commands = enrollments(self.founders, &joiners);
         self.hosts[at]
-            .spawn(async move { while parts.consensus.propose_all(commands.clone()).await.is_err() {} });
+            .spawn(async move { while services.consensus.propose_all(commands.clone()).await.is_err() {} });
     }
 
     fn prove_liveness(&mut self) -> Result<(), String> {
         let begun = self.now_ms;
         self.until(ALIVE_LIMIT_MS, "all nodes are back", |world| {
-            world.hosts.iter().all(|host| host.parts().is_some())
+            world.hosts.iter().all(|host| host.services().is_some())
         })?;
         self.enroll(0);
         let done = Arc::new(AtomicUsize::new(0));
         for host in &self.hosts {
-            let parts = host.parts().cloned().expect("it was waited for");
+            let services = host.services().cloned().expect("it was waited for");
             let (history, trace) = (self.history.clone(), self.trace.clone());
             let (name, done) = (format!("alive{}", host.id), done.clone());
             host.spawn(async move {
-                prove_alive(parts, history, trace, name).await;
+                prove_alive(services, history, trace, name).await;
                 done.fetch_add(1, Relaxed);
             });
         }
@@ -277,7 +279,7 @@ impl World {
         self.finish_background()?;
         self.until(CONVERGED_LIMIT_MS, "what runs is what should run", World::has_converged)?;
         self.until(ALIVE_LIMIT_MS, "all are at the newest version", |world| {
-            let version = |host: &Host| host.parts().map(|parts| parts.consensus.version());
+            let version = |host: &Host| host.services().map(|services| services.consensus.version());
             world.hosts.iter().all(|host| version(host) == Some(NEXT_RELEASE.newest))
         })?;
         let until = self.now_ms + QUIET_MS;
@@ -285,7 +287,7 @@ impl World {
             self.tick()?;
         }
         self.until(CONVERGED_LIMIT_MS, "all nodes are equally far", World::is_even)?;
-        self.judge_end()
+        self.check_end()
     }
 
     /// A function that is requested through every node must serve at least one request: the leader learns of the demand and launches
@@ -293,12 +295,12 @@ impl World {
     fn prove_service(&mut self) -> Result<(), String> {
         let served: Arc<[AtomicBool]> = (0..FUNCTIONS).map(|_| AtomicBool::new(false)).collect();
         for (host, function) in self.hosts.iter().flat_map(|host| (0..FUNCTIONS).map(move |f| (host, f))) {
-            let parts = host.parts().cloned().ok_or("a node is not there")?;
+            let services = host.services().cloned().ok_or("a node is not there")?;
             let (containers, history) = (host.containers.clone(), self.history.clone());
             let (served, at) = (Arc::clone(&served), usize::try_from(function).expect("few functions"));
             host.spawn(async move {
                 while !served[at].load(Relaxed) {
-                    if call(parts.clone(), containers.clone(), history.clone(), function, 5).await {
+                    if call(services.clone(), containers.clone(), history.clone(), function, 5).await {
                         served[at].store(true, Relaxed);
                     }
                     // A refusal takes no virtual time.
@@ -314,23 +316,27 @@ impl World {
     /// The schedule fires again. Then it is paused, and all calls in the background are tried.
     fn finish_background(&mut self) -> Result<(), String> {
         let newest = |world: &World| {
-            let parts = world.hosts[0].parts()?;
-            parts.consensus.with_state(|state| background::runs(state).last_key_value().map(|(due, _)| *due))
+            let services = world.hosts[0].services()?;
+            services
+                .consensus
+                .with_state(|state| background::runs(state).last_key_value().map(|(due, _)| *due))
         };
         let before = newest(self);
         self.until(ALIVE_LIMIT_MS, "the schedule fires", |world| newest(world) > before)?;
-        let parts = self.hosts[0].parts().cloned().ok_or("a node is not there")?;
+        let services = self.hosts[0].services().cloned().ok_or("a node is not there")?;
         self.hosts[0]
-            .spawn(async move { while parts.consensus.propose(background::pause()).await.is_err() {} });
+            .spawn(async move { while services.consensus.propose(background::pause()).await.is_err() {} });
         self.until(CONVERGED_LIMIT_MS, "all calls in the background were tried", |world| {
-            world.hosts[0].parts().is_some_and(|parts| parts.consensus.with_state(background::is_settled))
+            world.hosts[0]
+                .services()
+                .is_some_and(|services| services.consensus.with_state(background::is_settled))
         })
     }
 
-    fn judge_end(&mut self) -> Result<(), String> {
+    fn check_end(&mut self) -> Result<(), String> {
         checks::launched_once(&self.hosts)?;
         for host in &self.hosts {
-            let published = host.parts().ok_or("a node is not there")?.consensus.state();
+            let published = host.services().ok_or("a node is not there")?.consensus.state();
             let id = host.id;
             let kept = self.history.check_final(&published.state);
             kept.map_err(|what| format!("in the end, on node {id}: {what}"))?;
@@ -343,8 +349,8 @@ impl World {
     }
 
     fn has_converged(&self) -> bool {
-        let Some(parts) = self.hosts[0].parts() else { return false };
-        let state = parts.consensus.state().state.clone();
+        let Some(services) = self.hosts[0].services() else { return false };
+        let state = services.consensus.state().state.clone();
         let enough = state.functions.iter().all(|(name, function)| {
             let current = function.current();
             let live: Vec<_> = state.instances.of_function(name.as_str()).collect();
@@ -360,7 +366,7 @@ impl World {
     }
 
     fn is_even(&self) -> bool {
-        let applied = |host: &Host| Some(host.parts()?.consensus.state().applied_index());
+        let applied = |host: &Host| Some(host.services()?.consensus.state().applied_index());
         let first = applied(&self.hosts[0]);
         first.is_some() && self.hosts.iter().all(|host| applied(host) == first)
     }
@@ -382,7 +388,7 @@ impl World {
         let (hosts, now_ms) = (&self.hosts, self.now_ms);
         let at = |id: u64| &hosts[usize::try_from(id - 1).expect("few hosts")];
         let arrived =
-            self.network.advance(now_ms, |id| at(id).parts().is_some(), |id| at(id).is_held(now_ms));
+            self.network.advance(now_ms, |id| at(id).services().is_some(), |id| at(id).is_held(now_ms));
         let mut inboxes: BTreeMap<u64, Vec<_>> = BTreeMap::new();
         for request in arrived {
             inboxes.entry(request.to).or_default().push(request);
@@ -403,11 +409,11 @@ impl World {
     fn describe(&self) -> String {
         let mut lines = String::new();
         for host in &self.hosts {
-            let Some(parts) = host.parts() else {
+            let Some(services) = host.services() else {
                 lines += &format!("\n  node {}: not there", host.id);
                 continue;
             };
-            let published = parts.consensus.state();
+            let published = services.consensus.state();
             let phases: Vec<String> = published
                 .state
                 .instances
@@ -417,7 +423,7 @@ impl World {
             lines += &format!(
                 "\n  node {}: leader {:?}, applied {}, runs {:?}, instances {phases:?}",
                 host.id,
-                parts.consensus.leader().map(|(id, _)| id.0),
+                services.consensus.leader().map(|(id, _)| id.0),
                 published.applied_index(),
                 host.containers.alive(),
             );

@@ -68,7 +68,7 @@ pub struct Figures {
     pub served: u64,
     pub unserved: u64,
     /// Requests with the keys of deleted admins.
-    in_vain: u64,
+    revoked_uses: u64,
     /// Acknowledged calls in the background.
     calls: u64,
 }
@@ -104,12 +104,12 @@ impl History {
         self.lock().figures.withdrawn += 1;
     }
 
-    pub(crate) fn ruled_in_vain(&self) {
-        self.lock().figures.in_vain += 1;
+    pub(crate) fn count_revoked_use(&self) {
+        self.lock().figures.revoked_uses += 1;
     }
 
     /// Records that a revoked permission was accepted, which is a violation if clocks are accurate.
-    pub(crate) fn misjudged(&self, what: String) {
+    pub(crate) fn wrong_decision(&self, what: String) {
         let mut promises = self.lock();
         if promises.keeps_time {
             promises.violation.get_or_insert(what);
@@ -216,7 +216,7 @@ impl Floor {
 /// Chooses and starts operations.
 #[derive(Debug)]
 pub struct Workload {
-    dice: Rng,
+    rng: Rng,
     history: History,
     trace: Trace,
     begun: u64,
@@ -224,7 +224,7 @@ pub struct Workload {
 
 impl Workload {
     pub fn new(seed: u64, history: History, trace: Trace) -> Workload {
-        Workload { dice: Rng::new(seed, 2), history, trace, begun: 0 }
+        Workload { rng: Rng::new(seed, 2), history, trace, begun: 0 }
     }
 
     /// What must exist before the other operations.
@@ -240,73 +240,73 @@ impl Workload {
 
     /// Starts one operation through a node.
     pub fn step(&mut self, host: &Host) {
-        let Some(parts) = host.parts().cloned() else { return };
+        let Some(services) = host.services().cloned() else { return };
         self.begun += 1;
         let number = self.begun;
         self.history.lock().figures.begun += 1;
         let (history, trace) = (self.history.clone(), self.trace.clone());
-        let function = self.dice.below(FUNCTIONS);
-        match self.dice.below(20) {
-            18.. => background::step(host, parts, &history, &mut self.dice, number),
+        let function = self.rng.below(FUNCTIONS);
+        match self.rng.below(20) {
+            18.. => background::step(host, services, &history, &mut self.rng, number),
             14..18 => {
                 let containers = host.containers.clone();
-                let work_ms = *self.dice.pick(&[1, 20, 200, 3_000]);
+                let work_ms = *self.rng.pick(&[1, 20, 200, 3_000]);
                 host.spawn(async move {
-                    call(parts, containers, history, function, work_ms).await;
+                    call(services, containers, history, function, work_ms).await;
                 });
             }
-            10..14 => admin::step(host, parts, &history, &mut self.dice, number),
+            10..14 => admin::step(host, services, &history, &mut self.rng, number),
             0 | 1 => {
                 let name = format!("a{number}");
                 history.lock().accounts.insert(name.clone(), false);
-                host.spawn(create(parts, history, trace, name));
+                host.spawn(create(services, history, trace, name));
             }
             2 => {
                 let name = format!("f{function}");
-                let text_bytes = *self.dice.pick(&[0, 0, LARGE_TEXT_BYTES]);
-                let command = put(&name, function, number + 1_000, self.dice.below(4), text_bytes);
-                host.spawn(change(parts, history, trace, function, command));
+                let text_bytes = *self.rng.pick(&[0, 0, LARGE_TEXT_BYTES]);
+                let command = put(&name, function, number + 1_000, self.rng.below(4), text_bytes);
+                host.spawn(change(services, history, trace, function, command));
             }
             3 => {
                 let key = KeyId(number);
-                host.spawn(make_key(parts, history, key));
+                host.spawn(make_key(services, history, key));
             }
             4 => {
                 let key = history.lock().keys.pop_first();
                 if let Some(key) = key {
-                    host.spawn(revoke_key(parts, history, key));
+                    host.spawn(revoke_key(services, history, key));
                 }
             }
-            5 | 6 => host.spawn(read(parts, history, trace)),
+            5 | 6 => host.spawn(read(services, history, trace)),
             _ => {
-                let durability = *self.dice.pick(&[
+                let durability = *self.rng.pick(&[
                     UsageDurability::Interval,
                     UsageDurability::Acknowledged,
                     UsageDurability::Replicated,
                 ]);
-                let busy_ms = self.dice.between(1, 500);
-                host.spawn(invoke(parts, history, function, busy_ms, durability));
+                let busy_ms = self.rng.between(1, 500);
+                host.spawn(invoke(services, history, function, busy_ms, durability));
             }
         }
     }
 }
 
 /// Writes and reads through a node until both work.
-pub async fn prove_alive(parts: Services, history: History, trace: Trace, name: String) {
+pub async fn prove_alive(services: Services, history: History, trace: Trace, name: String) {
     history.lock().accounts.insert(name.clone(), false);
-    create(parts.clone(), history.clone(), trace.clone(), name.clone()).await;
+    create(services.clone(), history.clone(), trace.clone(), name.clone()).await;
     if !history.lock().accounts[&name] {
         // If the outcome of a proposal is unknown, it is not repeated; the next attempt uses another name.
-        return Box::pin(prove_alive(parts, history, trace, format!("{name}x"))).await;
+        return Box::pin(prove_alive(services, history, trace, format!("{name}x"))).await;
     }
-    while parts.consensus.linearize().await.is_err() {}
-    read(parts, history, trace).await;
+    while services.consensus.linearize().await.is_err() {}
+    read(services, history, trace).await;
 }
 
-async fn create(parts: Services, history: History, trace: Trace, name: String) {
+async fn create(services: Services, history: History, trace: Trace, name: String) {
     let command = Command::Accounts(accounts::Command::Create { name: account(&name), role: Role::User });
-    let answer = parts.consensus.propose(command).await;
-    let index = parts.consensus.state().applied_index();
+    let answer = services.consensus.propose(command).await;
+    let index = services.consensus.state().applied_index();
     trace.note(&[1, index, u64::from(answer.is_ok())]);
     match answer {
         Ok(Ok(_)) => {
@@ -324,9 +324,9 @@ fn acknowledged(history: &History, index: u64) {
     promises.figures.writes += 1;
 }
 
-async fn change(parts: Services, history: History, trace: Trace, function: u64, command: Command) {
-    let answer: Result<CommandResult, _> = parts.consensus.propose(command).await;
-    let index = parts.consensus.state().applied_index();
+async fn change(services: Services, history: History, trace: Trace, function: u64, command: Command) {
+    let answer: Result<CommandResult, _> = services.consensus.propose(command).await;
+    let index = services.consensus.state().applied_index();
     trace.note(&[2, index, u64::from(answer.is_ok())]);
     if let Ok(Ok(Reply::Put { version, .. })) = answer {
         acknowledged(&history, index);
@@ -336,7 +336,7 @@ async fn change(parts: Services, history: History, trace: Trace, function: u64, 
     }
 }
 
-async fn make_key(parts: Services, history: History, id: KeyId) {
+async fn make_key(services: Services, history: History, id: KeyId) {
     let hash = KeyHash::of("a simulated secret");
     let command = accounts::Command::CreateKey {
         account: account(OWNER),
@@ -346,34 +346,34 @@ async fn make_key(parts: Services, history: History, id: KeyId) {
         name: None,
         encrypted: None,
     };
-    if let Ok(Ok(_)) = parts.consensus.propose(Command::Accounts(command)).await {
+    if let Ok(Ok(_)) = services.consensus.propose(Command::Accounts(command)).await {
         history.lock().keys.insert(id);
-        acknowledged(&history, parts.consensus.state().applied_index());
+        acknowledged(&history, services.consensus.state().applied_index());
     }
 }
 
-async fn revoke_key(parts: Services, history: History, id: KeyId) {
+async fn revoke_key(services: Services, history: History, id: KeyId) {
     let command = accounts::Command::RevokeKey { account: account(OWNER), id };
-    if let Ok(Ok(_)) = parts.consensus.propose(Command::Accounts(command)).await {
+    if let Ok(Ok(_)) = services.consensus.propose(Command::Accounts(command)).await {
         history.lock().revoked.insert(id);
-        acknowledged(&history, parts.consensus.state().applied_index());
+        acknowledged(&history, services.consensus.state().applied_index());
         // As the admin API does before it answers.
-        parts.consensus.wait_for_revocations().await;
+        services.consensus.wait_for_revocations().await;
         let mut promises = history.lock();
         promises.withdrawn.insert(id);
         promises.figures.withdrawn += 1;
     }
 }
 
-async fn read(parts: Services, history: History, trace: Trace) {
+async fn read(services: Services, history: History, trace: Trace) {
     let floor = history.floor();
-    if parts.consensus.linearize().await.is_err() {
+    if services.consensus.linearize().await.is_err() {
         return;
     }
-    let published = parts.consensus.state();
+    let published = services.consensus.state();
     let index = published.applied_index();
     trace.note(&[5, index]);
-    let node = parts.consensus.node();
+    let node = services.consensus.node();
     if index < floor.index {
         history.violated(format!("a read through node {node} saw index {index} after {}", floor.index));
     }
@@ -388,7 +388,7 @@ async fn read(parts: Services, history: History, trace: Trace) {
 /// An invocation through this node: it is authorized, queued, gets a slot for some time, and is metered. Returns whether it got
 /// a slot.
 pub async fn call(
-    parts: Services,
+    services: Services,
     containers: Containers,
     history: History,
     function: u64,
@@ -398,7 +398,7 @@ pub async fn call(
     let request =
         Request::post(format!("/function/f{function}")).header(AUTHORIZATION, format!("Bearer {key}"));
     let (head, ()) = request.body(()).expect("a valid head").into_parts();
-    let Ok(reservation) = parts.gateway().reserve(&head).await else {
+    let Ok(reservation) = services.gateway().reserve(&head).await else {
         history.lock().figures.unserved += 1;
         return false;
     };
@@ -419,10 +419,17 @@ pub async fn call(
 }
 
 /// Leaves the usage that an invocation on this node leaves.
-async fn invoke(parts: Services, history: History, function: u64, busy_ms: u64, durability: UsageDurability) {
-    let state = parts.consensus.state();
+async fn invoke(
+    services: Services,
+    history: History,
+    function: u64,
+    busy_ms: u64,
+    durability: UsageDurability,
+) {
+    let state = services.consensus.state();
     let name = format!("f{function}");
-    let mut here = state.state.instances.of_function(&name).filter(|(_, i)| i.node == parts.consensus.node());
+    let mut here =
+        state.state.instances.of_function(&name).filter(|(_, i)| i.node == services.consensus.node());
     let instance = here.next().map_or(InstanceId(1), |(id, _)| id);
     let row = UsageRow {
         account: account(OWNER),
@@ -432,7 +439,7 @@ async fn invoke(parts: Services, history: History, function: u64, busy_ms: u64, 
         usage: Usage { invocations: 1, busy_ms, ..Usage::default() },
     };
     history.lock().recorded += 1;
-    if let Some(durable) = parts.meter().record(row, durability)
+    if let Some(durable) = services.meter().record(row, durability)
         && durable.await.is_ok()
     {
         let mut promises = history.lock();

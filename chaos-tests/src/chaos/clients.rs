@@ -80,7 +80,7 @@ pub async fn call(context: &RunContext, node: u64, request: &Request) -> Result<
     let mut got = Vec::new();
     let outcome = match connect(address).await {
         Err(_) => Outcome::new(Verdict::Refused).detail("could not connect"),
-        Ok(stream) => match timeout(limit, converse(stream, head, request, &mut got)).await {
+        Ok(stream) => match timeout(limit, exchange_raw(stream, head, request, &mut got)).await {
             Ok(Ok(Some(answer))) => invoked(&answer),
             Ok(Ok(None)) => unknown("the client disconnected", &got),
             Ok(Err(error)) => unknown(&error.to_string(), &got),
@@ -105,14 +105,14 @@ async fn connect(address: &str) -> Result<TcpStream> {
 }
 
 /// Returns the response, or `None` if the client disconnected before it was complete.
-async fn converse(
+async fn exchange_raw(
     mut stream: TcpStream,
     head: String,
     request: &Request,
     got: &mut Vec<u8>,
 ) -> Result<Option<Answer>> {
     let body = vec![b'x'; request.body_bytes];
-    let hurry_at = Instant::now() + SLOW_FOR;
+    let slow_until = Instant::now() + SLOW_FOR;
     match request.behavior {
         Behavior::SendsSlowly { piece_bytes, pause } => {
             let all = [head.as_bytes(), &body].concat();
@@ -121,7 +121,7 @@ async fn converse(
                 if stream.write_all(piece).await.is_err() {
                     break;
                 }
-                if Instant::now() < hurry_at {
+                if Instant::now() < slow_until {
                     sleep(pause).await;
                 }
             }
@@ -155,7 +155,7 @@ async fn converse(
         anyhow::ensure!(read > 0, "the response broke off after {} bytes", got.len());
         match request.behavior {
             Behavior::LeavesInAnswer { read_bytes } if got.len() >= read_bytes => return leave(&stream),
-            Behavior::ReadsSlowly { pause } if Instant::now() < hurry_at => sleep(pause).await,
+            Behavior::ReadsSlowly { pause } if Instant::now() < slow_until => sleep(pause).await,
             _ => {}
         }
     }
@@ -218,8 +218,8 @@ mod tests {
             r#"{"status":408,"title":"t","detail":"d","invocation_id":"i","invocation_state":"not_started"}"#;
         let head = "HTTP/1.1 408 X\r\ncontent-type: application/problem+json\r\ncontent-length:";
         let problem = format!("{head} {}\r\n\r\n{body}", body.len());
-        let told = answer(problem.as_bytes()).unwrap().unwrap();
-        assert_eq!(invoked(&told).verdict, Verdict::Refused);
+        let described = answer(problem.as_bytes()).unwrap().unwrap();
+        assert_eq!(invoked(&described).verdict, Verdict::Refused);
         assert!(answer(b"HTTP/1.1 x\r\n\r\n0\r\n\r\n").is_err());
     }
 
@@ -230,7 +230,7 @@ mod tests {
         let (mut server, _) = listener.accept().await.unwrap();
         let behavior = Behavior::LeavesInBody { sent_bytes: 2 };
         let request = Request { behavior, body_bytes: 9, answer_bytes: 0, work_ms: 0 };
-        let left = converse(client, "head".into(), &request, &mut Vec::new()).await.unwrap();
+        let left = exchange_raw(client, "head".into(), &request, &mut Vec::new()).await.unwrap();
         assert!(left.is_none());
         let mut got = Vec::new();
         let error = server.read_to_end(&mut got).await.unwrap_err();

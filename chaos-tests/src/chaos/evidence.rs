@@ -86,12 +86,12 @@ pub struct Sample {
     pub digest: Option<(u64, String)>,
     /// The response of `/readyz` at this time; `None` if it did not respond immediately.
     #[serde(default)]
-    pub ready: Option<ReadySaid>,
+    pub ready: Option<ReadinessSample>,
 }
 
 /// A response of `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReadySaid {
+pub struct ReadinessSample {
     pub asked_us: u64,
     pub ready: bool,
 }

@@ -110,10 +110,10 @@ fn request(cluster: &Cluster, keys: &Keys, node: u64, id: u64, op: &Op) -> Resul
             let Some(secret) = keys.get(label) else { return Ok(None) };
             ask(Method::DELETE, &format!("/v1/accounts/{account}/keys/{}", secret.id))
         }
-        Op::Appoint { account } => {
+        Op::CreateAdmin { account } => {
             ask(Method::POST, "/v1/accounts").json(&json!({ "name": account, "role": "admin" }))
         }
-        Op::Dismiss { account } => ask(Method::DELETE, &format!("/v1/accounts/{account}")),
+        Op::DeleteAdmin { account } => ask(Method::DELETE, &format!("/v1/accounts/{account}")),
         Op::Administer { caller, name, rev } => {
             let Some(secret) = keys.get(caller) else { return Ok(None) };
             let ask = |method, path: &str| cluster.request(node, method, path, Some(&secret.key));
@@ -142,7 +142,7 @@ fn judge(keys: &Keys, op: &Op, answer: &Answer) -> Outcome {
     let status = answer.status;
     let is_read = !op.is_write();
     let outcome = |verdict| Outcome::new(verdict).status(status);
-    let told = |verdict| outcome(verdict).detail(detail(answer));
+    let described = |verdict| outcome(verdict).detail(detail(answer));
     match status {
         200..300 if is_read => match value(op, &answer.body) {
             Ok(value) => outcome(Verdict::Done).value(value),
@@ -158,10 +158,10 @@ fn judge(keys: &Keys, op: &Op, answer: &Answer) -> Outcome {
             outcome(Verdict::Done)
         }
         404 if is_read => outcome(Verdict::Done),
-        400..500 => told(Verdict::Refused),
+        400..500 => described(Verdict::Refused),
         // The API guarantees that this text only appears if nothing was changed.
-        503 if detail(answer).contains("nothing was changed") => told(Verdict::Refused),
-        _ => told(Verdict::Unknown),
+        503 if detail(answer).contains("nothing was changed") => described(Verdict::Refused),
+        _ => described(Verdict::Unknown),
     }
 }
 

@@ -139,18 +139,18 @@ impl Collector {
 /// This host's address in Docker's default network, which containers of all networks can reach.
 async fn bridge() -> Result<IpAddr> {
     let format = "{{(index .IPAM.Config 0).Subnet}}";
-    let told = Command::new("docker")
+    let described = Command::new("docker")
         .args(["network", "inspect", "bridge", "--format", format])
         .stdin(Stdio::null())
         .output()
         .await
         .context("cannot run docker")?;
     ensure!(
-        told.status.success(),
+        described.status.success(),
         "Docker has no default network: {}",
-        String::from_utf8_lossy(&told.stderr)
+        String::from_utf8_lossy(&described.stderr)
     );
-    let subnet = String::from_utf8_lossy(&told.stdout);
+    let subnet = String::from_utf8_lossy(&described.stdout);
     let subnet = subnet.split('/').next().unwrap_or_default().trim();
     let subnet: Ipv4Addr = subnet.parse().with_context(|| format!("Docker's network is `{subnet}`"))?;
     // Connecting a UDP socket sends nothing. It only selects the source address for this network.

@@ -14,7 +14,7 @@ use super::op::Verdict;
 pub struct Faults {
     pub planned: u64,
     /// Planned faults that were injected.
-    pub struck: u64,
+    pub injections: u64,
     /// The targeted nodes, and those on which an effect was observed.
     pub nodes: u64,
     pub affected: u64,
@@ -30,7 +30,7 @@ pub fn faults(run: &Evidence) -> BTreeMap<String, Faults> {
     }
     for window in &run.windows {
         let of = all.entry(window.fault.clone()).or_default();
-        of.struck += 1;
+        of.injections += 1;
         of.nodes += window.nodes.len() as u64;
         of.affected += window.affected.len() as u64;
         of.ms += (window.healed_us - window.begin_us) / 1_000 * window.nodes.len() as u64;

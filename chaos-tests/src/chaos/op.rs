@@ -55,11 +55,11 @@ pub enum Op {
         label: String,
     },
     /// Makes an account an admin. Each name is used only once.
-    Appoint {
+    CreateAdmin {
         account: String,
     },
     /// Deletes an admin's account with all its keys.
-    Dismiss {
+    DeleteAdmin {
         account: String,
     },
     /// A request with the key of such an admin: changes a function that is never invoked, or reads something that only
@@ -238,8 +238,8 @@ impl Op {
                 | Op::RevokeGrant { .. }
                 | Op::CreateKey { .. }
                 | Op::RevokeKey { .. }
-                | Op::Appoint { .. }
-                | Op::Dismiss { .. }
+                | Op::CreateAdmin { .. }
+                | Op::DeleteAdmin { .. }
                 | Op::Administer { rev: Some(_), .. }
                 | Op::Deploy { .. }
                 | Op::Call { .. }
@@ -270,8 +270,8 @@ impl Op {
             Op::ReadGrant { .. } => "read grant",
             Op::CreateKey { .. } => "create key",
             Op::RevokeKey { .. } => "revoke key",
-            Op::Appoint { .. } => "appoint admin",
-            Op::Dismiss { .. } => "dismiss admin",
+            Op::CreateAdmin { .. } => "appoint admin",
+            Op::DeleteAdmin { .. } => "dismiss admin",
             Op::Administer { .. } => "administer",
             Op::Deploy { .. } => "deploy",
             Op::Invoke { .. } => "invoke",

@@ -326,13 +326,13 @@ impl Steps {
             let number = self.deputies_made;
             self.deputies_made += 1;
             self.deputies.push((number, Key::Due));
-            return Op::Appoint { account: catalog::deputy(self.worker, number) };
+            return Op::CreateAdmin { account: catalog::deputy(self.worker, number) };
         }
         let (number, _) = self.deputies.remove(0);
         let account = catalog::deputy(self.worker, number);
         match self.rng.chance(50) {
             true => Op::RevokeKey { account, label: admin_label(self.worker, number) },
-            false => Op::Dismiss { account },
+            false => Op::DeleteAdmin { account },
         }
     }
 

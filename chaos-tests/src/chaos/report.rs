@@ -34,7 +34,7 @@ const LAYERS: [(Layer, &str); 7] = [
 /// The result of a run.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    pub findings: Vec<Judged>,
+    pub findings: Vec<CheckResult>,
     /// Why the run is inconclusive, if it is.
     pub too_little: Vec<String>,
     pub untested: Vec<String>,
@@ -43,7 +43,7 @@ pub struct Report {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Judged {
+pub struct CheckResult {
     pub name: &'static str,
     pub statement: &'static str,
     pub finding: Finding,
@@ -51,7 +51,7 @@ pub struct Judged {
 
 impl Report {
     pub fn new(run: &Evidence) -> Self {
-        let judge = |invariant: Box<dyn invariants::Invariant>| Judged {
+        let judge = |invariant: Box<dyn invariants::Invariant>| CheckResult {
             name: invariant.name(),
             statement: invariant.statement(),
             finding: invariant.check(run),
@@ -59,15 +59,15 @@ impl Report {
         let cut_short = run.final_state.cut_short.as_ref();
         let mut able = invariants::all();
         able.retain(|invariant| cut_short.is_none() || invariant.judges_cut_short());
-        let findings: Vec<Judged> = able.into_iter().map(judge).collect();
+        let findings: Vec<CheckResult> = able.into_iter().map(judge).collect();
         let mut too_little = too_little(run);
         too_little.extend(cut_short.map(|why| format!("only panics were checked: {why}")));
-        for judged in findings.iter().filter(|judged| !judged.finding.saw_enough()) {
-            let (name, seen, least) = (judged.name, judged.finding.examined, judged.finding.least);
+        for checked in findings.iter().filter(|checked| !checked.finding.saw_enough()) {
+            let (name, seen, least) = (checked.name, checked.finding.examined, checked.finding.least);
             too_little.push(format!("{name} examined {seen} facts, fewer than {least}"));
         }
         let mut untested: Vec<String> =
-            findings.iter().flat_map(|judged| judged.finding.untested.iter().cloned()).collect();
+            findings.iter().flat_map(|checked| checked.finding.untested.iter().cloned()).collect();
         untested.extend(self::untested(run));
         Report { findings, too_little, untested, took_us: took_us(run) }
     }
@@ -77,7 +77,7 @@ impl Report {
     }
 
     pub fn violated(&self) -> bool {
-        self.findings.iter().any(|judged| !judged.finding.holds())
+        self.findings.iter().any(|checked| !checked.finding.holds())
     }
 
     pub fn verdict(&self) -> &'static str {
@@ -116,10 +116,10 @@ impl Report {
         )?;
         writeln!(to, "repeat: {}", plan.command())?;
         writeln!(to, "bounds: {}\n", collect::describe(&run.bounds))?;
-        for judged in &self.findings {
-            let finding = &judged.finding;
+        for checked in &self.findings {
+            let finding = &checked.finding;
             let mark = if finding.holds() { "ok  " } else { "FAIL" };
-            writeln!(to, "{mark} {}: {} ({} facts)", judged.name, judged.statement, finding.examined)?;
+            writeln!(to, "{mark} {}: {} ({} facts)", checked.name, checked.statement, finding.examined)?;
             for violation in &finding.violations {
                 writeln!(to, "     ! {violation}")?;
             }
@@ -279,8 +279,8 @@ mod tests {
         run.final_state.panics.push((2, "thread 'main' panicked at src/x.rs".into()));
         let report = Report::new(&run);
         assert_eq!(report.verdict(), "VIOLATED");
-        let broken = report.findings.iter().filter(|judged| !judged.finding.holds());
-        assert_eq!(broken.map(|judged| judged.name).collect::<Vec<_>>(), ["panics"]);
+        let broken = report.findings.iter().filter(|checked| !checked.finding.holds());
+        assert_eq!(broken.map(|checked| checked.name).collect::<Vec<_>>(), ["panics"]);
         assert!(report.text(&run).contains("only panics were checked: node 2 does not run"));
     }
 

@@ -89,8 +89,10 @@ pub async fn run(plan: Plan, bounds: Bounds, report_dir: &Path) -> Result<Eviden
     if let Err(alarm) = taken_down
         && evidence.final_state.panics.is_empty()
     {
-        let said = alarm.downcast::<String>().map_or_else(|_| "it did not end well".to_owned(), |said| *said);
-        evidence.final_state.left.push(said);
+        let reported = alarm
+            .downcast::<String>()
+            .map_or_else(|_| "it did not end well".to_owned(), |reported| *reported);
+        evidence.final_state.left.push(reported);
     }
     Ok(evidence)
 }

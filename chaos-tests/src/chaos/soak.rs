@@ -130,8 +130,8 @@ impl Soak {
         let read = fs::read(folder.join(SUMMARY_FILE)).ok();
         let summary = read.and_then(|text| serde_json::from_slice(&text).ok());
         Ok(Some(summary.unwrap_or_else(|| {
-            let said = fs::read_to_string(folder.join("output.txt")).unwrap_or_default();
-            let lines: Vec<&str> = said.lines().collect();
+            let reported = fs::read_to_string(folder.join("output.txt")).unwrap_or_default();
+            let lines: Vec<&str> = reported.lines().collect();
             let last =
                 lines[lines.len().saturating_sub(OUTPUT_LINES)..].iter().map(|line| (*line).to_owned());
             Summary {

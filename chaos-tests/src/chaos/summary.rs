@@ -38,8 +38,8 @@ pub const FAILED: &str = "FAILED";
 
 impl Summary {
     pub fn of(run: &Evidence, report: &Report) -> Self {
-        let violated = report.findings.iter().flat_map(|judged| {
-            judged.finding.violations.iter().map(|violation| format!("{}: {violation}", judged.name))
+        let violated = report.findings.iter().flat_map(|checked| {
+            checked.finding.violations.iter().map(|violation| format!("{}: {violation}", checked.name))
         });
         let problems = violated.chain(report.too_little.iter().cloned()).take(KEPT_MAX).collect();
         let done = |verdicts: BTreeMap<Verdict, u64>| verdicts.get(&Verdict::Done).copied();
@@ -53,7 +53,7 @@ impl Summary {
             faults: figures::faults(run),
             operations: run.entries.len() as u64,
             acknowledged: figures::operations(run).into_values().filter_map(done).sum(),
-            facts: report.findings.iter().map(|judged| judged.finding.examined).sum(),
+            facts: report.findings.iter().map(|checked| checked.finding.examined).sum(),
             failovers_ms: failovers.iter().map(|failover| failover.gap_us / 1_000).collect(),
             problems,
         }
@@ -88,7 +88,7 @@ impl Total {
                 let (runs, sum) = total.faults.entry(fault.clone()).or_default();
                 *runs += u64::from(of.affected > 0);
                 sum.planned += of.planned;
-                sum.struck += of.struck;
+                sum.injections += of.injections;
                 sum.nodes += of.nodes;
                 sum.affected += of.affected;
                 sum.ms += of.ms;
@@ -148,8 +148,8 @@ impl Total {
             let layer =
                 figures::layer(fault).map_or_else(String::new, |layer| format!("{layer:?}").to_lowercase());
             let minutes = format!("{}.{}", of.ms / 60_000, of.ms / 6_000 % 10);
-            let Faults { struck, nodes, affected, .. } = of;
-            writeln!(to, "| {fault} | {layer} | {runs} | {struck} | {nodes} | {affected} | {minutes} |")?;
+            let Faults { injections, nodes, affected, .. } = of;
+            writeln!(to, "| {fault} | {layer} | {runs} | {injections} | {nodes} | {affected} | {minutes} |")?;
         }
         Ok(())
     }

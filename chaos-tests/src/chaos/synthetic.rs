@@ -64,7 +64,7 @@ impl Model {
                 let (host, invocation_id) = (Some(1), Some("x".into()));
                 return Outcome { host, invocation_id, applied: None, ..done };
             }
-            Op::Dismiss { account } => self.keys.retain(|_, owner| owner != account),
+            Op::DeleteAdmin { account } => self.keys.retain(|_, owner| owner != account),
             // A real run never uses a key that it did not receive.
             Op::Administer { caller, .. } if !self.made.contains(caller) => {
                 return Outcome::new(Verdict::Skipped);
@@ -72,7 +72,7 @@ impl Model {
             Op::Administer { caller, .. } if !self.keys.contains_key(caller) => return refused(401),
             Op::ReadUsage { .. }
             | Op::Deploy { .. }
-            | Op::Appoint { .. }
+            | Op::CreateAdmin { .. }
             | Op::Administer { .. }
             | Op::Call { .. } => {}
         }

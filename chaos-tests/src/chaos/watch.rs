@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
 use super::collect;
-use super::evidence::{Population, ReadySaid, Sample};
+use super::evidence::{Population, ReadinessSample, Sample};
 use super::workload::{RunContext, Seen, rest};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
@@ -69,11 +69,11 @@ pub(super) async fn sample(context: &RunContext, node: u64) -> Option<Sample> {
 }
 
 /// The response of `/readyz`.
-async fn ready(context: &RunContext, node: u64) -> Option<ReadySaid> {
+async fn ready(context: &RunContext, node: u64) -> Option<ReadinessSample> {
     let asked_us = context.recorder.now_us();
     let asked = context.cluster.request(node, Method::GET, "/readyz", None).timeout(SAMPLE_LIMIT);
     let ready = asked.send().await.ok()?.status() == 200;
-    Some(ReadySaid { asked_us, ready })
+    Some(ReadinessSample { asked_us, ready })
 }
 
 /// Samples the number of instances, as listed by nodes and as running.

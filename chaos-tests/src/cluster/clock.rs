@@ -107,7 +107,7 @@ impl Clock {
     ///
     /// # Errors
     /// Where its file cannot be read.
-    pub fn told_shifted(&self) -> Result<u64> {
+    pub fn shifted_readings(&self) -> Result<u64> {
         self.read(SHIFTED_AT)
     }
 
@@ -115,7 +115,7 @@ impl Clock {
     ///
     /// # Errors
     /// Where its file cannot be read.
-    pub fn told_drifted(&self) -> Result<u64> {
+    pub fn drifted_readings(&self) -> Result<u64> {
         self.read(DRIFTED_AT)
     }
 
@@ -124,9 +124,9 @@ impl Clock {
         let mut drift = self.drift.lock().unwrap_or_else(PoisonError::into_inner);
         let since_ns = now_ns()? + i64::try_from(LEAD.as_nanos()).context("a moment")?;
         let ahead_ns = drift.last.ahead_ns(since_ns);
-        let unhurried = Stretch { since_ns, ahead_ns, ..Stretch::default() };
-        let (rate_ppm, until_ns) = rate(unhurried);
-        let next = Stretch { rate_ppm, until_ns, ..unhurried };
+        let without_drift = Stretch { since_ns, ahead_ns, ..Stretch::default() };
+        let (rate_ppm, until_ns) = rate(without_drift);
+        let next = Stretch { rate_ppm, until_ns, ..without_drift };
         let fields = [next.since_ns, next.ahead_ns, next.rate_ppm, next.until_ns];
         let place = STRETCHES_AT + drift.begun % STRETCHES * STRETCH_BYTES;
         self.file

@@ -30,7 +30,7 @@ const HELD_MAX: u64 = 1_024;
 
 /// The fault of the engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Trouble {
+pub enum Impairment {
     #[default]
     None,
     /// Requests are accepted and not answered, and answers under way stop. At the end all requests are carried out, also
@@ -55,7 +55,7 @@ pub struct DockerProxy {
 #[derive(Debug)]
 struct Shared {
     docker: PathBuf,
-    trouble: watch::Sender<Trouble>,
+    impairment: watch::Sender<Impairment>,
     /// Requests since the fault began.
     seen: AtomicU64,
     /// Requests that were affected.
@@ -77,7 +77,7 @@ impl DockerProxy {
             UnixListener::bind(&socket).with_context(|| format!("cannot make {}", socket.display()))?;
         let shared = Arc::new(Shared {
             docker: docker.to_owned(),
-            trouble: watch::Sender::default(),
+            impairment: watch::Sender::default(),
             seen: AtomicU64::new(0),
             felt: AtomicU64::new(0),
             held: AtomicU64::new(0),
@@ -91,10 +91,10 @@ impl DockerProxy {
     }
 
     /// Sets the fault for new requests.
-    pub fn set(&self, trouble: Trouble) {
+    pub fn set(&self, impairment: Impairment) {
         self.shared.seen.store(0, Relaxed);
         self.shared.felt.store(0, Relaxed);
-        self.shared.trouble.send_replace(trouble);
+        self.shared.impairment.send_replace(impairment);
     }
 
     /// How many requests the present fault has affected.
@@ -141,23 +141,23 @@ async fn carry_out(shared: Arc<Shared>, request: Request<Incoming>) -> Result<An
     let (head, body) = request.into_parts();
     let body = Limited::new(body, BODY_MAX_BYTES).collect().await.map_err(anyhow::Error::from_boxed)?;
     let request = Request::from_parts(head, Full::new(body.to_bytes()));
-    let trouble = *shared.trouble.borrow();
+    let impairment = *shared.impairment.borrow();
     let number = shared.seen.fetch_add(1, Relaxed) + 1;
-    let hit = match trouble {
-        Trouble::None => false,
-        Trouble::Hang | Trouble::Slow { .. } => true,
-        Trouble::Fail { every } | Trouble::LoseReplies { every } => number.is_multiple_of(every),
+    let hit = match impairment {
+        Impairment::None => false,
+        Impairment::Hang | Impairment::Slow { .. } => true,
+        Impairment::Fail { every } | Impairment::LoseReplies { every } => number.is_multiple_of(every),
     };
     if !hit {
         return forward(&shared, request).await;
     }
     shared.felt.fetch_add(1, Relaxed);
-    match trouble {
-        Trouble::None => {}
-        Trouble::Hang => shared.hold().await?,
-        Trouble::Slow { least, most } => tokio::time::sleep(spread(number, least, most)).await,
-        Trouble::Fail { .. } => return Ok(failure()),
-        Trouble::LoseReplies { .. } => {
+    match impairment {
+        Impairment::None => {}
+        Impairment::Hang => shared.hold().await?,
+        Impairment::Slow { least, most } => tokio::time::sleep(spread(number, least, most)).await,
+        Impairment::Fail { .. } => return Ok(failure()),
+        Impairment::LoseReplies { .. } => {
             // Docker sends its answer after it has carried out the request.
             drop(forward(&shared, request).await?);
             anyhow::bail!("the answer is lost");
@@ -186,12 +186,12 @@ async fn forward(shared: &Shared, request: Request<Full<Bytes>>) -> Result<Answe
     // It ends with the answer's body.
     tokio::spawn(connection);
     let (head, body) = sender.send_request(request).await?.into_parts();
-    let trouble = shared.trouble.subscribe();
-    let frames = stream::unfold((body, trouble), |(mut body, mut trouble)| async {
+    let impairment = shared.impairment.subscribe();
+    let frames = stream::unfold((body, impairment), |(mut body, mut impairment)| async {
         let frame = body.frame().await?;
         // Long answers, such as the stream of events, stop too.
-        trouble.wait_for(|trouble| *trouble != Trouble::Hang).await.ok()?;
-        Some((frame, (body, trouble)))
+        impairment.wait_for(|impairment| *impairment != Impairment::Hang).await.ok()?;
+        Some((frame, (body, impairment)))
     });
     Ok(Response::from_parts(head, StreamBody::new(frames).boxed_unsync()))
 }
@@ -199,11 +199,14 @@ async fn forward(shared: &Shared, request: Request<Full<Bytes>>) -> Result<Answe
 impl Shared {
     /// Returns when requests no longer hang.
     async fn hold(&self) -> Result<()> {
-        let mut trouble = self.trouble.subscribe();
+        let mut impairment = self.impairment.subscribe();
         let held = self.held.fetch_add(1, Relaxed);
         let over = async {
             anyhow::ensure!(held < HELD_MAX, "more than {HELD_MAX} requests are held");
-            trouble.wait_for(|trouble| *trouble != Trouble::Hang).await.context("the proxy is gone")?;
+            impairment
+                .wait_for(|impairment| *impairment != Impairment::Hang)
+                .await
+                .context("the proxy is gone")?;
             Ok(())
         };
         let over = over.await;
@@ -256,15 +259,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (proxy, done) = engine(dir.path());
         assert!(ask(&proxy).await.ends_with("ok"));
-        proxy.set(Trouble::Fail { every: 2 });
+        proxy.set(Impairment::Fail { every: 2 });
         assert!(ask(&proxy).await.ends_with("ok"));
         let failed = ask(&proxy).await;
         assert!(failed.starts_with("HTTP/1.1 500 ") && failed.contains(r#"{"message":"#), "{failed}");
         assert_eq!((proxy.felt(), done.load(Relaxed)), (1, 2), "what failed was not carried out");
-        proxy.set(Trouble::LoseReplies { every: 1 });
+        proxy.set(Impairment::LoseReplies { every: 1 });
         assert_eq!(ask(&proxy).await, "");
         assert_eq!((proxy.felt(), done.load(Relaxed)), (1, 3), "what was lost was carried out");
-        proxy.set(Trouble::None);
+        proxy.set(Impairment::None);
         assert!(ask(&proxy).await.ends_with("ok"));
     }
 
@@ -272,7 +275,7 @@ mod tests {
     async fn what_hangs_is_carried_out_afterwards() {
         let dir = tempfile::tempdir().unwrap();
         let (proxy, done) = engine(dir.path());
-        proxy.set(Trouble::Hang);
+        proxy.set(Impairment::Hang);
         drop(send(&proxy).await);
         let mut waits = send(&proxy).await;
         let both = crate::wait::until("both are felt", LONG, || async {
@@ -282,7 +285,7 @@ mod tests {
         both.await.unwrap();
         let silent = timeout(Duration::from_millis(100), waits.read_u8()).await;
         assert!(silent.is_err() && done.load(Relaxed) == 0);
-        proxy.set(Trouble::None);
+        proxy.set(Impairment::None);
         let mut answer = String::new();
         timeout(LONG, waits.read_to_string(&mut answer)).await.unwrap().unwrap();
         assert!(answer.ends_with("ok"), "{answer}");
@@ -298,7 +301,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (proxy, _done) = engine(dir.path());
         let (least, most) = (Duration::from_millis(100), Duration::from_millis(150));
-        proxy.set(Trouble::Slow { least, most });
+        proxy.set(Impairment::Slow { least, most });
         let began = std::time::Instant::now();
         assert!(ask(&proxy).await.ends_with("ok"));
         assert!(began.elapsed() >= least);

@@ -17,7 +17,7 @@ use super::node::{Launch, Node};
 use crate::wait::until;
 
 /// The last log message of a node that was removed.
-const FAREWELL: &str = "this node was removed from the cluster";
+const REMOVED_MESSAGE: &str = "this node was removed from the cluster";
 
 /// All guests so far, removed ones included.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ impl Cluster {
     ///
     /// # Errors
     /// With its answer or its state in the cluster.
-    pub async fn welcome(&self, guest: u64, within: Duration) -> Result<()> {
+    pub async fn join_guest(&self, guest: u64, within: Duration) -> Result<()> {
         let node = self.guest(guest)?;
         let look = || async {
             let url = format!("http://{}/readyz", node.address.http);
@@ -79,7 +79,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Where it is not removed, or its process does not end then.
-    pub async fn dismiss(&self, guest: u64, within: Duration) -> Result<()> {
+    pub async fn delete_admin(&self, guest: u64, within: Duration) -> Result<()> {
         let node = self.guest(guest)?;
         let welcomed = self.guests().welcomed.contains(&guest);
         if !welcomed {
@@ -100,9 +100,9 @@ impl Cluster {
         if welcomed {
             let look = || async { node.ended()?.context("it still runs") };
             let ended = until(&format!("the guest {guest} ends"), within, look).await?;
-            let said = node.log().contains(FAREWELL);
+            let reported = node.log().contains(REMOVED_MESSAGE);
             ensure!(
-                ended.success() && said,
+                ended.success() && reported,
                 "the guest {guest} ended with {ended}, not as one that was removed"
             );
         }

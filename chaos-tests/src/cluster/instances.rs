@@ -142,10 +142,10 @@ impl Cluster {
         let cluster = format!("label=muster.cluster={}", self.id());
         let function = format!("label=muster.function={function}");
         let words = ["events", "--since", &since, "--until", &until, "--filter", "event=oom"];
-        let told =
+        let described =
             docker(&[words.as_slice(), &["--filter", &cluster, "--filter", &function]].concat()).await?;
-        ensure!(told.status.success(), "docker events: {}", String::from_utf8_lossy(&told.stderr));
-        Ok(String::from_utf8_lossy(&told.stdout).lines().count())
+        ensure!(described.status.success(), "docker events: {}", String::from_utf8_lossy(&described.stderr));
+        Ok(String::from_utf8_lossy(&described.stdout).lines().count())
     }
 
     /// The networks of this cluster.
@@ -198,8 +198,8 @@ impl Cluster {
                 Ok(stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('T')))
             }
             Kind::Container(id) => {
-                let told = docker(&["inspect", "--format", "{{.State.Paused}}", id]).await?;
-                Ok(told.stdout.starts_with(b"true"))
+                let described = docker(&["inspect", "--format", "{{.State.Paused}}", id]).await?;
+                Ok(described.stdout.starts_with(b"true"))
             }
         }
     }

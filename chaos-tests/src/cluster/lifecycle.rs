@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 
 use super::settings::data_dir;
 use super::{Cluster, READY_WITHIN};
-use crate::wait::{Hopeless, until};
+use crate::wait::{Permanent, until};
 
 impl Cluster {
     /// SIGKILL; returns when the process is gone.
@@ -65,7 +65,7 @@ impl Cluster {
     }
 
     /// Kills the node if it runs, starts it again and waits until it is ready and its host has
-    /// registered anew.
+    /// registered again.
     ///
     /// # Errors
     /// With the end of its log, where it does not become ready.
@@ -178,7 +178,7 @@ impl Cluster {
         let ended = format!("its process ended with {status}");
         match self.may_end.lock().unwrap_or_else(PoisonError::into_inner).contains(&n) {
             true => bail!(ended),
-            false => Err(Hopeless(ended).into()),
+            false => Err(Permanent(ended).into()),
         }
     }
 

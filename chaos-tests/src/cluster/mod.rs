@@ -42,7 +42,7 @@ use tempfile::TempDir;
 
 pub use cleanup::processes_of;
 pub use clock::Clock;
-pub use docker_proxy::{DockerProxy, Trouble};
+pub use docker_proxy::{DockerProxy, Impairment};
 pub use instances::{InstanceSignal, Kind, RunningInstance};
 pub use invoke::{Answer, Entry, send};
 

@@ -84,10 +84,10 @@ impl Node {
             return Ok(false);
         }
         let log = self.log();
-        let said = log.get(process.log_bytes..).unwrap_or_default();
+        let reported = log.get(process.log_bytes..).unwrap_or_default();
         ensure!(
-            last_words.iter().any(|words| said.contains(words)),
-            "node {} ended with {status}, and its log has none of {last_words:?}:\n{said}",
+            last_words.iter().any(|words| reported.contains(words)),
+            "node {} ended with {status}, and its log has none of {last_words:?}:\n{reported}",
             self.address.id
         );
         self.start_in(&mut process).map(|()| true)
@@ -175,11 +175,11 @@ impl Node {
         let read = || -> std::io::Result<Vec<u8>> {
             let mut log = File::open(&self.log)?;
             log.seek(SeekFrom::Start(bytes))?;
-            let mut said = Vec::new();
-            log.read_to_end(&mut said)?;
-            Ok(said)
+            let mut reported = Vec::new();
+            log.read_to_end(&mut reported)?;
+            Ok(reported)
         };
-        read().map(|said| String::from_utf8_lossy(&said).into_owned()).unwrap_or_default()
+        read().map(|reported| String::from_utf8_lossy(&reported).into_owned()).unwrap_or_default()
     }
 
     /// The whole log.

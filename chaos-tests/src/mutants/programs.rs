@@ -36,8 +36,8 @@ pub fn build() -> Result<()> {
     done(cargo("build").args(["--workspace", "--features", FEATURES, "--target-dir"]).arg(target_dir()))?;
     let program = chaos()?;
     let release = program.components().any(|part| part.as_os_str() == "release");
-    let mut breaker = cargo("build");
-    done(breaker.args(["--workspace", "--bin", "muster-chaos"]).args(release.then_some("--release")))
+    let mut runner = cargo("build");
+    done(runner.args(["--workspace", "--bin", "muster-chaos"]).args(release.then_some("--release")))
 }
 
 /// `cargo test` with the feature.

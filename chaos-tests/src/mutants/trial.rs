@@ -62,7 +62,7 @@ pub async fn chaos(mutant: Option<&str>, faults: &str, seconds: u64, seed: u64) 
         Err(_elapsed) => format!("it was still running after {} s", limit.as_secs()),
     };
     let evidence = dir.join("evidence.json");
-    let seen = if evidence.exists() { judged(&evidence)? } else { broken(&dir, &ended)? };
+    let seen = if evidence.exists() { checked(&evidence)? } else { broken(&dir, &ended)? };
     Ok((seen, dir))
 }
 
@@ -132,14 +132,14 @@ fn with(mutant: Option<&str>, mut command: Command) -> Command {
     command
 }
 
-fn judged(evidence: &Path) -> Result<Seen> {
+fn checked(evidence: &Path) -> Result<Seen> {
     let text = fs::read_to_string(evidence).with_context(|| format!("cannot read {}", evidence.display()))?;
     let evidence: Evidence = serde_json::from_str(&text).context("the file is not the evidence of a run")?;
     let report = Report::new(&evidence);
     let violated = report
         .findings
         .iter()
-        .filter_map(|judged| Some((judged.name.to_owned(), judged.finding.violations.first()?.clone())));
+        .filter_map(|checked| Some((checked.name.to_owned(), checked.finding.violations.first()?.clone())));
     let unaffected = report.too_little.iter().filter(|text| text.contains("only affected"));
     Ok(Seen {
         violated: violated.collect(),
@@ -152,7 +152,8 @@ fn judged(evidence: &Path) -> Result<Seen> {
 fn broken(dir: &Path, ended: &str) -> Result<Seen> {
     let output = fs::read_to_string(dir.join("output.txt")).context("cannot read the output")?;
     let tells = |line: &str| line.starts_with("muster-chaos: ") || line.contains("did not end well: ");
-    let said: Vec<&str> = output.lines().skip_while(|line| !tells(line)).take(2).collect();
-    let why = if said.is_empty() { ended.to_owned() } else { said.join(" ").chars().take(300).collect() };
+    let reported: Vec<&str> = output.lines().skip_while(|line| !tells(line)).take(2).collect();
+    let why =
+        if reported.is_empty() { ended.to_owned() } else { reported.join(" ").chars().take(300).collect() };
     Ok(Seen { violated: vec![(RUN.to_owned(), why)], ..Seen::default() })
 }

@@ -10,7 +10,7 @@ use muster_client::{Client, Error};
 use super::output::printable;
 use super::similar;
 
-const DOUBT: &str = "the change may have been made: check before you repeat the command";
+const UNKNOWN_OUTCOME: &str = "the change may have been made: check before you repeat the command";
 
 #[derive(Debug)]
 pub(super) enum Failure {
@@ -149,9 +149,9 @@ fn hint(error: &Error, with_key: bool, changes: bool) -> Option<&'static str> {
         {
             Some("the node seems to speak TLS: use https:// in place of http://")
         }
-        (Error::Broken { .. } | Error::Timeout { .. }, _) if changes => Some(DOUBT),
+        (Error::Broken { .. } | Error::Timeout { .. }, _) if changes => Some(UNKNOWN_OUTCOME),
         (Error::Problem { problem, .. }, Some(503)) if changes && problem.invocation_state.is_none() => {
-            Some(DOUBT)
+            Some(UNKNOWN_OUTCOME)
         }
         (Error::Problem { problem, .. }, _) => match problem.invocation_state? {
             // A wrong request fails again, so there is no hint to repeat it.

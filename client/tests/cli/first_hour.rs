@@ -88,7 +88,7 @@ fn deploy_finds_the_file_and_says_what_changed() {
     fs::write(inner.join("function.toml"), "name = 'alpha'\nimage = 'muster/alpha:latest'\n").unwrap();
     fs::write(folder.path().join("big.toml"), "name = 'alpha'\nmemory_mb = 64\n").unwrap();
     fs::write(folder.path().join("bad.toml"), "name = 'alpha'\n\nmemory_mb = 0\n").unwrap();
-    for (dir, arguments, status, said) in [
+    for (dir, arguments, status, reported) in [
         (&*inner, &[][..], 0, "`alpha` is unchanged, version 3"),
         (folder.path(), &["hello"], 0, "unchanged"),
         (folder.path(), &["hello/function.toml", "--env", "A=b=c", "-e", "SECRET"], 0, "unchanged"),
@@ -100,7 +100,7 @@ fn deploy_finds_the_file_and_says_what_changed() {
     ] {
         let ran = deploy(dir, arguments);
         assert_eq!(ran.status, status, "{arguments:?}: {}", ran.stderr);
-        assert!(ran.stderr.contains(said), "{arguments:?}: {}", ran.stderr);
+        assert!(ran.stderr.contains(reported), "{arguments:?}: {}", ran.stderr);
     }
     let sent: Vec<Value> =
         node.seen().iter().filter(|seen| seen.method == "PUT").map(|seen| seen.json()).collect();
@@ -122,7 +122,7 @@ fn names_with_typing_errors_are_recognized() {
         }
         _ => missing("function", "alhpa"),
     });
-    for (line, status, said) in [
+    for (line, status, reported) in [
         ("functions alhpa", 1, "did you mean `alpha`?"),
         ("invoke alhpa", 1, "did you mean `alpha`?"),
         ("accounts show alcie", 1, "did you mean `alice`?"),
@@ -130,7 +130,7 @@ fn names_with_typing_errors_are_recognized() {
         ("deplyo", 2, "deploy"),
     ] {
         let ran = finish(muster(&node.url).args(line.split_whitespace()));
-        assert!(ran.status == status && ran.stderr.contains(said), "{line}: {}", ran.stderr);
+        assert!(ran.status == status && ran.stderr.contains(reported), "{line}: {}", ran.stderr);
     }
     let plain = node.url.replace("http://", "https://");
     let ran = finish(muster(&plain).arg("functions"));

@@ -125,8 +125,8 @@ fn invoke_reports_failures() {
 
     let ran = run(&node, "invoke full -d x");
     assert_eq!((ran.status, ran.stdout.as_str()), (1, ""));
-    for said in ["`full`", "Queue full (429)", "1000 requests wait", "safe to invoke it again"] {
-        assert!(ran.stderr.contains(said), "{said}: {}", ran.stderr);
+    for reported in ["`full`", "Queue full (429)", "1000 requests wait", "safe to invoke it again"] {
+        assert!(ran.stderr.contains(reported), "{reported}: {}", ran.stderr);
     }
 
     let ran = run(&node, "invoke alpha --path /../beta");

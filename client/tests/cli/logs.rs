@@ -19,9 +19,9 @@ fn logs_in_every_format() {
         log_line("2026-11-25T10:00:00.000000003Z", Some("i-1"), "stderr", "a\u{1b}[31mb"),
     ];
     let body = lines.concat();
-    let told = body.clone();
+    let described = body.clone();
     let node = Fake::new(move |seen, _| match seen.target.starts_with("/v1/functions/alpha/logs") {
-        true => Reply::raw(200, told.clone()).with("content-type", "application/x-ndjson"),
+        true => Reply::raw(200, described.clone()).with("content-type", "application/x-ndjson"),
         false => Reply::problem(404, "Not found", "the function `beta` does not exist"),
     });
     let ran = run(&node, "logs alpha --since 2026-11-25 --instance i-1 --follow");

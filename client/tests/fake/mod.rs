@@ -139,7 +139,7 @@ impl Fake {
     ) -> Self {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let (stop, stopped) = oneshot::channel();
-        let (tell, told) = std::sync::mpsc::channel::<SocketAddr>();
+        let (tell, described) = std::sync::mpsc::channel::<SocketAddr>();
         let shared = seen.clone();
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -152,7 +152,7 @@ impl Fake {
                 }
             });
         });
-        let url = format!("http://{}", told.recv().unwrap());
+        let url = format!("http://{}", described.recv().unwrap());
         Fake { url, seen, stop: Some(stop), thread: Some(thread) }
     }
 }

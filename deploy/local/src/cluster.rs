@@ -97,7 +97,12 @@ impl Cluster {
         });
         nodes.iter().try_for_each(|node| node.signal(Signal::SIGKILL)).during("kill a node")?;
         let began = Instant::now();
-        while nodes.iter().any(|node| Process::find(node.pid).is_some()) && began.elapsed() < STOP_WITHIN {
+        while nodes.iter().any(|node| Process::find(node.pid).is_some()) {
+            if began.elapsed() > STOP_WITHIN {
+                return Err(Error::refused(
+                    "a node of a deleted cluster has not ended after SIGKILL: check its disk",
+                ));
+            }
             tokio::time::sleep(POLL).await;
         }
         Ok(nodes.len())

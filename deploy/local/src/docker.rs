@@ -162,8 +162,9 @@ mod tests {
             (Err("No such network: 1f"), Err("No such network: 1f"), false),
             (Ok(""), Err(active), false),
         ] {
-            let answer = |said: Result<&str, &str>| {
-                said.map(str::to_owned)
+            let answer = |reported: Result<&str, &str>| {
+                reported
+                    .map(str::to_owned)
                     .map_err(|output| Error::Docker { command: "docker".into(), output: output.into() })
             };
             let (count, removal) = (answer(count), answer(removal));

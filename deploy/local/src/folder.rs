@@ -211,10 +211,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::find_or_create(&dir.path().join("state")).unwrap();
         let lock = folder.lock(|| ()).await.unwrap();
-        let (said, waits) = tokio::sync::oneshot::channel();
+        let (reported, waits) = tokio::sync::oneshot::channel();
         let other = tokio::spawn({
             let folder = folder.clone();
-            async move { folder.lock(|| said.send(()).unwrap()).await }
+            async move { folder.lock(|| reported.send(()).unwrap()).await }
         });
         waits.await.unwrap();
         drop(lock);

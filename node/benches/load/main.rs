@@ -70,18 +70,18 @@ struct Span {
     to: Instant,
 }
 
-struct Tally {
+struct Totals {
     latencies: Histogram<u64>,
     errors: u64,
     error: Option<String>,
 }
 
-impl Tally {
+impl Totals {
     fn new() -> anyhow::Result<Self> {
-        Ok(Tally { latencies: Histogram::new_with_bounds(1, LATENCY_MAX_US, 3)?, errors: 0, error: None })
+        Ok(Totals { latencies: Histogram::new_with_bounds(1, LATENCY_MAX_US, 3)?, errors: 0, error: None })
     }
 
-    fn add(&mut self, other: Tally) -> anyhow::Result<()> {
+    fn add(&mut self, other: Totals) -> anyhow::Result<()> {
         self.latencies.add(&other.latencies)?;
         self.errors += other.errors;
         self.error = self.error.take().or(other.error);
@@ -111,7 +111,7 @@ async fn main() -> anyhow::Result<()> {
         };
         writers.spawn(writer.run(span));
     }
-    let mut total = Tally::new()?;
+    let mut total = Totals::new()?;
     while let Some(ended) = writers.join_next().await {
         total.add(ended??)?;
     }
@@ -138,8 +138,8 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(self, span: Span) -> anyhow::Result<Tally> {
-        let mut tally = Tally::new()?;
+    async fn run(self, span: Span) -> anyhow::Result<Totals> {
+        let mut totals = Totals::new()?;
         let mut connection = None;
         let mut sequence = 0;
         while Instant::now() < span.to {
@@ -151,17 +151,17 @@ impl Writer {
             match written {
                 Ok(()) if counts => {
                     let us = u64::try_from((ended - began).as_micros()).unwrap_or(LATENCY_MAX_US);
-                    tally.latencies.saturating_record(us.max(1));
+                    totals.latencies.saturating_record(us.max(1));
                 }
                 Ok(()) => {}
                 Err(error) => {
-                    tally.errors += u64::from(counts);
-                    tally.error.get_or_insert(format!("{error:#}"));
+                    totals.errors += u64::from(counts);
+                    totals.error.get_or_insert(format!("{error:#}"));
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                 }
             }
         }
-        Ok(tally)
+        Ok(totals)
     }
 
     /// Sends one write on the open connection, or on a new one. A broken connection is dropped.

@@ -2,7 +2,7 @@
 //!
 //! Every timestamp in the replicated state is a time of the cluster clock and is compared only with that clock. The wall
 //! clock of a host may be wrong by hours and then jump when it is corrected. So the leader derives the cluster clock from
-//! its monotonic clock, and runs it up to 5 % ([`STEER`]) faster or slower to approach its wall clock. If a wall clock
+//! its monotonic clock, and runs it up to 5 % ([`SLEW_DIVISOR`]) faster or slower to approach its wall clock. If a wall clock
 //! jumps a day ahead for a minute, the cluster clock moves by three seconds, and no key, token or package expires.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::applied_state::SharedState;
 
 /// The cluster clock runs at most 1/20 faster or slower than real time. With a larger share users would notice wrong
 /// back-off and instance times; with a smaller one it would take months to correct a clock that is a day off.
-const STEER: u32 = 20;
+const SLEW_DIVISOR: u32 = 20;
 
 /// The host's wall clock. It may jump forwards and backwards, and differs between hosts.
 pub fn now() -> Timestamp {
@@ -86,7 +86,7 @@ impl ClusterClock {
 
 /// Advances `time` by `passed` and moves it towards the host's clock.
 fn steer(time: Duration, passed: Duration, host: Duration) -> Duration {
-    let (time, most) = (time + passed, passed / STEER);
+    let (time, most) = (time + passed, passed / SLEW_DIVISOR);
     match host.checked_sub(time) {
         Some(behind) => time + behind.min(most),
         None => time - (time - host).min(most),

@@ -84,7 +84,7 @@ pub use messages::RPC_BODY_MAX;
 pub use recovery::{Founder, RecoveryError, SurvivingData, restore};
 pub use transport::{CallAnswer, CallError, Transport};
 pub use types::{Member, TypeConfig};
-pub use versions::{Said, Versions};
+pub use versions::{MemberSupport, Versions};
 
 /// The path prefix of requests for [`Consensus::handle_rpc`].
 pub const RPC_PREFIX: &str = "/peer/raft/";

@@ -131,7 +131,7 @@ impl VersionCheck {
         if since <= in_effect || mutant!("newer-commands-proposed") {
             return Ok(());
         }
-        let by = match version::next(in_effect, &self.versions.told()) {
+        let by = match version::next(in_effect, &self.versions.last_report()) {
             Step::Held { by, .. } => by,
             Step::Newest | Step::Raise { .. } => BTreeMap::new(),
         };

@@ -1,8 +1,7 @@
-//! What each member's software supports, as its leader asks and tells it, and the end of a node that cannot go along.
+//! Finds out which cluster versions the members support, and stops a node that does not support the version in effect.
 //!
-//! The leader asks every member, every second, and tells it on the way which version is in effect and what the others
-//! have said. Nothing of it is replicated: an old member could not read it. So what is known is what a running
-//! process says of itself; who is down, or too old to be asked, says nothing.
+//! The leader polls each member every second. The poll carries the version in effect and the answers of the other members.
+//! The answers are not replicated, because an old member could not read the entry. So nothing is known of a member that is down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,21 +25,21 @@ use crate::types::TypeConfig;
 /// For one member to answer.
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 /// A leader's report expires after this time. The leader polls more often than that.
-const TOLD_HOLDS: Duration = Duration::from_secs(10);
+const REPORT_EXPIRY: Duration = Duration::from_secs(10);
 
-/// What every member has said of itself; `None` of those that said nothing.
-pub type Said = BTreeMap<NodeId, Option<Support>>;
+/// The versions that each member supports; `None` if it did not answer.
+pub type MemberSupport = BTreeMap<NodeId, Option<Support>>;
 
 /// What a leader tells as it asks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Notice {
     in_effect: Version,
-    said: Said,
+    supports: MemberSupport,
 }
 
 impl Notice {
-    pub(crate) fn new(in_effect: Version, said: Said) -> Self {
-        Notice { in_effect, said }
+    pub(crate) fn new(in_effect: Version, supports: MemberSupport) -> Self {
+        Notice { in_effect, supports }
     }
 }
 
@@ -52,15 +51,15 @@ pub struct Versions(Arc<Inner>);
 struct Inner {
     own: Support,
     /// The members' supported versions as last reported by a leader, and when that report arrived.
-    told: ArcSwapOption<(Instant, Said)>,
+    last_report: ArcSwapOption<(Instant, MemberSupport)>,
     /// Set once this node has heard of a version that it does not support.
     ended: watch::Sender<Option<Unsupported>>,
 }
 
 impl Versions {
     pub fn new(own: Support) -> Self {
-        let (told, ended) = (ArcSwapOption::empty(), watch::Sender::new(None));
-        Versions(Arc::new(Inner { own, told, ended }))
+        let (last_report, ended) = (ArcSwapOption::empty(), watch::Sender::new(None));
+        Versions(Arc::new(Inner { own, last_report, ended }))
     }
 
     /// Those of this release, as it is built.
@@ -101,19 +100,19 @@ impl Versions {
     pub(crate) fn answer(&self, notice: Notice) -> Support {
         // A version is never lowered, so an old leader's word is true, too.
         if self.check_version(notice.in_effect).is_ok() {
-            self.note(notice.said);
+            self.note(notice.supports);
         }
         self.own()
     }
 
-    pub(crate) fn note(&self, said: Said) {
-        self.0.told.store(Some(Arc::new((Instant::now(), said))));
+    pub(crate) fn note(&self, supports: MemberSupport) {
+        self.0.last_report.store(Some(Arc::new((Instant::now(), supports))));
     }
 
-    pub(crate) fn told(&self) -> Said {
-        let told = self.0.told.load();
-        let fresh = told.as_ref().filter(|told| told.0.elapsed() < TOLD_HOLDS);
-        fresh.map(|told| told.1.clone()).unwrap_or_default()
+    pub(crate) fn last_report(&self) -> MemberSupport {
+        let last_report = self.0.last_report.load();
+        let fresh = last_report.as_ref().filter(|last_report| last_report.0.elapsed() < REPORT_EXPIRY);
+        fresh.map(|last_report| last_report.1.clone()).unwrap_or_default()
     }
 }
 
@@ -153,8 +152,8 @@ impl Consensus {
     }
 
     /// The members' supported versions as last reported by the leader; empty if there is no recent report.
-    pub fn members_support(&self) -> Said {
-        self.versions.told()
+    pub fn members_support(&self) -> MemberSupport {
+        self.versions.last_report()
     }
 
     /// What blocks the next version, according to the leader's last report.
@@ -163,7 +162,7 @@ impl Consensus {
     }
 
     /// Asks every member what it supports, and tells them what is known. For the leader.
-    pub async fn ask_members(&self) -> Said {
+    pub async fn ask_members(&self) -> MemberSupport {
         let own = self.node();
         let members = self.everyone();
         let notice = Notice::new(self.version(), self.members_support());
@@ -171,10 +170,10 @@ impl Consensus {
             let (peers, notice) = (&self.peers, &notice);
             async move { (*id, peers.support(*id, peer, notice, ASK_LIMIT).await.ok()) }
         });
-        let mut said: Said = join_all(asked).await.into_iter().collect();
-        said.insert(own, Some(self.versions.own()));
-        self.versions.note(said.clone());
-        said
+        let mut supports: MemberSupport = join_all(asked).await.into_iter().collect();
+        supports.insert(own, Some(self.versions.own()));
+        self.versions.note(supports.clone());
+        supports
     }
 
     /// All to whom the log is sent, or will be, with their addresses.
@@ -199,10 +198,10 @@ mod tests {
         let range = Range { oldest: Version(1), newest: Version(1) };
         let own = Support { range, holds: false };
         let versions = Versions::new(own);
-        let said = Said::from([(NodeId(1), Some(own)), (NodeId(2), None)]);
-        let notice = |version| Notice::new(Version(version), said.clone());
+        let supports = MemberSupport::from([(NodeId(1), Some(own)), (NodeId(2), None)]);
+        let notice = |version| Notice::new(Version(version), supports.clone());
         assert_eq!(versions.answer(notice(1)), own);
-        assert_eq!((versions.told(), *versions.ended().borrow()), (said.clone(), None));
+        assert_eq!((versions.last_report(), *versions.ended().borrow()), (supports.clone(), None));
         assert_eq!(versions.answer(notice(2)), own);
         let ended = *versions.ended().borrow();
         assert_eq!(ended, Some(Unsupported::TooNew { in_effect: Version(2), own: range }));

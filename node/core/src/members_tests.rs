@@ -102,7 +102,9 @@ fn a_token_works_once_and_expires() {
     ] {
         match (world.members(at, enroll(token, secret, store)), want) {
             (Ok(Reply::Enrolled { node }), Ok(id)) => assert_eq!(node, NodeId(id)),
-            (Err(Rejection::Conflict(why)), Err(said)) => assert!(why.contains(said), "{why}: {said}"),
+            (Err(Rejection::Conflict(why)), Err(reported)) => {
+                assert!(why.contains(reported), "{why}: {reported}")
+            }
             (answer, want) => panic!("{answer:?} instead of {want:?}"),
         }
     }

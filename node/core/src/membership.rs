@@ -164,14 +164,14 @@ fn replace(state: &ClusterState, view: &View) -> Option<Step> {
 }
 
 fn take_out(state: &ClusterState, view: &View, since: &Elapsed) -> Option<Step> {
-    let told = |(node, member): &(&NodeId, &Member)| {
+    let described = |(node, member): &(&NodeId, &Member)| {
         let known_for = since.expelled.get(node).copied();
         state.members.is_removed(**node)
             && !view.voters.contains(node)
             && known_for
                 .is_some_and(|span| span >= NOTIFY_TIMEOUT || (member.caught_up && span > Millis::ZERO))
     };
-    view.members.iter().find(told).map(|(node, _)| Step::RemoveLearner(*node))
+    view.members.iter().find(described).map(|(node, _)| Step::RemoveLearner(*node))
 }
 
 fn add(state: &ClusterState, view: &View) -> Option<Step> {

@@ -199,7 +199,7 @@ fn the_next_leader() {
 
 #[test]
 fn removals_that_are_refused() {
-    for (nodes, voters, node, force, said) in [
+    for (nodes, voters, node, force, reported) in [
         ("1 2 3", &[1, 2, 3][..], 2, false, None),
         ("1 2 3", &[1, 2, 3], 2, true, None),
         ("1 2 3-", &[1, 2, 3], 3, false, Some("cannot drain")),
@@ -216,10 +216,10 @@ fn removals_that_are_refused() {
         ("1 2- 3- 4-", &[1, 2, 3], 4, true, None),
     ] {
         let checked = check_removal(&state(nodes), &ids(voters), NodeId(node), force);
-        match (&checked, said) {
+        match (&checked, reported) {
             (Ok(()), None) => {}
-            (Err(why), Some(said)) => assert!(why.contains(said), "{nodes}, {node}: {why}"),
-            _ => panic!("{nodes}, {node}: {checked:?} instead of {said:?}"),
+            (Err(why), Some(reported)) => assert!(why.contains(reported), "{nodes}, {node}: {why}"),
+            _ => panic!("{nodes}, {node}: {checked:?} instead of {reported:?}"),
         }
     }
 }

@@ -16,8 +16,8 @@ fn supports(oldest: u16, newest: u16) -> Option<Support> {
     Some(Support { range: range(oldest, newest), holds: false })
 }
 
-fn members(said: &[Option<Support>]) -> BTreeMap<NodeId, Option<Support>> {
-    (1..).map(NodeId).zip(said.iter().copied()).collect()
+fn members(reported: &[Option<Support>]) -> BTreeMap<NodeId, Option<Support>> {
+    (1..).map(NodeId).zip(reported.iter().copied()).collect()
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn the_version_is_raised_when_all_members_support_the_next() {
         by: by.iter().map(|(node, why)| (NodeId(*node), *why)).collect(),
     };
     let holds = supports(1, 2).map(|support| Support { holds: true, ..support });
-    for (name, said, want) in [
+    for (name, reported, want) in [
         ("no members", vec![], Step::Newest),
         ("no member supports another", vec![supports(1, 1), supports(1, 1)], Step::Newest),
         ("no member that responded supports another", vec![supports(1, 1), None], Step::Newest),
@@ -53,7 +53,7 @@ fn the_version_is_raised_when_all_members_support_the_next() {
         ),
         ("a single node", vec![supports(1, 2)], Step::Raise { to: Version(2) }),
     ] {
-        assert_eq!(next(Version(1), &members(&said)), want, "{name}");
+        assert_eq!(next(Version(1), &members(&reported)), want, "{name}");
     }
 }
 
@@ -152,18 +152,20 @@ fn a_new_cluster_begins_at_the_first_version_and_skips_none() {
 
 #[test]
 fn nodes_refuse_versions_that_they_do_not_support() {
-    for (own, in_effect, said) in [
+    for (own, in_effect, reported) in [
         (range(1, 2), 1, None),
         (range(1, 2), 2, None),
         (range(1, 2), 3, Some("is at version 3, and this muster-node supports only 1 to 2")),
         (range(3, 4), 2, Some("until `muster cluster status` shows version 3")),
     ] {
         let checked = own.check(Version(in_effect)).map_err(|unsupported| unsupported.to_string());
-        match said {
+        match reported {
             None => assert_eq!(checked, Ok(())),
-            Some(said) => assert!(checked.as_ref().is_err_and(|text| text.contains(said)), "{checked:?}"),
+            Some(reported) => {
+                assert!(checked.as_ref().is_err_and(|text| text.contains(reported)), "{checked:?}")
+            }
         }
-        assert_eq!(own.includes(Version(in_effect)), said.is_none());
+        assert_eq!(own.includes(Version(in_effect)), reported.is_none());
     }
 }
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tar::{Builder, Entry, EntryType, Header};
 
-use crate::tarball::{self, Bounded, PackageError, Rationed, Unpacked};
+use crate::tarball::{self, Bounded, LimitedReader, PackageError, Unpacked};
 
 const MANIFEST: &str = "manifest.json";
 const CONFIG: &str = "config.json";
@@ -232,7 +232,10 @@ impl ImageArchive {
 
     fn each_entry(
         &self,
-        mut visit: impl FnMut(&str, &mut Entry<'_, Rationed<Box<dyn Read + Send>>>) -> Result<(), PackageError>,
+        mut visit: impl FnMut(
+            &str,
+            &mut Entry<'_, LimitedReader<Box<dyn Read + Send>>>,
+        ) -> Result<(), PackageError>,
     ) -> Result<(), PackageError> {
         let mut count = 0;
         tarball::each_entry(tarball::open(&self.file, self.bytes_max)?, |entry| {

@@ -133,12 +133,12 @@ impl<R: Read> Read for Bounded<R> {
 }
 
 /// Limits a reader by an allowance that can be changed meanwhile.
-pub(crate) struct Rationed<R> {
+pub(crate) struct LimitedReader<R> {
     inner: R,
     left: Rc<Cell<u64>>,
 }
 
-impl<R: Read> Read for Rationed<R> {
+impl<R: Read> Read for LimitedReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let left = self.left.get();
         if left == 0 && !into.is_empty() {
@@ -155,10 +155,10 @@ impl<R: Read> Read for Rationed<R> {
 /// Visits each entry of a tar. Only the descriptions of entries are read into memory, and these are limited.
 pub(crate) fn each_entry<R: Read>(
     tar: R,
-    mut visit: impl FnMut(&mut Entry<'_, Rationed<R>>) -> Result<(), PackageError>,
+    mut visit: impl FnMut(&mut Entry<'_, LimitedReader<R>>) -> Result<(), PackageError>,
 ) -> Result<(), PackageError> {
     let left = Rc::new(Cell::new(DESCRIPTION_BYTES_MAX));
-    let mut archive = Archive::new(Rationed { inner: tar, left: Rc::clone(&left) });
+    let mut archive = Archive::new(LimitedReader { inner: tar, left: Rc::clone(&left) });
     archive.set_preserve_mtime(false);
     archive.set_overwrite(false);
     for entry in archive.entries()? {

@@ -76,14 +76,14 @@ pub(crate) fn parse(head: &Bytes, is_head_request: bool, headers_max: usize) -> 
         .ok_or(Error::Answer("the status is not a number from 100 to 999"))?;
     parts.version = if answer.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
     parts.headers.reserve(answer.headers.len() + HEADERS_ADDED);
-    let says = read_headers(head, answer.headers, parts.status, &mut parts.headers)?;
-    let (framing, keeps_open) = says.framing(parts.status, parts.version, is_head_request)?;
+    let found = read_headers(head, answer.headers, parts.status, &mut parts.headers)?;
+    let (framing, keeps_open) = found.framing(parts.status, parts.version, is_head_request)?;
     Ok(Head { parts, framing, keeps_open })
 }
 
 /// What the headers say about the body and the connection.
 #[derive(Default)]
-struct Says {
+struct FramingHeaders {
     length: Length,
     coding: Coding,
     close: bool,
@@ -96,26 +96,26 @@ fn read_headers(
     lines: &[Header<'_>],
     status: StatusCode,
     headers: &mut HeaderMap,
-) -> Result<Says, Error> {
+) -> Result<FramingHeaders, Error> {
     let invalid = || Error::Answer("a header is not valid");
     let is_upgrade = status == StatusCode::SWITCHING_PROTOCOLS;
-    let (mut says, mut names_others) = (Says::default(), false);
+    let (mut found, mut names_others) = (FramingHeaders::default(), false);
     let mut length = &b""[..];
     for line in lines {
         let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| invalid())?;
         if name == CONNECTION {
-            says.close |= has_token(line.value, b"close");
-            says.keep_alive |= has_token(line.value, b"keep-alive");
+            found.close |= has_token(line.value, b"close");
+            found.keep_alive |= has_token(line.value, b"keep-alive");
             if !is_upgrade && matches!(line.value, b"close" | b"keep-alive" | b"Close" | b"Keep-Alive") {
                 continue;
             }
             names_others = !is_upgrade;
         } else if name == CONTENT_LENGTH {
-            says.length.add(line.value);
+            found.length.add(line.value);
             length = line.value.rsplit(|byte| *byte == b',').next().unwrap_or_default().trim_ascii();
             continue;
         } else if name == TRANSFER_ENCODING {
-            says.coding.add(line.value);
+            found.coding.add(line.value);
             continue;
         } else if is_hop_by_hop(&name) && !(is_upgrade && name == UPGRADE) {
             continue;
@@ -127,14 +127,14 @@ fn read_headers(
         remove_named(headers);
     }
     // A length that does not count, beside chunks for example, does not pass. Of a list of equal lengths, one does.
-    if matches!((&says.length, &says.coding), (Length::Bytes(_), Coding::Absent)) {
+    if matches!((&found.length, &found.coding), (Length::Bytes(_), Coding::Absent)) {
         let value = HeaderValue::from_maybe_shared(head.slice_ref(length)).map_err(|_| invalid())?;
         headers.insert(CONTENT_LENGTH, value);
     }
-    Ok(says)
+    Ok(found)
 }
 
-impl Says {
+impl FramingHeaders {
     /// How the body ends, and whether the connection can be kept after it.
     fn framing(
         &self,

@@ -14,7 +14,7 @@ use crate::connection::Connection;
 use crate::error::{BoxError, Error, SendError};
 use crate::finish::Finish;
 use crate::incoming::Incoming;
-use crate::request::{Framing, Request, Wishes};
+use crate::request::{Framing, Options, Request};
 use crate::response_body::ResponseBody;
 use crate::upload::{Transmission, Upload};
 
@@ -31,7 +31,7 @@ pub struct Exchange<S, B, F: Finish<S>> {
     body: Option<Box<ResponseBody<S, B, F>>>,
     /// The head of a complete answer, which waits for its release.
     head: Option<Parts>,
-    wishes: Wishes,
+    options: Options,
     /// While the body is held back.
     continue_timer: Option<Pin<Box<Sleep>>>,
     is_started: bool,
@@ -61,19 +61,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             None => Framing::Chunked,
         };
         let mut output = std::mem::take(&mut self.output);
-        let (wishes, error) = match request.write(framing, &mut output) {
-            Ok(wishes) => (wishes, None),
-            Err(error) => (Wishes::default(), Some(error)),
+        let (options, error) = match request.write(framing, &mut output) {
+            Ok(options) => (options, None),
+            Err(error) => (Options::default(), Some(error)),
         };
         let was_reused = self.is_reused;
         let has_body = framing != Framing::Empty;
-        let transmission = Transmission::new(output, body, framing, request.pass, !wishes.expect_continue);
+        let transmission = Transmission::new(output, body, framing, request.pass, !options.expect_continue);
         let incoming = Incoming::new(self, head_max_bytes, *request.method == Method::HEAD);
         Exchange {
             body: Some(Box::new(ResponseBody::new(incoming, transmission, finish))),
             head: None,
-            wishes,
-            continue_timer: (wishes.expect_continue && has_body).then(|| Box::pin(sleep(CONTINUE_TIMEOUT))),
+            options,
+            continue_timer: (options.expect_continue && has_body).then(|| Box::pin(sleep(CONTINUE_TIMEOUT))),
             is_started: false,
             was_reused,
             error,
@@ -162,14 +162,14 @@ where
                     link.transmission.may_read_body = true;
                 }
                 StatusCode::SWITCHING_PROTOCOLS => {
-                    return Poll::Ready(match self.wishes.upgrade && link.transmission.is_complete() {
+                    return Poll::Ready(match self.options.upgrade && link.transmission.is_complete() {
                         true => Ok(head),
                         false => Err(Error::Answer("101 to a request that did not ask for it")),
                     });
                 }
                 status if status.is_informational() => {}
                 _ => {
-                    link.incoming.keeps_open &= !self.wishes.close;
+                    link.incoming.keeps_open &= !self.options.close;
                     return Poll::Ready(Ok(head));
                 }
             }

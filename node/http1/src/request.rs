@@ -41,7 +41,7 @@ pub(crate) enum Framing {
 
 /// What the added headers ask for.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct Options {
     pub(crate) close: bool,
     pub(crate) upgrade: bool,
     pub(crate) expect_continue: bool,
@@ -53,7 +53,7 @@ impl<'a> Request<'a> {
         Request { method, target, headers, pass: |_| true, lines: None, added: &[] }
     }
 
-    pub(crate) fn write(&self, framing: Framing, output: &mut Vec<u8>) -> Result<Wishes, Error> {
+    pub(crate) fn write(&self, framing: Framing, output: &mut Vec<u8>) -> Result<Options, Error> {
         if *self.method == Method::CONNECT {
             return Err(Error::Request("CONNECT is not supported"));
         }
@@ -88,7 +88,7 @@ impl<'a> Request<'a> {
             write_header(name, value.as_bytes(), output);
         }
         output.extend_from_slice(self.lines.map_or(&[], HeaderLines::as_bytes));
-        let wishes = self.write_added(output)?;
+        let options = self.write_added(output)?;
         match framing {
             Framing::Length(bytes) => write_length(bytes, output),
             Framing::Chunked => output.extend_from_slice(b"transfer-encoding: chunked\r\n"),
@@ -99,11 +99,11 @@ impl<'a> Request<'a> {
             Framing::Empty => {}
         }
         output.extend_from_slice(b"\r\n");
-        Ok(wishes)
+        Ok(options)
     }
 
-    fn write_added(&self, output: &mut Vec<u8>) -> Result<Wishes, Error> {
-        let mut wishes = Wishes::default();
+    fn write_added(&self, output: &mut Vec<u8>) -> Result<Options, Error> {
+        let mut options = Options::default();
         for (name, value) in self.added {
             if is_framing(name) {
                 return Err(Error::Request("the length of the body is not the caller's to say"));
@@ -112,14 +112,14 @@ impl<'a> Request<'a> {
                 return Err(Error::Request("an added header has a control character"));
             }
             match *name {
-                CONNECTION => wishes.close |= has_token(value, b"close"),
-                UPGRADE => wishes.upgrade = true,
-                EXPECT => wishes.expect_continue = value.eq_ignore_ascii_case(b"100-continue"),
+                CONNECTION => options.close |= has_token(value, b"close"),
+                UPGRADE => options.upgrade = true,
+                EXPECT => options.expect_continue = value.eq_ignore_ascii_case(b"100-continue"),
                 _ => {}
             }
             write_header(name, value, output);
         }
-        Ok(wishes)
+        Ok(options)
     }
 }
 

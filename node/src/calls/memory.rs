@@ -23,7 +23,7 @@ const SMALL_BYTES: usize = 16 << 10;
 /// How long to wait for memory while a call has a place of a function, which others need.
 pub(super) const BRIEFLY: Duration = Duration::from_secs(2);
 /// How long to wait if only the account's own client waits.
-pub(super) const PATIENTLY: Duration = Duration::from_secs(30);
+pub(super) const LONG_WAIT: Duration = Duration::from_secs(30);
 
 /// The account has too many large bodies in this node's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

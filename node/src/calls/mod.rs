@@ -56,7 +56,7 @@ use crate::packages::Files;
 use crate::random;
 use attempts::Attempts;
 use contents::Contents;
-use memory::{BRIEFLY, Memory, PATIENTLY, PerAccount, ReadError};
+use memory::{BRIEFLY, LONG_WAIT, Memory, PerAccount, ReadError};
 use message::{Headers, decode, encode};
 
 /// The largest body of a request and of an answer that is kept.
@@ -161,10 +161,10 @@ impl Calls {
             gateway,
             allow_private: settings.allow_private,
             tls: WebTls::default(),
-            arriving: Memory::new(PATIENTLY),
+            arriving: Memory::new(LONG_WAIT),
             running: Memory::new(BRIEFLY),
             answers: Memory::new(BRIEFLY),
-            leaving: Memory::new(PATIENTLY),
+            leaving: Memory::new(LONG_WAIT),
             deliveries: PerAccount::new(DELIVERIES_PER_ACCOUNT),
             waiting: Arc::default(),
         }

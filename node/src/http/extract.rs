@@ -263,8 +263,8 @@ impl<T: DeserializeOwned> FromRequestParts<App> for Params<T> {
         let uri = uri.parse().map_err(|_| ApiError::BadRequest("the query is invalid".into()))?;
         let query = Query::<T>::try_from_uri(&uri);
         query.map(|Query(params)| Params(params)).map_err(|error| {
-            let said = error.body_text();
-            let problem = said.strip_prefix("Failed to deserialize query string: ").unwrap_or(&said);
+            let reported = error.body_text();
+            let problem = reported.strip_prefix("Failed to deserialize query string: ").unwrap_or(&reported);
             ApiError::BadRequest(format!("the query is invalid: {problem}"))
         })
     }

@@ -24,7 +24,7 @@ use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::may_see;
 use super::problem::{ApiError, full_of};
 use super::time::time;
-use crate::packages::{Files, Held, Unfit};
+use crate::packages::{Files, Held, ReceiveError};
 
 /// How long an upload may take for each [`PROGRESS_BYTES`], so that a very slow client does not occupy a place for
 /// hours.
@@ -262,8 +262,8 @@ async fn receive(
         .map_err(|_| ApiError::Unavailable("this node cannot check the package: see its log".into()))?
     {
         Ok(held) => Ok((held, bytes)),
-        Err(unfit @ Unfit::Digest { .. }) => Err(ApiError::BadRequest(unfit.to_string())),
-        Err(Unfit::Io(error)) => Err(cannot_write(error)),
+        Err(mismatch @ ReceiveError::Digest { .. }) => Err(ApiError::BadRequest(mismatch.to_string())),
+        Err(ReceiveError::Io(error)) => Err(cannot_write(error)),
     }
 }
 

@@ -258,8 +258,10 @@ impl Provider {
             text.extend_from_slice(&part);
         }
         if status.is_client_error() {
-            let said = String::from_utf8_lossy(&text).chars().take(200).collect::<String>();
-            return Err(IdentityError::Refused(format!("{issuer} refused the request ({status}): {said}")));
+            let reported = String::from_utf8_lossy(&text).chars().take(200).collect::<String>();
+            return Err(IdentityError::Refused(format!(
+                "{issuer} refused the request ({status}): {reported}"
+            )));
         }
         if !status.is_success() {
             return Err(unavailable(&status));

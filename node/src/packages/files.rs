@@ -135,7 +135,7 @@ impl Drop for Held {
 
 /// Why a received file is not stored.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unfit {
+pub(crate) enum ReceiveError {
     #[error("the file's digest is `{found}`, not `{wanted}`")]
     Digest { wanted: PackageDigest, found: PackageDigest },
     #[error("the package cannot be written")]
@@ -168,10 +168,10 @@ impl Arrival {
     }
 
     /// Checks the digest, syncs the file, and gives it its final name.
-    pub(crate) fn finish(self) -> Result<Held, Unfit> {
+    pub(crate) fn finish(self) -> Result<Held, ReceiveError> {
         let found = PackageDigest(self.hash.clone().finalize().into());
         if found != self.package {
-            return Err(Unfit::Digest { wanted: self.package, found });
+            return Err(ReceiveError::Digest { wanted: self.package, found });
         }
         self.file.sync_all()?;
         fs::rename(&self.path, self.files.path(self.package))?;

@@ -26,7 +26,7 @@ use crate::images::Unready;
 use crate::shares::Shares;
 
 pub(crate) use fetch::{COPY_PATH, READ_PATH, request_max};
-pub(crate) use files::{Arrival, Files, Held, Unfit};
+pub(crate) use files::{Arrival, Files, Held, ReceiveError};
 
 /// The folder in a node's data directory that has the files.
 pub(crate) const FOLDER: &str = "packages";

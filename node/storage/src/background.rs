@@ -26,7 +26,7 @@ pub fn begin_gently<T: Send + 'static>(
             tracing::debug!(%error, "the priority of a background thread could not be lowered");
         }
         // The caller may have stopped waiting.
-        let _unheard = done.send(work());
+        let _ignored = done.send(work());
     };
     std::thread::Builder::new().name("background".into()).spawn(run)?;
     Ok(result)

@@ -241,7 +241,7 @@ async fn read(stdout: ChildStdout, loaded: oneshot::Sender<()>, waiting: &Waitin
             continue;
         };
         // Nobody waits any more for an answer that comes too late.
-        let asker = lock(waiting).as_mut().and_then(|waiting| waiting.remove(&id));
-        let _sent = asker.map(|asker| asker.send(answer));
+        let waiter = lock(waiting).as_mut().and_then(|waiting| waiting.remove(&id));
+        let _sent = waiter.map(|waiter| waiter.send(answer));
     }
 }

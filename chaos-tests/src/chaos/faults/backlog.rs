@@ -9,7 +9,7 @@ use async_trait::async_trait;
 
 use super::{Fault, FaultInfo, Layer, Needs, Target, log_growth};
 use crate::Cluster;
-use crate::cluster::network::{Imposed, Link, Trouble};
+use crate::cluster::network::{Impairment, Imposed, Link};
 
 /// Almost the maximum size of a spec.
 const TEXT_BYTES: usize = 23_000;
@@ -52,7 +52,7 @@ impl Fault for Backlog {
         let filled = fill(cluster, &target.nodes).await;
         let all = cluster.numbers();
         let ways = target.nodes.iter().flat_map(|to| all.iter().map(|from| Link { from: *from, to: *to }));
-        let narrow = Trouble::Narrow { bytes_per_ms: BYTES_PER_MS };
+        let narrow = Impairment::Narrow { bytes_per_ms: BYTES_PER_MS };
         self.keep(Some(cluster.network().impose(narrow, ways, target.choice)));
         target.nodes.iter().try_for_each(|node| cluster.begin(*node))?;
         Ok(if filled.is_ok() { target.nodes.clone() } else { Vec::new() })

@@ -65,8 +65,8 @@ fn start_again(cluster: &Cluster, node: u64) -> Result<()> {
 async fn kill_in_building(cluster: &Cluster, node: u64, delay: Duration) -> Result<bool> {
     let from = cluster.log_bytes(node);
     let counts = || {
-        let said = cluster.log_since(node, from);
-        (said.matches(BEGINS).count(), said.matches(BUILT).count())
+        let reported = cluster.log_since(node, from);
+        (reported.matches(BEGINS).count(), reported.matches(BUILT).count())
     };
     let watched = async {
         let began = Instant::now();
@@ -86,7 +86,7 @@ async fn kill_in_building(cluster: &Cluster, node: u64, delay: Duration) -> Resu
     let killed = tokio::select! {
         killed = watched => killed?,
         // It only ends with an error, if no write was possible.
-        _in_vain = filled => false,
+        _finished = filled => false,
     };
     let (begun, built) = counts();
     Ok(killed && begun > built)

@@ -2,10 +2,12 @@
 
 use super::Target;
 use super::links::OnLinks;
-use crate::cluster::network::{CLIENTS, Link, Trouble};
+use crate::cluster::network::{CLIENTS, Impairment, Link};
 
-pub(super) const CLIENT_CUT: OnLinks =
-    OnLinks { parts_from_guests: false, ..OnLinks::new("client-cut", (300, 6_000), |_| Trouble::Cut, links) };
+pub(super) const CLIENT_CUT: OnLinks = OnLinks {
+    isolates_guests: false,
+    ..OnLinks::new("client-cut", (300, 6_000), |_| Impairment::Cut, links)
+};
 
 fn links(target: &Target, _all: &[u64]) -> Vec<Link> {
     target.nodes.iter().flat_map(|node| Link::between(*node, CLIENTS)).collect()

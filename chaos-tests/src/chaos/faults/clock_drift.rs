@@ -27,12 +27,12 @@ impl Fault for ClockDrift {
         let mut before = Vec::new();
         for (turn, node) in (0..).zip(&target.nodes) {
             let clock = cluster.clock(*node);
-            before.push((*node, clock.told_drifted()?));
+            before.push((*node, clock.drifted_readings()?));
             // Several targeted nodes get different rates.
             let choice = usize::try_from((target.choice + turn) % RATES_PPM.len() as u64).expect("an index");
             clock.drift_ppm(RATES_PPM[choice])?;
         }
-        node_exit::counted(before, |node| cluster.clock(node).told_drifted()).await
+        node_exit::counted(before, |node| cluster.clock(node).drifted_readings()).await
     }
 
     async fn heal(&self, cluster: &Cluster, target: &Target) -> Result<()> {

@@ -26,10 +26,10 @@ impl Fault for ClockJump {
         let mut before = Vec::new();
         for node in &target.nodes {
             let clock = cluster.clock(*node);
-            before.push((*node, clock.told_shifted()?));
+            before.push((*node, clock.shifted_readings()?));
             clock.shift_ms(JUMPS_MS[choice])?;
         }
-        node_exit::counted(before, |node| cluster.clock(node).told_shifted()).await
+        node_exit::counted(before, |node| cluster.clock(node).shifted_readings()).await
     }
 
     async fn heal(&self, cluster: &Cluster, target: &Target) -> Result<()> {

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use super::links::{OnLinks, around};
-use crate::cluster::network::Trouble;
+use crate::cluster::network::Impairment;
 
-pub(super) const DELAY: OnLinks = OnLinks::new("delay", (1_000, 8_000), trouble, around);
+pub(super) const DELAY: OnLinks = OnLinks::new("delay", (1_000, 8_000), impairment, around);
 
-fn trouble(choice: u64) -> Trouble {
+fn impairment(choice: u64) -> Impairment {
     let most_ms = 40 + (choice >> 8) % 261;
-    Trouble::Delay { least: Duration::from_millis(20), most: Duration::from_millis(most_ms) }
+    Impairment::Delay { least: Duration::from_millis(20), most: Duration::from_millis(most_ms) }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::docker_trouble::OnDocker;
-use crate::cluster::Trouble;
+use super::docker_impairment::OnDocker;
+use crate::cluster::Impairment;
 
 pub(super) const DOCKER_SLOW: OnDocker = OnDocker::new("docker-slow", (1_000, 8_000), |choice| {
     let least = Duration::from_millis(100 + choice % 400);
-    Trouble::Slow { least, most: least * 5 }
+    Impairment::Slow { least, most: least * 5 }
 });

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::links::{OnLinks, around};
-use crate::cluster::network::Trouble;
+use crate::cluster::network::Impairment;
 
-pub(super) const FLAP: OnLinks = OnLinks::new("flap", (1_500, 8_000), trouble, around);
+pub(super) const FLAP: OnLinks = OnLinks::new("flap", (1_500, 8_000), impairment, around);
 
 /// Close to the election timeout.
-fn trouble(choice: u64) -> Trouble {
-    Trouble::Flap(Duration::from_millis(200 + (choice >> 8) % 600))
+fn impairment(choice: u64) -> Impairment {
+    Impairment::Flap(Duration::from_millis(200 + (choice >> 8) % 600))
 }

@@ -97,7 +97,7 @@ impl Needs {
             (Needs::Disks, Engine::Sandbox) => Some("the failing disk has no pipes and sockets".into()),
             (Needs::Disks, _) => no_disk(),
             (Needs::Clocks, _) => (!cfg!(target_os = "linux")).then(|| "changing clocks needs Linux".into()),
-            (Needs::Network, Engine::Process | Engine::Sandbox) => network::unfit(),
+            (Needs::Network, Engine::Process | Engine::Sandbox) => network::unsupported(),
             (Needs::Network, Engine::Docker) => {
                 Some("a node in a network namespace cannot reach Docker's networks".into())
             }

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 
 use super::{Fault, FaultInfo, Impact, Layer, Needs, Target, await_readyz};
 use crate::Cluster;
-use crate::cluster::network::{CLIENTS, Imposed, Link, Trouble};
+use crate::cluster::network::{CLIENTS, Impairment, Imposed, Link};
 use crate::wait::until;
 
 /// How much longer than planned a fault may last, so that a packet is affected. Even idle nodes send reports and usage.
@@ -21,11 +21,11 @@ const EFFECT_WITHIN: Duration = Duration::from_secs(5);
 pub(super) struct OnLinks {
     pub(super) info: FaultInfo,
     /// Chosen by the plan's random number.
-    pub(super) trouble: fn(u64) -> Trouble,
+    pub(super) impairment: fn(u64) -> Impairment,
     pub(super) links: fn(&Target, &[u64]) -> Vec<Link>,
-    pub(super) suffering: fn(&Target, &[u64]) -> Vec<u64>,
+    pub(super) affected_nodes: fn(&Target, &[u64]) -> Vec<u64>,
     /// Whether the targeted nodes also lose their links to temporary nodes.
-    pub(super) parts_from_guests: bool,
+    pub(super) isolates_guests: bool,
 }
 
 impl OnLinks {
@@ -33,11 +33,17 @@ impl OnLinks {
     pub(super) const fn new(
         name: &'static str,
         span_ms: (u64, u64),
-        trouble: fn(u64) -> Trouble,
+        impairment: fn(u64) -> Impairment,
         links: fn(&Target, &[u64]) -> Vec<Link>,
     ) -> Self {
         let info = FaultInfo::new(name, Layer::Network, span_ms).needing(Needs::Network);
-        OnLinks { info, trouble, links, suffering: |target, _| target.nodes.clone(), parts_from_guests: true }
+        OnLinks {
+            info,
+            impairment,
+            links,
+            affected_nodes: |target, _| target.nodes.clone(),
+            isolates_guests: true,
+        }
     }
 }
 
@@ -95,7 +101,7 @@ impl Fault for Network {
         let pairs = links.iter().filter(|link| among_nodes(link));
         let pairs = pairs.map(|link| (link.from.min(link.to), link.from.max(link.to)));
         let severed: BTreeSet<(u64, u64)> = pairs.collect();
-        Impact { nodes: (self.of.suffering)(target, all), severed: severed.into_iter().collect() }
+        Impact { nodes: (self.of.affected_nodes)(target, all), severed: severed.into_iter().collect() }
     }
 
     async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>> {
@@ -103,24 +109,24 @@ impl Fault for Network {
         let mut links = (self.of.links)(target, &all);
         // Otherwise temporary nodes would connect the partitioned ones.
         let guests = [&target.nodes[..], &cluster.guest_stations()].concat();
-        if self.of.parts_from_guests {
+        if self.of.isolates_guests {
             links.extend((self.of.links)(target, &guests));
         }
-        let imposed = cluster.network().impose((self.of.trouble)(target.choice), links, target.choice);
+        let imposed = cluster.network().impose((self.of.impairment)(target.choice), links, target.choice);
         self.keep(Some(imposed));
         // `affected` reports them later, because not every packet is lost.
         Ok(Vec::new())
     }
 
     async fn affected(&self, cluster: &Cluster, target: &Target) -> Vec<u64> {
-        let suffering = (self.of.suffering)(target, &cluster.numbers());
+        let affected_nodes = (self.of.affected_nodes)(target, &cluster.numbers());
         // A timeout is no error: the result has only the affected nodes.
         let _all = until("all nodes are affected", EFFECT_WITHIN, || async {
-            ensure!(self.affected_of(&suffering) == suffering, "not yet");
+            ensure!(self.affected_of(&affected_nodes) == affected_nodes, "not yet");
             Ok(())
         })
         .await;
-        self.affected_of(&suffering)
+        self.affected_of(&affected_nodes)
     }
 
     async fn heal(&self, _cluster: &Cluster, _target: &Target) -> Result<()> {
@@ -129,7 +135,7 @@ impl Fault for Network {
     }
 
     async fn recover(&self, cluster: &Cluster, target: &Target) -> Result<()> {
-        for node in (self.of.suffering)(target, &cluster.numbers()) {
+        for node in (self.of.affected_nodes)(target, &cluster.numbers()) {
             await_readyz(cluster, node).await?;
         }
         Ok(())

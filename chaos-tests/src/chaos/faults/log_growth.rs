@@ -40,7 +40,7 @@ where
         }
         while let Some(written) = writes.join_next().await {
             // The log index shows whether the write succeeded.
-            let _in_doubt = written?;
+            let _unknown_outcome = written?;
         }
     }
     Ok(())

@@ -1,7 +1,11 @@
 //! `loss`: 10 to 40 % of the packets between the targeted nodes and the others are lost.
 
 use super::links::{OnLinks, around};
-use crate::cluster::network::Trouble;
+use crate::cluster::network::Impairment;
 
-pub(super) const LOSS: OnLinks =
-    OnLinks::new("loss", (1_000, 8_000), |choice| Trouble::Lose { percent: 10 + (choice >> 8) % 31 }, around);
+pub(super) const LOSS: OnLinks = OnLinks::new(
+    "loss",
+    (1_000, 8_000),
+    |choice| Impairment::Lose { percent: 10 + (choice >> 8) % 31 },
+    around,
+);

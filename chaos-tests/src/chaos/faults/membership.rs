@@ -47,7 +47,7 @@ impl Fault for Membership {
         let Ok(guest) = until("a temporary node has started", JOINS_WITHIN, invited).await else {
             return Ok(Vec::new());
         };
-        match cluster.welcome(guest, JOINS_WITHIN).await {
+        match cluster.join_guest(guest, JOINS_WITHIN).await {
             Ok(()) => Ok(target.nodes.clone()),
             Err(_not_in_time) => Ok(Vec::new()),
         }
@@ -55,6 +55,6 @@ impl Fault for Membership {
 
     async fn heal(&self, cluster: &Cluster, _target: &Target) -> Result<()> {
         let Some(guest) = self.guest() else { return Ok(()) };
-        cluster.dismiss(guest, LEAVES_WITHIN).await
+        cluster.delete_admin(guest, LEAVES_WITHIN).await
     }
 }

@@ -3,9 +3,9 @@
 
 use super::Target;
 use super::links::{OnLinks, pairs};
-use crate::cluster::network::{Link, Trouble};
+use crate::cluster::network::{Impairment, Link};
 
-pub(super) const ONE_WAY: OnLinks = OnLinks::new("one-way", (300, 8_000), |_| Trouble::Cut, links);
+pub(super) const ONE_WAY: OnLinks = OnLinks::new("one-way", (300, 8_000), |_| Impairment::Cut, links);
 
 fn links(target: &Target, all: &[u64]) -> Vec<Link> {
     let outwards = (target.choice >> 8).is_multiple_of(2);

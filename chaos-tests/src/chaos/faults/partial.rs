@@ -3,19 +3,19 @@
 
 use super::Target;
 use super::links::OnLinks;
-use crate::cluster::network::{Link, Trouble};
+use crate::cluster::network::{Impairment, Link};
 
 pub(super) const PARTIAL: OnLinks = OnLinks {
-    suffering,
-    parts_from_guests: false,
-    ..OnLinks::new("partial", (300, 8_000), |_| Trouble::Cut, links)
+    affected_nodes,
+    isolates_guests: false,
+    ..OnLinks::new("partial", (300, 8_000), |_| Impairment::Cut, links)
 };
 
 fn links(target: &Target, all: &[u64]) -> Vec<Link> {
     pair(target, all).into_iter().flat_map(|[node, other]| Link::between(node, other)).collect()
 }
 
-fn suffering(target: &Target, all: &[u64]) -> Vec<u64> {
+fn affected_nodes(target: &Target, all: &[u64]) -> Vec<u64> {
     let mut both: Vec<u64> = pair(target, all).into_iter().flatten().collect();
     both.sort_unstable();
     both
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn one_pair_is_affected() {
-        for (nodes, choice, all, want, suffering) in [
+        for (nodes, choice, all, want, affected_nodes) in [
             (vec![1], 0, vec![1, 2, 3], Some([1, 2]), vec![1, 2]),
             (vec![1], 1 << 8, vec![1, 2, 3], Some([1, 3]), vec![1, 3]),
             (vec![3], 1 << 8, vec![1, 2, 3], Some([3, 2]), vec![2, 3]),
@@ -47,7 +47,7 @@ mod tests {
         ] {
             let target = Target { nodes, choice, span: Duration::ZERO, context: None };
             assert_eq!(pair(&target, &all), want);
-            assert_eq!(super::suffering(&target, &all), suffering);
+            assert_eq!(super::affected_nodes(&target, &all), affected_nodes);
         }
     }
 }

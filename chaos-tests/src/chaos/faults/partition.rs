@@ -2,6 +2,6 @@
 //! reach every node.
 
 use super::links::{OnLinks, around};
-use crate::cluster::network::Trouble;
+use crate::cluster::network::Impairment;
 
-pub(super) const PARTITION: OnLinks = OnLinks::new("partition", (300, 12_000), |_| Trouble::Cut, around);
+pub(super) const PARTITION: OnLinks = OnLinks::new("partition", (300, 12_000), |_| Impairment::Cut, around);

@@ -41,8 +41,8 @@ impl Fault for Wipe {
             let refused = || async {
                 cluster.ended(node, Duration::ZERO).await?;
                 let log = cluster.log(node);
-                let said = log.get(from..).is_some_and(|said| said.contains(REASON));
-                ensure!(said, "its process ended without a message about its data");
+                let reported = log.get(from..).is_some_and(|reported| reported.contains(REASON));
+                ensure!(reported, "its process ended without a message about its data");
                 Ok(())
             };
             // If the other nodes have faults too, they may not refuse it in time. Then nothing was tested.

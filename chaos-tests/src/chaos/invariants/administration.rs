@@ -31,8 +31,8 @@ impl Invariant for Administration {
             let Op::Administer { caller, .. } = &entry.op else { continue };
             let end = ends.get(caller.as_str()).copied().unwrap_or_default();
             let refused = entry.outcome().is_some_and(|outcome| matches!(outcome.status, Some(401 | 403)));
-            let in_office = entry.end_us().is_some_and(|end_us| end.begun_us.is_none_or(|at| at > end_us));
-            if refused && in_office {
+            let is_admin = entry.end_us().is_some_and(|end_us| end.begun_us.is_none_or(|at| at > end_us));
+            if refused && is_admin {
                 finding.violate(format!(
                     "request {} with {caller} through node {} was refused before its revocation was requested",
                     entry.id, entry.node
@@ -78,7 +78,7 @@ fn ends(run: &Evidence) -> BTreeMap<&str, End> {
         let label = match &entry.op {
             Op::RevokeKey { label, .. } => Some(label.as_str()),
             // Each admin has only one key.
-            Op::Dismiss { account } => labels.get(account.as_str()).copied(),
+            Op::DeleteAdmin { account } => labels.get(account.as_str()).copied(),
             _ => None,
         };
         let Some(label) = label else { continue };
@@ -126,7 +126,7 @@ mod tests {
     fn what_an_admin_may_after_its_end() {
         let refused = || Outcome::new(Verdict::Refused).status(401);
         let revoke = || Op::RevokeKey { account: "deputy".into(), label: "admin-key".into() };
-        let dismiss = || Op::Dismiss { account: "deputy".into() };
+        let delete_admin = || Op::DeleteAdmin { account: "deputy".into() };
         for (name, end, acknowledged, at_ms, op, outcome, good) in [
             ("refused", revoke(), done(), 5_000, rule(None), refused(), true),
             ("refused while it is valid", revoke(), done(), 4, rule(None), refused(), false),
@@ -134,8 +134,8 @@ mod tests {
             ("sent before the acknowledgement", revoke(), done(), 11, rule(None), done(), true),
             ("a read", revoke(), done(), 12, rule(None), done(), false),
             ("a change", revoke(), done(), 12, rule(Some(7)), done(), false),
-            ("a read after the account's end", dismiss(), done(), 12, rule(None), done(), false),
-            ("refused after the account's end", dismiss(), done(), 12, rule(None), refused(), true),
+            ("a read after the account's end", delete_admin(), done(), 12, rule(None), done(), false),
+            ("refused after the account's end", delete_admin(), done(), 12, rule(None), refused(), true),
             ("perhaps revoked", revoke(), unknown(), 5_000, rule(None), done(), true),
             ("an unknown end", revoke(), done(), 12, rule(Some(8)), unknown(), true),
             ("an unknown end, and it has changed", revoke(), done(), 12, rule(Some(9)), unknown(), false),

@@ -90,7 +90,9 @@ fn keys(run: &Evidence, finding: &mut Finding) {
     // By label, or by account if all keys of an account were deleted together.
     let mut revoked: BTreeMap<&str, Verdict> = BTreeMap::new();
     for entry in &run.entries {
-        let (Op::RevokeKey { label: gone, .. } | Op::Dismiss { account: gone }) = &entry.op else { continue };
+        let (Op::RevokeKey { label: gone, .. } | Op::DeleteAdmin { account: gone }) = &entry.op else {
+            continue;
+        };
         if let Some(outcome) = entry.outcome().filter(|outcome| outcome.verdict != Verdict::Skipped) {
             revoked.insert(gone, outcome.verdict);
         }

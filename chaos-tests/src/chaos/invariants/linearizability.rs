@@ -149,8 +149,8 @@ fn call(entry: &Entry) -> Option<Call> {
 /// Removes uncertain writes whose value was never read. An order with such a write is also valid without it, as long as no
 /// operation depends on whether the register was empty. This halves the search.
 fn forget_unseen(calls: &mut Vec<Call>) {
-    let told = |call: &Call| matches!(call.effect, Effect::Create | Effect::Remove | Effect::SawSome);
-    if calls.iter().any(told) {
+    let described = |call: &Call| matches!(call.effect, Effect::Create | Effect::Remove | Effect::SawSome);
+    if calls.iter().any(described) {
         return;
     }
     let seen: BTreeSet<Option<u64>> = calls

@@ -10,7 +10,7 @@ use super::super::op::{Mode, Op, Outcome, Verdict};
 use super::{Finding, Invariant};
 
 /// A new connection to a node that is killed may break a little later.
-const AFTERMATH_US: u64 = 1_000_000;
+const GRACE_US: u64 = 1_000_000;
 
 pub(super) struct Outcomes;
 
@@ -35,12 +35,12 @@ impl Invariant for Outcomes {
                 continue;
             }
             finding.examined += 1;
-            let suffers = |node| disturbances.on(node, entry.begin_us, *end_us, AFTERMATH_US);
+            let is_disturbed = |node| disturbances.on(node, entry.begin_us, *end_us, GRACE_US);
             // If a response was cut off, its instance's node is unknown. Faults of any node may be the cause.
             let cut = outcome.cut
-                && ((1..=run.plan.nodes).any(suffers)
-                    || run.faulty(entry.begin_us, *end_us, AFTERMATH_US, |layer| layer == Layer::Engine));
-            let disturbed = suffers(entry.node) || cut;
+                && ((1..=run.plan.nodes).any(is_disturbed)
+                    || run.faulty(entry.begin_us, *end_us, GRACE_US, |layer| layer == Layer::Engine));
+            let disturbed = is_disturbed(entry.node) || cut;
             let waits = stalls.gaps(entry.begin_us, *end_us);
             let waited_us = waits.iter().map(|(from, to)| to - from).sum();
             for problem in problems(run, entry, waited_us, outcome, disturbed) {

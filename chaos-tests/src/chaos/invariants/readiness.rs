@@ -39,8 +39,8 @@ impl Invariant for Readiness {
         certain.sort_by_key(|window| window.begin_us);
         let longest_us = certain.iter().map(|window| window.end_us - window.begin_us).max().unwrap_or(0);
         for sample in &run.samples {
-            let Some(said) = sample.ready else { continue };
-            let Some(begin_us) = said.asked_us.checked_sub(bound_us) else { continue };
+            let Some(reported) = sample.ready else { continue };
+            let Some(begin_us) = reported.asked_us.checked_sub(bound_us) else { continue };
             if stalls.touch(begin_us, sample.at_us) {
                 continue;
             }
@@ -62,11 +62,11 @@ impl Invariant for Readiness {
                 continue;
             }
             finding.examined += 1;
-            if said.ready {
+            if reported.ready {
                 finding.violate(format!(
                     "node {} was ready at {} ms, although it could only reach {left:?} for {} ms",
                     sample.node,
-                    said.asked_us / 1_000,
+                    reported.asked_us / 1_000,
                     run.bounds.readiness_ms
                 ));
             }
@@ -92,7 +92,7 @@ fn in_touch_with(node: u64, nodes: u64, away: &BTreeSet<u64>, apart: &BTreeSet<(
 #[cfg(test)]
 mod tests {
     use super::super::super::evidence::tests::*;
-    use super::super::super::evidence::{ReadySaid, Sample};
+    use super::super::super::evidence::{ReadinessSample, Sample};
     use super::*;
 
     fn parted(severed: &[(u64, u64)], begin_ms: u64) -> Window {
@@ -142,9 +142,17 @@ mod tests {
         ] {
             let mut run = evidence();
             run.windows = windows;
-            let said = ReadySaid { asked_us: at_ms * 1_000 - 5_000, ready };
+            let reported = ReadinessSample { asked_us: at_ms * 1_000 - 5_000, ready };
             let (at_us, node, leader, term) = (at_ms * 1_000, 1, None, 1);
-            run.samples.push(Sample { at_us, node, leader, term, start: 1, digest: None, ready: Some(said) });
+            run.samples.push(Sample {
+                at_us,
+                node,
+                leader,
+                term,
+                start: 1,
+                digest: None,
+                ready: Some(reported),
+            });
             assert_eq!(Readiness.check(&run).holds(), good, "{name}");
             run.stalls = vec![(0, 1_000_000)];
             assert_eq!(Readiness.check(&run).holds(), good, "{name}, long after the machine stood still");

@@ -13,7 +13,7 @@ use super::{Finding, Invariant};
 /// Functions that work correctly.
 const SOUND: [&str; 5] = [ACKNOWLEDGED, REPLICATED, INTERVAL, COLD, IDEMPOTENT];
 /// After a fault, the cluster needs this time for elections and launches.
-const AFTERMATH_US: u64 = 5_000_000;
+const GRACE_US: u64 = 5_000_000;
 /// The longest back-off after failed launches, and the error that callers get meanwhile.
 const LAUNCH_PAUSE_US: u64 = 60_000_000;
 const FAILS_TO_START: &str = "Function fails to start";
@@ -32,10 +32,8 @@ impl Invariant for Service {
     fn check(&self, run: &Evidence) -> Finding {
         let mut finding = Finding::needing(if run.plan.faults.is_empty() { 50 } else { 0 });
         let stops_launches = |window: &Window| matches!(window.layer, Layer::Disk | Layer::Engine);
-        let (troubles, long_ago) = (
-            troubles(run, |_| true, AFTERMATH_US),
-            troubles(run, stops_launches, AFTERMATH_US + LAUNCH_PAUSE_US),
-        );
+        let (troubles, long_ago) =
+            (troubles(run, |_| true, GRACE_US), troubles(run, stops_launches, GRACE_US + LAUNCH_PAUSE_US));
         for entry in &run.entries {
             let Op::Invoke { function, caller, mode: Mode::Answer, .. } = &entry.op else { continue };
             let Some((end_us, outcome)) = &entry.end else { continue };
@@ -58,12 +56,12 @@ impl Invariant for Service {
     }
 }
 
-/// The times of faults, each with `aftermath_us` added.
-fn troubles(run: &Evidence, counts: impl Fn(&Window) -> bool, aftermath_us: u64) -> Spans {
+/// The times of faults, each with `grace_us` added.
+fn troubles(run: &Evidence, counts: impl Fn(&Window) -> bool, grace_us: u64) -> Spans {
     let windows = run.windows.iter().filter(|window| counts(window));
     let windows = windows.map(|window| (window.begin_us, window.end_us));
     let all = windows.chain(run.stalls.iter().copied());
-    Spans::new(all.map(|(begin, end)| (begin, end.saturating_add(aftermath_us))))
+    Spans::new(all.map(|(begin, end)| (begin, end.saturating_add(grace_us))))
 }
 
 #[cfg(test)]

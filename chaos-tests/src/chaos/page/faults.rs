@@ -151,7 +151,7 @@ pub(super) fn table(to: &mut String, run: &Evidence, _: &Report) -> Result {
             Escaped(fault),
             layer_class(fault),
             of.planned,
-            of.struck,
+            of.injections,
             of.nodes,
             of.affected,
             span(of.ms * 1_000)

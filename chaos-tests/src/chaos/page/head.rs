@@ -52,8 +52,8 @@ pub(super) fn section(to: &mut String, run: &Evidence, report: &Report) -> Resul
 }
 
 fn tiles(to: &mut String, run: &Evidence, report: &Report) -> Result {
-    let held = report.findings.iter().filter(|judged| judged.finding.holds()).count();
-    let facts: u64 = report.findings.iter().map(|judged| judged.finding.examined).sum();
+    let held = report.findings.iter().filter(|checked| checked.finding.holds()).count();
+    let facts: u64 = report.findings.iter().map(|checked| checked.finding.examined).sum();
     let done = |verdicts: &std::collections::BTreeMap<Verdict, u64>| verdicts.get(&Verdict::Done).copied();
     let acknowledged: u64 = figures::operations(run).values().filter_map(done).sum();
     let faults = figures::faults(run);

@@ -100,7 +100,7 @@ fn faults(to: &mut String, total: &Total) -> Result {
             Escaped(fault),
             layer_class(fault),
             count(*runs),
-            count(of.struck),
+            count(of.injections),
             count(of.nodes),
             count(of.affected),
             span(of.ms * 1_000)

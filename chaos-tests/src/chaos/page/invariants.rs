@@ -16,8 +16,8 @@ pub(super) fn section(to: &mut String, _: &Evidence, report: &Report) -> Result 
         "<h2>Invariants</h2><p class=lead>Their checks share no code with the node.</p>\
          <div class=card><table><tr><th><th>invariant<th>what it says<th class=num>facts"
     )?;
-    for judged in &report.findings {
-        let finding = &judged.finding;
+    for checked in &report.findings {
+        let finding = &checked.finding;
         let (class, mark) = match (finding.holds(), finding.saw_enough()) {
             (false, _) => ("bad", "✗ violated"),
             (true, false) => ("doubt", "? too few facts"),
@@ -27,8 +27,8 @@ pub(super) fn section(to: &mut String, _: &Evidence, report: &Report) -> Result 
         write!(
             to,
             "<tr><td class='mark {class}'>{mark}<td><b>{}</b><td>{}",
-            judged.name,
-            Escaped(judged.statement)
+            checked.name,
+            Escaped(checked.statement)
         )?;
         details(to, finding)?;
         writeln!(to, "<td class=num>{}", count(finding.examined))?;

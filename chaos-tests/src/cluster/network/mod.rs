@@ -4,7 +4,7 @@
 //! [`namespace`] makes the namespaces and [`tun`] their devices; [`switch`] forwards packets, and [`rules`] decides which
 //! are lost or late. Connections are not closed: TCP notices a fault as it notices a broken cable, by missing answers.
 //!
-//! It needs root and `/dev/net/tun`, which [`unfit`] checks. The kernel removes the network when this process and those
+//! It needs root and `/dev/net/tun`, which [`unsupported`] checks. The kernel removes the network when this process and those
 //! in the namespaces have ended.
 
 mod namespace;
@@ -21,7 +21,7 @@ use anyhow::{Context, Result};
 
 use namespace::Namespace;
 use rules::Rules;
-pub use rules::{Link, Trouble};
+pub use rules::{Impairment, Link};
 use switch::Switch;
 
 /// This process and all others in its namespace, as one end of a [`Link`].
@@ -30,11 +30,11 @@ pub const CLIENTS: u64 = 0;
 const CLIENTS_BYTE: u8 = 254;
 
 /// The reason if this machine cannot have such a network.
-pub fn unfit() -> Option<String> {
+pub fn unsupported() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("network namespaces need root".into());
     }
-    tun::unfit().or_else(namespace::unfit)
+    tun::unsupported().or_else(namespace::unsupported)
 }
 
 /// How many nodes can be added to those that a network is made for.
@@ -55,7 +55,7 @@ impl Network {
     /// Makes a network in a range of addresses that is free on this machine.
     ///
     /// # Errors
-    /// Where [`unfit`] has a reason, or no range is left.
+    /// Where [`unsupported`] has a reason, or no range is left.
     pub fn start(nodes: u64) -> Result<Self> {
         let (clients, network) = namespace::claim(CLIENTS_BYTE)?;
         let mut stations = BTreeMap::from([(CLIENTS_BYTE, (CLIENTS, clients))]);
@@ -109,20 +109,25 @@ impl Network {
 
     /// Applies a fault to the packets on some links until the returned value is dropped. Its random decisions follow from
     /// `seed` and the packets. Faults on the same link add up.
-    pub fn impose(&self, trouble: Trouble, links: impl IntoIterator<Item = Link>, seed: u64) -> Imposed {
-        let id = locked(&self.rules).impose(trouble, links, seed, Instant::now());
+    pub fn impose(
+        &self,
+        impairment: Impairment,
+        links: impl IntoIterator<Item = Link>,
+        seed: u64,
+    ) -> Imposed {
+        let id = locked(&self.rules).impose(impairment, links, seed, Instant::now());
         Imposed { id, rules: Arc::clone(&self.rules) }
     }
 
     /// No packet passes between two stations, either way.
     pub fn cut(&self, a: u64, b: u64) -> Imposed {
-        self.impose(Trouble::Cut, Link::between(a, b), 0)
+        self.impose(Impairment::Cut, Link::between(a, b), 0)
     }
 
     /// No packet passes between a node and the others; clients still reach it.
     pub fn isolate(&self, n: u64) -> Imposed {
         let others = self.namespaces.keys().filter(|other| **other != n);
-        self.impose(Trouble::Cut, others.flat_map(|other| Link::between(n, *other)), 0)
+        self.impose(Impairment::Cut, others.flat_map(|other| Link::between(n, *other)), 0)
     }
 
     /// How many packets have been let through on a link since the start.

@@ -21,7 +21,7 @@ const DEVICE_QUEUE: u32 = 5_000;
 const NETWORKS_MAX: u8 = 255;
 
 /// The reason if no namespace can be made here: root in a container may lack the right.
-pub(super) fn unfit() -> Option<String> {
+pub(super) fn unsupported() -> Option<String> {
     for program in ["ip", "nsenter"] {
         let ran = Command::new(program).arg("-V").stdin(Stdio::null()).output();
         if let Err(error) = ran {
@@ -100,7 +100,7 @@ fn configure(device: &str, address: Ipv4Addr) -> Result<()> {
 fn ip(words: &[&str]) -> Result<()> {
     let ran =
         Command::new("ip").args(words).stdin(Stdio::null()).output().context("cannot run ip (iproute2)")?;
-    let said = String::from_utf8_lossy(&ran.stderr);
-    ensure!(ran.status.success(), "ip {} ended with {}: {}", words.join(" "), ran.status, said.trim());
+    let reported = String::from_utf8_lossy(&ran.stderr);
+    ensure!(ran.status.success(), "ip {} ended with {}: {}", words.join(" "), ran.status, reported.trim());
     Ok(())
 }

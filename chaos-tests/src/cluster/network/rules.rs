@@ -21,7 +21,7 @@ impl Link {
 
 /// A fault of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum Impairment {
     /// All packets are lost.
     Cut,
     /// All are lost for one span, then none for one, and so on.
@@ -45,7 +45,7 @@ pub(super) enum Delivery {
 /// A fault on some links.
 #[derive(Debug)]
 struct Imposed {
-    trouble: Trouble,
+    impairment: Impairment,
     since: Instant,
     rng: Rng,
     links: BTreeMap<Link, State>,
@@ -71,7 +71,7 @@ impl Rules {
     /// Adds a fault. Its random decisions follow from `seed` and the packets.
     pub(super) fn impose(
         &mut self,
-        trouble: Trouble,
+        impairment: Impairment,
         links: impl IntoIterator<Item = Link>,
         seed: u64,
         now: Instant,
@@ -80,7 +80,7 @@ impl Rules {
         self.next += 1;
         let links = links.into_iter().map(|link| (link, State::default())).collect();
         let rng = Rng::new(seed, 0);
-        self.imposed.insert(id, Imposed { trouble, since: now, rng, links });
+        self.imposed.insert(id, Imposed { impairment, since: now, rng, links });
         id
     }
 
@@ -122,18 +122,18 @@ impl Imposed {
     /// `sent` is when the packet would be forwarded without this fault.
     fn delivery(&mut self, link: Link, bytes: usize, sent: Instant, now: Instant) -> Delivery {
         let Some(state) = self.links.get_mut(&link) else { return Delivery::Delivered };
-        let delivery = match self.trouble {
-            Trouble::Cut => Delivery::Lost,
-            Trouble::Flap(span) if is_down(now.duration_since(self.since), span) => Delivery::Lost,
-            Trouble::Lose { percent } if self.rng.chance(percent) => Delivery::Lost,
-            Trouble::Flap(_) | Trouble::Lose { .. } => Delivery::Delivered,
-            Trouble::Delay { least, most } => {
+        let delivery = match self.impairment {
+            Impairment::Cut => Delivery::Lost,
+            Impairment::Flap(span) if is_down(now.duration_since(self.since), span) => Delivery::Lost,
+            Impairment::Lose { percent } if self.rng.chance(percent) => Delivery::Lost,
+            Impairment::Flap(_) | Impairment::Lose { .. } => Delivery::Delivered,
+            Impairment::Delay { least, most } => {
                 let late = Duration::from_micros(self.rng.between(micros(least), micros(most)));
                 let due = state.last_due.map_or(sent + late, |last| last.max(sent + late));
                 state.last_due = Some(due);
                 Delivery::Late(due)
             }
-            Trouble::Narrow { bytes_per_ms } => {
+            Impairment::Narrow { bytes_per_ms } => {
                 let begins = state.last_due.map_or(sent, |last| last.max(sent));
                 let due = begins + Duration::from_micros(bytes as u64 * 1_000 / bytes_per_ms);
                 state.last_due = Some(due);
@@ -166,8 +166,8 @@ mod tests {
     #[test]
     fn a_cut_touches_its_links_alone_until_it_is_lifted() {
         let (mut rules, now) = (Rules::default(), Instant::now());
-        let both = rules.impose(Trouble::Cut, Link::between(1, 2), 0, now);
-        let one = rules.impose(Trouble::Cut, [AB], 0, now);
+        let both = rules.impose(Impairment::Cut, Link::between(1, 2), 0, now);
+        let one = rules.impose(Impairment::Cut, [AB], 0, now);
         assert_eq!(
             [rules.delivery(AB, 100, now), rules.delivery(BA, 100, now)],
             [Delivery::Lost, Delivery::Lost]
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn a_flapping_link_is_down_first_and_then_up() {
         let (mut rules, now) = (Rules::default(), Instant::now());
-        rules.impose(Trouble::Flap(100 * MS), [AB], 0, now);
+        rules.impose(Impairment::Flap(100 * MS), [AB], 0, now);
         let lost =
             [0, 99, 100, 199, 200, 300].map(|ms| rules.delivery(AB, 100, now + ms * MS) == Delivery::Lost);
         assert_eq!(lost, [true, true, false, false, true, false]);
@@ -198,7 +198,7 @@ mod tests {
     fn losses_are_as_frequent_as_told_and_follow_from_the_seed() {
         let draw = |seed| {
             let (mut rules, now) = (Rules::default(), Instant::now());
-            rules.impose(Trouble::Lose { percent: 30 }, [AB], seed, now);
+            rules.impose(Impairment::Lose { percent: 30 }, [AB], seed, now);
             (0..10_000).map(|_| rules.delivery(AB, 100, now) == Delivery::Lost).collect::<Vec<_>>()
         };
         let lost = draw(1).into_iter().filter(|lost| *lost).count();
@@ -210,14 +210,14 @@ mod tests {
     #[test]
     fn delays_stay_in_range_and_order_and_add_up() {
         let (mut rules, now) = (Rules::default(), Instant::now());
-        rules.impose(Trouble::Delay { least: 20 * MS, most: 50 * MS }, [AB], 7, now);
+        rules.impose(Impairment::Delay { least: 20 * MS, most: 50 * MS }, [AB], 7, now);
         let mut last = now;
         for sent in (0..100).map(|ms| now + ms * MS) {
             let Delivery::Late(due) = rules.delivery(AB, 100, sent) else { panic!("not late") };
             assert!(due >= sent + 20 * MS && due >= last && due <= sent + 50 * MS, "{:?}", due - sent);
             last = due;
         }
-        rules.impose(Trouble::Delay { least: 100 * MS, most: 101 * MS }, [AB], 7, now);
+        rules.impose(Impairment::Delay { least: 100 * MS, most: 101 * MS }, [AB], 7, now);
         let sent = now + 1_000 * MS;
         let Delivery::Late(due) = rules.delivery(AB, 100, sent) else { panic!("not late") };
         assert!(due >= sent + 120 * MS, "{:?}", due - sent);
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_narrow_link_takes_one_packet_after_the_other() {
         let (mut rules, now) = (Rules::default(), Instant::now());
-        rules.impose(Trouble::Narrow { bytes_per_ms: 10 }, [AB], 0, now);
+        rules.impose(Impairment::Narrow { bytes_per_ms: 10 }, [AB], 0, now);
         let due = [(100, 0), (50, 1), (100, 40)].map(|(bytes, ms)| rules.delivery(AB, bytes, now + ms * MS));
         assert_eq!(due, [10, 15, 50].map(|ms| Delivery::Late(now + ms * MS)));
     }

@@ -19,7 +19,7 @@ pub(super) fn open(name: &str) -> io::Result<File> {
 }
 
 /// The reason if no such device can be made here.
-pub(super) fn unfit() -> Option<String> {
+pub(super) fn unsupported() -> Option<String> {
     File::options()
         .read(true)
         .write(true)

@@ -139,8 +139,8 @@ async fn the_leader_collects_the_supported_versions_and_distributes_them() {
     let distributed = async {
         loop {
             let leader = cluster.leader().await;
-            let said = cluster.node(leader).ask_members().await;
-            if said == all && cluster.nodes().all(|node| node.members_support() == all) {
+            let supports = cluster.node(leader).ask_members().await;
+            if supports == all && cluster.nodes().all(|node| node.members_support() == all) {
                 return leader;
             }
         }
@@ -152,8 +152,8 @@ async fn the_leader_collects_the_supported_versions_and_distributes_them() {
     let stopped = if leader == 3 { 2 } else { 3 };
     cluster.take_down(stopped).await;
     let leader = cluster.leader().await;
-    let said = cluster.node(leader).ask_members().await;
-    assert_eq!(said[&NodeId(stopped)], None, "an earlier answer of a stopped node does not count");
+    let supports = cluster.node(leader).ask_members().await;
+    assert_eq!(supports[&NodeId(stopped)], None, "an earlier answer of a stopped node does not count");
     cluster.stop().await;
 }
 

@@ -81,7 +81,7 @@ impl ScheduleState {
         self.rule != UNPLANNED
     }
 
-    /// Makes the leader compute the next due time anew, so that times until now are not caught up.
+    /// Makes the leader compute the next due time again, so that times until now are not caught up.
     fn unplan(&mut self) {
         (self.rule, self.due) = (UNPLANNED, None);
     }
@@ -127,7 +127,7 @@ pub enum ScheduleCommand {
     Pause {
         key: ScheduleKey,
     },
-    /// The next due time is computed anew, so times during the pause are not caught up.
+    /// The next due time is computed again, so times during the pause are not caught up.
     Resume {
         key: ScheduleKey,
     },

@@ -36,10 +36,10 @@ fn end(calls: &mut Calls, id: u128, attempt: u32, next: Next) -> bool {
 #[test]
 fn a_waiting_call_takes_little_memory() {
     assert!(size_of::<Call>() <= 272, "{}", size_of::<Call>());
-    let (mut calls, mut dice) = (Calls::default(), dice(1));
+    let (mut calls, mut rng) = (Calls::default(), rng(1));
     for number in 0..10_000 {
         let now = Timestamp(1_766_000_000_000 + number / 5);
-        let id = CallId::new(now, u128::from(dice()) << 64 | u128::from(dice()));
+        let id = CallId::new(now, u128::from(rng()) << 64 | u128::from(rng()));
         let digest = PackageDigest(std::array::from_fn(|at| (number / 200 * 31) as u8 ^ at as u8));
         let request = Content::File { digest, offset: number % 200 * 1_300, bytes: 1_300 };
         calls.accept(&NewCall { request, ..new(id.0, "f") }, 1, false, now).unwrap();
@@ -50,7 +50,7 @@ fn a_waiting_call_takes_little_memory() {
 }
 
 /// A generator of numbers that look random.
-fn dice(seed: u64) -> impl FnMut() -> u64 {
+fn rng(seed: u64) -> impl FnMut() -> u64 {
     let mut state = seed;
     move || {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -64,16 +64,16 @@ fn dice(seed: u64) -> impl FnMut() -> u64 {
 #[test]
 fn long_queues_behave_like_short_ones() {
     for seed in 0..4 {
-        let (mut calls, mut dice, mut known) = (Calls::default(), dice(seed), Vec::new());
+        let (mut calls, mut rng, mut known) = (Calls::default(), rng(seed), Vec::new());
         for step in 0..12_000u64 {
             let now = Timestamp(1_000 + step);
             let any =
                 |known: &Vec<CallId>, number: u64| known.get(number as usize % known.len().max(1)).copied();
-            match dice() % 100 {
+            match rng() % 100 {
                 0..60 => {
-                    let account = ["alice", "bob"][usize::from(dice().is_multiple_of(9))].parse().unwrap();
-                    let order = dice().is_multiple_of(50).then_some(KeyDigest(7));
-                    let id = CallId::new(now, u128::from(dice()) << 64);
+                    let account = ["alice", "bob"][usize::from(rng().is_multiple_of(9))].parse().unwrap();
+                    let order = rng().is_multiple_of(50).then_some(KeyDigest(7));
+                    let id = CallId::new(now, u128::from(rng()) << 64);
                     let new = NewCall { account, order, ..new(id.0, "f") };
                     known.push(calls.accept(&new, 1, true, now).unwrap());
                 }
@@ -85,17 +85,17 @@ fn long_queues_behave_like_short_ones() {
                     calls.assign(ONE, &found, |_| most as u32, now);
                     for id in found {
                         let attempt = calls.get(id).unwrap().attempts;
-                        let next = match dice() % 4 {
+                        let next = match rng() % 4 {
                             0 => Next::Dead,
-                            1 => Next::Retry { due: Timestamp(now.0 + dice() % 5_000) },
+                            1 => Next::Retry { due: Timestamp(now.0 + rng() % 5_000) },
                             _ => Next::Succeeded,
                         };
                         calls.end(id, attempt, &outcome(200), next, &[], now).unwrap();
                     }
                 }
-                95..97 => drop(any(&known, dice()).map(|id| calls.cancel(id, now))),
-                97..99 => drop(any(&known, dice()).map(|id| calls.redrive(id, now))),
-                _ => calls.forget(Timestamp(now.0 + KEEP_ENDED.0 - dice() % 3_000)),
+                95..97 => drop(any(&known, rng()).map(|id| calls.cancel(id, now))),
+                97..99 => drop(any(&known, rng()).map(|id| calls.redrive(id, now))),
+                _ => calls.forget(Timestamp(now.0 + KEEP_ENDED.0 - rng() % 3_000)),
             }
         }
         // Two accounts, each with a queue and with ended calls.
@@ -126,7 +126,7 @@ fn unpacked(calls: &Calls) -> Calls {
     plain
 }
 
-/// Everything derived must be as if it were computed anew.
+/// Everything derived must be as if it were computed again.
 fn check_indexes(calls: &Calls) {
     let mut calls = calls.clone();
     while let Some(block) = calls.all.any_block() {

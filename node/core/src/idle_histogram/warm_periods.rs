@@ -143,7 +143,7 @@ impl Rules {
 
     /// The costs of both rules after this idle time, which is not in the histogram yet.
     pub fn costs_after(&self, costs: Costs, idle: Bucket) -> Costs {
-        let with = |cost: u64, rule: &WarmPeriods| cost - cost / FADING + rule.cost(idle.start());
+        let with = |cost: u64, rule: &WarmPeriods| cost - cost / DECAY + rule.cost(idle.start());
         Costs { plain: with(costs.plain, &self.plain), pattern: with(costs.pattern, &self.pattern) }
     }
 
@@ -170,7 +170,7 @@ impl IdleHistory {
 }
 
 /// Each new idle time reduces the weight of the previous costs by a twentieth.
-const FADING: u64 = 20;
+const DECAY: u64 = 20;
 
 /// A range of idle times.
 #[derive(Clone, Copy, Debug)]

@@ -115,12 +115,12 @@ fn a_function_gets_only_what_its_owner_has() {
         world.put("secret-tool", "root", spec(&[], &[])).unwrap();
         world.put("open", "root", Spec { public: true, ..spec(&[], &[]) }).unwrap();
         let put = world.put(function, by, spec(secrets, calls));
-        let said = put.as_ref().err().map(ToString::to_string);
-        let fits = match (&said, refusal) {
-            (Some(said), Some(wanted)) => said.starts_with(wanted),
-            (said, wanted) => said.is_none() && wanted.is_none(),
+        let reported = put.as_ref().err().map(ToString::to_string);
+        let fits = match (&reported, refusal) {
+            (Some(reported), Some(wanted)) => reported.starts_with(wanted),
+            (reported, wanted) => reported.is_none() && wanted.is_none(),
         };
-        assert!(fits, "{function} by {by} with {secrets:?} and {calls:?}: {said:?}");
+        assert!(fits, "{function} by {by} with {secrets:?} and {calls:?}: {reported:?}");
     }
 }
 

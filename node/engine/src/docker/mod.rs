@@ -270,7 +270,7 @@ impl Engine for DockerEngine {
         let addresses = pausing.filter_map(|pausing| Some((pausing.id, pausing.addr?))).collect();
         let listed: Vec<Listed> =
             found.iter().filter_map(|found| container::listed(found, self.cluster, &addresses)).collect();
-        self.tidy_pause_containers(ready, &addresses, &found);
+        self.clean_up_pause_containers(ready, &addresses, &found);
         self.exits.listed(&listed);
         self.pacing.attach(&listed);
         let running = stream::iter(listed).map(|listed| async move {
@@ -421,7 +421,7 @@ impl DockerEngine {
 
     /// Starts to remove pause containers that have ended or are left over from before a restart of the node. `ready`
     /// has those that were ready before the listing, `addresses` those that run.
-    fn tidy_pause_containers(
+    fn clean_up_pause_containers(
         &self,
         mut ready: BTreeSet<String>,
         addresses: &HashMap<&str, IpAddr>,

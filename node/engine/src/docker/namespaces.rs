@@ -34,7 +34,7 @@ pub const PREPARED_MAX: usize = 32;
 /// How long to wait after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// How long the preparation of a namespace waits for launches. So some are also prepared under constant load.
-const IDLE_PATIENCE: Duration = Duration::from_secs(10);
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A pause container that is unused for this long is left over from before a restart of the node. New ones are used or
 /// known sooner.
 const ORPHAN_AFTER: Duration = Duration::from_secs(30);
@@ -230,7 +230,7 @@ impl Pool {
             // Launches first: somebody waits for them.
             let mut launching = self.launching.subscribe();
             let idle = async { launching.wait_for(|launches| *launches == 0).await.is_ok() };
-            let _idle_or_not = timeout(IDLE_PATIENCE, idle).await;
+            let _idle_or_not = timeout(IDLE_WAIT_MAX, idle).await;
             if let Err(error) = self.make_another().await {
                 tracing::warn!("no network namespace could be prepared: {}", error.reason());
                 sleep(RETRY_PAUSE).await;

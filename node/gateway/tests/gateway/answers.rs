@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use crate::cluster::*;
-use crate::function::{Function, Seen, rude};
+use crate::function::{Function, Seen, raw_server};
 use crate::limits::raw;
 
 #[tokio::test]
@@ -246,7 +246,7 @@ async fn a_function_may_answer_before_the_end_of_the_request() {
 async fn the_version_and_redirects_of_a_function() {
     let cluster = Cluster::start(2).await;
     let reply = "HTTP/1.0 302 Found\r\nlocation: /login\r\n\r\nwait";
-    let (addr, _, _server) = rude(reply).await;
+    let (addr, _, _server) = raw_server(reply).await;
     cluster.deploy("old", |_| ());
     cluster.run(0, "old", addr);
     for entry in [0, 1] {

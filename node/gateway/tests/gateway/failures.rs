@@ -14,7 +14,7 @@ use muster_net::{Body, Limits, ListenerTls, LogLimiter, serve};
 use tokio::net::TcpListener;
 
 use crate::cluster::*;
-use crate::function::{Function, closed_port, rude};
+use crate::function::{Function, closed_port, raw_server};
 
 #[tokio::test]
 async fn functions_that_close_the_connection_or_send_invalid_responses() {
@@ -24,7 +24,7 @@ async fn functions_that_close_the_connection_or_send_invalid_responses() {
         ("babbles", "what?\r\n\r\n"),
         ("switches", "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n"),
     ] {
-        let (addr, requests, _server) = rude(reply).await;
+        let (addr, requests, _server) = raw_server(reply).await;
         cluster.deploy(name, |_| ());
         let instance = cluster.run(0, name, addr);
         for entry in [0, 1] {
@@ -73,7 +73,7 @@ async fn unusual_responses_are_the_same_through_every_node_and_do_not_affect_oth
         ),
         ("no-length", "HTTP/1.1 200 OK\r\ncontent-length: x\r\n\r\nok".to_owned(), 502),
     ] {
-        let (addr, _, _server) = rude(&reply).await;
+        let (addr, _, _server) = raw_server(&reply).await;
         cluster.deploy(name, |_| ());
         cluster.run(0, name, addr);
         for method in [Method::GET, Method::HEAD] {
@@ -126,7 +126,7 @@ async fn the_head_of_an_incomplete_response_is_sent() {
         ("a-part", "HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\npart"),
         ("a-chunk", "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\npart\r\n"),
     ] {
-        let (addr, _, _server) = rude(reply).await;
+        let (addr, _, _server) = raw_server(reply).await;
         cluster.deploy(name, |_| ());
         cluster.run(0, name, addr);
         // The end may arrive with the head or after it, so this is tried several times.
@@ -150,7 +150,7 @@ async fn requests_to_idempotent_functions_are_tried_again() {
     let cluster = Cluster::start(2).await;
     for entry in [0, 1] {
         let name = format!("f{entry}");
-        let (addr, requests, _server) = rude("").await;
+        let (addr, requests, _server) = raw_server("").await;
         let sound = Function::start().await;
         cluster.deploy(&name, |spec| spec.idempotent = true);
         cluster.run(0, &name, addr);

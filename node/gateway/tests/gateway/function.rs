@@ -170,7 +170,7 @@ fn text(text: impl Into<Bytes>) -> Response<Body> {
 
 /// A server that reads the head of a request, sends `reply` and closes the connection. It runs until the returned set is
 /// dropped.
-pub(crate) async fn rude(reply: &str) -> (SocketAddr, Arc<AtomicUsize>, JoinSet<()>) {
+pub(crate) async fn raw_server(reply: &str) -> (SocketAddr, Arc<AtomicUsize>, JoinSet<()>) {
     let reply = reply.to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();

@@ -28,14 +28,14 @@ impl Careless {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (seen, connections) = (Arc::new(Mutex::default()), Arc::new(AtomicUsize::new(0)));
-        let (told, count) = (Arc::clone(&seen), Arc::clone(&connections));
+        let (described, count) = (Arc::clone(&seen), Arc::clone(&connections));
         let mut server = JoinSet::new();
         server.spawn(async move {
             let mut open = JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 count.fetch_add(1, SeqCst);
-                open.spawn(converse(stream, Arc::clone(&told), keep_alive.clone()));
+                open.spawn(exchange_raw(stream, Arc::clone(&described), keep_alive.clone()));
                 while one_by_one && open.join_next().await.is_some() {}
             }
         });
@@ -43,7 +43,7 @@ impl Careless {
     }
 }
 
-async fn converse(stream: TcpStream, seen: Arc<Mutex<Vec<String>>>, keep_alive: Option<String>) {
+async fn exchange_raw(stream: TcpStream, seen: Arc<Mutex<Vec<String>>>, keep_alive: Option<String>) {
     let mut stream = BufReader::new(stream);
     let mut left: Option<String> = None;
     loop {
@@ -62,21 +62,23 @@ async fn converse(stream: TcpStream, seen: Arc<Mutex<Vec<String>>>, keep_alive: 
             }
         }
         let asked = line.trim().trim_end_matches(" HTTP/1.1");
-        let told = format!("{asked} by {}", headers.get("muster-account").map_or("nobody", String::as_str));
-        seen.lock().unwrap().push(told.clone());
+        let described =
+            format!("{asked} by {}", headers.get("muster-account").map_or("nobody", String::as_str));
+        seen.lock().unwrap().push(described.clone());
         let id = headers.get("muster-invocation-id").cloned().unwrap_or_default();
-        let tidy =
-            keep_alive.as_ref().map(|said| format!("muster-keep-alive: {}\r\n", said.replace("ID", &id)));
+        let tidy = keep_alive
+            .as_ref()
+            .map(|reported| format!("muster-keep-alive: {}\r\n", reported.replace("ID", &id)));
         let answer = format!(
-            "HTTP/1.1 200 OK\r\n{}content-length: {}\r\n\r\n{told}",
+            "HTTP/1.1 200 OK\r\n{}content-length: {}\r\n\r\n{described}",
             tidy.unwrap_or_default(),
-            told.len()
+            described.len()
         );
         let late = left.take().unwrap_or_default();
         if stream.write_all((late + &answer).as_bytes()).await.is_err() {
             return;
         }
-        if headers.get("connection").is_some_and(|said| said == "close") {
+        if headers.get("connection").is_some_and(|reported| reported == "close") {
             // RFC 9112, section 9.6: if it closed at once, the response could be lost.
             let _closed = stream.shutdown().await;
             let _read = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
@@ -129,7 +131,10 @@ async fn an_unread_body_is_not_taken_for_a_request() {
     }
     let seen = alpha.seen.lock().unwrap().clone();
     assert_eq!(seen.len(), 36, "{seen:?}");
-    assert!(seen.iter().all(|told| !told.contains("forged") && !told.contains("root")), "{seen:?}");
+    assert!(
+        seen.iter().all(|described| !described.contains("forged") && !described.contains("root")),
+        "{seen:?}"
+    );
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use muster_core::functions::{self, Alias, Program};
 use muster_core::ids::{AliasName, ChangeId};
 
 use crate::cluster::*;
-use crate::function::{Function, Seen, rude};
+use crate::function::{Function, Seen, raw_server};
 
 fn set_alias(cluster: &Cluster, weights: &[(u64, u32)], sticky: bool) {
     let setting = Alias {
@@ -144,7 +144,7 @@ async fn calls_and_failures_are_reported_by_version() {
     let mut servers = Vec::new();
     for (version, (reply, _)) in (1..).zip(replies) {
         cluster.deploy("alpha", |spec| spec.source = Program::Command(vec![version.to_string()]).into());
-        let (addr, _, server) = rude(reply).await;
+        let (addr, _, server) = raw_server(reply).await;
         servers.push(server);
         cluster.run_version(0, "alpha", version, addr);
     }

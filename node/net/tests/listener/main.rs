@@ -211,13 +211,13 @@ async fn idle_connections_end_with_a_503_at_shutdown() {
     half.write_all(b"POST / HTT").await.unwrap();
     stop.cancel();
     used.write_all(get.as_bytes()).await.unwrap();
-    let mut said = Vec::new();
+    let mut reported = Vec::new();
     for stream in [&mut idle, &mut half, &mut used] {
         let mut text = String::new();
         within(stream.read_to_string(&mut text)).await.unwrap();
-        said.push(text);
+        reported.push(text);
     }
-    for text in &said[..2] {
+    for text in &reported[..2] {
         let text = text.trim_start_matches("ok");
         assert!(text.starts_with("HTTP/1.1 503 ") && text.contains("connection: close"), "{text}");
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
@@ -226,7 +226,7 @@ async fn idle_connections_end_with_a_503_at_shutdown() {
         assert_eq!(problem.invocation_state, Some(InvocationState::NotStarted));
     }
     // A response with `Connection: close` needs no 503 after it.
-    let text = said[2].trim_start_matches("ok");
+    let text = reported[2].trim_start_matches("ok");
     assert!(text.starts_with("HTTP/1.1 200 ") && text.ends_with("\r\n\r\nok"), "{text}");
     drop((idle, half, used));
     within(server).await.unwrap();

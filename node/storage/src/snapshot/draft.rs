@@ -266,7 +266,7 @@ impl Draft {
     fn notify_follower(&self, readable: u32) {
         if let Some(follower) = &self.follower {
             // The stream may have been dropped.
-            let _unheard = follower.send(readable);
+            let _ignored = follower.send(readable);
         }
     }
 

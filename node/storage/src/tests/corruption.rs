@@ -165,12 +165,12 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// `SplitMix64`, to select places.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn new(purpose: u64) -> Dice {
+impl Rng {
+    fn new(purpose: u64) -> Rng {
         let seed = std::env::var("MUSTER_SEED").map_or(1, |seed| seed.parse::<u64>().unwrap());
-        Dice(seed.wrapping_mul(1_000_003).wrapping_add(purpose))
+        Rng(seed.wrapping_mul(1_000_003).wrapping_add(purpose))
     }
 
     fn below(&mut self, end: u64) -> u64 {
@@ -201,7 +201,7 @@ fn db_bytes() -> u64 {
 
 #[test]
 fn a_flipped_bit_in_the_database_is_detected_or_harmless() {
-    let mut dice = Dice::new(1);
+    let mut rng = Rng::new(1);
     let (mut rejected, least) = (0, places(50));
     // How much of the file is in use depends on timing, through the grouping of its writes. If little is, more places
     // are tried until enough flipped bits were detected.
@@ -210,7 +210,7 @@ fn a_flipped_bit_in_the_database_is_detected_or_harmless() {
             break;
         }
         assert!(tried < 10 * least, "only {rejected} were detected: the places are badly selected");
-        let bit = dice.below(db_bytes() * 8);
+        let bit = rng.below(db_bytes() * 8);
         let outcome = try_damage(&format!("bit {bit}"), |dir| {
             change(&dir.join("db"), bit / 8, |bytes| bytes[0] ^= 1 << (bit % 8), 1);
         });
@@ -220,10 +220,10 @@ fn a_flipped_bit_in_the_database_is_detected_or_harmless() {
 
 #[test]
 fn overwritten_and_swapped_parts_of_the_database_are_detected_or_harmless() {
-    let mut dice = Dice::new(2);
+    let mut rng = Rng::new(2);
     for _ in 0..places(15) {
-        let (at, length) = (dice.below(db_bytes()), 1 + usize::try_from(dice.below(6_000)).unwrap());
-        let fill = u8::try_from(dice.below(3) * 0x55).unwrap();
+        let (at, length) = (rng.below(db_bytes()), 1 + usize::try_from(rng.below(6_000)).unwrap());
+        let fill = u8::try_from(rng.below(3) * 0x55).unwrap();
         try_damage(&format!("{length} bytes of {fill} at {at}"), |dir| {
             change(&dir.join("db"), at, |bytes| bytes.fill(fill), length);
         });
@@ -251,12 +251,12 @@ fn overwritten_and_swapped_parts_of_the_database_are_detected_or_harmless() {
 
 #[test]
 fn a_truncated_database_is_detected_or_harmless() {
-    let mut dice = Dice::new(3);
+    let mut rng = Rng::new(3);
     let end = db_bytes();
     let edges = (0..=end / SEGMENT)
         .flat_map(|n| [-1_i64, 0, 1, 20, 21].map(|d| (n * SEGMENT).saturating_add_signed(d)));
     let places: Vec<u64> =
-        edges.chain((0..places(12)).map(|_| dice.below(end))).filter(|at| *at < end).collect();
+        edges.chain((0..places(12)).map(|_| rng.below(end))).filter(|at| *at < end).collect();
     for at in places {
         try_damage(&format!("truncated to {at} bytes"), |dir| {
             OpenOptions::new().write(true).open(dir.join("db")).unwrap().set_len(at).unwrap();
@@ -279,12 +279,12 @@ fn others(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn damage_to_other_files_is_detected_or_harmless() {
-    let mut dice = Dice::new(4);
+    let mut rng = Rng::new(4);
     for path in others(original().0.path()) {
         let (name, length) = (path.file_name().unwrap().to_owned(), fs::metadata(&path).unwrap().len());
         let shown = name.to_string_lossy().into_owned();
         for _ in 0..places(5) {
-            let bit = dice.below(length * 8);
+            let bit = rng.below(length * 8);
             try_damage(&format!("bit {bit} of {shown}"), |dir| {
                 change(&dir.join(&name), bit / 8, |bytes| bytes[0] ^= 1 << (bit % 8), 1);
             });

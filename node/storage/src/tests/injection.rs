@@ -36,18 +36,19 @@ fn faults_in_system_calls_lose_nothing_acknowledged() {
         ("pwrite64:error=ENOSPC:when=9", "No space left on device"),
         ("pwrite64:error=EIO:when=70+", "Input/output error"),
     ];
-    let failures = failures.into_iter().map(|(injection, said)| (injection.to_owned(), SIGABRT, said));
+    let failures =
+        failures.into_iter().map(|(injection, reported)| (injection.to_owned(), SIGABRT, reported));
     let cases: Vec<_> = kills.chain(failures).collect();
     std::thread::scope(|scope| {
         for part in cases.chunks(cases.len().div_ceil(2)) {
             scope.spawn(move || {
-                part.iter().for_each(|(injection, signal, said)| try_one(injection, *signal, said))
+                part.iter().for_each(|(injection, signal, reported)| try_one(injection, *signal, reported))
             });
         }
     });
 }
 
-fn try_one(injection: &str, signal: i32, said: &str) {
+fn try_one(injection: &str, signal: i32, reported: &str) {
     let dir = TempDir::new().unwrap();
     let (store, trace) = (dir.path().join("store"), dir.path().join("trace"));
     let output = run(injection, &store, &trace);
@@ -56,10 +57,10 @@ fn try_one(injection: &str, signal: i32, said: &str) {
     let ended = output.status.signal().or_else(|| output.status.code().map(|code| code - 128));
     assert_eq!(ended, Some(signal), "{injection}: {:?} {errors}", output.status);
     if signal == SIGABRT {
-        assert!(errors.contains(said) && errors.contains("the store in"), "{injection}: {errors}");
+        assert!(errors.contains(reported) && errors.contains("the store in"), "{injection}: {errors}");
         assert_eq!(
             errors.contains("Make room on its disk"),
-            said.contains("No space"),
+            reported.contains("No space"),
             "{injection}: {errors}"
         );
         no_sync_follows_a_failure(&fs::read_to_string(&trace).unwrap(), injection);

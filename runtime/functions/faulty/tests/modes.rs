@@ -189,11 +189,12 @@ fn slow_stream_sends_each_chunk_immediately() {
 
 #[test]
 fn exits_by_mode() {
-    for (mode, status, said) in [("crash", 3, "crashes at start"), ("unheard-of", 1, "expected echo, crash")]
+    for (mode, status, reported) in
+        [("crash", 3, "crashes at start"), ("unheard-of", 1, "expected echo, crash")]
     {
         let mut faulty = Faulty::start(mode);
         assert_eq!(faulty.wait().code(), Some(status), "{mode}");
-        assert!(faulty.line().contains(said), "{mode}");
+        assert!(faulty.line().contains(reported), "{mode}");
     }
     let mut faulty = Faulty::start("exit-mid-request");
     let mut stream = faulty.connect();

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 
 use super::{Fault, FaultInfo, Layer, Needs, Target};
 use crate::Cluster;
-use crate::cluster::Trouble;
+use crate::cluster::Impairment;
 use crate::wait::until;
 
 /// A node lists its containers every second, and immediately after its start. A paused node sends nothing until it
@@ -19,13 +19,17 @@ const EFFECT_WITHIN: Duration = Duration::from_secs(45);
 pub(super) struct OnDocker {
     info: FaultInfo,
     /// Chosen by the plan's random number.
-    trouble: fn(u64) -> Trouble,
+    impairment: fn(u64) -> Impairment,
 }
 
 impl OnDocker {
-    pub(super) const fn new(name: &'static str, span_ms: (u64, u64), trouble: fn(u64) -> Trouble) -> Self {
+    pub(super) const fn new(
+        name: &'static str,
+        span_ms: (u64, u64),
+        impairment: fn(u64) -> Impairment,
+    ) -> Self {
         let info = FaultInfo::new(name, Layer::Engine, span_ms).needing(Needs::DockerProxy);
-        OnDocker { info, trouble }
+        OnDocker { info, impairment }
     }
 }
 
@@ -37,7 +41,7 @@ impl Fault for OnDocker {
 
     async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>> {
         for node in &target.nodes {
-            cluster.docker_link(*node).set((self.trouble)(target.choice));
+            cluster.docker_link(*node).set((self.impairment)(target.choice));
         }
         let affected = |node: &u64| cluster.docker_link(*node).felt() > 0;
         let all = until("all nodes are affected", EFFECT_WITHIN, || async {
@@ -51,7 +55,7 @@ impl Fault for OnDocker {
 
     async fn heal(&self, cluster: &Cluster, target: &Target) -> Result<()> {
         for node in &target.nodes {
-            cluster.docker_link(*node).set(Trouble::None);
+            cluster.docker_link(*node).set(Impairment::None);
         }
         Ok(())
     }
