@@ -93,7 +93,7 @@ pub fn function() -> Command {
     spec.background.events = vec![EventFilter { source: Some(SOURCE.into()), ..EventFilter::default() }];
     spec.background.schedules = vec![Schedule {
         name: SCHEDULE.into(),
-        use_admin_key: Rule { cron: "*/2 * * * * *".into(), time_zone: "UTC".into() },
+        rule: Rule { cron: "*/2 * * * * *".into(), time_zone: "UTC".into() },
         body: String::new(),
         is_json: false,
         overlap: Overlap::Allow,

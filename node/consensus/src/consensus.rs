@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use muster_core::ids::NodeId;
 use muster_core::units::Timestamp;
 use muster_core::version::{Support, Unsupported};
@@ -84,65 +85,68 @@ pub struct MemberStatus {
 /// Start and stop.
 impl Consensus {
     /// Loads the last snapshot and the log, and joins the Raft group.
-    pub async fn start(
+    #[inline(never)]
+    pub fn start<'a>(
         identity: Identity,
-        config: &Config,
-        store: &Store,
+        config: &'a Config,
+        store: &'a Store,
         transport: Arc<dyn Transport>,
-    ) -> Result<Self, StartError> {
-        let Identity { node, incarnation, .. } = identity;
-        let raft_config = config.for_openraft().map_err(StartError::Config)?;
-        let versions = Versions::new(Support { range: config.versions, holds: config.hold_version });
-        let critical = CriticalTasks::default();
-        let log = store.log::<TypeConfig>().map_err(StartError::Log)?.running_ahead(&node);
-        let durable = log.durable();
-        let machine = Machine::open(node, incarnation, store.snapshots(), versions.clone())
-            .await
-            .map_err(StartError::Storage)?
-            .wait_for_disk(durable.clone())
-            .report_panics_to(critical.clone());
-        let (state, applied_index, pending) =
-            (machine.published(), machine.applied_index(), machine.pending());
-        let identities = Identities::new(identity, store.identity().cluster, Arc::clone(&state));
-        let peers = Peers::new(transport, identities.clone());
-        let network = NetworkFactory {
-            peers: peers.clone(),
-            durable: durable.clone(),
-            stalled_limit: Duration::from_millis(config.election_max_ms),
-            lost_entries: LostEntriesDetector::default(),
-        };
-        let raft = start_raft(node, raft_config, network, log, machine, &versions).await?;
-        let replica = Replica {
-            raft,
-            identities,
-            peers: peers.clone(),
-            clock: ClusterClock::new(Arc::clone(&state)),
-            state,
-            applied_index,
-            durable,
-            leases: LeaseTable::new(Duration::from_millis(config.permission_lease_ms)),
-            transfer: TransferState::default(),
-            versions: versions.clone(),
-            snapshot_receiver: SnapshotReceiver::new(store.snapshots()),
-            arrivals: store.snapshots().arrivals(),
-        };
-        let propose_timeout = Duration::from_millis(config.propose_timeout_ms);
-        let read_timeout = Duration::from_millis(config.read_timeout_ms);
-        let proposer = Proposer::spawn(replica.clone(), pending, propose_timeout, &critical);
-        let reads = Reads::spawn(replica.clone(), read_timeout, &critical);
-        let removed = removal_check::spawn(replica.clone(), reads.clone(), &critical);
-        let quorum_fresh = Duration::from_millis(config.quorum_fresh_ms);
-        Ok(Consensus {
-            replica,
-            peers,
-            versions,
-            proposer,
-            reads,
-            removed,
-            critical,
-            propose_timeout,
-            read_timeout,
-            quorum_fresh,
+    ) -> BoxFuture<'a, Result<Self, StartError>> {
+        Box::pin(async move {
+            let Identity { node, incarnation, .. } = identity;
+            let raft_config = config.for_openraft().map_err(StartError::Config)?;
+            let versions = Versions::new(Support { range: config.versions, holds: config.hold_version });
+            let critical = CriticalTasks::default();
+            let log = store.log::<TypeConfig>().map_err(StartError::Log)?.running_ahead(&node);
+            let durable = log.durable();
+            let machine = Machine::open(node, incarnation, store.snapshots(), versions.clone())
+                .await
+                .map_err(StartError::Storage)?
+                .wait_for_disk(durable.clone())
+                .report_panics_to(critical.clone());
+            let (state, applied_index, pending) =
+                (machine.published(), machine.applied_index(), machine.pending());
+            let identities = Identities::new(identity, store.identity().cluster, Arc::clone(&state));
+            let peers = Peers::new(transport, identities.clone());
+            let network = NetworkFactory {
+                peers: peers.clone(),
+                durable: durable.clone(),
+                stalled_limit: Duration::from_millis(config.election_max_ms),
+                lost_entries: LostEntriesDetector::default(),
+            };
+            let raft = start_raft(node, raft_config, network, log, machine, &versions).await?;
+            let replica = Replica {
+                raft,
+                identities,
+                peers: peers.clone(),
+                clock: ClusterClock::new(Arc::clone(&state)),
+                state,
+                applied_index,
+                durable,
+                leases: LeaseTable::new(Duration::from_millis(config.permission_lease_ms)),
+                transfer: TransferState::default(),
+                versions: versions.clone(),
+                snapshot_receiver: SnapshotReceiver::new(store.snapshots()),
+                arrivals: store.snapshots().arrivals(),
+            };
+            let propose_timeout = Duration::from_millis(config.propose_timeout_ms);
+            let read_timeout = Duration::from_millis(config.read_timeout_ms);
+            let proposer = Proposer::spawn(replica.clone(), pending, propose_timeout, &critical);
+            let reads = Reads::spawn(replica.clone(), read_timeout, &critical);
+            let removed = removal_check::spawn(replica.clone(), reads.clone(), &critical);
+            let quorum_fresh = Duration::from_millis(config.quorum_fresh_ms);
+            Ok(Consensus {
+                replica,
+                peers,
+                versions,
+                proposer,
+                reads,
+                removed,
+                critical,
+                propose_timeout,
+                read_timeout,
+                quorum_fresh,
+            })
         })
     }
 
@@ -436,8 +440,14 @@ impl Consensus {
 
     /// Handles a request of another node. The transport must have authenticated it as `caller`. `method` is the part of
     /// the path after [`RPC_PREFIX`](crate::RPC_PREFIX).
-    pub async fn handle_rpc(&self, caller: NodeId, method: &str, body: &[u8]) -> Result<Vec<u8>, RpcError> {
-        rpc::handle(&self.replica, caller, method, body).await
+    #[inline(never)]
+    pub fn handle_rpc<'a>(
+        &'a self,
+        caller: NodeId,
+        method: &'a str,
+        body: &'a [u8],
+    ) -> BoxFuture<'a, Result<Vec<u8>, RpcError>> {
+        Box::pin(async move { rpc::handle(&self.replica, caller, method, body).await })
     }
 }
 

@@ -36,6 +36,9 @@
 //!   replicate only its hash and size, and let nodes copy it from each other, as packages do.
 //! * **A request between nodes** about the log gets a method in `rpc::handle`. The module that sends it uses `Peers::call`.
 //!
+//! Large operations return boxed futures. An `async fn` would be compiled in each crate that calls it, with its own copy of
+//! openraft and of the decoders.
+//!
 //! **Invariant.** Nothing relies on this node's belief that it leads. Only committed entries have an effect, and a node that
 //! has been replaced as the leader cannot commit any.
 

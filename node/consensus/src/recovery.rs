@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use muster_core::ids::{ClusterId, Incarnation, NodeId};
 use muster_core::version::Unsupported;
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
@@ -98,29 +99,32 @@ impl SurvivingData {
     ///
     /// # Errors
     /// If the data cannot be read, or contains no cluster state.
-    pub async fn open(store: Store, node: NodeId) -> Result<Self, RecoveryError> {
-        let versions = Versions::of_release();
-        let mut machine =
-            Machine::open(node, Incarnation::default(), store.snapshots(), versions.clone()).await?;
-        let mut log = store.log::<TypeConfig>()?;
-        let (log_state, vote) = (log.get_log_state().await?, log.read_vote().await?);
-        let committed = log.read_committed().await?;
-        let (in_snapshot, _) = machine.applied_state().await?;
-        let next = in_snapshot.map_or(0, |id| id.index + 1);
-        let end = log_state.last_log_id.map_or(0, |id| id.index + 1);
-        if let Err(error) = replay(&mut log, &mut machine, next..end).await {
-            let unsupported = raised_beyond(log, versions.range(), next).await;
-            return Err(unsupported.map_or(error, RecoveryError::from));
-        }
-        let (last, membership) = machine.applied_state().await?;
-        versions.check(&machine.published().load().state)?;
-        let cluster = machine.published().load().state.cluster;
-        let (Some(last), Some(_)) = (last, cluster) else {
-            return Err(RecoveryError::Empty { dir: store.dir().to_owned() });
-        };
-        let committed = committed.max(in_snapshot).map_or(0, |id| id.index);
-        let log_is_behind = log_state.last_log_id < Some(last);
-        Ok(SurvivingData { store, log, machine, vote, log_is_behind, last, committed, membership })
+    #[inline(never)]
+    pub fn open(store: Store, node: NodeId) -> BoxFuture<'static, Result<Self, RecoveryError>> {
+        Box::pin(async move {
+            let versions = Versions::of_release();
+            let mut machine =
+                Machine::open(node, Incarnation::default(), store.snapshots(), versions.clone()).await?;
+            let mut log = store.log::<TypeConfig>()?;
+            let (log_state, vote) = (log.get_log_state().await?, log.read_vote().await?);
+            let committed = log.read_committed().await?;
+            let (in_snapshot, _) = machine.applied_state().await?;
+            let next = in_snapshot.map_or(0, |id| id.index + 1);
+            let end = log_state.last_log_id.map_or(0, |id| id.index + 1);
+            if let Err(error) = replay(&mut log, &mut machine, next..end).await {
+                let unsupported = raised_beyond(log, versions.range(), next).await;
+                return Err(unsupported.map_or(error, RecoveryError::from));
+            }
+            let (last, membership) = machine.applied_state().await?;
+            versions.check(&machine.published().load().state)?;
+            let cluster = machine.published().load().state.cluster;
+            let (Some(last), Some(_)) = (last, cluster) else {
+                return Err(RecoveryError::Empty { dir: store.dir().to_owned() });
+            };
+            let committed = committed.max(in_snapshot).map_or(0, |id| id.index);
+            let log_is_behind = log_state.last_log_id < Some(last);
+            Ok(SurvivingData { store, log, machine, vote, log_is_behind, last, committed, membership })
+        })
     }
 
     /// The cluster state after the last log entry.
@@ -149,37 +153,40 @@ impl SurvivingData {
     ///
     /// # Errors
     /// If the data cannot be written.
-    pub async fn found_cluster(mut self, founder: Founder) -> Result<(), RecoveryError> {
-        let Founder { node, member, cluster } = founder;
-        let state = self.state();
-        self.store.continue_after(state.last_incarnation(node))?;
-        let incarnation = self.store.begin_incarnation()?;
-        let command = Command::Recover { cluster, founder: node };
-        // With the time of the last entry, so that the time since then is not billed.
-        let proposal = ProposalId { node, incarnation, sequence: 1 };
-        let entry = Entry { at: state.clock, proposal, commands: vec![command] };
-        match ClusterState::clone(&state).apply(&entry) {
-            Applied::Results(answers) if answers.iter().all(Result::is_ok) => {}
-            refused => return Err(RecoveryError::Refused(format!("{refused:?}"))),
-        }
-        // Before the entries are written. After a crash in between, this node and those of the old cluster refuse each
-        // other's requests, and the recovery can be repeated.
-        self.store.remember_cluster(cluster)?;
-        if self.log_is_behind {
-            self.log.purge(self.last).await?;
-        }
-        let voted = self.vote.map_or(0, |vote| vote.leader_id.term);
-        let term = voted.max(self.last.leader_id.term) + 1;
-        self.log.save_vote(&Vote::new(term, node)).await?;
-        let leader = CommittedLeaderId::new(term, node);
-        let log_id = |offset: u64| LogId::new(leader, self.last.index + offset);
-        let members = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, member)]));
-        let entries = [
-            openraft::Entry { log_id: log_id(1), payload: EntryPayload::Membership(members) },
-            openraft::Entry { log_id: log_id(2), payload: EntryPayload::Normal(entry) },
-        ];
-        self.log.blocking_append(entries).await?;
-        Ok(())
+    #[inline(never)]
+    pub fn found_cluster(mut self, founder: Founder) -> BoxFuture<'static, Result<(), RecoveryError>> {
+        Box::pin(async move {
+            let Founder { node, member, cluster } = founder;
+            let state = self.state();
+            self.store.continue_after(state.last_incarnation(node))?;
+            let incarnation = self.store.begin_incarnation()?;
+            let command = Command::Recover { cluster, founder: node };
+            // With the time of the last entry, so that the time since then is not billed.
+            let proposal = ProposalId { node, incarnation, sequence: 1 };
+            let entry = Entry { at: state.clock, proposal, commands: vec![command] };
+            match ClusterState::clone(&state).apply(&entry) {
+                Applied::Results(answers) if answers.iter().all(Result::is_ok) => {}
+                refused => return Err(RecoveryError::Refused(format!("{refused:?}"))),
+            }
+            // Before the entries are written. After a crash in between, this node and those of the old cluster refuse each
+            // other's requests, and the recovery can be repeated.
+            self.store.remember_cluster(cluster)?;
+            if self.log_is_behind {
+                self.log.purge(self.last).await?;
+            }
+            let voted = self.vote.map_or(0, |vote| vote.leader_id.term);
+            let term = voted.max(self.last.leader_id.term) + 1;
+            self.log.save_vote(&Vote::new(term, node)).await?;
+            let leader = CommittedLeaderId::new(term, node);
+            let log_id = |offset: u64| LogId::new(leader, self.last.index + offset);
+            let members = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, member)]));
+            let entries = [
+                openraft::Entry { log_id: log_id(1), payload: EntryPayload::Membership(members) },
+                openraft::Entry { log_id: log_id(2), payload: EntryPayload::Normal(entry) },
+            ];
+            self.log.blocking_append(entries).await?;
+            Ok(())
+        })
     }
 
     /// Whether `node` is the only voter, so that nothing needs to be recovered.
@@ -192,16 +199,23 @@ impl SurvivingData {
 ///
 /// # Errors
 /// If the data cannot be written.
-pub async fn restore(store: Store, archived: Archived, founder: Founder) -> Result<(), RecoveryError> {
-    let Archived { metadata, contents, packages: _ } = archived;
-    let last = LogId::new(CommittedLeaderId::new(metadata.term, founder.node), metadata.index);
-    let members = BTreeMap::from([(founder.node, founder.member.clone())]);
-    let membership = Membership::new(vec![BTreeSet::from([founder.node])], members);
-    let meta = SnapshotMeta {
-        last_log_id: Some(last),
-        last_membership: StoredMembership::new(Some(last), membership),
-        snapshot_id: format!("restored-{}", metadata.index),
-    };
-    StateSnapshots::new(store.snapshots()).build(&meta, contents).await?;
-    SurvivingData::open(store, founder.node).await?.found_cluster(founder).await
+#[inline(never)]
+pub fn restore(
+    store: Store,
+    archived: Archived,
+    founder: Founder,
+) -> BoxFuture<'static, Result<(), RecoveryError>> {
+    Box::pin(async move {
+        let Archived { metadata, contents, packages: _ } = archived;
+        let last = LogId::new(CommittedLeaderId::new(metadata.term, founder.node), metadata.index);
+        let members = BTreeMap::from([(founder.node, founder.member.clone())]);
+        let membership = Membership::new(vec![BTreeSet::from([founder.node])], members);
+        let meta = SnapshotMeta {
+            last_log_id: Some(last),
+            last_membership: StoredMembership::new(Some(last), membership),
+            snapshot_id: format!("restored-{}", metadata.index),
+        };
+        StateSnapshots::new(store.snapshots()).build(&meta, contents).await?;
+        SurvivingData::open(store, founder.node).await?.found_cluster(founder).await
+    })
 }

@@ -149,8 +149,7 @@ impl InvocationIds {
         let hash = blake3::keyed_hash(&self.key, &number.to_le_bytes());
         let mut digits = [0; ID_DIGITS];
         data_encoding::HEXLOWER.encode_mut(&hash.as_bytes()[..ID_DIGITS / 2], &mut digits);
-        InvocationId(digits).truncate(ID_DIGITS);
-        digits
+        InvocationId(digits)
     }
 
     /// The number of ids so far.

@@ -83,7 +83,7 @@ impl Upgrade {
     }
 
     /// Connects the client with another node, which runs the instance.
-    pub(crate) fn connect_node(self, node: Upgraded<Box<dyn Socket>, Lease>, mut limits: Limits) {
+    pub(crate) fn connect_node(self, node: Upgraded<Socket, Lease>, mut limits: Limits) {
         tokio::spawn(async move {
             let ended = limits.apply(self.copy(&node.read, node.io)).await;
             tracing::debug!(?ended, "a tunnel to another node ended");

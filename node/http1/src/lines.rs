@@ -39,7 +39,7 @@ impl HeaderLines {
 
     /// Names and values.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        self.0.split(|byte| *byte == b'\n').filter_map(|line| {
+        self.as_bytes().split(|byte| *byte == b'\n').filter_map(|line| {
             let (name, rest) = line.split_at(memchr::memchr(b':', line)?);
             Some((str::from_utf8(name).ok()?, rest[1..].trim_ascii()))
         })

@@ -3,7 +3,6 @@
 //! A request runs in the task of its caller, who always learns whether it was sent. One small pool per server, instead of
 //! one for all, needs no lock that every request of the node takes.
 
-use std::fmt::Debug;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -13,9 +12,11 @@ use std::time::Duration;
 use http::Response;
 pub use muster_http1::Request;
 use muster_http1::{End, Error, Finish, Outcome, Upload};
+use muster_tls::ClientTlsStream;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tokio::time::Instant;
+use tokio_util::either::Either;
 
 use crate::body::Body;
 use crate::error::SendError;
@@ -24,21 +25,19 @@ use crate::error::SendError;
 const IDLE_MAX: usize = 1024;
 
 /// A socket, with TLS or without.
-pub trait Socket: AsyncRead + AsyncWrite + Debug + Unpin + Send {}
+pub type Socket = Either<TcpStream, Box<ClientTlsStream<TcpStream>>>;
 
-impl<S: AsyncRead + AsyncWrite + Debug + Unpin + Send> Socket for S {}
-
-pub(crate) type Connection = muster_http1::Connection<Box<dyn Socket>>;
+pub(crate) type Connection = muster_http1::Connection<Socket>;
 
 /// The body of a response. At its end, the connection returns to its pool. Dropping it earlier closes the connection.
-pub type ResponseBody = Box<muster_http1::ResponseBody<Box<dyn Socket>, Body, Lease>>;
+pub type ResponseBody = Box<muster_http1::ResponseBody<Socket, Body, Lease>>;
 
 /// Sends one request over a socket and waits for the head of its response.
 ///
 /// # Errors
 /// If there is no valid head of at most `head_max_bytes`.
 pub async fn send_once(
-    socket: Box<dyn Socket>,
+    socket: Socket,
     request: &Request<'_>,
     body: Body,
     head_max_bytes: usize,
@@ -57,8 +56,8 @@ pub enum Lease {
     Caller(Option<Connection>),
 }
 
-impl Finish<Box<dyn Socket>> for Lease {
-    fn finish(&mut self, outcome: Outcome<Box<dyn Socket>>) {
+impl Finish<Socket> for Lease {
+    fn finish(&mut self, outcome: Outcome<Socket>) {
         let End::Complete(Some(connection)) = outcome.end else { return };
         match self {
             Lease::Pool(pool) => {

@@ -72,13 +72,13 @@ pub(super) async fn post(
         let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let stream = connect(host, port, allow_private).await?;
-        let socket: Box<dyn Socket> = match is_secure {
+        let socket = match is_secure {
             true => {
                 let name = host.trim_start_matches('[').trim_end_matches(']');
                 let stream = tls.connect(name, stream).await;
-                Box::new(stream.map_err(|error| with_causes(&error))?)
+                Socket::Right(Box::new(stream.map_err(|error| with_causes(&error))?))
             }
-            false => Box::new(stream),
+            false => Socket::Left(stream),
         };
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         let authority = uri.authority().map_or(host, Authority::as_str);

@@ -37,6 +37,7 @@ pub use joining::JoinTls;
 pub use name::Fingerprint;
 pub use peers::PeerTls;
 pub use public::{HostCertificate, PublicTls};
+pub use tokio_rustls::client::TlsStream as ClientTlsStream;
 pub use tokio_rustls::server::TlsStream;
 pub use web::WebTls;
 

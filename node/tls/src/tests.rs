@@ -149,9 +149,9 @@ async fn new_connections_use_renewed_credentials() {
     accepted.read_exact(&mut heard).await.unwrap();
     assert_eq!(&heard, b"still here");
     let (near, far) = duplex(64 * 1024);
-    let (again, _accepted) = tokio::join!(one.connect(NodeId(2), near), two.accept(far));
-    let again = anew.unwrap();
-    let shown = again.get_ref().1.peer_certificates().unwrap()[0].to_vec();
+    let (reconnected, _accepted) = tokio::join!(one.connect(NodeId(2), near), two.accept(far));
+    let reconnected = reconnected.unwrap();
+    let shown = reconnected.get_ref().1.peer_certificates().unwrap()[0].to_vec();
     assert_eq!(shown, two.credentials().chain().to_der()[0]);
 
     assert!(matches!(two.replace(issued(SECRET, 3, SystemTime::now())), Err(Error::Node { .. })));

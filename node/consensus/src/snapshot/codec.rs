@@ -30,7 +30,12 @@ pub(crate) struct Contents {
 
 impl Contents {
     /// Encodes the contents and passes them to `sink` slice by slice. Stops at the first error of the sink.
-    pub(crate) fn encode(&self, sink: impl FnMut(Vec<u8>) -> io::Result<()>) -> Result<(), CodecError> {
+    pub(crate) fn encode(&self, mut sink: impl FnMut(Vec<u8>) -> io::Result<()>) -> Result<(), CodecError> {
+        self.encode_dyn(&mut sink)
+    }
+
+    /// Not generic, so that the encoder of the whole state is compiled once.
+    fn encode_dyn(&self, sink: &mut dyn FnMut(Vec<u8>) -> io::Result<()>) -> Result<(), CodecError> {
         let mut slices = Slices { slice: Vec::with_capacity(SLICE_BYTES), sink };
         slices.write_all(&[DATA_FORMAT]).map_err(CodecError::Sink)?;
         let mut frame = zstd::Encoder::new(&mut slices, LEVEL).map_err(CodecError::Sink)?;
@@ -44,7 +49,12 @@ impl Contents {
     }
 
     /// Decodes all that a reader returns. Data after the contents is an error.
-    pub(crate) fn decode(reader: impl Read) -> Result<Contents, CodecError> {
+    pub(crate) fn decode(mut reader: impl Read) -> Result<Contents, CodecError> {
+        Self::decode_dyn(&mut reader)
+    }
+
+    /// Not generic, so that the decoder of the whole state is compiled once.
+    fn decode_dyn(reader: &mut dyn Read) -> Result<Contents, CodecError> {
         let mut reader = BufReader::with_capacity(SLICE_BYTES, reader);
         codec::read_format::<ClusterState>(&[DATA_FORMAT], &mut reader)?;
         let mut content = BufReader::with_capacity(SLICE_BYTES, Frame::of(reader)?);

@@ -70,7 +70,7 @@ async fn who_may_call_what() {
     until(|| cluster.in_flight() == 0).await;
     assert_eq!(alpha.seen().len(), 1, "only the permitted call reached the function");
     assert_eq!(cluster.usage().0, 1);
-    let metrics = crate::cluster::metrics(&cluster.nodes[0].gateway);
+    let metrics = metrics(&cluster.nodes[0].gateway);
     for want in [
         "unauthenticated\"} 8",
         "no_function\"} 4",

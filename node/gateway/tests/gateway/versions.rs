@@ -159,7 +159,7 @@ async fn calls_and_failures_are_reported_by_version() {
     };
     let wanted: BTreeMap<_, _> = (1..).zip(replies.map(|(_, failed)| (1, failed))).collect();
     until(|| reported() == wanted).await;
-    let metrics = crate::cluster::metrics(&cluster.nodes[0].gateway);
+    let metrics = metrics(&cluster.nodes[0].gateway);
     let count = "muster_function_duration_seconds_count{function=\"alpha\"} 5";
     assert!(metrics.lines().any(|line| line == count), "all versions count for the function:\n{metrics}");
 }
