@@ -93,6 +93,7 @@ impl Upgrade {
     async fn copy(self, first: &[u8], server: impl AsyncRead + AsyncWrite) -> io::Result<()> {
         let mut client = TokioIo::new(self.client.await.map_err(io::Error::other)?);
         client.write_all(first).await?;
+        client.flush().await?;
         let mut server = std::pin::pin!(server);
         copy_bidirectional(&mut client, &mut server).await.map(drop)
     }

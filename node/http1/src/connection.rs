@@ -1,9 +1,11 @@
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::task::coop::unconstrained;
 
 use crate::answer::{HEADERS_MAX, PROXIED_HEADERS_MAX};
 
@@ -57,7 +59,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if !self.input.is_empty() {
             return Poll::Ready(());
         }
-        self.poll_read(context).map(|_| ())
+        // If the task has used up its budget, tokio would not look at the socket.
+        pin!(unconstrained(poll_fn(|context| self.poll_read(context)))).poll(context).map(|_| ())
     }
 
     /// Reads more into `input`; returns the number of bytes, 0 at the end of the stream.

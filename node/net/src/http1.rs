@@ -1,4 +1,4 @@
-//! The client's end of HTTP/1.1 connections, with TLS or without, and a pool of idle ones for each server.
+//! The client's end of HTTP/1.1 connections between nodes, and a pool of idle ones for each server.
 //!
 //! A request runs in the task of its caller, who always learns whether it was sent. One small pool per server, instead of
 //! one for all, needs no lock that every request of the node takes.
@@ -16,7 +16,6 @@ use muster_tls::ClientTlsStream;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
-use tokio_util::either::Either;
 
 use crate::body::Body;
 use crate::error::SendError;
@@ -24,8 +23,8 @@ use crate::error::SendError;
 /// Idle connections kept to one server.
 const IDLE_MAX: usize = 1024;
 
-/// A socket, with TLS or without.
-pub type Socket = Either<TcpStream, Box<ClientTlsStream<TcpStream>>>;
+/// Boxed, because it is large and moves with each request.
+pub type Socket = Box<ClientTlsStream<TcpStream>>;
 
 pub(crate) type Connection = muster_http1::Connection<Socket>;
 
@@ -36,7 +35,7 @@ pub type ResponseBody = Box<muster_http1::ResponseBody<Socket, Body, Lease>>;
 ///
 /// # Errors
 /// If there is no valid head of at most `head_max_bytes`.
-pub async fn send_once(
+pub(crate) async fn send_once(
     socket: Socket,
     request: &Request<'_>,
     body: Body,
@@ -147,16 +146,19 @@ impl Pool {
 
     /// Keeps a connection whose last request and response have ended.
     pub(crate) fn put(&self, connection: Connection) {
-        let expired: Vec<_>;
-        {
-            let mut idle = self.idle.lock();
-            let count = idle.iter().take_while(|idle| idle.since.elapsed() >= self.idle_timeout).count();
-            expired = idle.drain(..count).collect();
-            if idle.len() < IDLE_MAX {
-                idle.push(Idle { connection, since: Instant::now() });
-            }
+        self.close_expired();
+        let mut idle = self.idle.lock();
+        if idle.len() < IDLE_MAX {
+            idle.push(Idle { connection, since: Instant::now() });
         }
+    }
+
+    pub(crate) fn close_expired(&self) {
+        let mut idle = self.idle.lock();
+        let count = idle.iter().take_while(|idle| idle.since.elapsed() >= self.idle_timeout).count();
+        let expired: Vec<_> = idle.drain(..count).collect();
         // Closed after the lock is released.
+        drop(idle);
         drop(expired);
     }
 

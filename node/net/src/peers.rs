@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::body::Body;
 use crate::error::{CallError, SendError};
-use crate::http1::{Connection, Lease, Pool, Request, ResponseBody, Socket, send_once};
+use crate::http1::{Connection, Lease, Pool, Request, ResponseBody, send_once};
 
 /// `GET`: a node answers 204 to members of its cluster.
 pub const GREETING_PATH: &str = "/peer/gateway/hello";
@@ -133,6 +133,8 @@ impl PeerClient {
                 lost.push((std::mem::take(&mut known.lost), std::mem::take(&mut known.connections)));
             }
         }
+        // Also for nodes and addresses that are never called again.
+        nodes.values().flat_map(|node| &node.connections).for_each(|to_node| to_node.pool.close_expired());
         drop(nodes);
         for (token, _closed) in lost {
             token.cancel();
@@ -275,7 +277,7 @@ impl Connections {
         let dialling = async {
             let stream = tcp(&self.address).await.map_err(SendError::Connect)?;
             let stream = tls.connect(self.node, stream).await.map_err(SendError::Connect)?;
-            greet(Connection::to_proxy(Socket::Right(Box::new(stream)))).await
+            greet(Connection::to_proxy(Box::new(stream))).await
         };
         let dialled = timeout(*connect_timeout, dialling).await;
         dialled.unwrap_or_else(|_| Err(SendError::Connect(io::ErrorKind::TimedOut.into())))
@@ -324,16 +326,8 @@ pub async fn call_without_certificate(
 ) -> Result<Bytes, CallError> {
     let stream = tcp(address).await.map_err(SendError::Connect)?;
     let stream = tls.connect(stream).await.map_err(SendError::Connect)?;
-    read(
-        send_once(
-            Socket::Right(Box::new(stream)),
-            &request(&Method::POST, path),
-            body.into(),
-            OWN_HEAD_MAX_BYTES,
-        )
-        .await?,
-    )
-    .await
+    read(send_once(Box::new(stream), &request(&Method::POST, path), body.into(), OWN_HEAD_MAX_BYTES).await?)
+        .await
 }
 
 async fn tcp(address: &str) -> io::Result<TcpStream> {

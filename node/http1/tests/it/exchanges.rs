@@ -436,3 +436,13 @@ async fn an_aborted_exchange_gives_everything_back() {
     assert!(failed.finish.is_some() && ended.0.lock().unwrap().is_empty());
     assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
 }
+
+#[tokio::test]
+async fn a_task_without_budget_notices_a_closed_connection() {
+    let (client, server) = tokio::io::duplex(64);
+    drop(server);
+    while tokio::task::coop::has_budget_remaining() {
+        tokio::task::coop::consume_budget().await;
+    }
+    assert!(!Connection::new(client).is_idle());
+}
