@@ -439,7 +439,7 @@ async fn an_aborted_exchange_gives_everything_back() {
 
 #[tokio::test]
 async fn a_task_without_budget_notices_a_closed_connection() {
-    let (client, server) = tokio::io::duplex(64);
+    let (client, server) = duplex(64);
     drop(server);
     while tokio::task::coop::has_budget_remaining() {
         tokio::task::coop::consume_budget().await;
