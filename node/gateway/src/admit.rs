@@ -446,4 +446,14 @@ mod tests {
         let revoke = accounts::Command::Revoke { account: name("manager"), pattern: "f".parse().unwrap() };
         assert_eq!(apply(2, vec![Command::Accounts(revoke)]), [Ok(()), Err(ErrorKind::Forbidden), Ok(())]);
     }
+
+    #[test]
+    fn a_check_holds_only_for_its_state_and_time() {
+        let mut state = Arc::new(ClusterState::default());
+        let checked = Checked::new(&state, Timestamp(1));
+        assert!(checked.is_for(&state, Timestamp(1)));
+        assert!(!checked.is_for(&state, Timestamp(2)), "the key may have expired");
+        Arc::make_mut(&mut state).clock = Timestamp(1);
+        assert!(!checked.is_for(&state, Timestamp(1)), "the key may have been revoked");
+    }
 }

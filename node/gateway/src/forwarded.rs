@@ -23,7 +23,9 @@ const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const HOST_SEEN: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PATH_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-/// What the names of all headers of this kind begin with, except `Forwarded`.
+/// Muster does not set it, but some frameworks take it for the client's address.
+pub(crate) const REAL_IP: &str = "x-real-ip";
+/// What the names of all headers of this kind begin with, except `Forwarded` and `X-Real-IP`.
 pub(crate) const NAMES: &str = "x-forwarded-";
 
 /// A network such as `10.0.0.0/8`, or a single address.
@@ -165,7 +167,7 @@ fn remove_claims(headers: &mut HeaderMap) {
 }
 
 fn is_of_this_kind(name: &HeaderName) -> bool {
-    *name == FORWARDED || name.as_str().starts_with(NAMES)
+    *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with(NAMES)
 }
 
 /// Writes the value of `Forwarded` (RFC 7239) for a request that passed these addresses. The first element describes what the
@@ -313,6 +315,7 @@ mod tests {
             ("x-forwarded-port", "1"),
             ("x-forwarded-prefix", "/evil"),
             ("x-forwarded-proto", "https"),
+            ("x-real-ip", "192.0.2.7"),
         ];
         type Headers<'a> = &'a [(&'a str, &'a str)];
         let cases: [(&str, &'static str, Headers<'_>, Headers<'_>); 6] = [
@@ -367,6 +370,7 @@ mod tests {
                     ("x-forwarded-port", "1"),
                     ("x-forwarded-prefix", "/evil/function/alpha"),
                     ("x-forwarded-proto", "https"),
+                    ("x-real-ip", "192.0.2.7"),
                 ],
             ),
             // One that knows only one kind of header. The other says the same.

@@ -203,7 +203,7 @@ fn is_similar_to_own(name: &str) -> bool {
         .chars()
         .map(|character| if character.is_ascii_alphanumeric() { character } else { '-' })
         .collect();
-    is_own(&plain) || plain.starts_with(forwarded::NAMES)
+    is_own(&plain) || plain.starts_with(forwarded::NAMES) || plain == forwarded::REAL_IP
 }
 
 #[cfg(test)]
@@ -237,6 +237,7 @@ mod tests {
             ("muster.account", "root"),
             ("muster-account_", "root"),
             ("x_muster_key", "mk_x"),
+            ("x_real_ip", "10.0.0.9"),
             ("x_forwarded_for", "10.0.0.9"),
             ("x-forwarded_for", "10.0.0.9"),
             ("x_mine", "1"),

@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::coalesce::Coalesced;
 use crate::deps::MeterError;
+use crate::headers::strip_from_function;
 use crate::incoming::Incoming;
 use crate::limits::{Interruption, Limits};
 use crate::metrics::InvocationTimer;
@@ -128,7 +129,10 @@ impl HttpBody for ResponseBody {
             return this.fail(ResponseError::Deadline, context);
         }
         match incoming.poll_frame(context) {
-            Poll::Ready(Some(Ok(frame))) => {
+            Poll::Ready(Some(Ok(mut frame))) => {
+                if let Some(trailers) = frame.trailers_mut() {
+                    strip_from_function(trailers);
+                }
                 if incoming.is_end_stream() {
                     this.incoming = None;
                 } else if !frame.is_trailers() {

@@ -259,3 +259,30 @@ async fn the_version_and_redirects_of_a_function() {
         );
     }
 }
+
+#[tokio::test]
+async fn trailers_of_a_function_cannot_pose_as_musters() {
+    let cluster = Cluster::start(2).await;
+    let reply = "HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n\
+                 1\r\na\r\n0\r\nmuster-node: 9\r\nx-sum: 1\r\n\r\n";
+    let (addr, _, _server) = raw_server(reply).await;
+    cluster.deploy("sum", |_| ());
+    cluster.run(0, "sum", addr);
+    for entry in [0, 1] {
+        let body = call(request(&cluster.url(entry, "sum"), "")).await.into_body().collect().await.unwrap();
+        assert_eq!(body.trailers().unwrap().keys().collect::<Vec<_>>(), ["x-sum"]);
+    }
+}
+
+#[tokio::test]
+async fn every_node_refuses_a_huge_host() {
+    let cluster = Cluster::start(2).await;
+    let (addr, _, _server) = raw_server("HTTP/1.0 200 OK\r\n\r\n").await;
+    cluster.deploy("plain", |_| ());
+    cluster.run(0, "plain", addr);
+    for (entry, bytes, status) in [(0, 255, 200), (1, 255, 200), (0, 50_000, 400), (1, 50_000, 400)] {
+        let mut request = request(&cluster.url(entry, "plain"), "");
+        request.headers_mut().insert("host", "a".repeat(bytes).parse().unwrap());
+        assert_eq!(read(call(request).await).await.0.status, status);
+    }
+}

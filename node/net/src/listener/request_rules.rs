@@ -8,6 +8,8 @@ use crate::body::Body;
 
 /// Headers of a request, as hyper limits them over HTTP/1.1.
 const HEADERS_MAX: usize = 100;
+/// A DNS name with a port. Functions get the host three times, so a longer one could exceed the limits between nodes.
+const HOST_MAX_BYTES: usize = 255 + ":65535".len();
 
 /// Why a request is refused: the status, and what was wrong.
 pub(super) type Refusal = (StatusCode, &'static str);
@@ -67,7 +69,7 @@ fn set_host<B>(request: &mut Request<B>) -> Result<(), Refusal> {
         if authority.as_str().contains('@') {
             return refuse("the request's target has a user name before the host");
         }
-        let Ok(host) = HeaderValue::from_str(authority.as_str()) else {
+        let Some(host) = HeaderValue::from_str(authority.as_str()).ok().filter(is_host) else {
             return refuse("the host in the request's target is invalid");
         };
         request.headers_mut().insert(HOST, host);
@@ -83,7 +85,11 @@ fn set_host<B>(request: &mut Request<B>) -> Result<(), Refusal> {
 
 /// Whether a value has only characters of a host and a port. It is empty if the client's URL has no host.
 fn is_host(value: &HeaderValue) -> bool {
-    value.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte))
+    value.len() <= HOST_MAX_BYTES
+        && value
+            .as_bytes()
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte))
 }
 
 /// HTTP/2 clients may split the header, which functions do not expect (RFC 9113, section 8.2.3).
