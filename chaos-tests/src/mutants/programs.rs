@@ -10,7 +10,7 @@ use crate::cluster::programs::repository;
 /// The packages whose tests must catch bugs. They are always built together: cargo would compile the dependencies of each
 /// one again, with other features.
 const TESTED: [&str; 4] = ["muster-consensus", "muster-core", "muster-gateway", "muster-storage"];
-const FEATURES: &str = "muster-node/mutants,muster-simulation/mutants";
+const FEATURES: &str = "muster-gateway/mutants,muster-node/mutants,muster-simulation/mutants";
 
 /// The target folder for builds with the feature.
 pub fn target_dir() -> PathBuf {

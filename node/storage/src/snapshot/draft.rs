@@ -287,6 +287,8 @@ impl Drop for Draft {
         if self.finished {
             return;
         }
+        // Before the chunks are removed, so that the stream does not take their absence for damage.
+        self.follower = None;
         match self.transfer.take() {
             Some(transfer) => {
                 self.generations.set_pending(Pending { generation: self.generation, transfer });

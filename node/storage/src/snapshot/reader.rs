@@ -106,6 +106,17 @@ pub(super) struct Growing {
     pub(super) timeout: Duration,
 }
 
+impl Growing {
+    /// Whether the draft was dropped. Its chunks may be gone then. Skips pending numbers, so the stream must end afterwards.
+    fn is_abandoned(&self) -> bool {
+        loop {
+            if let Err(error) = self.grown.try_recv() {
+                return error == mpsc::TryRecvError::Disconnected;
+            }
+        }
+    }
+}
+
 /// Iterates over the chunks of one generation.
 pub(super) struct Chunks {
     pairs: Pairs,
@@ -205,7 +216,12 @@ impl Stream {
         self.at = 0;
         if self.chunks.number < self.digest.chunks {
             self.wait_for_chunk()?;
-            self.chunk = self.chunks.next_chunk()?;
+            self.chunk = self.chunks.next_chunk().map_err(|error| match (&error, &self.growing) {
+                (StoreError::Corrupt { .. }, Some(growing)) if growing.is_abandoned() => {
+                    StoreError::Abandoned
+                }
+                _ => error,
+            })?;
             self.hash.update(&self.chunk);
             self.bytes += self.chunk.len() as u64;
             return Ok(true);

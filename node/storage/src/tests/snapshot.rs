@@ -341,8 +341,19 @@ fn reading_a_snapshot_during_its_transfer_fails_if_the_transfer_does() {
         let following = std::thread::spawn(move || fails(stream));
         send(&mut draft, 2, 3).await;
         draft.discard();
-        let (read, error) = following.join().unwrap();
-        assert!(read >= held && matches!(error, StoreError::Abandoned), "{read} of {held}: {error}");
+        let (_, error) = following.join().unwrap();
+        assert!(matches!(error, StoreError::Abandoned), "{error}");
+        // Its chunks are removed before the stream reads them: the next transfer is written after the removal.
+        let mut draft = store.snapshots().receive(transfer(2)).await.unwrap();
+        let stream = draft.follow(TIMEOUT).unwrap();
+        send(&mut draft, 2, 9).await;
+        draft.discard();
+        let mut next = store.snapshots().receive(transfer(2)).await.unwrap();
+        send(&mut next, 2, BYTES.div_ceil(PART)).await;
+        next.seal().await.unwrap();
+        next.discard();
+        let (read, error) = fails(stream);
+        assert!(read == 0 && matches!(error, StoreError::Abandoned), "{read}: {error}");
         // The received data has another hash.
         let mut draft = store.snapshots().receive(Transfer { hash: [7; 32], ..transfer(2) }).await.unwrap();
         let stream = draft.follow(TIMEOUT).unwrap();
