@@ -32,8 +32,11 @@ use crate::random;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// When a call is tried again whose account has no memory left for it.
 const FULL_PAUSE: Millis = Millis::from_secs(5);
-/// How often an answer is stored before it is given up, for example because the disks are full.
-const STORE_TRIES: u32 = 5;
+/// How long a node with a quorum tries to store an answer before it gives it up, for example because the disks are full.
+const STORE_LIMIT: Duration = Duration::from_secs(60);
+/// The same if a client waits for the answer. The client gets it in any case.
+const AWAITED_STORE_LIMIT: Duration = Duration::from_secs(1);
+const STORE_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How long a call waits here for a limit, before others of its function get their turn.
 const LIMITED_MAX: Duration = Duration::from_secs(60);
 /// A longer pause is not waited for here.
@@ -109,19 +112,15 @@ impl Calls {
             sleep(pause).await;
         };
         self.attempts.count(after);
-        let mut tries = 0;
-        let (answer, held) = loop {
-            let Some(answer) = &attempt.answer else { break (None, None) };
-            match self.contents.keep(encode(&answer.head, &answer.body)).await {
-                Ok((content, held)) => break (Some(content), held),
-                Err(error) if tries >= STORE_TRIES => {
-                    tracing::warn!(call = %id, error, "the answer to a call could not be kept");
-                    break (None, None);
-                }
-                Err(_) => sleep(RETRY_PAUSE).await,
+        let (mut answer, mut held) = (None, None);
+        if let Some(made) = &attempt.answer {
+            let limit = if matches!(call.kind, Kind::Awaited) { AWAITED_STORE_LIMIT } else { STORE_LIMIT };
+            let store = || self.contents.keep(encode(&made.head, &made.body));
+            match store_with_retries(store, || self.consensus.has_quorum(), limit).await {
+                Ok((content, file)) => (answer, held) = (Some(content), file),
+                Err(error) => tracing::warn!(call = %id, error, "the answer to a call could not be kept"),
             }
-            tries += 1;
-        };
+        }
         let (follow_ups, promised) = loop {
             match self.follow_ups(id, call, request.as_ref(), &attempt, after).await {
                 Ok(made) => break made,
@@ -262,6 +261,30 @@ async fn collect(response: Response<Body>, account: &AccountName, memory: &Memor
     Ok((Answer { head, body: Bytes::new() }, Some(body)))
 }
 
+/// Repeats `store` until it works, or the pauses add up to `limit`. Time without a quorum does not count, because the call
+/// cannot end then anyway.
+async fn store_with_retries<T, F>(
+    store: impl Fn() -> F,
+    has_quorum: impl Fn() -> bool,
+    limit: Duration,
+) -> Result<T, String>
+where
+    F: Future<Output = Result<T, String>>,
+{
+    let (mut pause, mut left) = (RETRY_PAUSE, limit);
+    loop {
+        let stored = store().await;
+        if stored.is_ok() || left.is_zero() && has_quorum() {
+            return stored;
+        }
+        if has_quorum() {
+            left = left.saturating_sub(pause);
+        }
+        sleep(pause).await;
+        pause = (2 * pause).min(STORE_PAUSE_MAX);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt;
@@ -285,6 +308,17 @@ mod tests {
                 None => answer.body,
             };
             assert_eq!(whole.len(), chunks << 20);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_outlasts_a_lost_quorum_and_a_disk_that_is_briefly_full() {
+        for (quorum_from_s, works_from_s, is_kept) in [(0, 30, true), (600, 630, true), (0, 90, false)] {
+            let began = Instant::now();
+            let has_passed = |seconds| began.elapsed() >= Duration::from_secs(seconds);
+            let store = || async { has_passed(works_from_s).then_some(()).ok_or_else(String::new) };
+            let stored = store_with_retries(store, || has_passed(quorum_from_s), STORE_LIMIT).await;
+            assert_eq!(stored.is_ok(), is_kept, "storing works after {works_from_s} s");
         }
     }
 }
