@@ -251,7 +251,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let synced = durable.up_to(applied.index).await;
             synced.map_err(|e| StorageIOError::apply(applied, AnyError::new(&e)))?;
         }
-        if mutant!("answer-before-publish") {
+        // The seeded bug spares a new cluster, which would not start with it, so that the invariant must find it.
+        if mutant!("answer-before-publish") && !self.state.functions.is_empty() {
             self.send_answers(&mut own_answers);
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
