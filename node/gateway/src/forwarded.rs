@@ -202,7 +202,7 @@ fn write_for(text: &mut BytesMut, address: Option<IpAddr>) {
     }
 }
 
-/// For IPv4, this is several times as fast as `fmt`.
+/// Writes IPv4 addresses without `fmt`, because each request needs two.
 fn write_address(text: &mut BytesMut, address: IpAddr) {
     let IpAddr::V4(address) = address else { return append(text, [&address.to_string()]) };
     for octet in address.octets() {
