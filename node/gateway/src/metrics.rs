@@ -225,3 +225,53 @@ impl MetricWriter<'_> {
 fn gauge(value: u64) -> ConstGauge {
     ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
 }
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::collector::Collector;
+    use prometheus_client::encoding::prometheus_text;
+    use prometheus_client::registry::Registry;
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct Scraped(Metrics);
+
+    impl Collector for Scraped {
+        fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+            let out = &mut MetricWriter(encoder);
+            self.0.encode(out)?;
+            out.counters("escaped_total", "A label with special characters.", [([("a", "\"\\\n")], 1)])
+        }
+    }
+
+    #[test]
+    fn histograms_are_cumulative() {
+        let metrics = Metrics::default();
+        for us in [50, 100, 101, 70_000_000] {
+            metrics.lasted(Duration::from_micros(us));
+        }
+        metrics.failed(ErrorKind::Deadline);
+        assert!(
+            metrics.count_refusal(StatusCode::FORBIDDEN) && !metrics.count_refusal(StatusCode::NOT_FOUND)
+        );
+        let mut text = String::new();
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(Scraped(metrics)));
+        prometheus_text::encode(&mut text, &registry).unwrap();
+        for want in [
+            "muster_invocation_duration_seconds_bucket{le=\"0.0001\"} 2\n",
+            "muster_invocation_duration_seconds_bucket{le=\"0.0002\"} 3\n",
+            "muster_invocation_duration_seconds_bucket{le=\"60\"} 3\n",
+            "muster_invocation_duration_seconds_bucket{le=\"+Inf\"} 4\n",
+            "muster_invocation_duration_seconds_sum 70.000251\n",
+            "muster_invocation_duration_seconds_count 4\n",
+            "muster_invocations_total{outcome=\"deadline\"} 1\n",
+            "muster_refused_requests_total{reason=\"unauthenticated\"} 0\n",
+            "muster_refused_requests_total{reason=\"forbidden\"} 1\n",
+            "escaped_total{a=\"\\\"\\\\\\n\"} 1\n",
+        ] {
+            assert!(text.contains(want), "{want} in\n{text}");
+        }
+    }
+}

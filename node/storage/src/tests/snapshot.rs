@@ -337,7 +337,8 @@ fn reading_a_snapshot_during_its_transfer_fails_if_the_transfer_does() {
         drop(draft);
         // The transfer is discarded.
         let mut draft = store.snapshots().receive(transfer(2)).await.unwrap();
-        let stream = draft.follow(TIMEOUT).unwrap();
+        let mut stream = draft.follow(TIMEOUT).unwrap();
+        stream.read_exact(&mut vec![0; held]).expect("what was received can be read");
         let following = std::thread::spawn(move || fails(stream));
         send(&mut draft, 2, 3).await;
         draft.discard();
