@@ -112,7 +112,6 @@ async def trial(cluster, request_to, planned):
     else:
         cluster.kill_node(leader)
     # Wait for a write that began after the gap: the first acknowledged ones may have been committed before it.
-    # of writes that were already committed.
     while time.monotonic() - killed < GAP_MAX_SECS + TAIL_SECS:
         await asyncio.sleep(0.05)
         late = [at for at in writer.acknowledged if at > killed + 0.05]

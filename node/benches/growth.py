@@ -16,6 +16,7 @@ restarted follower loads its old state and then receives one. The last round mea
 import argparse
 import json
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -60,18 +61,18 @@ def applied(muster, node):
 def restart_all(muster, extra):
     muster.stop()
     muster.extra = extra
-    for n in muster.ids:
-        muster.start_node(n)
-    for n in muster.ids:
-        muster.wait_ready(n)
+    muster.start()
 
 
 def fill(program, muster, functions, rows):
+    """Creates the cluster's folder, and replaces the data of its nodes."""
+    muster.start().stop()
+    for n in muster.ids:
+        shutil.rmtree(muster.dir / f"node{n}")
     command = [program, "--dir", muster.dir, "--functions", functions, "--rows", rows]
     for n in muster.ids:
         command += ["--member", f"{muster.http[n]},{muster.peer[n]}"]
     done = subprocess.run([str(word) for word in command], check=True, capture_output=True, text=True)
-    os.chmod(muster.dir / "root.key", 0o600)
     return json.loads(done.stdout)
 
 
@@ -90,7 +91,7 @@ def restarts(muster, trials):
         muster.wait_ready(victim, every=0.002)
         times.append(time.perf_counter() - began)
         wait_for("it has caught up", lambda: muster.caught_up(victim))
-    return times, resident(muster.process[victim].pid)
+    return times, resident(muster.pid(victim))
 
 
 def metric(muster, node, name):
@@ -107,7 +108,7 @@ def processor_s(pid):
 
 def idle(muster, nodes):
     """Waits until these nodes are idle, so that the last snapshot is complete."""
-    pids = [muster.process[node].pid for node in nodes]
+    pids = [muster.pid(node) for node in nodes]
 
     def nothing_to_do():
         before = [processor_s(pid) for pid in pids]
@@ -122,7 +123,7 @@ def left_behind(muster, load_program, pause=False):
     leader, victim = follower(muster)
     before = applied(muster, leader)
     if pause:
-        muster.process[victim].send_signal(signal.SIGSTOP)
+        os.kill(muster.pid(victim), signal.SIGSTOP)
     else:
         muster.kill_node(victim)
     while (applied(muster, leader) or 0) < before + 1_500 or metric(muster, leader, "muster_raft_purged_index") <= before:
@@ -148,19 +149,17 @@ def rebuilds(muster, trials, load_program, beside_builds):
 def installs(muster, load_program, clients, seconds, pause):
     """Measures writes while a follower receives the snapshot. It is started or resumed a second after they begin."""
     leader, victim = left_behind(muster, load_program, pause)
-    pid = muster.process[leader].pid
+    pid = muster.pid(leader)
     before = resident(pid)[0]
     forget_peak(pid)
-    # Not in a thread, because the node would end with the thread (see `scope.prepare_child`).
     with ThreadPoolExecutor(1) as pool:
         writes = pool.submit(load, load_program, muster, leader, clients, seconds)
         time.sleep(1.0)
         if pause:
-            muster.process[victim].send_signal(signal.SIGCONT)
+            os.kill(muster.pid(victim), signal.SIGCONT)
         else:
             muster.start_node(victim)
         measured = writes.result()
-    muster.wait_ready(victim)
     wait_for("it has caught up", lambda: muster.caught_up(victim), 120)
     measured["leader_mib"] = {"before": before, "peak": peak(pid)}
     return measured

@@ -58,7 +58,7 @@ def queue_calls(run, number, size):
         muster = Muster(scope).start()
         calls.deploy(muster)
         time.sleep(SETTLE_SECS)
-        measure = lambda: {n: resident(process.pid)[0] for n, process in muster.process.items()}
+        measure = lambda: {n: resident(muster.pid(n))[0] for n in muster.ids}
         before = measure()
         while (waiting := waiting_calls(muster)) < number:
             report.say(f"{waiting} calls wait")
@@ -82,7 +82,7 @@ def main():
     with Scope() as scope:
         muster = Muster(scope).start()
         time.sleep(SETTLE_SECS)
-        measure = lambda: {n: resident(process.pid) for n, process in muster.process.items()}
+        measure = lambda: {n: resident(muster.pid(n)) for n in muster.ids}
         idle = measure()
         muster.api(1).json("POST", "/v1/accounts", {"name": "bench-0"})
         spec = {"command": [str(binary("faulty"))], "env": {"MODE": "echo"}, "scaling": {"min": 1, "max": 2}}

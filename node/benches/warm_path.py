@@ -136,11 +136,11 @@ def start_routes(scope, durability, nginx_headers=False):
     key = admin.json("POST", "/v1/accounts/caller/keys")["key"]
     ready = lambda: [i for i in muster.instances(FUNCTION) if i["phase"] == "ready"]
     host = wait_for("the instance is ready", ready)[0]["node"]
-    upstream = wait_for("the instance has a port", lambda: instance_port(muster.process[host].pid))
+    upstream = wait_for("the instance has a port", lambda: instance_port(muster.pid(host)))
     # The other node is a follower, so that the leader's work is not measured.
     leader = muster.leader()
     remote = next(n for n in muster.ids if n not in (host, leader))
-    pid = lambda n: muster.process[n].pid
+    pid = muster.pid
     path = f"/function/{FUNCTION}"
     return {
         NGINX: Route(*start_nginx(scope, upstream, WORKERS, nginx_headers)),

@@ -1,22 +1,22 @@
-"""A Muster cluster on this machine, from the release binaries, with default settings."""
+"""The release binaries, and a Muster cluster on this machine."""
 
 import json
 import os
-import secrets
+import select
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
-from . import docker
-from .scope import kill, stop, wait_for
+from .scope import STOP_SECS, stop, wait_for
 from .web import Failure, Http, answers
 
 ROOT = Path(__file__).resolve().parents[3]
-
-
+# `muster dev` puts a node's port for other nodes this far above its port for clients.
+PEER_PORTS = 1000
 # What the programs are made of. Built together, as `deploy/local-cluster.sh` builds them, they share dependencies.
 SOURCES = ["Cargo.lock", "Cargo.toml", "client", "deploy/local", "node", "runtime"]
-PACKAGES = ["muster-node", "muster-client", "alpha", "beta"]
+PACKAGES = ["muster-node", "muster-client", "muster-adapter", "alpha", "beta"]
 
 
 def binary(name):
@@ -64,57 +64,66 @@ def is_built(program):
 
 
 class Muster:
+    """A cluster of `muster dev`. `extra` is TOML with settings for all nodes."""
+
     def __init__(self, scope, nodes=3, engine="process", extra="", name="muster"):
         self.scope, self.engine, self.extra, self.name = scope, engine, extra, name
         self.ids = list(range(1, nodes + 1))
         self.dir = scope.dir / name
-        self.dir.mkdir()
-        self.http = {n: f"127.0.0.1:{scope.port()}" for n in self.ids}
-        self.peer = {n: f"127.0.0.1:{scope.port()}" for n in self.ids}
-        (self.dir / "peer.secret").write_text(secrets.token_hex(32))
-        os.chmod(self.dir / "peer.secret", 0o600)
-        self.program = binary("muster-node")
-        self.process, self.key = {}, None
+        self.port_base = scope.port_base([above + n for above in (0, PEER_PORTS) for n in self.ids])
+        self.http = {n: f"127.0.0.1:{self.port_base + n}" for n in self.ids}
+        self.peer = {n: f"127.0.0.1:{self.port_base + PEER_PORTS + n}" for n in self.ids}
+        self.command = [binary("muster"), "dev", "--dir", self.dir]
+        self.foreground = self.starting = self.key = None
 
     def start(self):
-        """Starts every node and waits until all are ready."""
-        if self.engine != "process":
-            self.scope.callback(self._remove_containers)
-        for n in self.ids:
-            self.start_node(n)
-        for n in self.ids:
-            self.wait_ready(n)
-        root_key = self.dir / "root.key"
-        wait_for("the root key is there", root_key.is_file)
-        self.key = root_key.read_text().strip()
+        """Starts every node and waits until all are ready. `muster dev` runs until the cluster or the benchmark ends."""
+        config = self.scope.dir / f"{self.name}.toml"
+        config.write_text(self.extra)
+        options = ["--nodes", len(self.ids), "--engine", self.engine, "--port-base", self.port_base, "--config", config]
+        # It writes this file when all nodes are ready.
+        ready = self.dir / "env"
+        ready.unlink(missing_ok=True)
+        self.foreground = self.scope.start(self.name, [*self.command, *options], death_signal=signal.SIGTERM)
+        wait_for("the cluster is ready", lambda: self._check(self.foreground, self.name) and ready.is_file(), 120)
+        self.key = (self.dir / "root.key").read_text().strip()
         wait_for("every node has joined", self._all_joined)
-        self.cluster_id = self.api(1).json("GET", "/v1/cluster")["cluster_id"]
         return self
 
+    def stop(self):
+        stop(self.foreground)
+
+    def pid(self, n):
+        return int((self.dir / f"node{n}.pid").read_text())
+
     def start_node(self, n):
-        config = self.dir / f"node{n}.toml"
-        config.write_text(self._config(n))
-        self.process[n] = self.scope.start(f"{self.name}{n}", [self.program, "--config", config])
+        """Returns at once, so that the caller can measure how long the start takes."""
+        self.starting = self.scope.start(f"{self.name}-restart", [*self.command, "restart", n])
 
     def wait_ready(self, n, secs=120, every=0.01):
-        def ready():
-            if self.process[n].poll() is not None:
-                raise RuntimeError(f"node {n} ended:\n{self.scope.log_tail(f'{self.name}{n}')}")
-            return answers(self.http[n], "/readyz")
-
+        """Waits for the node that was started last."""
+        ready = lambda: self._check(self.starting, f"{self.name}-restart") and answers(self.http[n], "/readyz")
         wait_for(f"node {n} is ready", ready, secs, every)
 
     def kill_node(self, n):
-        kill(self.process[n])
+        self._end_node(n, signal.SIGKILL)
 
     def stop_node(self, n):
-        stop(self.process[n])
+        self._end_node(n, signal.SIGTERM)
 
-    def stop(self):
-        for process in self.process.values():
-            process.terminate()
-        for n in self.ids:
-            self.stop_node(n)
+    def _end_node(self, n, number):
+        """Sends the signal directly, so that the caller knows its time, and waits until the node has ended."""
+        node = os.pidfd_open(self.pid(n))
+        signal.pidfd_send_signal(node, number)
+        ended, _, _ = select.select([node], [], [], STOP_SECS)
+        os.close(node)
+        if not ended:
+            raise TimeoutError(f"node {n} has not ended")
+
+    def _check(self, process, log):
+        if process.poll():
+            raise RuntimeError(f"`muster dev` failed:\n{self.scope.log_tail(log, 40)}")
+        return True
 
     def api(self, n, timeout=30.0):
         return Http(self.http[n], self.key, timeout)
@@ -124,8 +133,6 @@ class Muster:
 
         def ask():
             for n in self.ids:
-                if self.process[n].poll() is not None:
-                    continue
                 web = self.api(n, timeout=3.0)
                 try:
                     return web.json("GET", "/v1/cluster")["leader"]
@@ -160,27 +167,3 @@ class Muster:
         except (*Failure, RuntimeError):
             return False
         return [node["condition"] for node in nodes] == ["ready"] * len(self.ids)
-
-    def _remove_containers(self):
-        self.stop()
-        if self.engine == "sandbox":
-            for config in self.dir.glob("node*.toml"):
-                subprocess.run([self.program, "remove-sandboxes", "--config", config], check=True, capture_output=True)
-        else:
-            docker.remove_labelled(f"muster.cluster={self.cluster_id}")
-
-    def _config(self, n):
-        lines = [
-            f"node_id = {n}",
-            f'data_dir = "{self.dir}/node{n}"',
-            f'[http]\nlisten = "{self.http[n]}"',
-            f'[peer]\nlisten = "{self.peer[n]}"\nsecret_file = "{self.dir}/peer.secret"',
-            f'[engine]\nkind = "{self.engine}"',
-            self.extra,
-        ]
-        if n == 1:
-            members = ", ".join(
-                f'{{ id = {m}, http = "{self.http[m]}", peer = "{self.peer[m]}" }}' for m in self.ids
-            )
-            lines.append(f'[bootstrap]\nmembers = [{members}]\nroot_key_file = "{self.dir}/root.key"')
-        return "\n".join(lines) + "\n"

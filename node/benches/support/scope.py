@@ -17,7 +17,7 @@ PR_SET_PDEATHSIG = 1
 NICE = os.environ.get("BENCH_NICE")
 # Below the ports the kernel gives to outgoing connections, so that none is taken meanwhile.
 PORTS = range(20_000, 31_000)
-STOP_SECS = 20
+STOP_SECS = 60
 
 
 class Scope(contextlib.ExitStack):
@@ -34,8 +34,8 @@ class Scope(contextlib.ExitStack):
         self._ports = set()
         return self
 
-    def start(self, name, command, **options):
-        """Starts a process whose output goes to a file; it is stopped when the scope ends."""
+    def start(self, name, command, death_signal=signal.SIGKILL, **options):
+        """Starts a process whose output goes to a file. It gets `death_signal` if the benchmark is killed."""
         log = open(self.dir / f"{name}.log", "ab")
         process = subprocess.Popen(
             [str(word) for word in command],
@@ -43,7 +43,7 @@ class Scope(contextlib.ExitStack):
             stdout=log,
             stderr=log,
             start_new_session=True,
-            preexec_fn=prepare_child,
+            preexec_fn=lambda: prepare_child(death_signal),
             **options,
         )
         log.close()
@@ -52,18 +52,16 @@ class Scope(contextlib.ExitStack):
 
     def port(self):
         """A free port that this scope has not given out yet."""
+        return self.port_base([0])
+
+    def port_base(self, offsets):
+        """A number that gives such a port with each of these offsets."""
         for _ in range(1000):
-            port = random.choice(PORTS)
-            if port in self._ports:
-                continue
-            with socket.socket() as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                try:
-                    probe.bind(("127.0.0.1", port))
-                except OSError:
-                    continue
-            self._ports.add(port)
-            return port
+            base = random.choice(PORTS)
+            ports = {base + offset for offset in offsets}
+            if not ports & self._ports and all(map(is_free, ports)):
+                self._ports |= ports
+                return base
         raise RuntimeError("no free port")
 
     def log_tail(self, name, lines=20):
@@ -71,13 +69,23 @@ class Scope(contextlib.ExitStack):
         return "\n".join(text.splitlines()[-lines:])
 
 
+def is_free(port):
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+    return True
+
+
 def raise_exit():
     raise SystemExit("terminated")
 
 
-def prepare_child():
+def prepare_child(death_signal=signal.SIGKILL):
     # A benchmark that is killed must not leave a cluster behind.
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, death_signal)
     take_precedence()
 
 
