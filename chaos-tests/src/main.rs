@@ -21,7 +21,7 @@ struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    chaos: Chaos,
+    chaos: RunArguments,
 }
 
 #[derive(Debug, Subcommand)]
@@ -34,14 +34,14 @@ enum Command {
         report: Option<PathBuf>,
     },
     /// Do many runs with different seeds and faults, and write a page about all of them. SIGINT stops it
-    Soak(Soaking),
+    Soak(SoakArguments),
     /// Serve as a function of a run. Only the cluster starts this
     #[command(hide = true)]
     Function,
 }
 
 #[derive(Debug, Args)]
-struct Chaos {
+struct RunArguments {
     /// Everything planned depends only on this number [default: a new one]
     #[arg(long)]
     seed: Option<u64>,
@@ -67,7 +67,7 @@ struct Chaos {
 }
 
 #[derive(Debug, Args)]
-struct Soaking {
+struct SoakArguments {
     /// No run is started after this time
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     minutes: u64,
@@ -123,8 +123,8 @@ fn main() -> ExitCode {
             match arguments.command {
                 Some(Command::Function) => recorder::serve().await.map(|()| Verdict::Passed),
                 Some(Command::Check { evidence, report }) => check(&evidence, report.as_deref()),
-                Some(Command::Soak(soaking)) => break_many(soaking).await,
-                None => break_a_cluster(arguments.chaos).await,
+                Some(Command::Soak(soaking)) => run_soak(soaking).await,
+                None => run_once(arguments.chaos).await,
             }
         })
     });
@@ -148,7 +148,7 @@ fn fault(name: &str) -> Result<String, String> {
 }
 
 /// Replaces `none` and `all` by lists of names.
-fn spelled_out(names: Vec<String>, engine: Engine) -> Vec<String> {
+fn expand_fault_names(names: Vec<String>, engine: Engine) -> Vec<String> {
     if names.iter().any(|name| name == "all") {
         let fit = faults::all().into_iter().filter(|fault| fault.info().needs.unmet(engine).is_none());
         return fit.map(|fault| fault.info().name.to_owned()).collect();
@@ -161,7 +161,7 @@ fn new_seed() -> Result<u64> {
     Ok(std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_secs() % 1_000_000)
 }
 
-async fn break_many(soaking: Soaking) -> Result<Verdict> {
+async fn run_soak(soaking: SoakArguments) -> Result<Verdict> {
     let engine = soaking.engine;
     let recovery_bound_ms = soaking.bound_arguments.recovery_bound_ms.to_string();
     let total = soak::soak(&soak::Soak {
@@ -169,7 +169,7 @@ async fn break_many(soaking: Soaking) -> Result<Verdict> {
         program: PathBuf::from("/proc/self/exe"),
         minutes: soaking.minutes,
         seed: soaking.seed.map_or_else(new_seed, Ok)?,
-        faults: spelled_out(soaking.faults, engine),
+        faults: expand_fault_names(soaking.faults, engine),
         engine,
         bounds: vec!["--recovery-bound-ms".to_owned(), recovery_bound_ms],
         dir: soaking.report.clone(),
@@ -179,13 +179,13 @@ async fn break_many(soaking: Soaking) -> Result<Verdict> {
     Ok(if total.is_good() { Verdict::Passed } else { Verdict::Violated })
 }
 
-async fn break_a_cluster(chaos: Chaos) -> Result<Verdict> {
+async fn run_once(chaos: RunArguments) -> Result<Verdict> {
     let engine = chaos.engine;
     if chaos.list_faults {
         list_faults(engine);
         return Ok(Verdict::Passed);
     }
-    let names = spelled_out(chaos.faults, engine);
+    let names = expand_fault_names(chaos.faults, engine);
     let seed = chaos.seed.map_or_else(new_seed, Ok)?;
     let plan = Plan::new(seed, chaos.seconds, chaos.nodes, engine, &names);
     eprintln!("to repeat this run: {}", plan.command());

@@ -10,18 +10,18 @@ use tokio::net::{TcpListener, TcpStream};
 #[derive(Clone, Debug)]
 pub struct Receiver {
     pub url: String,
-    received: Arc<Mutex<Vec<Received>>>,
+    received: Arc<Mutex<Vec<CallbackRequest>>>,
 }
 
 /// A request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Received {
+pub struct CallbackRequest {
     /// In lower case.
     pub head: String,
     pub body: String,
 }
 
-impl Received {
+impl CallbackRequest {
     /// The value of a header; empty if there is none.
     pub fn header(&self, name: &str) -> &str {
         let value = |line: &'_ str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(": "));
@@ -49,7 +49,7 @@ impl Receiver {
     }
 
     /// All requests so far.
-    pub fn received(&self) -> Vec<Received> {
+    pub fn received(&self) -> Vec<CallbackRequest> {
         self.received.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -71,7 +71,7 @@ impl Receiver {
         let body = String::from_utf8_lossy(&bytes[head.len() + 4..]).into_owned();
         let is_first = {
             let mut received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
-            received.push(Received { head, body });
+            received.push(CallbackRequest { head, body });
             received.len() == 1
         };
         let status = if is_first { "500 Broken" } else { "200 OK" };

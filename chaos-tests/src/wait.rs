@@ -9,20 +9,20 @@ const POLL: Duration = Duration::from_millis(25);
 
 /// An error that more waiting cannot resolve.
 #[derive(Debug)]
-pub struct Permanent(pub String);
+pub struct PermanentError(pub String);
 
-impl std::fmt::Display for Permanent {
+impl std::fmt::Display for PermanentError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Permanent {}
+impl std::error::Error for PermanentError {}
 
 /// Repeats `check` until it succeeds, for at most `within`.
 ///
 /// # Errors
-/// The last error of `check`, if time is up or the error is [`Permanent`].
+/// The last error of `check`, if time is up or the error is [`PermanentError`].
 pub async fn until<T, F>(what: &str, within: Duration, mut check: impl FnMut() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
@@ -34,7 +34,7 @@ where
         // So that a check that hangs does not exceed the deadline by much.
         match tokio::time::timeout(left.max(POLL), check()).await {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(error)) if error.is::<Permanent>() => {
+            Ok(Err(error)) if error.is::<PermanentError>() => {
                 return Err(error.context(format!("waited until {what}")));
             }
             Ok(Err(error)) => last = Some(error),
@@ -91,7 +91,7 @@ mod tests {
         let never = || async { Err::<(), _>(anyhow::anyhow!("still not")) };
         let error = until("never", Duration::from_millis(60), never).await.unwrap_err();
         assert!(error.to_string().contains("still not"), "{error}");
-        let permanent = || async { Err::<(), _>(Permanent("it is over".into()).into()) };
+        let permanent = || async { Err::<(), _>(PermanentError("it is over".into()).into()) };
         let error = until("hopeless", Duration::from_secs(60), permanent).await.unwrap_err();
         assert!(format!("{error:#}").contains("it is over"), "{error:#}");
         let hangs = || std::future::pending::<Result<()>>();

@@ -40,7 +40,7 @@ async fn cluster(functions: &[(&str, UsageDurability)]) -> (Cluster, String) {
     let plan: Plan = serde_json::from_str(plan).unwrap();
     admin.put_plan("calls", &plan).await.unwrap();
     admin.assign_plan("alice", "calls", None).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     (cluster, key)
 }
 
@@ -223,7 +223,7 @@ async fn answered_calls_are_charged_and_exported_once_though_nodes_are_killed() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_budget_ends_exactly_though_the_leader_is_killed() {
+async fn a_budget_is_enforced_even_if_the_leader_is_killed() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Replicated)]).await;
     let admin = cluster.client();
     let budget = Budget { amount: "10".to_owned(), period: BudgetPeriod::Month, at_end: AtEnd::Stop };

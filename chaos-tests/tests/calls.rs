@@ -108,7 +108,7 @@ async fn no_accepted_call_is_lost_when_nodes_are_killed() {
     // Attempts on killed nodes count too.
     spec.retry.attempts = 20;
     cluster.client().put_function("echo", &spec).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     // Small requests are in the log, large ones in files on the disks of a majority.
     let large = "x".repeat(100_000);
     let clients: Vec<Client> = cluster.numbers().into_iter().map(|n| cluster.client_at(n)).collect();
@@ -165,7 +165,7 @@ async fn a_lost_call_reaches_on_failure_and_a_restarted_node_loses_none() {
     spec.on_failure = Some("repair".into());
     client.put_function("repair", &echo()).await.unwrap();
     client.put_function("echo", &spec).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let follower = cluster.others(leader)[0];
     let request = Request::post("order 7").path("?work_ms=60000");
@@ -284,12 +284,12 @@ async fn answers_are_delivered_to_urls_and_functions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_key_gets_the_first_answer_on_every_node_and_is_charged_once() {
+async fn a_repeated_idempotency_key_gets_the_first_answer_on_every_node_and_is_charged_once() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     // Otherwise the usage of the last moment is lost with a killed node.
     let spec = FunctionSpec { usage_durability: UsageDurability::Replicated, ..echo() };
     cluster.client().put_function("echo", &spec).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let request = |status: u16| {
         let key = HeaderValue::from(status);
         Request::post("pay").path(format!("?status={status}")).header(name("idempotency-key"), key)
@@ -359,7 +359,7 @@ async fn events_go_to_the_functions_that_select_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_call_with_a_signature_and_calls_with_an_ordering_key_wait_for_each_other() {
+async fn webhook_signatures_are_verified_and_calls_with_one_ordering_key_run_in_order() {
     // From GitHub's documentation.
     const SECRET: &str = "It's a Secret to Everybody";
     const BODY: &str = "Hello, World!";
@@ -428,7 +428,7 @@ async fn connections_of_background_calls_count_for_their_account() {
     cluster.client().put_function("echo", &echo()).await.unwrap();
     let key = cluster.key_for("alice").await.unwrap();
     cluster.client().put_grant("alice", "*", &[Action::Invoke]).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let head = format!(
         "POST /async-function/echo HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {key}\r\ncontent-length: 9\r\n\r\n"
     );

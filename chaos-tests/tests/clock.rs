@@ -67,7 +67,7 @@ fn clocks_drift_and_recover_without_going_back() {
         clock.drift_ppm(direction * PPM).unwrap();
         for away in [true, false] {
             if !away {
-                clock.come_back_ppm(PPM).unwrap();
+                clock.correct_drift_ppm(PPM).unwrap();
             }
             loop {
                 let (least, most, reported) = ahead_ns(&clock);
@@ -113,7 +113,7 @@ fn frequent_changes_never_set_a_clock_back() {
             assert!(Instant::now() < deadline, "{least} to {most} ns ahead");
         }
         // As when a fault is healed just before the next one: none of these changes has taken effect when the last is written.
-        clock.come_back_ppm(PPM).unwrap();
+        clock.correct_drift_ppm(PPM).unwrap();
         clock.drift_ppm(-PPM).unwrap();
         clock.drift_ppm(PPM).unwrap();
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use muster_api::{Action, InvocationState, UsageDurability};
-use muster_chaos::cluster::{Answer, Entry, Link, programs};
+use muster_chaos::cluster::{Link, NodeHttpResponse, NodeInvoker, programs};
 use muster_chaos::load::{Load, Outcome};
 use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Engine, Settings, functions};
@@ -25,14 +25,14 @@ const CALLERS: usize = 6;
 
 /// A write and its result.
 #[derive(Debug)]
-struct Written {
+struct WriteAttempt {
     /// `fn-…`, or an account with a grant of the same name.
     name: String,
     result: Result<(), String>,
 }
 
 /// Writes a function, or an account with a grant.
-async fn write(client: &Client, name: String) -> Written {
+async fn write(client: &Client, name: String) -> WriteAttempt {
     let work = async {
         if name.starts_with("fn-") {
             client.put_function(&name, &functions::command("/nowhere")).await.map_err(|e| e.to_string())?;
@@ -43,16 +43,16 @@ async fn write(client: &Client, name: String) -> Written {
         Ok(())
     };
     let result = work.await;
-    Written { name, result }
+    WriteAttempt { name, result }
 }
 
 /// Checks that node `n` has all acknowledged writes in its own state.
-async fn knows_all(cluster: &Cluster, n: u64, written: &[Outcome<Written>]) -> anyhow::Result<()> {
+async fn knows_all(cluster: &Cluster, n: u64, written: &[Outcome<WriteAttempt>]) -> anyhow::Result<()> {
     let list: Vec<muster_api::Function> = cluster.get(n, "/v1/functions?consistency=local").await?;
     let known: BTreeSet<String> = list.into_iter().map(|f| f.name).collect();
     let list: Vec<muster_api::Account> = cluster.get(n, "/v1/accounts?consistency=local").await?;
     let grants: BTreeMap<String, usize> = list.into_iter().map(|a| (a.name, a.grants.len())).collect();
-    for Written { name, result } in written.iter().map(|o| &o.value) {
+    for WriteAttempt { name, result } in written.iter().map(|o| &o.value) {
         let there = known.contains(name) || grants.get(name) == Some(&1);
         ensure!(result.is_err() || there, "node {n} has lost `{name}`, which was acknowledged");
     }
@@ -71,11 +71,11 @@ async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instanc
     let hosts: BTreeSet<u64> =
         cluster.instances_ever("steady").await.unwrap().iter().map(|i| i.node).collect();
     assert_eq!(hosts.len(), 3, "the instances must be distributed over the nodes: {hosts:?}");
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
 
     let victim = cluster.leader().await.unwrap();
     let survivors = cluster.others(victim);
-    let entries: Vec<Entry> = survivors.iter().map(|n| cluster.entry(*n, cluster.root_key())).collect();
+    let entries: Vec<NodeInvoker> = survivors.iter().map(|n| cluster.entry(*n, cluster.root_key())).collect();
     let calls = Load::start(CALLERS, Duration::from_millis(2), move |worker, _turn| {
         let entry = entries[worker % entries.len()].clone();
         async move { entry.invoke("steady?work_ms=5", "").await.map_err(|error| format!("{entry:?}: {error:?}")) }
@@ -112,7 +112,7 @@ async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instanc
 
     let (calls, writes) = (calls.stop().await, writes.stop().await);
     check_calls(&calls, killing, killed);
-    let acknowledged = |o: &&Outcome<Written>| o.value.result.is_ok();
+    let acknowledged = |o: &&Outcome<WriteAttempt>| o.value.result.is_ok();
     let before = writes.iter().filter(acknowledged).filter(|o| o.ended < killing).count();
     let after = writes.iter().filter(acknowledged).filter(|o| o.began > killed).count();
     assert!(before > 10 && after > 10, "{before} writes before, {after} after");
@@ -125,7 +125,7 @@ async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instanc
 }
 
 /// Only requests that were running on the killed node may have failed, and their errors say so.
-fn check_calls(calls: &[Outcome<Result<Answer, String>>], killing: Instant, killed: Instant) {
+fn check_calls(calls: &[Outcome<Result<NodeHttpResponse, String>>], killing: Instant, killed: Instant) {
     let after = calls.iter().filter(|call| call.began > killed).count();
     assert!(after > 100, "{after} calls after the kill");
     let mut failed = 0;
@@ -152,7 +152,7 @@ async fn fill(cluster: &Cluster) -> String {
     admin.put_function("kept", &spec).await.unwrap();
     let key = cluster.key_for("alice").await.unwrap();
     admin.put_grant("alice", "kept", &[Action::Invoke]).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for turn in 0..12 {
         let n = turn % 3 + 1;
         assert_eq!(cluster.invoke(n, &key, "kept", "").await.unwrap().status, 200);
@@ -185,7 +185,7 @@ async fn killing_all_nodes_at_once_loses_nothing() {
     assert_eq!(invocations(&cluster, "kept").await.unwrap(), 12);
     let account = cluster.client().account("alice").await.unwrap();
     assert_eq!((account.grants.len(), account.keys.len()), (1, 1));
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
         let answer = cluster.invoke(n, &key, "kept", "").await.unwrap();
         assert_eq!(answer.status, 200, "{answer:?}");
@@ -217,7 +217,7 @@ async fn containers_that_outlive_all_nodes_are_adopted() {
     let admin = cluster.client();
     admin.put_function("adopted", &spec).await.unwrap();
     admin.wait_ready("adopted", Duration::from_secs(60)).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let serving = serving(&cluster, "adopted").await;
     assert_eq!(serving.len(), 2);
     let containers = cluster.containers().unwrap();
@@ -401,7 +401,7 @@ async fn a_node_without_its_data_is_refused() {
         cluster.put_data_back(wiped).unwrap();
         cluster.restart(wiped).await.unwrap();
     }
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for node in cluster.numbers() {
         let path = "/v1/functions?consistency=local";
         let list: Vec<muster_api::Function> = cluster.get(node, path).await.unwrap();

@@ -63,7 +63,7 @@ async fn every_failure_is_reported_in_time_and_affects_no_other_function() {
         admin.put_function(fault.mode, &spec).await.unwrap();
     }
     admin.wait_ready("healthy", SOON).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
 
     let entry = cluster.entry(1, cluster.root_key());
     let meanwhile = Load::start(2, Duration::from_millis(20), move |_, _| {
@@ -100,7 +100,7 @@ async fn answered(cluster: &Cluster, fault: &Fault, n: u64) {
 async fn a_truncated_response_does_not_look_complete() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     cluster.client().put_function("truncate", &functions::faulty("truncate")).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
         // Either an error or a closed connection is correct.
         match cluster.invoke(n, cluster.root_key(), "truncate", "").await {
@@ -174,7 +174,7 @@ async fn failed_launches_back_off_and_show_the_reason() {
     let mut mended = functions::faulty("echo");
     mended.scaling.min = 1;
     admin.put_function("crash", &mended).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let began = Instant::now();
     let answer = cluster.invoke(3, cluster.root_key(), "crash", "").await.unwrap();
     assert_eq!(answer.status, 200, "{answer:?}");
@@ -195,7 +195,7 @@ async fn hanging_instances_are_replaced() {
         admin.put_function(name, &spec).await.unwrap();
         admin.wait_ready(name, SOON).await.unwrap();
     }
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let before = cluster.running_instances().await.unwrap();
     let entry = cluster.entry(1, cluster.root_key());
     let asking = Load::start(2, Duration::from_millis(10), move |_, _| {

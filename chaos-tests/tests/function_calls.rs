@@ -26,7 +26,7 @@ async fn ask(cluster: &Cluster, n: u64, path: &str) -> Result<String> {
     Ok(String::from_utf8(answer.body.to_vec())?)
 }
 
-async fn calls_what_it_may(cluster: &Cluster, image: Option<&str>) {
+async fn check_call_permissions(cluster: &Cluster, image: Option<&str>) {
     let client = cluster.client();
     let alice = cluster.client_for("alice").await.unwrap();
     for pattern in ["caller", "resize"] {
@@ -75,7 +75,7 @@ async fn calls_what_it_may(cluster: &Cluster, image: Option<&str>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_invokes_the_functions_that_it_names() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
-    calls_what_it_may(&cluster, None).await;
+    check_call_permissions(&cluster, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,7 +83,7 @@ async fn a_container_invokes_the_functions_that_it_names_also_after_a_restart_of
     let Some(image) = programs::image() else { return };
     let settings = Settings::default().engine(Engine::Docker).set("controller.returning_after_ms", 15_000);
     let cluster = Cluster::start(settings).await.unwrap();
-    calls_what_it_may(&cluster, Some(image)).await;
+    check_call_permissions(&cluster, Some(image)).await;
     let before = cluster.containers().unwrap();
     cluster.kill_all().unwrap();
     cluster.start_all().await.unwrap();

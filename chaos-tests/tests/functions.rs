@@ -66,7 +66,7 @@ fn done(output: &Output) -> (String, String) {
     (out, errors)
 }
 
-async fn from_new_to_an_answer(engine: Engine) {
+async fn create_deploy_and_invoke(engine: Engine) {
     // With Docker, each node makes an image of the host's own runtime, which takes seconds.
     let nodes = if engine == Engine::Docker { 1 } else { 3 };
     let cluster = Cluster::start(Settings::default().engine(engine).nodes(nodes)).await.unwrap();
@@ -78,7 +78,7 @@ async fn from_new_to_an_answer(engine: Engine) {
         let name = format!("hello-{language}");
         done(&run(&cluster, dir.path(), &format!("muster new {name} --lang {language}")));
         let (how, _) = done(&run(&cluster, dir.path(), &format!("muster up {name}")));
-        // What it prints can be pasted.
+        // The printed commands can be pasted into a shell.
         let lines: Vec<&str> = how.lines().collect();
         assert_eq!(lines.len(), 2, "{how}");
         for line in lines {
@@ -122,17 +122,17 @@ async fn from_new_to_an_answer(engine: Engine) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn from_new_to_an_answer_with_processes() {
-    from_new_to_an_answer(Engine::Process).await;
+async fn new_functions_are_deployed_and_invoked_as_processes() {
+    create_deploy_and_invoke(Engine::Process).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn from_new_to_an_answer_with_containers() {
+async fn new_functions_are_deployed_and_invoked_as_containers() {
     if !muster_local::docker::answers() {
         eprintln!("skipped: no Docker Engine answers");
         return;
     }
-    from_new_to_an_answer(Engine::Docker).await;
+    create_deploy_and_invoke(Engine::Docker).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -195,7 +195,7 @@ const JOBS: [(&str, &str, &str); 10] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_week_is_as_its_page_says() {
+async fn the_commands_in_the_first_week_guide_work() {
     let page = fs::read_to_string(programs::repository().join("docs/FIRST_WEEK.md")).unwrap();
     let cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -234,9 +234,9 @@ fn check_counts(page: &str, title: &str, own: usize, section: &str) {
 }
 
 /// `muster run`, with the lines that it prints.
-struct Local(Child, Receiver<String>);
+struct LocalRunProcess(Child, Receiver<String>);
 
-impl Local {
+impl LocalRunProcess {
     fn start(dir: &Path) -> Self {
         let mut command = Command::new(programs::built().join("muster"));
         command.args(["run", "--port", "0"]).current_dir(dir).stderr(Stdio::piped());
@@ -244,7 +244,7 @@ impl Local {
         let (lines, printed) = channel();
         let errors = BufReader::new(child.stderr.take().unwrap());
         thread::spawn(move || errors.lines().map_while(Result::ok).try_for_each(|line| lines.send(line)));
-        Local(child, printed)
+        LocalRunProcess(child, printed)
     }
 
     fn wait_for(&self, text: &str) -> String {
@@ -258,7 +258,7 @@ impl Local {
     }
 }
 
-impl Drop for Local {
+impl Drop for LocalRunProcess {
     fn drop(&mut self) {
         // It has ended unless the test fails.
         let _ended = kill(Pid::from_raw(self.0.id().try_into().unwrap()), Signal::SIGTERM);
@@ -283,7 +283,7 @@ fn a_local_run_loads_changes_without_a_failed_request() {
     let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
     write("function.toml", "name = 'a'\nprotocol = 'stdio'\ncommand = ['sh', 'a.sh']\nconcurrency = 8\n");
     write("a.sh", "echo one; echo a line for the log >&2");
-    let mut local = Local::start(dir.path());
+    let mut local = LocalRunProcess::start(dir.path());
     let address = local.wait_for("runs at http://");
     let address = address.split("http://").nth(1).unwrap().split(';').next().unwrap().to_owned();
     assert!(post(&address).ends_with("one\n"));

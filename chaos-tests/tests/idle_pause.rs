@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use muster_chaos::cluster::{Kind, programs};
+use muster_chaos::cluster::{InstanceHandle, programs};
 use muster_chaos::load::Load;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
@@ -17,14 +17,14 @@ const SOON: Duration = Duration::from_secs(30);
 const PAUSE_AFTER: &str = "agent.pause_idle_after_ms";
 
 /// The state of a process or container.
-fn state(kind: &Kind) -> Result<String> {
+fn state(kind: &InstanceHandle) -> Result<String> {
     match kind {
-        Kind::Process(pid) => {
+        InstanceHandle::Process(pid) => {
             let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
             let state = stat.rsplit(") ").next().and_then(|rest| rest.split(' ').next());
             Ok(state.context("no state")?.to_owned())
         }
-        Kind::Container(id) => {
+        InstanceHandle::Container(id) => {
             let words = ["inspect", "--format", "{{.State.Status}}", id];
             let reported = Command::new("docker").args(words).output()?;
             Ok(String::from_utf8_lossy(&reported.stdout).trim().to_owned())
@@ -33,7 +33,7 @@ fn state(kind: &Kind) -> Result<String> {
 }
 
 /// Waits until the only instance is paused.
-async fn paused(cluster: &Cluster) -> Kind {
+async fn paused(cluster: &Cluster) -> InstanceHandle {
     let still = || async {
         let instances = cluster.running_instances().await?;
         ensure!(instances.len() == 1, "{instances:?}");
@@ -58,7 +58,7 @@ async fn an_idle_process_is_paused_and_resumed() {
     (spec.scaling.min, spec.scaling.max, spec.concurrency) = (1, 1, 4);
     cluster.client().put_function("restful", &spec).await.unwrap();
     cluster.client().wait_ready("restful", SOON).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let first = paused(&cluster).await;
     serves_everyone(&cluster).await;
     assert_eq!(paused(&cluster).await, first);
@@ -110,7 +110,7 @@ async fn a_paused_container_survives_a_restart_of_its_node() {
     cluster.kill_all().unwrap();
     assert_eq!(state(&first).unwrap(), "paused", "the container must survive its node");
     cluster.start_all().await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     serves_everyone(&cluster).await;
     assert_eq!(paused(&cluster).await, first, "the same container must continue");
     let ever = cluster.instances_ever("restful").await.unwrap();

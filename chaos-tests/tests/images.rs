@@ -19,9 +19,9 @@ fn docker(words: &[&str]) -> String {
 }
 
 /// An image tag on this host, removed on drop.
-struct Tag(String);
+struct TemporaryTag(String);
 
-impl Tag {
+impl TemporaryTag {
     /// Tags a new, unique image and returns its id.
     fn build(&self, from: &str, variable: &str) -> String {
         let container = docker(&["create", from]);
@@ -31,7 +31,7 @@ impl Tag {
     }
 }
 
-impl Drop for Tag {
+impl Drop for TemporaryTag {
     fn drop(&mut self) {
         let removed = Command::new("docker").args(["rmi", "--force", &self.0]).output();
         assert!(std::thread::panicking() || removed.is_ok_and(|output| output.status.success()));
@@ -42,7 +42,7 @@ impl Drop for Tag {
 async fn a_rebuilt_image_is_used_after_the_next_deployment() {
     let Some(image) = programs::image() else { return };
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
-    let tag = Tag(format!("muster-chaos-rebuilt:{}", cluster.id()));
+    let tag = TemporaryTag(format!("muster-chaos-rebuilt:{}", cluster.id()));
     let mut spec = muster_chaos::functions::command("unused");
     (spec.command, spec.image, spec.scaling.min) = (None, Some(tag.0.clone()), 1);
     spec.env.insert("MODE".to_owned(), "echo".to_owned());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use http::Method;
 use muster_api::{Action, InvocationState};
-use muster_chaos::cluster::{Answer, send};
+use muster_chaos::cluster::{NodeHttpResponse, send};
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use serde_json::json;
@@ -22,13 +22,13 @@ async fn every_node_checks_permissions_and_reports_the_instance() {
     let alice = cluster.key_for("alice").await.unwrap();
     admin.put_grant("alice", "alpha", &[Action::Invoke]).await.unwrap();
     let lost = admin.create_key("alice", &Default::default()).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
 
     let body = r#"{"args":{"prompt":"hello"}}"#;
     for n in cluster.numbers() {
         let answer = cluster.invoke(n, &alice, "alpha", body).await.unwrap();
         // All nodes know the instance before they are used.
-        cluster.spread().await.unwrap();
+        cluster.await_applied().await.unwrap();
         assert_eq!(answer.status, 200, "{answer:?}");
         assert_eq!(answer.json().unwrap(), json!({ "response": "alpha says: hello" }));
         assert_eq!(
@@ -47,7 +47,7 @@ async fn every_node_checks_permissions_and_reports_the_instance() {
         assert_eq!(cluster.invoke(n, &lost.key, "alpha", body).await.unwrap().status, 200);
     }
     admin.revoke_key("alice", &lost.id).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let unknown = format!("mk_{}_{}", "0".repeat(16), "a".repeat(52));
     for n in cluster.numbers() {
         let cases = [
@@ -76,7 +76,7 @@ async fn every_node_checks_permissions_and_reports_the_instance() {
 async fn requests_and_responses_are_passed_on_unchanged() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     cluster.client().put_function("echo", &functions::faulty("echo")).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
         for (method, body) in [
             (Method::GET, ""),
@@ -119,7 +119,7 @@ async fn a_terminated_node_finishes_running_requests() {
     spec.concurrency = 4;
     cluster.client().put_function("slow", &spec).await.unwrap();
     cluster.client().wait_ready("slow", SOON).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let warm = cluster.invoke(1, cluster.root_key(), "slow", "").await.unwrap();
     let host = warm.node.unwrap();
     let elsewhere = cluster.others(host)[0];
@@ -138,7 +138,7 @@ async fn a_terminated_node_finishes_running_requests() {
     };
     let (there, through_another, ()) = tokio::join!(call(host), call(elsewhere), terminated);
     for (entered, answer) in [("at its host", there), ("elsewhere", through_another)] {
-        let answer: Answer =
+        let answer: NodeHttpResponse =
             answer.unwrap_or_else(|error| panic!("the request that entered {entered}: {error:?}"));
         assert_eq!((answer.status, answer.node), (200, Some(host)), "entered {entered}: {answer:?}");
     }

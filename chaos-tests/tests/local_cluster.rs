@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use muster_chaos::cluster::{Turn, processes_of, programs};
+use muster_chaos::cluster::{ClusterPermit, processes_of, programs};
 use muster_local::docker;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -16,22 +16,22 @@ const SOON: Duration = Duration::from_secs(30);
 const BASES_MAX: u16 = 90;
 
 /// A cluster started by the script, in its own folder.
-struct Local {
+struct ScriptCluster {
     dir: PathBuf,
     base: u16,
     _parent: tempfile::TempDir,
-    _turn: Turn,
+    _turn: ClusterPermit,
 }
 
-impl Local {
+impl ScriptCluster {
     async fn new() -> Self {
-        let turn = Turn::take().await.unwrap();
+        let turn = ClusterPermit::take().await.unwrap();
         let parent = tempfile::tempdir().unwrap();
         // Below the ephemeral ports, and different from those of the other test.
         let start = 20_000 + 2_000 * u16::try_from(turn.slot()).unwrap();
         let mut bases = (0..BASES_MAX).map(|n| start + 10 * n);
         let base = bases.find(|base| (1..=3).all(|n| free(base + n) && free(base + 1000 + n)));
-        Local { dir: parent.path().join("state"), base: base.unwrap(), _parent: parent, _turn: turn }
+        ScriptCluster { dir: parent.path().join("state"), base: base.unwrap(), _parent: parent, _turn: turn }
     }
 
     fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
@@ -121,7 +121,7 @@ impl Local {
     }
 }
 
-impl Drop for Local {
+impl Drop for ScriptCluster {
     fn drop(&mut self) {
         let _best_effort = self.try_run("wipe");
     }
@@ -136,7 +136,7 @@ fn key(dir: &Path, name: &str) -> String {
 }
 
 /// Tests all commands of the script except `down` and `wipe`.
-fn use_all_commands(local: &Local, engine: &str) {
+fn use_all_commands(local: &ScriptCluster, engine: &str) {
     let reported = local.run(&format!("up --nodes 3 --engine {engine}"));
     assert!(reported.contains("alice") && reported.contains(&format!("{}", local.base + 2)), "{reported}");
     for node in 1..=3 {
@@ -174,7 +174,7 @@ fn use_all_commands(local: &Local, engine: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_commands_with_processes() {
-    let local = Local::new().await;
+    let local = ScriptCluster::new().await;
     use_all_commands(&local, "process");
     local.run("down");
     local.nothing_runs();
@@ -191,7 +191,7 @@ async fn all_commands_with_containers() {
         eprintln!("skipped: no Docker Engine answers");
         return;
     }
-    let local = Local::new().await;
+    let local = ScriptCluster::new().await;
     use_all_commands(&local, "docker");
     let id = local.id();
     assert!(!docker::containers(&id, &[]).unwrap().is_empty(), "alpha runs in a container");

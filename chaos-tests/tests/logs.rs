@@ -68,7 +68,7 @@ async fn any_node_returns_the_lines_of_all_instances_to_authorized_accounts() {
         (cluster.client_for("invoker").await.unwrap(), cluster.client_for("manager").await.unwrap());
     admin.put_grant("invoker", "writer", &[Action::Invoke]).await.unwrap();
     admin.put_grant("manager", "writer", &[Action::Manage]).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let hosts: BTreeSet<u64> =
         admin.instances(Some("writer")).await.unwrap().iter().map(|i| i.node).collect();
     assert_eq!(hosts.len(), 3, "{hosts:?}");
@@ -116,7 +116,7 @@ async fn any_node_returns_the_lines_of_all_instances_to_authorized_accounts() {
     // The new owner of a reused name cannot read the old function's lines.
     admin.delete_function("writer", true).await.unwrap();
     admin.put_function("writer", &functions::faulty("echo")).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let lines = all(&cluster.client_at(2), "writer", LogQuery::default()).await.unwrap();
     assert!(!lines.iter().any(|line| line.text.starts_with("line")), "{lines:?}");
 }
@@ -129,7 +129,7 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
     spec.scaling.max = 1;
     (spec.scaling.window_ms, spec.scaling.keep_alive_ms) = (500, 0.into());
     admin.put_function("brief", &spec).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
 
     let following = LogQuery { follow: true, ..LogQuery::default() };
     let mut follower = cluster.client_at(3).logs("brief", &following).await.unwrap();
@@ -196,7 +196,7 @@ async fn followed_logs_end_after_a_revocation_and_at_shutdown() {
     admin.put_function("writer", &functions::faulty("echo")).await.unwrap();
     let manager = cluster.client_for("manager").await.unwrap();
     admin.put_grant("manager", "writer", &[Action::Manage]).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let following = LogQuery { follow: true, ..LogQuery::default() };
     let mut theirs = manager.logs("writer", &following).await.unwrap();
     let mut ours = cluster.client_at(2).logs("writer", &following).await.unwrap();

@@ -19,12 +19,12 @@ const ENGINE_SOON: Duration = Duration::from_secs(90);
 const FUNCTION: &str = "steady";
 
 /// Writes and invocations through some nodes. The client skips nodes that are down.
-struct Work {
+struct BackgroundLoad {
     writes: Load<(String, Result<(), String>)>,
     calls: Load<Result<u16, String>>,
 }
 
-impl Work {
+impl BackgroundLoad {
     async fn start(cluster: &Cluster, nodes: &[u64]) -> Self {
         let mut spec = functions::faulty("echo");
         (spec.scaling.min, spec.scaling.max, spec.concurrency) = (2, 6, 4);
@@ -44,7 +44,7 @@ impl Work {
             let client = client.clone();
             async move { call(&client).await }
         });
-        Work { writes, calls }
+        BackgroundLoad { writes, calls }
     }
 
     /// Checks that no acknowledged write was lost and no invocation failed.
@@ -55,7 +55,7 @@ impl Work {
         let failed: Vec<_> = writes.iter().filter(|write| write.value.1.is_err()).collect();
         assert!(failed.is_empty(), "{} of {} writes failed: {:?}", failed.len(), writes.len(), failed[0]);
         assert!(calls.len() > 50 && writes.len() > 50, "{} calls, {} writes", calls.len(), writes.len());
-        cluster.spread().await.unwrap();
+        cluster.await_applied().await.unwrap();
         for n in cluster.numbers() {
             let known: Vec<muster_api::Function> =
                 cluster.get(n, "/v1/functions?consistency=local").await.unwrap();
@@ -94,7 +94,7 @@ async fn nodes_join_and_are_removed_under_load() {
     let leader = cluster.leader().await.unwrap();
     let others = cluster.others(leader);
     let (follower, stays) = (others[0], others[1]);
-    let work = Work::start(&cluster, &[stays]).await;
+    let work = BackgroundLoad::start(&cluster, &[stays]).await;
 
     let (fourth, fifth) = (cluster.join().await.unwrap(), cluster.join().await.unwrap());
     assert_eq!((fourth, fifth), (4, 5), "ids must not be reused");
@@ -179,7 +179,7 @@ async fn a_node_with_a_lost_disk_is_replaced() {
     let mut cluster = Cluster::start(Settings::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let lost = cluster.others(leader)[0];
-    let work = Work::start(&cluster, &cluster.others(lost)).await;
+    let work = BackgroundLoad::start(&cluster, &cluster.others(lost)).await;
     cluster.kill(lost).unwrap();
     cluster.set_data_aside(lost).unwrap();
     cluster.begin(lost).unwrap();
@@ -234,7 +234,7 @@ async fn tokens_are_valid_once_and_survive_the_leader() {
     let late = cluster.admit(&expired).await.unwrap();
     assert!(!cluster.ended(late, SOON).await.unwrap().success());
     assert!(cluster.log(late).contains("the token has expired"), "{}", cluster.log(late));
-    cluster.bury(late).unwrap();
+    cluster.kill_and_retire(late).unwrap();
 
     let created = client.create_join_token(&CreateToken::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -246,7 +246,7 @@ async fn tokens_are_valid_once_and_survive_the_leader() {
     let again = cluster.admit(&muster_api::CreatedToken { node_id: 99, ..created }).await.unwrap();
     assert!(!cluster.ended(again, SOON).await.unwrap().success());
     assert!(cluster.log(again).contains("was used already"), "{}", cluster.log(again));
-    cluster.bury(again).unwrap();
+    cluster.kill_and_retire(again).unwrap();
 
     // It restarts with the data in its store, without the token.
     std::fs::remove_file(cluster.dir().join(format!("join{fourth}.token"))).unwrap();
@@ -261,7 +261,7 @@ async fn nodes_can_change_their_addresses() {
     let leader = cluster.leader().await.unwrap();
     let mut order = cluster.others(leader);
     order.push(leader);
-    let work = Work::start(&cluster, &order).await;
+    let work = BackgroundLoad::start(&cluster, &order).await;
     // In the end, no node has the address from the bootstrap entry of the log.
     for n in order {
         cluster.terminate(n).unwrap();
@@ -307,7 +307,7 @@ async fn a_rolling_restart_under_load_loses_nothing() {
     let leader = cluster.leader().await.unwrap();
     let mut order = cluster.others(leader);
     order.push(leader);
-    let work = Work::start(&cluster, &order).await;
+    let work = BackgroundLoad::start(&cluster, &order).await;
     let mut stopped = Vec::new();
     for n in order {
         if n == leader {

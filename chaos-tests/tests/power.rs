@@ -21,7 +21,7 @@ const WRITERS: usize = 6;
 const WRITES: u64 = 15;
 
 /// A function's name, its last value that was certainly written, and whether it was acknowledged.
-type Written = (String, u64, bool);
+type WriterProgress = (String, u64, bool);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
@@ -99,7 +99,7 @@ async fn a_restart_after_a_failed_sync_does_not_trust_the_page_cache() {
 }
 
 /// Writers that each write increasing values to their own function.
-fn write(cluster: &Cluster, cut: u64) -> Load<Written> {
+fn write(cluster: &Cluster, cut: u64) -> Load<WriterProgress> {
     let client = cluster.client();
     Load::start(WRITERS, Duration::from_millis(1), move |writer, turn| {
         let client = client.clone();

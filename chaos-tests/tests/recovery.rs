@@ -35,7 +35,7 @@ async fn fill(cluster: &Cluster) -> String {
     let key = cluster.key_for("alice").await.unwrap();
     cluster.client().put_grant("alice", "kept", &[Action::Invoke]).await.unwrap();
     cluster.client().wait_ready("kept", SOON).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for turn in 0..INVOCATIONS {
         assert_eq!(cluster.invoke(turn % 3 + 1, &key, "kept", "").await.unwrap().status, 200);
     }
@@ -292,7 +292,7 @@ async fn a_node_with_a_corrupt_store_refuses_to_start_and_is_replaced() {
     let created = client.create_join_token(&replacing).await.unwrap();
     let new = cluster.admit(&created).await.unwrap();
     cluster.await_ready(new).await.unwrap();
-    cluster.bury(damaged).unwrap();
+    cluster.kill_and_retire(damaged).unwrap();
     let mut voters = [&survivors[..], &[new]].concat();
     voters.sort_unstable();
     cluster.voters_are(&voters).await.unwrap();

@@ -20,7 +20,7 @@ async fn malformed_requests_are_refused_with_the_reason() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     cluster.client().put_function("echo", &functions::faulty("echo")).await.unwrap();
     cluster.client().create_account("alice", Default::default()).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     specs(&cluster).await;
     admin_requests(&cluster).await;
     bodies(&cluster).await;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use muster_chaos::cluster::Entry;
+use muster_chaos::cluster::NodeInvoker;
 use muster_chaos::load::{Load, Outcome};
 use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Settings, functions};
@@ -21,7 +21,7 @@ fn callers(cluster: &Cluster, workers: usize, function: &str) -> Load<Call> {
 }
 
 fn callers_with_pause(cluster: &Cluster, workers: usize, function: &str, pause: Duration) -> Load<Call> {
-    let entries: Vec<Entry> =
+    let entries: Vec<NodeInvoker> =
         cluster.numbers().into_iter().map(|n| cluster.entry(n, cluster.root_key())).collect();
     let function = function.to_owned();
     Load::start(workers, pause, move |worker, turn| {
@@ -58,7 +58,7 @@ async fn a_burst_launches_at_most_the_maximum_of_instances() {
     spec.concurrency = 2;
     spec.scaling.max = 4;
     cluster.client().put_function("burst", &spec).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let calls = (0..50).map(|call| cluster.invoke(call % 3 + 1, cluster.root_key(), "burst?work_ms=50", ""));
     let answers = futures_util::future::join_all(calls).await;
     let mut served_by = BTreeSet::new();
@@ -86,7 +86,7 @@ async fn instances_follow_the_utilization_without_losing_a_request() {
     spec.scaling.target_utilization = 0.2;
     (spec.scaling.window_ms, spec.scaling.keep_alive_ms) = (1_000, 4_000_u64.into());
     cluster.client().put_function("elastic", &spec).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
 
     let busy = callers(&cluster, 5, "elastic?work_ms=40");
     let scaled_up = || async {
@@ -141,7 +141,7 @@ async fn repeated_scale_downs_under_load_lose_no_request() {
     spec.scaling.max = 3;
     (spec.scaling.window_ms, spec.scaling.keep_alive_ms) = (500, 500_u64.into());
     cluster.client().put_function("swing", &spec).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     // A third of one instance's capacity, so one instance is enough.
     let steady = callers_with_pause(&cluster, 1, "swing?work_ms=10", Duration::from_millis(20));
     for _ in 0..3 {
@@ -172,7 +172,7 @@ async fn a_rollout_loses_no_request() {
     (spec.scaling.min, spec.scaling.max) = (2, 3);
     admin.put_function("rolled", &spec).await.unwrap();
     admin.wait_ready("rolled", SOON).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let is_old = |body: &str| body.contains(r#""executions""#);
     let load = callers(&cluster, 4, "rolled?work_ms=20&chunks=1&bytes=5");
 
@@ -189,7 +189,7 @@ async fn a_rollout_loses_no_request() {
         Ok(())
     };
     until("the new version has taken over", SOON, replaced).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
         let answer = cluster.invoke(n, cluster.root_key(), "rolled?bytes=5", "").await.unwrap();
         assert_eq!(&answer.body[..], b"abcde", "{answer:?}");
@@ -220,7 +220,7 @@ async fn a_function_with_instances_is_only_deleted_with_force() {
     admin.delete_function("kept", true).await.unwrap();
     let gone = admin.function("kept").await.unwrap_err();
     assert_eq!(gone.status(), Some(404), "{gone}");
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
         let answer = cluster.invoke(n, cluster.root_key(), "kept", "").await.unwrap();
         assert_eq!(answer.status, 404, "{answer:?}");
@@ -244,7 +244,7 @@ async fn a_function_with_instances_is_only_deleted_with_force() {
 
 /// Readiness probes must not count as load or be billed.
 #[tokio::test(flavor = "multi_thread")]
-async fn readiness_probes_are_no_invocations() {
+async fn readiness_probes_do_not_count_as_invocations() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");

@@ -95,7 +95,7 @@ async fn is_kept_secret(cluster: &Cluster, image: Option<&str>) {
         shown.push_str(&String::from_utf8_lossy(&reported.stdout));
     }
     for running in cluster.running_instances().await.unwrap() {
-        if let muster_chaos::cluster::Kind::Process(pid) = running.kind {
+        if let muster_chaos::cluster::InstanceHandle::Process(pid) = running.kind {
             for file in ["cmdline", "environ"] {
                 shown.push_str(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).unwrap()));
             }
@@ -122,14 +122,14 @@ async fn is_kept_secret(cluster: &Cluster, image: Option<&str>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_reads_its_secrets_and_nobody_else_does() {
+async fn only_the_process_of_a_function_can_read_its_secrets() {
     // So that some of the state is in snapshots.
     let cluster = Cluster::start(Settings::default().set("raft.snapshot_after_entries", 20)).await.unwrap();
     is_kept_secret(&cluster, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_reads_its_secrets_and_nobody_else_does() {
+async fn only_the_container_of_a_function_can_read_its_secrets() {
     let Some(image) = programs::image() else { return };
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
     is_kept_secret(&cluster, Some(image)).await;
@@ -144,7 +144,7 @@ async fn a_new_value_replaces_the_instances_without_a_failed_request() {
     spec.scaling.min = 2;
     cluster.client().put_function("reader", &spec).await.unwrap();
     cluster.client().wait_ready("reader", SOON).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let entries: Vec<_> = cluster.numbers().iter().map(|n| cluster.entry(*n, &root)).collect();
     let calls = Load::start(2, Duration::from_millis(10), move |_, turn| {
         let entry = entries[turn % entries.len()].clone();

@@ -25,7 +25,7 @@ fn status<T>(answer: Result<T, Error>) -> Option<u16> {
 async fn tenant(cluster: &Cluster, name: &str, pattern: &str) -> Client {
     let client = cluster.client_for(name).await.unwrap();
     cluster.client().put_grant(name, pattern, &[Action::Invoke, Action::Manage]).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     client
 }
 
@@ -127,7 +127,7 @@ async fn a_request_that_began_before_a_revocation_is_refused() {
         let name = format!("mallory-{take_away}");
         root.create_account(&name, Role::Admin).await.unwrap();
         let key = root.create_key(&name, &CreateKey::default()).await.unwrap();
-        cluster.spread().await.unwrap();
+        cluster.await_applied().await.unwrap();
         let body = format!(r#"{{"name":"backdoor-{take_away}","role":"admin"}}"#);
         let head = format!(
             "POST /v1/accounts HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: Bearer {}\r\nContent-Length: {}\r\n\

@@ -176,7 +176,7 @@ async fn an_offline_member_delays_the_new_version_until_it_is_removed() {
     until("node 3 delays the version", SOON, held).await.unwrap();
     stays("the version stays", A_WHILE, held).await.unwrap();
     cluster.remove(3, true).await.unwrap();
-    cluster.bury(3).unwrap();
+    cluster.kill_and_retire(3).unwrap();
     until("the version is raised without it", SOON, || is_at(&cluster, NEWEST)).await.unwrap();
 }
 

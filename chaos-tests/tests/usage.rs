@@ -57,7 +57,7 @@ async fn answered_invocations_are_counted_once_per_account() {
         keys.push((account, turns, cluster.key_for(account).await.unwrap()));
         admin.put_grant(account, "*", &[Action::Invoke]).await.unwrap();
     }
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
 
     let mut calls = Vec::new();
     for (name, _) in kinds {
@@ -118,7 +118,7 @@ async fn a_killed_node_loses_and_duplicates_no_usage() {
         admin.put_function(name, &spec).await.unwrap();
         admin.wait_ready(name, SOON).await.unwrap();
     }
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     let mut total = 0;
     for (round, name) in ["acknowledged", "replicated", "acknowledged"].into_iter().enumerate() {
         let host = cluster.invoke(1, cluster.root_key(), name, "").await.unwrap().node.unwrap();
@@ -166,7 +166,7 @@ async fn charged_instance_time_matches_the_real_time() {
         (spec.scaling.keep_alive_ms, spec.scaling.window_ms) = (800_u64.into(), 500);
         admin.put_function(name, &spec).await.unwrap();
     }
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for name in ["owned", "shared"] {
         // Alice uses an instance three times as long as bob.
         for (key, work_ms) in [(&keys[0], 300), (&keys[1], 100)] {

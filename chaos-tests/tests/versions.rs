@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, stream};
 use muster_api::{FunctionSpec, PutAlias};
-use muster_chaos::cluster::Answer;
+use muster_chaos::cluster::NodeHttpResponse;
 use muster_chaos::load::Load;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
@@ -93,19 +93,20 @@ async fn a_thousand_calls_are_shared_by_weight() {
         client.put_function(FUNCTION, &spec(number)).await.unwrap();
     }
     client.put_alias(FUNCTION, "live", &alias(&[(1, 90), (2, 10)])).await.unwrap();
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     // All calls through one node are shared exactly. Each further node may add a rounding error.
     for (nodes, tolerance) in [(1, 0), (3, 3)] {
         let calls =
             (0..1000).map(|turn| cluster.invoke(turn % nodes + 1, cluster.root_key(), "shop:live", ""));
-        let answers: Vec<Result<Answer, _>> = stream::iter(calls).buffer_unordered(8).collect().await;
+        let answers: Vec<Result<NodeHttpResponse, _>> =
+            stream::iter(calls).buffer_unordered(8).collect().await;
         let canary = answers.iter().filter(|answer| answer.as_ref().unwrap().version == Some(2)).count();
         assert!(canary.abs_diff(100) <= tolerance, "{canary} of 1000 calls through {nodes} nodes");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failing_canary_is_taken_back() {
+async fn a_failing_canary_is_rolled_back() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let client = cluster.client();
     client.put_function(FUNCTION, &spec(1)).await.unwrap();
@@ -132,7 +133,7 @@ async fn a_failing_canary_is_taken_back() {
         client.alias(FUNCTION, "live").await.unwrap().weights,
         BTreeMap::from([("1".to_owned(), 100)])
     );
-    cluster.spread().await.unwrap();
+    cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
         let answer = cluster.invoke(n, cluster.root_key(), "shop:live", "").await.unwrap();
         assert_eq!((answer.status, answer.version), (200, Some(1)));

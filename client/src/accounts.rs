@@ -43,7 +43,7 @@ impl Client {
     }
 
     /// Creates a key. Only this response contains its secret. The client never retries this after sending
-    /// it: after an error, revoke any key that nobody received.
+    /// it: after an error, revoke any key whose response was lost.
     pub async fn create_key(&self, account: &str, create: &CreateKey) -> Result<CreatedKey, Error> {
         self.post(&["v1", "accounts", account, "keys"], create).await
     }

@@ -5,7 +5,7 @@ use muster_api::AuditRecord;
 use crate::{Client, Error};
 
 impl Client {
-    /// The changes of functions, permissions, money and members, by time. `from` (inclusive) and `to` (exclusive) are
+    /// Changes to functions, permissions, billing and members, by time. `from` (inclusive) and `to` (exclusive) are
     /// RFC 3339.
     pub async fn audit(&self, from: Option<&str>, to: Option<&str>) -> Result<Vec<AuditRecord>, Error> {
         let bounds = [("from", from), ("to", to)];

@@ -17,9 +17,9 @@ pub(crate) const COLLECTED_MAX: usize = 256 * 1024 * 1024;
 type Chunks = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
 /// The body of a request: bytes, or a stream of them.
-pub struct Body(Kind);
+pub struct Body(RequestBodySource);
 
-enum Kind {
+enum RequestBodySource {
     Bytes(Bytes),
     /// The first attempt that polls the stream takes it out. A refused connection leaves it in place.
     Stream(Arc<Mutex<Option<Chunks>>>),
@@ -27,53 +27,53 @@ enum Kind {
 
 impl Body {
     pub fn empty() -> Self {
-        Body(Kind::Bytes(Bytes::new()))
+        Body(RequestBodySource::Bytes(Bytes::new()))
     }
 
     /// A body that is sent chunk by chunk, without a length. The request can fail over to another node only
     /// until the first chunk was read.
     pub fn stream(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
-        Body(Kind::Stream(Arc::new(Mutex::new(Some(Box::pin(chunks))))))
+        Body(RequestBodySource::Stream(Arc::new(Mutex::new(Some(Box::pin(chunks))))))
     }
 
     /// The body for one more attempt; `None` if an earlier attempt started to read the stream.
     pub(crate) fn attempt(&self) -> Option<reqwest::Body> {
         match &self.0 {
-            Kind::Bytes(bytes) => Some(bytes.clone().into()),
-            Kind::Stream(source) => {
+            RequestBodySource::Bytes(bytes) => Some(bytes.clone().into()),
+            RequestBodySource::Stream(source) => {
                 let whole = source.lock().unwrap_or_else(PoisonError::into_inner).is_some();
-                whole.then(|| reqwest::Body::wrap_stream(Lazy { source: source.clone(), begun: None }))
+                whole.then(|| reqwest::Body::wrap_stream(LazyStream { source: source.clone(), begun: None }))
             }
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        matches!(&self.0, Kind::Bytes(bytes) if bytes.is_empty())
+        matches!(&self.0, RequestBodySource::Bytes(bytes) if bytes.is_empty())
     }
 }
 
 impl<T: Into<Bytes>> From<T> for Body {
     fn from(bytes: T) -> Self {
-        Body(Kind::Bytes(bytes.into()))
+        Body(RequestBodySource::Bytes(bytes.into()))
     }
 }
 
 impl fmt::Debug for Body {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Kind::Bytes(bytes) => write!(f, "Body({} bytes)", bytes.len()),
-            Kind::Stream(_) => f.write_str("Body(stream)"),
+            RequestBodySource::Bytes(bytes) => write!(f, "Body({} bytes)", bytes.len()),
+            RequestBodySource::Stream(_) => f.write_str("Body(stream)"),
         }
     }
 }
 
 /// Takes the shared stream out when it is first polled.
-struct Lazy {
+struct LazyStream {
     source: Arc<Mutex<Option<Chunks>>>,
     begun: Option<Chunks>,
 }
 
-impl Stream for Lazy {
+impl Stream for LazyStream {
     type Item = io::Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -5,7 +5,7 @@ use http::{Method, StatusCode};
 use muster_api::{CallState, InvocationStatus, ScheduleStatus, WebhookSecret};
 
 use crate::client::route;
-use crate::invoke::Root;
+use crate::invoke::InvocationPath;
 use crate::{Client, Error, Invocation, Request};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -23,7 +23,7 @@ impl Client {
             HeaderValue::try_from(key).expect("digits are valid in a header")
         });
         let path = route(&["async-function", function], &[])?;
-        let answer = self.invoke_at(Root::Function(path), request.idempotent()).await?;
+        let answer = self.invoke_at(InvocationPath::Function(path), request.idempotent()).await?;
         match (answer.status, answer.invocation_id) {
             (StatusCode::ACCEPTED, Some(id)) => Ok(id),
             (status, _) => {
@@ -52,13 +52,21 @@ impl Client {
     /// The function's answer. Its status is 202 while the invocation has not ended.
     pub async fn invocation_result(&self, id: &str) -> Result<Invocation, Error> {
         let path = route(&["v1", "invocations", id, "result"], &[])?;
-        self.invoke_at(Root::Exact(path), Request::new(Method::GET, crate::Body::empty()).idempotent()).await
+        self.invoke_at(
+            InvocationPath::Exact(path),
+            Request::new(Method::GET, crate::Body::empty()).idempotent(),
+        )
+        .await
     }
 
     /// The body of the request, as the function gets it.
     pub async fn invocation_request(&self, id: &str) -> Result<Invocation, Error> {
         let path = route(&["v1", "invocations", id, "request"], &[])?;
-        self.invoke_at(Root::Exact(path), Request::new(Method::GET, crate::Body::empty()).idempotent()).await
+        self.invoke_at(
+            InvocationPath::Exact(path),
+            Request::new(Method::GET, crate::Body::empty()).idempotent(),
+        )
+        .await
     }
 
     /// Sends an invocation that has ended again.

@@ -10,7 +10,7 @@ use reqwest::Url;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::transport::{Call, Repeat, Response, Transport};
+use crate::transport::{Call, Response, RetryRule, Transport};
 use crate::{Body, Error, Key, ResponseBody};
 
 /// A client of one Muster cluster, through any of its nodes. Clones are cheap: they share connections and
@@ -114,7 +114,7 @@ impl Client {
         query: &[(&str, &str)],
     ) -> Result<ResponseBody, Error> {
         let path = route(segments, &[query, &self.consistency_query()].concat())?;
-        let call = admin(&self.transport, Method::GET, path, Body::empty(), Repeat::Harmless);
+        let call = admin(&self.transport, Method::GET, path, Body::empty(), RetryRule::Harmless);
         let call = Call { limit: None, head_limit: call.limit, streams: true, ..call };
         Ok(self.transport.send(&call).await?.body)
     }
@@ -137,7 +137,7 @@ impl Client {
     ) -> Result<T, Error> {
         let mut query = query.to_vec();
         query.extend(self.consistency_query());
-        self.call(Method::GET, route(segments, &query)?, Body::empty(), Repeat::Harmless).await?.json()
+        self.call(Method::GET, route(segments, &query)?, Body::empty(), RetryRule::Harmless).await?.json()
     }
 
     /// A read whose response is text.
@@ -145,7 +145,7 @@ impl Client {
         let mut query = query.to_vec();
         query.extend(self.consistency_query());
         let path = route(segments, &query)?;
-        let answer = self.call(Method::GET, path, Body::empty(), Repeat::Harmless).await?;
+        let answer = self.call(Method::GET, path, Body::empty(), RetryRule::Harmless).await?;
         Ok(String::from_utf8_lossy(&answer.body.bytes().await?).into_owned())
     }
 
@@ -156,13 +156,14 @@ impl Client {
         query: &[(&str, &str)],
         body: &impl Serialize,
     ) -> Result<(StatusCode, T), Error> {
-        let answer = self.call(Method::PUT, route(segments, query)?, json(body)?, Repeat::Harmless).await?;
+        let answer =
+            self.call(Method::PUT, route(segments, query)?, json(body)?, RetryRule::Harmless).await?;
         Ok((answer.status, answer.json()?))
     }
 
     /// A `PUT` without a body and without content in the response.
-    pub(crate) async fn put_nothing(&self, segments: &[&str]) -> Result<(), Error> {
-        self.call(Method::PUT, route(segments, &[])?, Body::empty(), Repeat::Harmless).await.map(drop)
+    pub(crate) async fn put_empty(&self, segments: &[&str]) -> Result<(), Error> {
+        self.call(Method::PUT, route(segments, &[])?, Body::empty(), RetryRule::Harmless).await.map(drop)
     }
 
     pub(crate) async fn post<T: DeserializeOwned>(
@@ -170,7 +171,7 @@ impl Client {
         segments: &[&str],
         body: &impl Serialize,
     ) -> Result<T, Error> {
-        self.call(Method::POST, route(segments, &[])?, json(body)?, Repeat::IfNotStarted).await?.json()
+        self.call(Method::POST, route(segments, &[])?, json(body)?, RetryRule::IfNotStarted).await?.json()
     }
 
     /// Changes some fields of a resource. Idempotent.
@@ -179,24 +180,24 @@ impl Client {
         segments: &[&str],
         body: &impl Serialize,
     ) -> Result<T, Error> {
-        self.call(Method::PATCH, route(segments, &[])?, json(body)?, Repeat::Harmless).await?.json()
+        self.call(Method::PATCH, route(segments, &[])?, json(body)?, RetryRule::Harmless).await?.json()
     }
 
     pub(crate) async fn delete(&self, segments: &[&str], query: &[(&str, &str)]) -> Result<(), Error> {
         let path = route(segments, query)?;
-        let mut doubted = false;
-        let call = admin(&self.transport, Method::DELETE, path, Body::empty(), Repeat::Harmless);
-        match self.transport.send_noting(&call, &mut doubted).await {
+        let mut maybe_executed = false;
+        let call = admin(&self.transport, Method::DELETE, path, Body::empty(), RetryRule::Harmless);
+        match self.transport.send_tracked(&call, &mut maybe_executed).await {
             Ok(_) => Ok(()),
             // An earlier attempt deleted it, but its response was lost.
-            Err(error) if doubted && error.status() == Some(404) => Ok(()),
+            Err(error) if maybe_executed && error.status() == Some(404) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// Tries each node at most once, until one succeeds.
     pub(crate) async fn probe(&self, path: &str) -> Result<(), Error> {
-        let call = admin(&self.transport, Method::GET, path.to_owned(), Body::empty(), Repeat::Harmless);
+        let call = admin(&self.transport, Method::GET, path.to_owned(), Body::empty(), RetryRule::Harmless);
         self.transport.send(&Call { wait_and_retry: false, ..call }).await.map(drop)
     }
 
@@ -205,13 +206,13 @@ impl Client {
         method: Method,
         path: String,
         body: Body,
-        repeat: Repeat,
+        repeat: RetryRule,
     ) -> Result<Response, Error> {
         self.transport.send(&admin(&self.transport, method, path, body, repeat)).await
     }
 }
 
-fn admin(transport: &Transport, method: Method, path: String, body: Body, repeat: Repeat) -> Call {
+fn admin(transport: &Transport, method: Method, path: String, body: Body, repeat: RetryRule) -> Call {
     let mut headers = HeaderMap::new();
     if !body.is_empty() {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

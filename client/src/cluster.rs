@@ -57,7 +57,7 @@ impl Client {
 
     /// Moves a node's instances to other nodes and places no new ones there until it is undrained.
     pub async fn drain_node(&self, node: u64) -> Result<(), Error> {
-        self.put_nothing(&["v1", "nodes", &node.to_string(), "drain"]).await
+        self.put_empty(&["v1", "nodes", &node.to_string(), "drain"]).await
     }
 
     /// Allows new instances on a node again.

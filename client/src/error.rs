@@ -18,7 +18,7 @@ pub enum Error {
     },
     /// No node could be connected to. Nothing was sent.
     #[error("cannot connect to any node: {}", list(tried))]
-    Unreachable { tried: Vec<Tried> },
+    Unreachable { tried: Vec<UnreachableNode> },
     /// The connection broke after the request was sent. The node may have executed it.
     #[error("{node} closed the connection before the response was complete")]
     Broken {
@@ -52,7 +52,7 @@ pub enum Error {
 
 /// A node that could not be connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tried {
+pub struct UnreachableNode {
     pub url: String,
     pub why: String,
     /// The node's certificate is valid, but not signed by a trusted authority: see
@@ -104,7 +104,7 @@ impl Error {
     }
 }
 
-fn list(tried: &[Tried]) -> String {
+fn list(tried: &[UnreachableNode]) -> String {
     let each: Vec<String> = tried.iter().map(|t| format!("{} ({})", t.url, t.why)).collect();
     each.join(", ")
 }

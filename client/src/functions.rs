@@ -6,7 +6,7 @@ use http::{Method, StatusCode};
 use muster_api::{ChangeOwner, Decision, Function, FunctionSpec, Instance};
 
 use crate::client::route;
-use crate::transport::Repeat;
+use crate::transport::RetryRule;
 use crate::{Body, Client, Error};
 
 /// Between two checks of a function that is starting.
@@ -47,28 +47,28 @@ impl Client {
         self.delete(&["v1", "functions", name], query).await
     }
 
-    /// The instances of one function or of all, including those that ended recently.
+    /// The live instances of one function or of all.
     pub async fn instances(&self, function: Option<&str>) -> Result<Vec<Instance>, Error> {
-        self.get(&["v1", "instances"], &of(function)).await
+        self.get(&["v1", "instances"], &function_filter(function)).await
     }
 
-    /// As [`instances`](Self::instances), with those that have ended lately.
+    /// As [`instances`](Self::instances), including those that ended recently.
     pub async fn instances_with_ended(&self, function: Option<&str>) -> Result<Vec<Instance>, Error> {
-        let mut query = of(function);
+        let mut query = function_filter(function);
         query.push(("all", "true"));
         self.get(&["v1", "instances"], &query).await
     }
 
     /// The leader's recent decisions and their reasons, for one function or all.
     pub async fn decisions(&self, function: Option<&str>) -> Result<Vec<Decision>, Error> {
-        self.get(&["v1", "decisions"], &of(function)).await
+        self.get(&["v1", "decisions"], &function_filter(function)).await
     }
 
     /// Starts an instance of the function without a request, unless one is ready. It is kept for the keep-alive time.
     /// This does not wait for it: see [`wait_ready`](Self::wait_ready).
     pub async fn start_function(&self, name: &str) -> Result<Function, Error> {
         let path = route(&["v1", "functions", name, "start"], &[])?;
-        self.call(Method::POST, path, Body::empty(), Repeat::Harmless).await?.json()
+        self.call(Method::POST, path, Body::empty(), RetryRule::Harmless).await?.json()
     }
 
     /// Waits until `scaling.min` instances of the function's current version are ready, and at least one. If the
@@ -82,7 +82,7 @@ impl Client {
         self.wait_ready_observed(name, within, |_| ()).await
     }
 
-    /// As [`wait_ready`](Self::wait_ready). `observed` is called with what keeps an instance from being ready, whenever
+    /// As [`wait_ready`](Self::wait_ready). `observed` is called with the reason why no instance is ready, whenever
     /// that changes.
     ///
     /// # Errors
@@ -100,7 +100,7 @@ impl Client {
             let mut instances = self.instances(Some(name)).await?;
             // Calls that name a version have instances of their own, which say nothing about the current version.
             instances.retain(|instance| !instance.by_version);
-            let mut counts = Counts::default();
+            let mut counts = LiveInstanceCounts::default();
             instances.iter().for_each(|instance| counts.add(instance, function.version));
             let wanted = function.spec.scaling.min.max(1);
             let fallback = function.fallback_version;
@@ -149,7 +149,7 @@ impl Client {
 
 /// The live instances of one function.
 #[derive(Clone, Copy, Debug, Default)]
-struct Counts {
+struct LiveInstanceCounts {
     /// Of the current version.
     ready: u32,
     /// Of earlier versions, and still serving.
@@ -158,7 +158,7 @@ struct Counts {
     draining: u32,
 }
 
-impl Counts {
+impl LiveInstanceCounts {
     fn add(&mut self, instance: &Instance, version: u64) {
         let present = instance.version == version;
         match instance.phase.as_str() {
@@ -182,6 +182,6 @@ impl Counts {
     }
 }
 
-fn of(function: Option<&str>) -> Vec<(&'static str, &str)> {
+fn function_filter(function: Option<&str>) -> Vec<(&'static str, &str)> {
     function.map(|name| ("function", name)).into_iter().collect()
 }

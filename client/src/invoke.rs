@@ -5,7 +5,7 @@ use http::{Method, StatusCode};
 use muster_api::headers;
 
 use crate::client::route;
-use crate::transport::{Call, Repeat};
+use crate::transport::{Call, RetryRule};
 use crate::{Body, Client, Error, ResponseBody};
 
 /// The request that a function receives.
@@ -67,7 +67,7 @@ pub struct Invocation {
 }
 
 /// Where a request is sent.
-pub(crate) enum Root {
+pub(crate) enum InvocationPath {
     /// The URL path of a function. The request's path is appended.
     Function(String),
     Exact(String),
@@ -79,20 +79,24 @@ impl Client {
     /// # Errors
     /// [`Error::invocation_state`] tells whether the function may have run.
     pub async fn invoke(&self, function: &str, request: Request) -> Result<Invocation, Error> {
-        self.invoke_at(Root::Function(route(&["function", function], &[])?), request).await
+        self.invoke_at(InvocationPath::Function(route(&["function", function], &[])?), request).await
     }
 
-    pub(crate) async fn invoke_at(&self, root: Root, request: Request) -> Result<Invocation, Error> {
+    pub(crate) async fn invoke_at(
+        &self,
+        root: InvocationPath,
+        request: Request,
+    ) -> Result<Invocation, Error> {
         let options = &self.transport.options;
         let call = Call {
             method: request.method,
             path: match root {
-                Root::Function(path) => below(&path, &request.path)?,
-                Root::Exact(path) => path,
+                InvocationPath::Function(path) => append_path(&path, &request.path)?,
+                InvocationPath::Exact(path) => path,
             },
             headers: request.headers,
             body: request.body,
-            repeat: if request.idempotent { Repeat::Harmless } else { Repeat::IfNotStarted },
+            repeat: if request.idempotent { RetryRule::Harmless } else { RetryRule::IfNotStarted },
             limit: options.invoke_timeout,
             deadline: options.deadline,
             wait_and_retry: options.wait_and_retry,
@@ -118,7 +122,7 @@ impl Client {
 }
 
 /// Appends `path` to the function's URL path. Refuses a path that would leave it.
-fn below(function: &str, path: &str) -> Result<String, Error> {
+fn append_path(function: &str, path: &str) -> Result<String, Error> {
     let slash = if path.is_empty() || path.starts_with(['/', '?']) { "" } else { "/" };
     let joined = format!("{function}{slash}{}", path.replace('#', "%23"));
     let refuse = |why: &str| Error::invalid(format!("the path `{path}`"), why);
@@ -144,7 +148,7 @@ mod tests {
             ("/../../v1/accounts", None),
             ("/%2e%2e/ab", None),
         ] {
-            assert_eq!(below("/function/a", path).ok().as_deref(), want, "{path}");
+            assert_eq!(append_path("/function/a", path).ok().as_deref(), want, "{path}");
         }
     }
 }

@@ -40,7 +40,7 @@ mod versions;
 
 pub use body::{Body, ResponseBody};
 pub use client::{Client, Consistency, Options};
-pub use error::{Error, Tried};
+pub use error::{Error, UnreachableNode};
 pub use invoke::{Invocation, Request};
 pub use key::Key;
 pub use logs::{LogQuery, Logs};

@@ -6,7 +6,7 @@ use http::{Method, StatusCode};
 use muster_api::LogLine;
 
 use crate::client::route;
-use crate::transport::{Call, Repeat};
+use crate::transport::{Call, RetryRule};
 use crate::{Body, Client, Consistency, Error, ResponseBody};
 
 /// The longest line of a response in bytes: 16 KiB of text, each byte of which may be escaped.
@@ -49,7 +49,7 @@ impl Client {
             path: route(&["v1", "functions", function, "logs"], &pairs)?,
             headers: HeaderMap::new(),
             body: Body::empty(),
-            repeat: Repeat::Harmless,
+            repeat: RetryRule::Harmless,
             // Limits only the time until the first byte: a followed log stays open.
             limit: None,
             head_limit: Some(options.attempt_timeout),

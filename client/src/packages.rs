@@ -11,7 +11,7 @@ use http::header::{CONTENT_LENGTH, HeaderMap, HeaderValue};
 use muster_api::Package;
 
 use crate::client::route;
-use crate::transport::{Call, Repeat};
+use crate::transport::{Call, RetryRule};
 use crate::{Body, Client, Error};
 
 /// Time for a node to store a package: it may have gigabytes, which are copied to a second node and synced.
@@ -46,7 +46,7 @@ impl Client {
             path: route(&["v1", "packages", digest], &[])?,
             headers,
             body: Body::stream(content),
-            repeat: Repeat::Harmless,
+            repeat: RetryRule::Harmless,
             limit: Some(STORE_LIMIT),
             deadline: STORE_LIMIT,
             wait_and_retry: true,

@@ -6,7 +6,7 @@ use http::header::HeaderMap;
 use muster_api::Secret;
 
 use crate::client::route;
-use crate::transport::{Call, Repeat};
+use crate::transport::{Call, RetryRule};
 use crate::{Body, Client, Error};
 
 impl Client {
@@ -23,7 +23,7 @@ impl Client {
             path: route(&["v1", "secrets", name], &[])?,
             headers: HeaderMap::new(),
             body: value.into(),
-            repeat: Repeat::Harmless,
+            repeat: RetryRule::Harmless,
             limit: Some(options.attempt_timeout),
             deadline: options.deadline,
             wait_and_retry: options.wait_and_retry,

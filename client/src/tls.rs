@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_without_certificates_is_named() {
+    fn the_error_names_a_ca_file_without_certificates() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("ca.pem");
         for text in ["", "certificates", "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n"] {

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::body::COLLECTED_MAX;
 use crate::error::root_cause;
-use crate::{Body, Error, Key, Options, ResponseBody, Tried};
+use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode};
 
 /// The most nodes that a client accepts: it may try each of them before it gives up.
 const NODES_MAX: usize = 256;
@@ -37,7 +37,7 @@ pub(crate) struct Transport {
 
 /// When a request that reached a node may be sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Repeat {
+pub(crate) enum RetryRule {
     /// Always: it is idempotent.
     Harmless,
     /// Only if Muster says that the function did not start.
@@ -51,7 +51,7 @@ pub(crate) struct Call {
     pub(crate) path: String,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Body,
-    pub(crate) repeat: Repeat,
+    pub(crate) repeat: RetryRule,
     /// Time for one node to send its whole response.
     pub(crate) limit: Option<Duration>,
     /// After this time there are no more attempts.
@@ -107,15 +107,19 @@ impl Transport {
 
     /// Sends `call` until a node answers it.
     pub(crate) async fn send(&self, call: &Call) -> Result<Response, Error> {
-        self.send_noting(call, &mut false).await
+        self.send_tracked(call, &mut false).await
     }
 
-    /// As [`send`](Self::send). Sets `doubted` if an attempt before the last one may have been executed.
-    pub(crate) async fn send_noting(&self, call: &Call, doubted: &mut bool) -> Result<Response, Error> {
+    /// As [`send`](Self::send). Sets `maybe_executed` if an attempt before the last one may have been executed.
+    pub(crate) async fn send_tracked(
+        &self,
+        call: &Call,
+        maybe_executed: &mut bool,
+    ) -> Result<Response, Error> {
         let began = Instant::now();
         let mut number = 1;
         loop {
-            let mut round = Round::default();
+            let mut round = RoundFailures::default();
             let first = self.current.load(Ordering::Relaxed);
             for index in (first..self.nodes.len()).chain(0..first) {
                 let left = call.deadline.saturating_sub(began.elapsed());
@@ -133,7 +137,7 @@ impl Transport {
                     }
                     Err(failure) if !call.may_repeat(&failure) => return Err(failure.into_error()),
                     Err(failure) => {
-                        *doubted |= !matches!(failure, Failure::Refused(_));
+                        *maybe_executed |= !matches!(failure, Failure::Refused(_));
                         round.note(failure);
                     }
                 }
@@ -175,7 +179,7 @@ impl Transport {
                 Ok(sent) => sent,
                 Err(_elapsed) => {
                     let why = format!("no response within {} s", limit.as_secs_f32());
-                    let tried = Tried { url: name.to_owned(), why, unknown_issuer: false };
+                    let tried = UnreachableNode { url: name.to_owned(), why, unknown_issuer: false };
                     return Err(Failure::Refused(tried));
                 }
             },
@@ -199,7 +203,7 @@ impl Transport {
                         cause => cause,
                     },
                 };
-                Err(Failure::Refused(Tried { url: name.to_owned(), why, unknown_issuer }))
+                Err(Failure::Refused(UnreachableNode { url: name.to_owned(), why, unknown_issuer }))
             }
             Err(error) if error.is_builder() => {
                 Err(Failure::Final(Error::invalid("the request", root_cause(&error))))
@@ -214,8 +218,8 @@ impl Call {
         let harmless = match failure {
             Failure::Refused(_) => return true,
             Failure::Final(_) => return false,
-            Failure::Broken(_) => self.repeat == Repeat::Harmless,
-            Failure::Busy { not_started, .. } => self.repeat == Repeat::Harmless || *not_started,
+            Failure::Broken(_) => self.repeat == RetryRule::Harmless,
+            Failure::Busy { not_started, .. } => self.repeat == RetryRule::Harmless || *not_started,
         };
         harmless && self.body.attempt().is_some()
     }
@@ -295,8 +299,8 @@ impl Response {
 
 /// Why an attempt failed.
 enum Failure {
-    /// Nothing was sent.
-    Refused(Tried),
+    /// Nothing was sent, or a streamed read got no response head in time.
+    Refused(UnreachableNode),
     /// The node may have executed the request.
     Broken(Error),
     /// The node is temporarily unable to execute it (503).
@@ -316,14 +320,14 @@ impl Failure {
 
 /// The failures of one attempt at every node.
 #[derive(Default)]
-struct Round {
-    tried: Vec<Tried>,
+struct RoundFailures {
+    tried: Vec<UnreachableNode>,
     broken: Option<Error>,
     busy: Option<Error>,
     retry_after: Option<Duration>,
 }
 
-impl Round {
+impl RoundFailures {
     fn note(&mut self, failure: Failure) {
         match failure {
             Failure::Refused(tried) => self.tried.push(tried),

@@ -48,7 +48,7 @@ impl Client {
         Ok(set)
     }
 
-    /// Sends no usage any more.
+    /// Stops sending usage.
     pub async fn delete_usage_webhook(&self) -> Result<(), Error> {
         self.delete(&["v1", "usage", "webhook"], &[]).await
     }

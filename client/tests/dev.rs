@@ -1,6 +1,6 @@
 //! `muster dev` with real nodes. It needs `muster-node` beside `muster`, or `MUSTER_BIN_DIR`.
 
-#![expect(clippy::unwrap_used, reason = "a test ends where what it relies on does not hold")]
+#![expect(clippy::unwrap_used, reason = "test code may panic")]
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -32,9 +32,9 @@ fn errors(output: &Output) -> String {
 }
 
 /// `muster dev` in the foreground, killed if the test fails.
-struct Foreground(Child);
+struct DevProcess(Child);
 
-impl Foreground {
+impl DevProcess {
     /// Returns when the cluster is ready, with what was printed.
     fn start(dir: &Path, arguments: &str) -> (Self, String) {
         let mut command = muster(dir);
@@ -45,7 +45,7 @@ impl Foreground {
         while !reported.contains("stays for the next start") {
             assert_ne!(lines.read_line(&mut reported).unwrap(), 0, "it ended: {reported}");
         }
-        (Foreground(child), reported)
+        (DevProcess(child), reported)
     }
 
     fn interrupt(mut self) -> ExitStatus {
@@ -54,7 +54,7 @@ impl Foreground {
     }
 }
 
-impl Drop for Foreground {
+impl Drop for DevProcess {
     fn drop(&mut self) {
         // It has ended unless the test fails.
         let _ended = kill(Pid::from_raw(self.0.id().try_into().unwrap()), Signal::SIGTERM);
@@ -104,7 +104,7 @@ fn it_serves_until_interrupted_and_continues_with_its_state() {
 
     let mut keys = Vec::new();
     for _ in 0..2 {
-        let (foreground, reported) = Foreground::start(&dir, &start);
+        let (foreground, reported) = DevProcess::start(&dir, &start);
         assert!(reported.contains("Functions run") && reported.contains("invoke hello"), "{reported}");
         keys.push(fs::read_to_string(dir.join("root.key")).unwrap());
         let mut invoke = muster(&dir);

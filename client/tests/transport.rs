@@ -4,7 +4,7 @@ mod fake;
 
 use std::time::{Duration, Instant};
 
-use fake::{Closed, Fake, Reply};
+use fake::{ClosedPort, FakeNode, Reply};
 use muster_client::api::{InvocationState, Role};
 use muster_client::{Body, Client, Consistency, Error, Key, Options, Request};
 use serde_json::json;
@@ -20,8 +20,8 @@ fn client(urls: &[&str]) -> Client {
 #[tokio::test]
 async fn an_unreachable_node_is_skipped_by_later_requests_too() {
     let (closed, node) = (
-        Closed::new(),
-        Fake::new(|seen, _| match seen.method.as_str() {
+        ClosedPort::new(),
+        FakeNode::new(|seen, _| match seen.method.as_str() {
             "POST" => Reply::json(201, &fake::account("bob")),
             _ => functions(),
         }),
@@ -36,8 +36,8 @@ async fn an_unreachable_node_is_skipped_by_later_requests_too() {
 
 #[tokio::test]
 async fn requests_start_at_the_node_that_answered_last() {
-    let breaking = Fake::breaking();
-    let node = Fake::new(|_, _| functions());
+    let breaking = FakeNode::breaking();
+    let node = FakeNode::new(|_, _| functions());
     let client = client(&[&breaking.url, &node.url]);
     for _ in 0..3 {
         client.functions().await.unwrap();
@@ -47,7 +47,7 @@ async fn requests_start_at_the_node_that_answered_last() {
 
 #[tokio::test]
 async fn all_nodes_unreachable() {
-    let urls = [Closed::new(), Closed::new()];
+    let urls = [ClosedPort::new(), ClosedPort::new()];
     let error =
         Client::new(urls.each_ref().map(|closed| &closed.url), None).unwrap().functions().await.unwrap_err();
     assert_eq!(error.invocation_state(), InvocationState::NotStarted);
@@ -69,8 +69,8 @@ async fn retries_after_a_broken_connection() {
         ("invoke idempotent", true),
         ("invoke idempotent, stream", false),
     ] {
-        let breaking = Fake::breaking();
-        let node = Fake::new(|seen, _| match seen.method.as_str() {
+        let breaking = FakeNode::breaking();
+        let node = FakeNode::new(|seen, _| match seen.method.as_str() {
             "GET" => functions(),
             "PUT" => Reply::json(200, &fake::function("alpha", 1)),
             "DELETE" => Reply::raw(204, ""),
@@ -103,7 +103,7 @@ async fn retries_after_a_broken_connection() {
 
 #[tokio::test]
 async fn an_unread_stream_can_fail_over() {
-    let (closed, node) = (Closed::new(), Fake::new(|_, _| Reply::raw(200, "ok")));
+    let (closed, node) = (ClosedPort::new(), FakeNode::new(|_, _| Reply::raw(200, "ok")));
     let chunks = futures_util::stream::iter(["ab", "cd"].map(|part| Ok(part.into())));
     let answer = client(&[&closed.url, &node.url]).invoke("alpha", Request::post(Body::stream(chunks))).await;
     assert_eq!(answer.unwrap().body.bytes().await.unwrap(), "ok");
@@ -112,8 +112,8 @@ async fn an_unread_stream_can_fail_over() {
 
 #[tokio::test]
 async fn a_retried_deletion_accepts_404() {
-    let gone = || Fake::new(|_, _| Reply::problem(404, "Not found", "no function `alpha`"));
-    let (breaking, node) = (Fake::breaking(), gone());
+    let gone = || FakeNode::new(|_, _| Reply::problem(404, "Not found", "no function `alpha`"));
+    let (breaking, node) = (FakeNode::breaking(), gone());
     client(&[&breaking.url, &node.url]).delete_function("alpha", false).await.unwrap();
     let error = client(&[&gone().url]).delete_function("alpha", false).await.unwrap_err();
     assert_eq!(error.status(), Some(404));
@@ -122,14 +122,14 @@ async fn a_retried_deletion_accepts_404() {
 #[tokio::test]
 async fn retry_after_is_obeyed() {
     let busy = |after| Reply::problem(503, "No quorum", "no leader").with("retry-after", after);
-    let node = Fake::new(move |_, before| if before == 0 { busy("1") } else { functions() });
+    let node = FakeNode::new(move |_, before| if before == 0 { busy("1") } else { functions() });
     let began = Instant::now();
     client(&[&node.url]).functions().await.unwrap();
     assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
     assert_eq!(node.lines().len(), 2);
 
     // Another node is tried without waiting.
-    let (first, second) = (Fake::new(move |_, _| busy("20")), Fake::new(|_, _| functions()));
+    let (first, second) = (FakeNode::new(move |_, _| busy("20")), FakeNode::new(|_, _| functions()));
     let began = Instant::now();
     client(&[&first.url, &second.url]).functions().await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
@@ -138,7 +138,7 @@ async fn retry_after_is_obeyed() {
 #[tokio::test]
 async fn busy_nodes_are_not_tried_past_the_deadline() {
     for (retry_after, wait_and_retry) in [("60", true), ("15", false), ("", true)] {
-        let node = Fake::new(move |_, _| {
+        let node = FakeNode::new(move |_, _| {
             Reply::problem(503, "No quorum", "no leader").with("retry-after", retry_after)
         });
         let options = Options { deadline: Duration::from_secs(20), wait_and_retry, ..Options::default() };
@@ -156,7 +156,7 @@ async fn invocations_are_retried_only_if_they_did_not_start() {
     for (state, idempotent, times) in
         [("not_started", false, 2), ("started", false, 1), ("unknown", false, 1), ("unknown", true, 2)]
     {
-        let node = Fake::new(move |_, before| match before {
+        let node = FakeNode::new(move |_, before| match before {
             0 => Reply::invocation_problem(503, "No capacity", "full", state).with("retry-after", "0"),
             _ => Reply::raw(200, "ok"),
         });
@@ -172,7 +172,7 @@ async fn a_node_that_does_not_answer_is_given_up_after_a_timeout() {
     // The system accepts its connections, but nothing ever answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent_url = format!("http://{}", silent.local_addr().unwrap());
-    let node = Fake::new(|_, _| functions());
+    let node = FakeNode::new(|_, _| functions());
     let options = Options { attempt_timeout: Duration::from_secs(2), ..Options::default() };
     let client = Client::with_options([&silent_url, &node.url], None, options.clone()).unwrap();
     assert_eq!(client.functions().await.unwrap().len(), 1);
@@ -185,8 +185,8 @@ async fn a_node_that_does_not_answer_is_given_up_after_a_timeout() {
 
 #[tokio::test]
 async fn problem_documents_and_unexpected_responses() {
-    type Expected = fn(&Error) -> bool;
-    let answers: [(Reply, Expected); 4] = [
+    type ErrorPredicate = fn(&Error) -> bool;
+    let answers: [(Reply, ErrorPredicate); 4] = [
         (Reply::problem(409, "Conflict", "it has live instances"), |e| {
             e.problem().is_some_and(|p| p.detail == "it has live instances") && e.status() == Some(409)
         }),
@@ -199,7 +199,7 @@ async fn problem_documents_and_unexpected_responses() {
     ];
     for (reply, expected) in answers {
         let reply = std::sync::Mutex::new(Some(reply));
-        let node = Fake::new(move |_, _| reply.lock().unwrap().take().unwrap());
+        let node = FakeNode::new(move |_, _| reply.lock().unwrap().take().unwrap());
         let error = client(&[&node.url]).functions().await.unwrap_err();
         assert!(expected(&error), "{error:?}");
     }
@@ -207,7 +207,7 @@ async fn problem_documents_and_unexpected_responses() {
 
 #[tokio::test]
 async fn a_functions_own_problem_document_is_not_an_error() {
-    let node = Fake::new(|seen, _| match seen.target.as_str() {
+    let node = FakeNode::new(|seen, _| match seen.target.as_str() {
         "/function/alpha/own?x=1" => Reply::problem(404, "Its own", "problem")
             .with("muster-invocation-id", "inv-7")
             .with("muster-node", "2")
@@ -233,7 +233,7 @@ async fn a_functions_own_problem_document_is_not_an_error() {
 
 #[tokio::test]
 async fn keys_are_sent_but_never_printed() {
-    let node = Fake::new(|_, _| functions());
+    let node = FakeNode::new(|_, _| functions());
     let key = Key::new("mk_1_hunter2").unwrap();
     let client = Client::new([&node.url], Some(key)).unwrap().with_consistency(Consistency::Local);
     client.functions().await.unwrap();
@@ -249,19 +249,19 @@ async fn keys_are_sent_but_never_printed() {
 #[tokio::test]
 async fn readyz_tries_each_node_once() {
     // `/readyz` answers in plain text.
-    let busy = || Fake::new(|_, _| Reply::raw(503, "no quorum").with("retry-after", "9"));
+    let busy = || FakeNode::new(|_, _| Reply::raw(503, "no quorum").with("retry-after", "9"));
     let (first, second) = (busy(), busy());
     let began = Instant::now();
     let error = client(&[&first.url, &second.url]).readyz().await.unwrap_err();
     assert_eq!((error.status(), first.lines().len(), second.lines().len()), (Some(503), 1, 1));
     assert!(began.elapsed() < Duration::from_secs(5));
-    let ready = Fake::new(|_, _| Reply::raw(200, "ok"));
+    let ready = FakeNode::new(|_, _| Reply::raw(200, "ok"));
     client(&[&first.url, &ready.url]).readyz().await.unwrap();
 }
 
 #[tokio::test]
 async fn wait_ready_explains_what_is_missing() {
-    let node = Fake::new(|seen, before| {
+    let node = FakeNode::new(|seen, before| {
         let mut function = fake::function("alpha", 2);
         function["spec"]["scaling"] = json!({"min": 1});
         let ready_version = if before < 3 { 1 } else { 2 };
@@ -292,12 +292,12 @@ async fn wait_ready_explains_what_is_missing() {
     assert!(error.to_string().contains("exit status 1"), "{error}");
     let error = client.wait_ready("impossible", Duration::from_secs(20)).await.unwrap_err();
     assert!(error.status() == Some(409) && error.to_string().contains("docker engine"), "{error}");
-    for (name, minimum, described) in [
+    for (name, minimum, message) in [
         ("blocked", 1, "0 of 1 instances of version 2 after 0 s: 1 node lacks memory"),
         ("pulling", 1, "1 still starting, or waiting for the image or package"),
         ("rolled", 0, "0 of 1 instances of version 2 after 0 s: 1 are still finishing requests"),
     ] {
-        let node = Fake::new(move |seen, _| {
+        let node = FakeNode::new(move |seen, _| {
             let mut function = fake::function(name, 2);
             function["spec"]["scaling"] = json!({"min": minimum});
             if name == "blocked" {
@@ -317,6 +317,6 @@ async fn wait_ready_explains_what_is_missing() {
         });
         let client = self::client(&[&node.url]);
         let error = client.wait_ready(name, Duration::ZERO).await.unwrap_err().to_string();
-        assert!(error.contains(described), "{name}: {error}");
+        assert!(error.contains(message), "{name}: {error}");
     }
 }

@@ -22,7 +22,7 @@ use muster_core::instances::{self, LaunchCause, Trigger};
 use muster_core::ledger::{self, ROWS_PER_BATCH_MAX, Usage, UsageRow};
 use muster_core::nodes::{self, Profile, Resources};
 use muster_core::quota::Subject;
-use muster_core::state::Holder;
+use muster_core::state::AccountScope;
 use muster_core::units::Timestamp;
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
 
@@ -207,7 +207,9 @@ fn main() {
     let session =
         |at: usize| state.session_key(&accounts[at], Timestamp(NOW.0 + 1_000)).expect("an authority");
     let statement = |account: &AccountName| {
-        state.statement(account, NOW.month(), None, Holder::Present, NOW).expect("the account has a plan")
+        state
+            .statement(account, NOW.month(), None, AccountScope::Present, NOW)
+            .expect("the account has a plan")
     };
     let results = [
         ("authorization with an API key, 10 accounts call", authorize(10, &|at| keys[at].clone())),

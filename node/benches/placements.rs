@@ -19,8 +19,8 @@ use muster_client::{Client, Consistency, Key};
 use muster_core::functions::EngineKind;
 use muster_core::ids::{ClusterId, InstanceId};
 use muster_core::units::Millis;
-use muster_engine::readiness::{Attempt, NotReady};
-use muster_engine::{Engine, EngineError, Launch, RunState, Running};
+use muster_engine::readiness::{NotReady, ReadinessError};
+use muster_engine::{Engine, EngineError, Launch, LocalInstance, RunState};
 use muster_node::services::Engines;
 use muster_node::{Config, Node};
 use tokio::sync::Notify;
@@ -49,12 +49,12 @@ struct Arguments {
 /// An engine whose instances are running immediately.
 #[derive(Clone, Debug, Default)]
 struct Nothing {
-    running: Arc<Mutex<BTreeMap<InstanceId, Running>>>,
+    running: Arc<Mutex<BTreeMap<InstanceId, LocalInstance>>>,
     changes: Arc<Notify>,
 }
 
 impl Nothing {
-    fn with<T>(&self, act: impl FnOnce(&mut BTreeMap<InstanceId, Running>) -> T) -> T {
+    fn with<T>(&self, act: impl FnOnce(&mut BTreeMap<InstanceId, LocalInstance>) -> T) -> T {
         act(&mut self.running.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -74,7 +74,7 @@ impl Engine for Nothing {
     }
 
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
-        let running = Running {
+        let running = LocalInstance {
             instance: launch.instance,
             generation: launch.generation,
             function: launch.function.clone(),
@@ -94,11 +94,11 @@ impl Engine for Nothing {
         Ok(())
     }
 
-    async fn probe(&self, _: SocketAddr, _: Option<&str>) -> Result<(), Attempt> {
+    async fn probe(&self, _: SocketAddr, _: Option<&str>) -> Result<(), ReadinessError> {
         Ok(())
     }
 
-    async fn list(&self) -> Result<Vec<Running>, EngineError> {
+    async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
         Ok(self.with(|all| all.values().cloned().collect()))
     }
 

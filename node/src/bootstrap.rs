@@ -59,8 +59,8 @@ async fn create(
     root_key: &RootKey,
     authority: Option<AuthoritySeed>,
 ) -> anyhow::Result<()> {
-    // The key must be on disk before its hash is in the log. After a crash in between nobody would have a key
-    // otherwise.
+    // The key must be on disk before its hash is in the log. Otherwise a crash in between would lose
+    // the only key.
     let key = root_key.prepare()?;
     let (id, secret) = accounts::parse_key(&key).with_context(|| {
         format!("{} does not contain a Muster key: remove the file", root_key.file.display())

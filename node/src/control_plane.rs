@@ -9,7 +9,7 @@ use muster_core::ClusterState;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::secrets::SecretName;
 use muster_core::units::Timestamp;
-use muster_gateway::{BoxFuture, ControlPlane, LimitedCall, NotReserved};
+use muster_gateway::{BoxFuture, CallLimitError, ControlPlane, LimitedCall};
 use tokio::sync::watch;
 
 use crate::quotas::Quotas;
@@ -50,7 +50,7 @@ impl ControlPlane for ReplicatedControlPlane {
         &self,
         caller: &AccountName,
         function: &FunctionName,
-    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, NotReserved>>> {
+    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, CallLimitError>>> {
         self.quotas.reserve(caller, function)
     }
 

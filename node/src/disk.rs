@@ -82,7 +82,7 @@ pub(crate) fn explain(error: anyhow::Error, data_dir: &Path) -> anyhow::Error {
 }
 
 /// Makes room for the store to open, if the disk is nearly full: removes the spare file and the files that instances
-/// wrote before the restart. Nobody needs those, and they may be what has filled the disk.
+/// wrote before the restart. Those are no longer needed, and they may have filled the disk.
 pub(crate) fn clear_before_start(data_dir: &Path, disk: &Disk) {
     let Err(full) = disk.room_for_change() else { return };
     tracing::warn!(dir = %data_dir.display(), "{full}. If the node cannot start, make room and start it again");

@@ -28,21 +28,21 @@ pub(crate) struct Event {
 
 /// Why a request has no events.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NoEvent {
+pub(crate) enum EventError {
     #[error("{0}")]
     Malformed(String),
     #[error("the format `{0}` is not supported: send events as JSON or in the binary mode")]
     Format(String),
 }
 
-impl NoEvent {
+impl EventError {
     /// Names the event of a batch. The first has the number 1.
     fn of(self, number: usize) -> Self {
         match self {
-            NoEvent::Malformed(problem) => {
-                NoEvent::Malformed(format!("event {number} of the batch: {problem}"))
+            EventError::Malformed(problem) => {
+                EventError::Malformed(format!("event {number} of the batch: {problem}"))
             }
-            NoEvent::Format(_) => self,
+            EventError::Format(_) => self,
         }
     }
 }
@@ -85,33 +85,34 @@ impl Event {
         headers
     }
 
-    fn check(self) -> Result<Self, NoEvent> {
+    fn check(self) -> Result<Self, EventError> {
         for name in ["specversion", "id", "source", "type"] {
             if self.attribute(name).is_empty() {
-                return Err(NoEvent::Malformed(format!("the event has no attribute `{name}`")));
+                return Err(EventError::Malformed(format!("the event has no attribute `{name}`")));
             }
         }
         match self.attribute("specversion") {
             "1.0" => Ok(self),
             other => {
-                Err(NoEvent::Malformed(format!("`specversion` is `{other}`, and only `1.0` is supported")))
+                Err(EventError::Malformed(format!("`specversion` is `{other}`, and only `1.0` is supported")))
             }
         }
     }
 }
 
 /// Reads the events of a request.
-pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Result<Vec<Event>, NoEvent> {
+pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Result<Vec<Event>, EventError> {
     let content_type = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let kind = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let malformed = |error: serde_json::Error| NoEvent::Malformed(format!("the body is not JSON: {error}"));
+    let malformed =
+        |error: serde_json::Error| EventError::Malformed(format!("the body is not JSON: {error}"));
     match kind.as_str() {
         _ if kind == format!("{BATCHED}+json") => {
             let batch: &RawValue = serde_json::from_slice(&body).map_err(malformed)?;
             let events: Vec<&RawValue> = serde_json::from_str(batch.get())
-                .map_err(|_| NoEvent::Malformed("a batch must be a JSON array".into()))?;
+                .map_err(|_| EventError::Malformed("a batch must be a JSON array".into()))?;
             if events.len() > BATCH_MAX {
-                return Err(NoEvent::Malformed(format!("a batch may have at most {BATCH_MAX} events")));
+                return Err(EventError::Malformed(format!("a batch may have at most {BATCH_MAX} events")));
             }
             let numbered = events.into_iter().zip(1..);
             numbered.map(|(event, number)| structured(event).map_err(|error| error.of(number))).collect()
@@ -119,16 +120,16 @@ pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Result<Vec<Event>, NoEve
         _ if kind == format!("{STRUCTURED}+json") => {
             Ok(vec![structured(serde_json::from_slice(&body).map_err(malformed)?)?])
         }
-        _ if kind.starts_with(STRUCTURED) => Err(NoEvent::Format(kind)),
+        _ if kind.starts_with(STRUCTURED) => Err(EventError::Format(kind)),
         _ => binary(headers, content_type, body).map(|event| vec![event]),
     }
 }
 
-fn binary(headers: &HeaderMap, content_type: &str, data: Bytes) -> Result<Event, NoEvent> {
+fn binary(headers: &HeaderMap, content_type: &str, data: Bytes) -> Result<Event, EventError> {
     let mut attributes = BTreeMap::new();
     for (name, value) in headers {
         let Some(name) = name.as_str().strip_prefix(PREFIX) else { continue };
-        let invalid = || NoEvent::Malformed(format!("the header `{PREFIX}{name}` is not valid"));
+        let invalid = || EventError::Malformed(format!("the header `{PREFIX}{name}` is not valid"));
         let value = percent_decoded(value.to_str().map_err(|_| invalid())?).ok_or_else(invalid)?;
         attributes.insert(name.to_owned(), value);
     }
@@ -137,13 +138,13 @@ fn binary(headers: &HeaderMap, content_type: &str, data: Bytes) -> Result<Event,
 }
 
 /// Reads an event in the JSON format. Its values stay text: as parsed JSON they could need many times the memory.
-fn structured(event: &RawValue) -> Result<Event, NoEvent> {
-    let malformed = |problem: &str| NoEvent::Malformed(problem.to_owned());
+fn structured(event: &RawValue) -> Result<Event, EventError> {
+    let malformed = |problem: &str| EventError::Malformed(problem.to_owned());
     let mut fields: BTreeMap<String, &RawValue> =
         serde_json::from_str(event.get()).map_err(|_| malformed("an event must be a JSON object"))?;
     fields.retain(|_, value| value.get() != "null");
     if fields.len() > ATTRIBUTES_MAX {
-        return Err(NoEvent::Malformed(format!("an event has at most {ATTRIBUTES_MAX} attributes")));
+        return Err(EventError::Malformed(format!("an event has at most {ATTRIBUTES_MAX} attributes")));
     }
     let content_type = fields
         .remove("datacontenttype")
@@ -171,7 +172,7 @@ fn text(value: &RawValue) -> Option<String> {
     value.get().starts_with('"').then(|| serde_json::from_str(value.get()).ok()).flatten()
 }
 
-fn attributes(fields: BTreeMap<String, &RawValue>) -> Result<BTreeMap<String, String>, NoEvent> {
+fn attributes(fields: BTreeMap<String, &RawValue>) -> Result<BTreeMap<String, String>, EventError> {
     let attribute = |(name, value): (String, &RawValue)| {
         let is_name =
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
@@ -179,7 +180,7 @@ fn attributes(fields: BTreeMap<String, &RawValue>) -> Result<BTreeMap<String, St
         match text(value) {
             Some(text) if is_name => Ok((name, text)),
             None if is_name && is_plain => Ok((name, value.get().to_owned())),
-            _ => Err(NoEvent::Malformed(format!(
+            _ => Err(EventError::Malformed(format!(
                 "`{name}` is not an attribute: attributes have names of a-z and 0-9"
             ))),
         }
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_three_modes_say_the_same() {
+    fn the_three_content_modes_give_the_same_event() {
         let binary = headers(&[
             ("content-type", "application/json"),
             ("ce-specversion", "1.0"),
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_event_is_refused_with_the_reason() {
+    fn an_invalid_event_is_refused_with_the_reason() {
         for (kind, body, reason) in [
             ("application/json", "{}", "no attribute `specversion`"),
             ("application/cloudevents+json", "{}", "no attribute `specversion`"),

@@ -60,7 +60,7 @@ struct Pull {
 
 /// The image of a function that is being deployed.
 #[derive(Debug, Default)]
-pub(crate) struct Lookup {
+pub(crate) struct ImageLookup {
     pub(crate) image: Option<PinnedImage>,
     /// Why this node could not run the image.
     pub(crate) warning: Option<String>,
@@ -68,15 +68,15 @@ pub(crate) struct Lookup {
 
 /// Why this host does not have a function's image. The text is shown to the function's users.
 #[derive(Debug)]
-pub(crate) struct Unready {
+pub(crate) struct ProvisionError {
     pub(crate) why: String,
     /// Whether a retry may succeed without a change by the user.
     pub(crate) may_retry: bool,
 }
 
-impl From<String> for Unready {
+impl From<String> for ProvisionError {
     fn from(why: String) -> Self {
-        Unready { why, may_retry: false }
+        ProvisionError { why, may_retry: false }
     }
 }
 
@@ -91,8 +91,13 @@ impl Images {
     }
 
     /// Resolves the image of a function that is being deployed.
-    pub(crate) async fn look_up(&self, name: &FunctionName, spec: &Spec, caller: &AccountName) -> Lookup {
-        let Some((engine, _)) = self.engine.get() else { return Lookup::default() };
+    pub(crate) async fn look_up(
+        &self,
+        name: &FunctionName,
+        spec: &Spec,
+        caller: &AccountName,
+    ) -> ImageLookup {
+        let Some((engine, _)) = self.engine.get() else { return ImageLookup::default() };
         let (wanted, repeated) = self.consensus.with_state(|state| {
             let function = state.functions.get(name.as_str());
             let current = function.map(|function| function.current());
@@ -104,25 +109,25 @@ impl Images {
                 current.is_some_and(|c| *c.spec == *spec),
             )
         });
-        let Some(wanted) = wanted else { return Lookup::default() };
+        let Some(wanted) = wanted else { return ImageLookup::default() };
         match timeout(DOCKER_LIMIT, engine.find_image(&wanted)).await {
-            Ok(Ok(image)) => Lookup { image, warning: None },
+            Ok(Ok(image)) => ImageLookup { image, warning: None },
             // The spec is unchanged, so this deployment is for a new image behind the same name. Only the registry
             // knows it.
             Ok(Err(EngineError::NoSuchImage { .. })) if repeated => {
                 match timeout(REGISTRY_LIMIT, self.obtain(&wanted)).await {
-                    Ok(Ok(image)) => Lookup { image: Some(image), warning: None },
-                    Ok(Err(why)) => Lookup { image: None, warning: Some(why) },
+                    Ok(Ok(image)) => ImageLookup { image: Some(image), warning: None },
+                    Ok(Err(why)) => ImageLookup { image: None, warning: Some(why) },
                     Err(_elapsed) => {
                         let why =
                             "the image is still being pulled. If it is a new one, deploy again to run it";
-                        Lookup { image: None, warning: Some(why.to_owned()) }
+                        ImageLookup { image: None, warning: Some(why.to_owned()) }
                     }
                 }
             }
-            Ok(Err(EngineError::NoSuchImage { .. })) | Err(_) => Lookup::default(),
-            Ok(Err(error)) if error.may_retry() => Lookup::default(),
-            Ok(Err(error)) => Lookup { image: None, warning: Some(error.reason()) },
+            Ok(Err(EngineError::NoSuchImage { .. })) | Err(_) => ImageLookup::default(),
+            Ok(Err(error)) if error.may_retry() => ImageLookup::default(),
+            Ok(Err(error)) => ImageLookup { image: None, warning: Some(error.reason()) },
         }
     }
 
@@ -132,7 +137,7 @@ impl Images {
         &self,
         name: &FunctionName,
         version: u64,
-    ) -> Result<Option<ImageDigest>, Unready> {
+    ) -> Result<Option<ImageDigest>, ProvisionError> {
         let (engine, _) = self.engine.get().ok_or_else(|| "this host has no engine for images".to_owned())?;
         loop {
             let found = self.consensus.with_state(|state| {
@@ -146,7 +151,9 @@ impl Images {
                 Ok(None) => return Ok(None),
                 Ok(Some(found)) => found,
                 Err(EngineError::NoSuchImage { .. }) => self.obtain(&wanted).await?,
-                Err(error) => return Err(Unready { why: error.reason(), may_retry: error.may_retry() }),
+                Err(error) => {
+                    return Err(ProvisionError { why: error.reason(), may_retry: error.may_retry() });
+                }
             };
             if wanted.pinned.is_some() {
                 return Ok(Some(found.id));
@@ -156,7 +163,7 @@ impl Images {
             match self.consensus.propose(Command::Functions(pin)).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(rejection)) => return Err(rejection.to_string().into()),
-                Err(error) => return Err(Unready { why: error.to_string(), may_retry: true }),
+                Err(error) => return Err(ProvisionError { why: error.to_string(), may_retry: true }),
             }
         }
     }
@@ -184,9 +191,9 @@ impl Images {
         let mut pull = match self.pulls.lock().entry(wanted.clone()) {
             // A pull whose task has panicked is replaced.
             Entry::Occupied(running) if running.get().has_changed().is_ok() => running.get().clone(),
-            place => {
+            entry => {
                 let (sender, pull) = watch::channel(Pull::default());
-                place.insert_entry(pull.clone());
+                entry.insert_entry(pull.clone());
                 tokio::spawn(self.clone().pull(Arc::clone(engine), wanted.clone(), sender));
                 pull
             }

@@ -80,7 +80,7 @@ impl std::fmt::Debug for Token {
 
 /// The request of a new node.
 #[derive(Serialize, Deserialize)]
-struct Application {
+struct JoinRequest {
     token: TokenId,
     secret: String,
     store: StoreId,
@@ -92,7 +92,7 @@ struct Application {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Decision {
+enum JoinResponse {
     /// The node's id, and its certificate with those of its authority, in DER.
     Enrolled { node: NodeId, chain: Vec<Vec<u8>> },
     /// Permanently: another attempt would also fail.
@@ -109,11 +109,11 @@ pub(crate) async fn answer(
     remote: SocketAddr,
     log_limiter: &LogLimiter,
 ) -> Result<Vec<u8>, String> {
-    let application = codec::decode(&[FORMAT], MESSAGE_MAX, body).map_err(|error| error.to_string())?;
-    let decision = decide(services, lasts, application).await;
+    let join_request = codec::decode(&[FORMAT], MESSAGE_MAX, body).map_err(|error| error.to_string())?;
+    let decision = decide(services, lasts, join_request).await;
     match &decision {
-        Decision::Enrolled { node, .. } => tracing::info!(%node, "a node joined"),
-        Decision::Refused(why) | Decision::NotNow(why) => {
+        JoinResponse::Enrolled { node, .. } => tracing::info!(%node, "a node joined"),
+        JoinResponse::Refused(why) | JoinResponse::NotNow(why) => {
             if let Some(suppressed) = log_limiter.check(remote.ip(), None, "not enrolled") {
                 tracing::warn!(%remote, why, suppressed, "a node could not join");
             }
@@ -122,9 +122,9 @@ pub(crate) async fn answer(
     codec::encode(FORMAT, &decision).map_err(|error| error.to_string())
 }
 
-async fn decide(services: &Services, lasts: Duration, application: Application) -> Decision {
+async fn decide(services: &Services, lasts: Duration, join_request: JoinRequest) -> JoinResponse {
     let consensus = &services.consensus;
-    let Application { token, secret, store, addresses, request, versions } = application;
+    let JoinRequest { token, secret, store, addresses, request, versions } = join_request;
     let hash = KeyHash::of(&secret);
     // Checked before anything is proposed, so that guessed tokens do not fill the log.
     let check = || {
@@ -134,24 +134,24 @@ async fn decide(services: &Services, lasts: Duration, application: Application) 
     if check().is_err()
         && let Err(error) = consensus.linearize().await
     {
-        return Decision::NotNow(error.to_string());
+        return JoinResponse::NotNow(error.to_string());
     }
     if let Err(rejection) = check() {
-        return Decision::Refused(rejection.to_string());
+        return JoinResponse::Refused(rejection.to_string());
     }
     // Before the token is used.
     if let Err(unsupported) = versions.check(consensus.version()) {
-        return Decision::Refused(unsupported.to_string());
+        return JoinResponse::Refused(unsupported.to_string());
     }
     let Some(seed) = consensus.with_state(|state| state.authority) else {
-        return Decision::NotNow("the cluster has no certificate authority yet".into());
+        return JoinResponse::NotNow("the cluster has no certificate authority yet".into());
     };
     let enroll = Members::Enroll { token, hash, store, addresses };
     let node = match consensus.propose(Command::Members(enroll)).await {
         Ok(Ok(Reply::Enrolled { node })) => node,
-        Ok(Ok(other)) => return Decision::Refused(format!("an unexpected answer: {other:?}")),
-        Ok(Err(rejection)) => return Decision::Refused(rejection.to_string()),
-        Err(error) => return Decision::NotNow(error.to_string()),
+        Ok(Ok(other)) => return JoinResponse::Refused(format!("an unexpected answer: {other:?}")),
+        Ok(Err(rejection)) => return JoinResponse::Refused(rejection.to_string()),
+        Err(error) => return JoinResponse::NotNow(error.to_string()),
     };
     let issued = Authority::from_seed(seed.0).and_then(|authority| {
         let request = CertificateSigningRequestDer::from(request);
@@ -160,8 +160,8 @@ async fn decide(services: &Services, lasts: Duration, application: Application) 
         authority.issue(node, &request, Validity { now, lasts })
     });
     match issued {
-        Ok(chain) => Decision::Enrolled { node, chain: chain.to_der() },
-        Err(error) => Decision::Refused(with_causes(&error)),
+        Ok(chain) => JoinResponse::Enrolled { node, chain: chain.to_der() },
+        Err(error) => JoinResponse::Refused(with_causes(&error)),
     }
 }
 
@@ -171,7 +171,7 @@ pub(crate) async fn join(config: &Config, settings: &Join, store: StoreId) -> an
     let key = NodeKey::generate().context("cannot make a key")?;
     let request = key.request().context("cannot make a certificate request")?;
     let tls = JoinTls::new(token.authority).context("cannot set up TLS")?;
-    let application = Application {
+    let join_request = JoinRequest {
         token: token.id,
         secret: token.secret.clone(),
         store,
@@ -179,12 +179,12 @@ pub(crate) async fn join(config: &Config, settings: &Join, store: StoreId) -> an
         request: request.as_ref().to_vec(),
         versions: config.raft.versions,
     };
-    let body = Bytes::from(codec::encode(FORMAT, &application).context("cannot encode the request")?);
+    let body = Bytes::from(codec::encode(FORMAT, &join_request).context("cannot encode the request")?);
     loop {
         for address in &settings.addresses {
             let asking = timeout(ATTEMPT_LIMIT, ask(&tls, address, body.clone()));
             let why = match asking.await {
-                Ok(Ok(Decision::Enrolled { node, chain })) => {
+                Ok(Ok(JoinResponse::Enrolled { node, chain })) => {
                     let chain = Chain::from_der(chain).context("the member sent no certificate")?;
                     let credentials = Credentials::new(chain, key)
                         .context("the member sent a certificate for another key")?;
@@ -192,8 +192,10 @@ pub(crate) async fn join(config: &Config, settings: &Join, store: StoreId) -> an
                     credentials.save(&config.credentials_dir()).context("cannot save the certificate")?;
                     return Ok(node);
                 }
-                Ok(Ok(Decision::Refused(why))) => bail!("the member at {address} refuses this node: {why}"),
-                Ok(Ok(Decision::NotNow(why))) => why,
+                Ok(Ok(JoinResponse::Refused(why))) => {
+                    bail!("the member at {address} refuses this node: {why}")
+                }
+                Ok(Ok(JoinResponse::NotNow(why))) => why,
                 Ok(Err(error)) => format!("{error:#}"),
                 Err(_elapsed) => "no answer".to_owned(),
             };
@@ -203,7 +205,7 @@ pub(crate) async fn join(config: &Config, settings: &Join, store: StoreId) -> an
     }
 }
 
-async fn ask(tls: &JoinTls, address: &str, body: Bytes) -> anyhow::Result<Decision> {
+async fn ask(tls: &JoinTls, address: &str, body: Bytes) -> anyhow::Result<JoinResponse> {
     let answer = muster_net::call_without_certificate(tls, address, ENROLL_PATH, body).await?;
     codec::decode(&[FORMAT], MESSAGE_MAX, &answer).context("cannot decode its answer")
 }
@@ -254,7 +256,7 @@ mod tests {
     /// Nodes of other releases must understand the messages.
     #[test]
     fn messages_keep_their_format() {
-        let application = Application {
+        let join_request = JoinRequest {
             token: TokenId(1),
             secret: "s".into(),
             store: StoreId(2),
@@ -262,14 +264,14 @@ mod tests {
             request: vec![9],
             versions: Range { oldest: Version(1), newest: Version(2) },
         };
-        let bytes = codec::encode(FORMAT, &application).unwrap();
+        let bytes = codec::encode(FORMAT, &join_request).unwrap();
         assert_eq!(bytes, [1, 1, 1, b's', 2, 1, b'h', 1, b'p', 1, 9, 1, 2]);
-        let read: Application = codec::decode(&[FORMAT], MESSAGE_MAX, &bytes).unwrap();
-        assert_eq!((read.versions, read.request), (application.versions, application.request));
+        let read: JoinRequest = codec::decode(&[FORMAT], MESSAGE_MAX, &bytes).unwrap();
+        assert_eq!((read.versions, read.request), (join_request.versions, join_request.request));
         for (decision, bytes) in [
-            (Decision::Enrolled { node: NodeId(4), chain: vec![vec![7]] }, &[1, 0, 4, 1, 1, 7][..]),
-            (Decision::Refused("r".into()), &[1, 1, 1, b'r']),
-            (Decision::NotNow("n".into()), &[1, 2, 1, b'n']),
+            (JoinResponse::Enrolled { node: NodeId(4), chain: vec![vec![7]] }, &[1, 0, 4, 1, 1, 7][..]),
+            (JoinResponse::Refused("r".into()), &[1, 1, 1, b'r']),
+            (JoinResponse::NotNow("n".into()), &[1, 2, 1, b'n']),
         ] {
             assert_eq!(codec::encode(FORMAT, &decision).unwrap(), bytes, "{decision:?}");
         }

@@ -1,5 +1,5 @@
-//! Remembers when this node was last alive. What ended with it is not charged for the time until it starts again, which may be
-//! days if the whole cluster was down.
+//! Records when this node was last alive. Instances that ended with it are not charged for the time until its restart,
+//! which may be days if the whole cluster was down.
 
 use std::fs::{self, File};
 use std::io;

@@ -104,7 +104,7 @@ impl Node {
                 services.spawn_endless(
                     acme::Orders::new(config.clone(), consensus.clone(), secrets.clone())?.run(),
                 );
-                services.spawn_endless(acme::show_certificates(consensus.clone(), secrets, tls.clone()));
+                services.spawn_endless(acme::install_certificates(consensus.clone(), secrets, tls.clone()));
                 services.spawn_critical(acme::serve_plain_http(
                     listener,
                     config,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use muster_archive::Part;
-use muster_consensus::{Archived, Founder, Member, SurvivingData, read_archive};
+use muster_consensus::{DecodedBackup, Founder, Member, SurvivingData, read_archive};
 use muster_core::ClusterState;
 use muster_core::ids::{ClusterId, NodeId, StoreId};
 use muster_engine::disk::{Disk, Reserve};
@@ -16,7 +16,7 @@ use muster_storage::{Options, Store};
 
 use crate::config::Config;
 use crate::config::addresses::check_address;
-use crate::packages::{self, Arrival, Files};
+use crate::packages::{self, Files, PartialFile};
 use crate::random;
 
 /// A node that is not running.
@@ -52,7 +52,8 @@ pub(crate) fn verify(archive: &Path) -> anyhow::Result<String> {
 
 /// Creates a cluster of one node from a backup. The data directory must be empty or not exist.
 ///
-/// # Errors If the backup or the directory is invalid. An interrupted restore leaves the directory marked as
+/// # Errors
+/// If the backup or the directory is invalid. An interrupted restore leaves the directory marked as
 /// incomplete, and no node starts on it.
 pub(crate) async fn restore(archive: &Path, stopped: &StoppedNode) -> anyhow::Result<String> {
     let node = stopped
@@ -63,7 +64,7 @@ pub(crate) async fn restore(archive: &Path, stopped: &StoppedNode) -> anyhow::Re
     let missing = missing_packages(&archived);
     let has_packages = !archived.packages.is_empty();
     let (dir, founder) = (&stopped.data_dir, stopped.founder(node)?);
-    let store = Store::begin_filling(dir, Options::default())
+    let store = Store::begin_restore(dir, Options::default())
         .with_context(|| format!("cannot restore into {}", dir.display()))?;
     store.claim_node(node, StoreId(random::id())).context("cannot write to the directory")?;
     let cluster = founder.cluster;
@@ -74,7 +75,7 @@ pub(crate) async fn restore(archive: &Path, stopped: &StoppedNode) -> anyhow::Re
         let unpacked = tokio::task::spawn_blocking(move || restore_packages(&archive, packages_dir)).await;
         unpacked.context("restoring the packages panicked")?.context("cannot restore the packages")?;
     }
-    Store::end_filling(dir).context("cannot finish the restore")?;
+    Store::finish_restore(dir).context("cannot finish the restore")?;
     let dir = dir.display();
     Ok(format!(
         "{description}\nrestored into {dir} as cluster {cluster}, whose only node is {node}. Start the node now{missing}"
@@ -84,17 +85,17 @@ pub(crate) async fn restore(archive: &Path, stopped: &StoppedNode) -> anyhow::Re
 /// Writes the packages of a backup to the folder in which a node keeps them.
 fn restore_packages(archive: &Path, dir: PathBuf) -> anyhow::Result<()> {
     let files = Files::open(dir.clone(), &Disk::new(dir, Reserve::default()))?;
-    let mut arrival: Option<Arrival> = None;
+    let mut partial: Option<PartialFile> = None;
     let mut failed = None;
-    let finish = |arrival: Option<Arrival>| arrival.map_or(Ok(()), |arrival| arrival.finish().map(drop));
+    let finish = |partial: Option<PartialFile>| partial.map_or(Ok(()), |partial| partial.finish().map(drop));
     let mut restore = |part: Part<'_>| -> anyhow::Result<()> {
         match part {
             Part::State(_) => {}
             Part::Package(package) => {
-                finish(arrival.take())?;
-                arrival = Some(files.begin(package.digest.parse()?)?);
+                finish(partial.take())?;
+                partial = Some(files.begin(package.digest.parse()?)?);
             }
-            Part::PackageData(bytes) => arrival.as_mut().context("it has no package")?.write(bytes)?,
+            Part::PackageData(bytes) => partial.as_mut().context("it has no package")?.write(bytes)?,
         }
         Ok(())
     };
@@ -106,11 +107,11 @@ fn restore_packages(archive: &Path, dir: PathBuf) -> anyhow::Result<()> {
     if let Some(error) = failed {
         return Err(error);
     }
-    Ok(finish(arrival)?)
+    Ok(finish(partial)?)
 }
 
-/// The packages that functions need and the backup does not contain, and how to bring them; empty if there are none.
-fn missing_packages(archived: &Archived) -> String {
+/// The packages that functions need and the backup does not contain, and how to upload them; empty if there are none.
+fn missing_packages(archived: &DecodedBackup) -> String {
     let state = archived.state();
     let contained: BTreeSet<&str> = archived.packages.iter().map(|package| package.digest.as_str()).collect();
     let mut missing = String::new();
@@ -192,12 +193,12 @@ fn describe_losses(data: &SurvivingData, node: NodeId) -> String {
     )
 }
 
-fn read(archive: &Path) -> anyhow::Result<Archived> {
+fn read(archive: &Path) -> anyhow::Result<DecodedBackup> {
     let file = File::open(archive).with_context(|| format!("cannot open {}", archive.display()))?;
     read_archive(BufReader::new(file)).with_context(|| format!("{} is not a valid backup", archive.display()))
 }
 
-fn describe(archived: &Archived) -> String {
+fn describe(archived: &DecodedBackup) -> String {
     let about = &archived.metadata;
     let (packages, bytes) =
         (archived.packages.len(), archived.packages.iter().map(|package| package.bytes).sum::<u64>());

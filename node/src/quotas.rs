@@ -10,7 +10,7 @@ use muster_consensus::Consensus;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::plans::Decimal;
 use muster_core::quota::{Grant, Limit, Refusal, Request, Subject};
-use muster_gateway::{BoxFuture, LimitedCall, NotReserved};
+use muster_gateway::{BoxFuture, CallLimitError, LimitedCall};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -23,16 +23,16 @@ use crate::metering::Meter;
 const PAUSE: Duration = Duration::from_millis(2);
 /// The pause after a request that failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// How often the leader hears of calls in flight if there is nothing to request.
+/// How often calls in flight are reported to the leader if there is nothing to request.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// How long a call waits for the leader before it is refused. An election takes less. Without a leader for longer, the
 /// permission leases end, and then no calls are admitted at all.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 /// How long a new leader may need to record the usage of earlier calls.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
-/// Granted calls that did not arrive for this long are given back.
+/// Granted calls that were not used for this long are returned to the leader.
 const UNUSED_MAX: Duration = Duration::from_millis(500);
-/// How long a refusal answers further calls without asking again.
+/// How long a refusal is reused for further calls, without a request to the leader.
 const REFUSED_FOR: Duration = Duration::from_millis(20);
 /// Without calls for this long, a subject is forgotten.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -45,15 +45,15 @@ pub(crate) struct Quotas(Arc<Inner>);
 struct Inner {
     consensus: Consensus,
     controller: Controller,
-    calls: Mutex<HashMap<Subject, Calls>>,
+    calls: Mutex<HashMap<Subject, SubjectCalls>>,
     /// There is something to request or to report.
     changed: Notify,
 }
 
 /// The calls of one subject on this node.
 #[derive(Debug)]
-struct Calls {
-    waiting: VecDeque<oneshot::Sender<Result<Pass, Refusal>>>,
+struct SubjectCalls {
+    waiting: VecDeque<oneshot::Sender<Result<CallPermit, Refusal>>>,
     unused: u32,
     in_flight: u32,
     ended: u64,
@@ -73,37 +73,37 @@ impl Quotas {
         &self,
         caller: &AccountName,
         function: &FunctionName,
-    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, NotReserved>>> {
+    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, CallLimitError>>> {
         let subjects = self.0.consensus.with_state(|state| state.limited_subjects(caller, function));
         if subjects.is_empty() {
             return None;
         }
         let quotas = self.clone();
         let reserving = async move {
-            let mut passes = Vec::new();
+            let mut permits = Vec::new();
             for subject in subjects {
                 match quotas.take(&subject).await {
-                    Some(Ok(pass)) => passes.push(pass),
+                    Some(Ok(permit)) => permits.push(permit),
                     Some(Err(refusal)) => return Err(quotas.reached(&subject, refusal)),
-                    None => return Err(NotReserved::NoLeader),
+                    None => return Err(CallLimitError::NoLeader),
                 }
             }
-            passes.iter_mut().for_each(|pass| pass.is_charged = true);
-            Ok(Box::new(Reserved(passes)) as Box<dyn LimitedCall>)
+            permits.iter_mut().for_each(|permit| permit.is_charged = true);
+            Ok(Box::new(CallPermits(permits)) as Box<dyn LimitedCall>)
         };
         Some(reserving.boxed())
     }
 
     /// `None`: no leader has answered.
-    async fn take(&self, subject: &Subject) -> Option<Result<Pass, Refusal>> {
+    async fn take(&self, subject: &Subject) -> Option<Result<CallPermit, Refusal>> {
         let granted = {
             let mut all = self.0.calls.lock();
-            let calls = all.entry(subject.clone()).or_insert_with(Calls::new);
+            let calls = all.entry(subject.clone()).or_insert_with(SubjectCalls::new);
             calls.used_at = Instant::now();
             if calls.unused > 0 {
                 calls.unused -= 1;
                 calls.begin();
-                return Some(Ok(self.pass(subject)));
+                return Some(Ok(self.permit(subject)));
             }
             if let Some((at, refusal)) = calls.refused
                 && at.elapsed() < REFUSED_FOR
@@ -118,9 +118,9 @@ impl Quotas {
         timeout(WAIT_MAX, granted).await.ok()?.ok()
     }
 
-    /// For a call that [`Calls::begin`] has counted.
-    fn pass(&self, subject: &Subject) -> Pass {
-        Pass { quotas: self.clone(), subject: subject.clone(), is_charged: false }
+    /// For a call that [`SubjectCalls::begin`] has counted.
+    fn permit(&self, subject: &Subject) -> CallPermit {
+        CallPermit { quotas: self.clone(), subject: subject.clone(), is_charged: false }
     }
 
     /// Requests calls from the leader. Never returns.
@@ -140,7 +140,7 @@ impl Quotas {
             }
             let term = leadership.borrow().current_term;
             if known != Some(term) {
-                // A new leader knows only the calls that are recorded, and those that it hears of.
+                // A new leader knows only the calls that are recorded, and those that nodes report to it.
                 if !meter.settle(SETTLE_MAX).await {
                     self.0.changed.notify_one();
                     sleep(RETRY_PAUSE).await;
@@ -202,9 +202,9 @@ impl Quotas {
                 refused.extend(calls.waiting.drain(..));
             }
         }
-        // Without the lock: if the client has gone, the pass is dropped here.
+        // Without the lock: if the client has gone, the permit is dropped here.
         for waiting in granted {
-            let _gone = waiting.send(Ok(self.pass(&grant.subject)));
+            let _gone = waiting.send(Ok(self.permit(&grant.subject)));
         }
         for (waiting, refusal) in refused.into_iter().zip(grant.refusal.into_iter().cycle()) {
             let _gone = waiting.send(Err(refusal));
@@ -213,7 +213,7 @@ impl Quotas {
 }
 
 impl Quotas {
-    fn reached(&self, subject: &Subject, refusal: Refusal) -> NotReserved {
+    fn reached(&self, subject: &Subject, refusal: Refusal) -> CallLimitError {
         let whose = match subject {
             Subject::Caller(account) => format!("the account `{account}`"),
             Subject::Function(function) => format!("the function `{function}`"),
@@ -231,7 +231,7 @@ impl Quotas {
                      `muster limit {account} --budget AMOUNT`"
                 )
             }
-            // The amount is not the caller's business.
+            // The caller must not see the amount of another account's budget.
             Subject::Function(_) | Subject::Owner(_) => {
                 format!("{whose} has used up the budget for this month from which its instances are paid")
             }
@@ -254,13 +254,13 @@ impl Quotas {
                  a time"
             ),
         };
-        NotReserved::LimitReached { detail, retry_after: refusal.retry_after.to_duration() }
+        CallLimitError::LimitReached { detail, retry_after: refusal.retry_after.to_duration() }
     }
 }
 
-impl Calls {
+impl SubjectCalls {
     fn new() -> Self {
-        Calls {
+        SubjectCalls {
             waiting: VecDeque::new(),
             unused: 0,
             in_flight: 0,
@@ -283,30 +283,30 @@ impl Calls {
 
 /// A call of one subject, which is in flight until this is dropped.
 #[derive(Debug)]
-struct Pass {
+struct CallPermit {
     quotas: Quotas,
     subject: Subject,
     /// Whether its usage is recorded.
     is_charged: bool,
 }
 
-impl Drop for Pass {
+impl Drop for CallPermit {
     fn drop(&mut self) {
         if let Some(calls) = self.quotas.0.calls.lock().get_mut(&self.subject) {
             calls.in_flight = calls.in_flight.saturating_sub(1);
             calls.ended += u64::from(self.is_charged);
         }
-        // Calls of other nodes may need the place of this one.
+        // Calls of other nodes may need the slot of this one.
         if self.quotas.0.consensus.with_state(|state| state.call_limits(&self.subject).in_flight.is_some()) {
             self.quotas.0.changed.notify_one();
         }
     }
 }
 
-struct Reserved(Vec<Pass>);
+struct CallPermits(Vec<CallPermit>);
 
-impl LimitedCall for Reserved {
+impl LimitedCall for CallPermits {
     fn cancel(&mut self) {
-        self.0.iter_mut().for_each(|pass| pass.is_charged = false);
+        self.0.iter_mut().for_each(|permit| permit.is_charged = false);
     }
 }

@@ -105,7 +105,7 @@ pub struct Services {
     /// The disk with the node's own data.
     pub(crate) disk: Disk,
     /// False on a founding node until it knows that the cluster was created.
-    has_begun: Arc<AtomicBool>,
+    is_cluster_created: Arc<AtomicBool>,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
     /// Watches the tasks without which the node cannot work.
@@ -180,7 +180,7 @@ impl Services {
             packages,
             calls,
             disk,
-            has_begun: Arc::new(AtomicBool::new(config.bootstrap.is_none())),
+            is_cluster_created: Arc::new(AtomicBool::new(config.bootstrap.is_none())),
             stop,
             tasks,
             critical_tasks,
@@ -196,8 +196,8 @@ impl Services {
         services.spawn_endless(services.calls.clone().send_usage());
         services.spawn_endless(services.calls.contents.clone().maintain());
         services.spawn_endless(key_uses::report(Arc::clone(&services.gateway), services.consensus.clone()));
-        let known = Known { previous_run, store, cluster, authority };
-        services.spawn_critical(host_instances(config, identity, known, services.clone(), engines));
+        let startup = StartupState { previous_run, store, cluster, authority };
+        services.spawn_critical(host_instances(config, identity, startup, services.clone(), engines));
         Ok(services)
     }
 
@@ -259,7 +259,7 @@ impl Services {
             secrets: self.secrets.clone(),
             identities: self.identities.clone(),
             disk: self.disk.clone(),
-            has_begun: Arc::clone(&self.has_begun),
+            is_cluster_created: Arc::clone(&self.is_cluster_created),
             stop,
         })
     }
@@ -283,7 +283,7 @@ impl Services {
 }
 
 /// What a node knows before it has read its log.
-struct Known {
+struct StartupState {
     previous_run: Option<PreviousRun>,
     store: Store,
     cluster: Option<ClusterId>,
@@ -294,12 +294,12 @@ struct Known {
 async fn host_instances(
     config: Config,
     identity: Identity,
-    known: Known,
+    startup: StartupState,
     services: Services,
     engines: Box<dyn Engines>,
 ) {
-    let (consensus, stop, cluster) = (services.consensus.clone(), services.stop.clone(), known.cluster);
-    let registering = register_host(&config, identity, known, &services, engines.as_ref());
+    let (consensus, stop, cluster) = (services.consensus.clone(), services.stop.clone(), startup.cluster);
+    let registering = register_host(&config, identity, startup, &services, engines.as_ref());
     let registered = tokio::select! {
         registered = registering => registered.map(Some),
         () = stop.cancelled() => Ok(None),
@@ -339,38 +339,38 @@ async fn host_instances(
 async fn register_host(
     config: &Config,
     identity: Identity,
-    known: Known,
+    startup: StartupState,
     services: &Services,
     engines: &dyn Engines,
 ) -> anyhow::Result<(ClusterId, BTreeMap<EngineKind, Arc<dyn Engine>>)> {
     let consensus = &services.consensus;
     if let Some(bootstrap) = &config.bootstrap {
         // It fails, for example, while the folder for the root key does not exist.
-        while let Err(error) = bootstrap::run(consensus, bootstrap, known.authority).await {
+        while let Err(error) = bootstrap::run(consensus, bootstrap, startup.authority).await {
             tracing::error!("the cluster cannot be created yet: {error:#}");
             tokio::time::sleep(BOOTSTRAP_PAUSE).await;
         }
-        services.has_begun.store(true, Ordering::Relaxed);
+        services.is_cluster_created.store(true, Ordering::Relaxed);
     }
     if let Some(member) = changed_address(config, identity.node, consensus) {
         consensus.update_address(member).await;
     }
-    let cluster = cluster_id(consensus, known.cluster).await?;
+    let cluster = cluster_id(consensus, startup.cluster).await?;
     // Again, because the first time this node may not have read its old address from the log yet.
     if let Some(member) = changed_address(config, identity.node, consensus) {
         consensus.update_address(member).await;
     }
-    if known.cluster.is_none() {
-        remember(&known.store, cluster).await?;
+    if startup.cluster.is_none() {
+        remember(&startup.store, cluster).await?;
     }
     // The bootstrap may have been interrupted before it committed the authority.
-    if let Some(seed) = known.authority
+    if let Some(seed) = startup.authority
         && consensus.with_state(|state| state.authority) != Some(seed)
     {
         propose_until_committed(consensus, Command::SetAuthority { seed }).await?;
     }
     let engines = engines.connect(cluster).await?;
-    if let Some(run) = known.previous_run {
+    if let Some(run) = startup.previous_run {
         let Identity { node, incarnation, .. } = identity;
         let ended = nodes::Command::EndPreviousRun { node, incarnation, run };
         propose_until_committed(consensus, Command::Nodes(ended)).await?;

@@ -16,7 +16,7 @@ pub(crate) struct Shares {
 
 /// Which limit is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Full {
+pub(crate) enum ShareLimit {
     /// The limit of one account.
     Account { max: usize },
     /// The limit of the node.
@@ -29,13 +29,13 @@ impl Shares {
     }
 
     /// Counts a request of the account until the returned value is dropped.
-    pub(crate) fn take(&self, account: &AccountName) -> Result<Share, Full> {
+    pub(crate) fn take(&self, account: &AccountName) -> Result<Share, ShareLimit> {
         let mut taken = self.taken.lock();
         if taken.get(account).is_some_and(|count| *count >= self.account_max) {
-            return Err(Full::Account { max: self.account_max });
+            return Err(ShareLimit::Account { max: self.account_max });
         }
         if taken.values().sum::<usize>() >= self.all_max {
-            return Err(Full::Node);
+            return Err(ShareLimit::Node);
         }
         *taken.entry(account.clone()).or_default() += 1;
         Ok(Share { shares: self.clone(), account: account.clone() })
@@ -75,9 +75,9 @@ mod tests {
         let shares = Shares::new(3, 2);
         let first = shares.take(&account("a")).unwrap();
         let _second = shares.take(&account("a")).unwrap();
-        assert_eq!(shares.take(&account("a")).unwrap_err(), Full::Account { max: 2 });
+        assert_eq!(shares.take(&account("a")).unwrap_err(), ShareLimit::Account { max: 2 });
         let _third = shares.take(&account("b")).unwrap();
-        assert_eq!(shares.take(&account("c")).unwrap_err(), Full::Node);
+        assert_eq!(shares.take(&account("c")).unwrap_err(), ShareLimit::Node);
         drop(first);
         assert_eq!(shares.taken(), 2);
         shares.take(&account("c")).unwrap();

@@ -15,7 +15,7 @@ use muster_client::{Client, Key};
 use muster_core::functions::{EngineKind, PinnedImage};
 use muster_core::ids::{ClusterId, InstanceId};
 use muster_core::units::Millis;
-use muster_engine::{Engine, EngineError, Launch, Running, WantedImage};
+use muster_engine::{Engine, EngineError, Launch, LocalInstance, WantedImage};
 use muster_node::services::Engines;
 use muster_node::{Config, Node};
 use parking_lot::Mutex;
@@ -52,7 +52,7 @@ impl Engine for FakeEngine {
         unreachable!("no function is called")
     }
 
-    async fn list(&self) -> Result<Vec<Running>, EngineError> {
+    async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
         Ok(Vec::new())
     }
 

@@ -204,7 +204,7 @@ async fn a_node_cannot_send_messages_as_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_that_are_no_nodes_are_refused_and_logged() {
+async fn callers_without_a_node_certificate_are_refused_and_logged() {
     let fixture = Fixture::start(tempfile::tempdir().unwrap(), "", "").await;
     // A caller without a certificate may only ask to join.
     let joining = JoinTls::new(node(2).authority()).unwrap();

@@ -16,10 +16,10 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The body of a response.
 #[derive(Debug)]
-pub struct Body(Kind);
+pub struct Body(ResponseBodySource);
 
 #[derive(Debug)]
-enum Kind {
+enum ResponseBodySource {
     Full(Bytes),
     Channel(mpsc::Receiver<Result<Bytes, BoxError>>),
 }
@@ -29,19 +29,19 @@ const CHANNEL_PIECES: usize = 4;
 
 impl Body {
     pub fn empty() -> Self {
-        Body(Kind::Full(Bytes::new()))
+        Body(ResponseBodySource::Full(Bytes::new()))
     }
 
     /// A streamed body. Each chunk is sent immediately. The body ends when the sender is dropped.
     pub fn channel() -> (Sender, Self) {
         let (sender, receiver) = mpsc::channel(CHANNEL_PIECES);
-        (Sender(sender), Body(Kind::Channel(receiver)))
+        (Sender(sender), Body(ResponseBodySource::Channel(receiver)))
     }
 }
 
 impl<T: Into<Bytes>> From<T> for Body {
     fn from(bytes: T) -> Self {
-        Body(Kind::Full(bytes.into()))
+        Body(ResponseBodySource::Full(bytes.into()))
     }
 }
 
@@ -92,20 +92,24 @@ impl HttpBody for Body {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match &mut self.0 {
-            Kind::Full(bytes) if bytes.is_empty() => Poll::Ready(None),
-            Kind::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
-            Kind::Channel(pieces) => pieces.poll_recv(cx).map(|piece| piece.map(|p| p.map(Frame::data))),
+            ResponseBodySource::Full(bytes) if bytes.is_empty() => Poll::Ready(None),
+            ResponseBodySource::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            ResponseBodySource::Channel(pieces) => {
+                pieces.poll_recv(cx).map(|piece| piece.map(|p| p.map(Frame::data)))
+            }
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(&self.0, Kind::Full(bytes) if bytes.is_empty())
+        matches!(&self.0, ResponseBodySource::Full(bytes) if bytes.is_empty())
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
-            Kind::Full(bytes) => SizeHint::with_exact(u64::try_from(bytes.len()).unwrap_or(u64::MAX)),
-            Kind::Channel(_) => SizeHint::default(),
+            ResponseBodySource::Full(bytes) => {
+                SizeHint::with_exact(u64::try_from(bytes.len()).unwrap_or(u64::MAX))
+            }
+            ResponseBodySource::Channel(_) => SizeHint::default(),
         }
     }
 }

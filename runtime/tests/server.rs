@@ -37,13 +37,13 @@ struct Output {
 }
 
 /// A running server. Send on `stop` to shut it down; otherwise it ends with the test's runtime.
-struct Running {
+struct RunningServer {
     address: SocketAddr,
     stop: oneshot::Sender<()>,
     served: JoinHandle<()>,
 }
 
-async fn start<H, F>(server: Server, handler: H) -> Running
+async fn start<H, F>(server: Server, handler: H) -> RunningServer
 where
     H: Fn(Request) -> F + Send + Sync + 'static,
     F: Future<Output: muster_runtime::IntoResponse> + Send + 'static,
@@ -53,10 +53,10 @@ where
     let (stop, stopped) = oneshot::channel();
     let stopped = async move { stopped.await.expect("the test keeps the sender") };
     let served = tokio::spawn(server.serve_until(stopped, listener, handler));
-    Running { address, stop, served }
+    RunningServer { address, stop, served }
 }
 
-async fn start_json() -> Running {
+async fn start_json() -> RunningServer {
     let server = Server::on(([127, 0, 0, 1], 0).into()).body_limit_bytes(LIMIT_BYTES);
     let handler = server.json_handler(|input: Input, context| async move {
         match input.args.prompt.as_str() {
@@ -194,7 +194,7 @@ async fn a_failed_stream_is_visibly_incomplete() {
 }
 
 /// A server whose handler reports that it has started and then waits for the second notification.
-async fn start_held(server: Server) -> (Running, Arc<Notify>, Arc<Notify>) {
+async fn start_held(server: Server) -> (RunningServer, Arc<Notify>, Arc<Notify>) {
     let (began, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (handler_began, handler_go) = (began.clone(), go.clone());
     let running = start(server, move |_| {

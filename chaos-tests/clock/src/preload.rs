@@ -14,23 +14,23 @@ const FILE_VARIABLE: &std::ffi::CStr = c"MUSTER_CLOCK_FILE";
 const SECOND_NS: i64 = 1_000_000_000;
 
 /// How many periods of drift are kept. Older ones are no longer needed.
-const STRETCHES: usize = 64;
+const DRIFT_PERIODS: usize = 64;
 const MILLION: i64 = 1_000_000;
 
 /// The content of the file.
 #[repr(C)]
-struct Shared {
+struct ClockFile {
     shift_ns: AtomicI64,
     shifted: AtomicU64,
     drifted: AtomicU64,
-    /// The number of periods. The last one is at `(begun - 1) % STRETCHES`, and is complete before it is counted.
+    /// The number of periods. The last one is at `(begun - 1) % DRIFT_PERIODS`, and is complete before it is counted.
     begun: AtomicU64,
-    stretches: [Stretch; STRETCHES],
+    periods: [DriftPeriod; DRIFT_PERIODS],
 }
 
 /// A period in which all clocks run at the same wrong rate. Times are those of the right monotonic clock.
 #[repr(C)]
-struct Stretch {
+struct DriftPeriod {
     since_ns: AtomicI64,
     /// How far ahead the clocks are at its start.
     ahead_ns: AtomicI64,
@@ -40,7 +40,7 @@ struct Stretch {
     until_ns: AtomicI64,
 }
 
-impl Stretch {
+impl DriftPeriod {
     /// How far ahead the clocks are at `now_ns`; `None` before the start.
     fn ahead_ns(&self, now_ns: i64) -> Option<i64> {
         let since_ns = self.since_ns.load(Ordering::Relaxed);
@@ -58,7 +58,7 @@ impl Stretch {
 }
 
 /// The address of the mapping: null before the first use, dangling if there is no file.
-static SHARED: AtomicPtr<Shared> = AtomicPtr::new(ptr::null_mut());
+static SHARED: AtomicPtr<ClockFile> = AtomicPtr::new(ptr::null_mut());
 
 /// `clock_gettime(2)`, with clocks that may be wrong.
 ///
@@ -79,7 +79,7 @@ pub unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) ->
     if answer == 0 && (wall || monotonic) {
         // SAFETY: the kernel has just written to this pointer.
         let time = unsafe { &mut *time };
-        *time = described(*time, wall);
+        *time = skewed(*time, wall);
     }
     if answer == 0 { 0 } else { -1 }
 }
@@ -91,10 +91,10 @@ pub unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) ->
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gettimeofday(time: *mut timeval, _zone: *mut c_void) -> c_int {
     let mut now = timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: it is given a place of its own.
+    // SAFETY: the pointer is to a local variable.
     let answer = unsafe { clock_gettime(libc::CLOCK_REALTIME, &raw mut now) };
     if let Some(mut time) = NonNull::new(time).filter(|_| answer == 0) {
-        // SAFETY: what the caller promises.
+        // SAFETY: the caller guarantees that `time` is writable.
         *unsafe { time.as_mut() } = timeval { tv_sec: now.tv_sec, tv_usec: now.tv_nsec / 1_000 };
     }
     answer
@@ -107,18 +107,18 @@ pub unsafe extern "C" fn gettimeofday(time: *mut timeval, _zone: *mut c_void) ->
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn time(time: *mut time_t) -> time_t {
     let mut now = timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: it is given a place of its own.
+    // SAFETY: the pointer is to a local variable.
     let answer = unsafe { clock_gettime(libc::CLOCK_REALTIME, &raw mut now) };
     let seconds = if answer == 0 { now.tv_sec } else { -1 };
     if let Some(mut time) = NonNull::new(time) {
-        // SAFETY: what the caller promises.
+        // SAFETY: the caller guarantees that `time` is writable.
         *unsafe { time.as_mut() } = seconds;
     }
     seconds
 }
 
 /// The time to return if the right time is `time`.
-fn described(time: timespec, wall: bool) -> timespec {
+fn skewed(time: timespec, wall: bool) -> timespec {
     let Some(shared) = shared() else { return time };
     let shift_ns = if wall { shared.shift_ns.load(Ordering::Relaxed) } else { 0 };
     if shift_ns != 0 {
@@ -132,12 +132,12 @@ fn described(time: timespec, wall: bool) -> timespec {
         return time;
     }
     // Times before 1970, or before the machine was started, are impossible.
-    let described = nanoseconds(time).saturating_add(shift_ns).saturating_add(ahead_ns).max(0);
-    timespec { tv_sec: described / SECOND_NS, tv_nsec: described % SECOND_NS }
+    let skewed = nanoseconds(time).saturating_add(shift_ns).saturating_add(ahead_ns).max(0);
+    timespec { tv_sec: skewed / SECOND_NS, tv_nsec: skewed % SECOND_NS }
 }
 
 /// How far ahead all clocks are.
-fn ahead_ns(shared: &Shared, time: timespec, wall: bool) -> i64 {
+fn ahead_ns(shared: &ClockFile, time: timespec, wall: bool) -> i64 {
     let begun = shared.begun.load(Ordering::Acquire);
     if begun == 0 {
         return 0;
@@ -147,7 +147,7 @@ fn ahead_ns(shared: &Shared, time: timespec, wall: bool) -> i64 {
         true => {
             let mut now = timespec { tv_sec: 0, tv_nsec: 0 };
             let monotonic = c_long::from(libc::CLOCK_MONOTONIC);
-            // SAFETY: it is given a place of its own.
+            // SAFETY: the pointer is to a local variable.
             let answer = unsafe { libc::syscall(libc::SYS_clock_gettime, monotonic, &raw mut now) };
             if answer != 0 {
                 return 0;
@@ -156,18 +156,18 @@ fn ahead_ns(shared: &Shared, time: timespec, wall: bool) -> i64 {
         }
     };
     // Each period is written shortly before its start, so that no clock ever goes back. Until then, the previous one applies.
-    let stretch = |number: u64| {
-        let place = usize::try_from(number % STRETCHES as u64).ok()?;
-        shared.stretches.get(place)?.ahead_ns(now_ns)
+    let period = |number: u64| {
+        let place = usize::try_from(number % DRIFT_PERIODS as u64).ok()?;
+        shared.periods.get(place)?.ahead_ns(now_ns)
     };
-    (begun.saturating_sub(STRETCHES as u64)..begun).rev().find_map(stretch).unwrap_or(0)
+    (begun.saturating_sub(DRIFT_PERIODS as u64)..begun).rev().find_map(period).unwrap_or(0)
 }
 
 fn nanoseconds(time: timespec) -> i64 {
     time.tv_sec.saturating_mul(SECOND_NS).saturating_add(time.tv_nsec)
 }
 
-fn shared() -> Option<&'static Shared> {
+fn shared() -> Option<&'static ClockFile> {
     let mut mapped = SHARED.load(Ordering::Acquire);
     if mapped.is_null() {
         // Two threads may both map the file, which does no harm.
@@ -182,7 +182,7 @@ fn shared() -> Option<&'static Shared> {
 }
 
 /// Maps the file; `None` if there is no file with the right size.
-fn map() -> Option<*mut Shared> {
+fn map() -> Option<*mut ClockFile> {
     // SAFETY: the name and the path are C strings; the file is checked to be as long as what is
     // mapped; the descriptor is closed once, and the mapping stays without it.
     unsafe {
@@ -194,7 +194,7 @@ fn map() -> Option<*mut Shared> {
         if file < 0 {
             return None;
         }
-        let bytes = size_of::<Shared>();
+        let bytes = size_of::<ClockFile>();
         let long_enough = usize::try_from(libc::lseek(file, 0, libc::SEEK_END)).is_ok_and(|end| end >= bytes);
         let rights = libc::PROT_READ | libc::PROT_WRITE;
         let mapped = match long_enough {

@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_leaves_what_was_synced() {
+    fn a_power_cut_keeps_only_synced_data() {
         let mut file = Content::default();
         file.write(0, b"kept");
         file.sync();
@@ -189,19 +189,19 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_lost_no_later_sync_brings_back() {
+    fn a_later_sync_does_not_restore_data_lost_by_a_failed_sync() {
         let mut file = Content::default();
         file.write(0, b"aaaa");
         file.lose();
         file.write(1, b"b");
         file.sync();
-        assert_eq!(file.read(0, 100), b"abaa", "it is seen until the power is cut");
+        assert_eq!(file.read(0, 100), b"abaa", "the data is readable until the power is cut");
         file.cut(None);
         assert_eq!(file.read(0, 100), b"\0b");
     }
 
     #[test]
-    fn survivors_are_whole_sectors_and_follow_from_the_seed() {
+    fn writes_are_torn_at_sector_boundaries_depending_on_the_seed() {
         let cut = |seed| {
             let mut file = Content::default();
             file.write(0, &[1; 64 * SECTOR_BYTES]);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn growing_is_writing_where_nothing_was() {
+    fn only_writes_beyond_the_allocated_size_need_space() {
         let mut file = Content::default();
         file.write(0, &[1; 10]);
         assert!(file.has_grown() && !file.would_grow(10) && file.would_grow(11));

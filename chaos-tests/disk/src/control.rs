@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_read_as_they_are_written() {
+    fn commands_round_trip_through_json() {
         for (command, text) in [
             (Command::Cut { survivors: Survivors::None }, r#"{"command":"cut","survivors":"none"}"#),
             (

@@ -19,14 +19,14 @@ pub const INODES_MAX: usize = 100_000;
 /// The maximum length of a file, including holes. Everything is in memory.
 const FILE_BYTES_MAX: usize = CAPACITY_BYTES;
 
-type Answer<T> = Result<T, Errno>;
+type SyscallResult<T> = Result<T, Errno>;
 
 #[derive(Debug, Default)]
 pub struct Disk {
     tree: Tree,
     handles: BTreeMap<u64, Handle>,
     next_handle: u64,
-    full: Option<Full>,
+    full: Option<FullDiskMode>,
     /// Cut the power after the next write.
     cut_at_write: Option<Survivors>,
     failing_syncs: u32,
@@ -35,7 +35,7 @@ pub struct Disk {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Full {
+struct FullDiskMode {
     overwrites: bool,
 }
 
@@ -51,7 +51,7 @@ impl Disk {
         match *command {
             Command::Cut { survivors } => self.cut(survivors),
             Command::CutAtWrite { survivors } => self.cut_at_write = Some(survivors),
-            Command::Full { overwrites } => self.full = Some(Full { overwrites }),
+            Command::Full { overwrites } => self.full = Some(FullDiskMode { overwrites }),
             Command::SyncError { syncs } => self.failing_syncs = syncs,
             Command::Slow { sync_ms, jitter_ms } => self.slow = Some((sync_ms, jitter_ms)),
             Command::Heal => {
@@ -63,20 +63,20 @@ impl Disk {
         Counters { dirty_bytes: dirty as u64, ..self.counters }
     }
 
-    pub fn inode(&self, inode: u64) -> Answer<&Inode> {
+    pub fn inode(&self, inode: u64) -> SyscallResult<&Inode> {
         self.tree.get(inode).ok_or(Errno::ESTALE)
     }
 
-    pub fn inode_mut(&mut self, inode: u64) -> Answer<&mut Inode> {
+    pub fn inode_mut(&mut self, inode: u64) -> SyscallResult<&mut Inode> {
         self.tree.get_mut(inode).ok_or(Errno::ESTALE)
     }
 
-    pub fn find(&self, directory: u64, name: &OsStr) -> Answer<u64> {
+    pub fn find(&self, directory: u64, name: &OsStr) -> SyscallResult<u64> {
         self.inode(directory)?;
         self.tree.find(directory, name).ok_or(Errno::ENOENT)
     }
 
-    pub fn create(&mut self, directory: u64, name: &OsStr, inode: Inode) -> Answer<u64> {
+    pub fn create(&mut self, directory: u64, name: &OsStr, inode: Inode) -> SyscallResult<u64> {
         if self.find(directory, name).is_ok() {
             return Err(Errno::EEXIST);
         }
@@ -86,7 +86,7 @@ impl Disk {
         Ok(self.tree.create(directory, name, inode))
     }
 
-    pub fn unlink(&mut self, directory: u64, name: &OsStr) -> Answer<()> {
+    pub fn unlink(&mut self, directory: u64, name: &OsStr) -> SyscallResult<()> {
         let inode = self.find(directory, name)?;
         if self.tree.entries(inode).is_some() {
             return Err(Errno::EISDIR);
@@ -95,7 +95,7 @@ impl Disk {
         Ok(())
     }
 
-    pub fn remove_directory(&mut self, directory: u64, name: &OsStr) -> Answer<()> {
+    pub fn remove_directory(&mut self, directory: u64, name: &OsStr) -> SyscallResult<()> {
         let inode = self.find(directory, name)?;
         let entries = self.tree.entries(inode).ok_or(Errno::ENOTDIR)?;
         if !entries.is_empty() {
@@ -105,7 +105,7 @@ impl Disk {
         Ok(())
     }
 
-    pub fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), replace: bool) -> Answer<()> {
+    pub fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), replace: bool) -> SyscallResult<()> {
         let moved = self.find(from.0, from.1)?;
         self.inode(to.0)?;
         match self.tree.find(to.0, to.1) {
@@ -121,14 +121,14 @@ impl Disk {
     }
 
     /// The entries of a directory, sorted by name, with whether each is a directory.
-    pub fn list(&self, directory: u64) -> Answer<Vec<(OsString, u64, bool)>> {
+    pub fn list(&self, directory: u64) -> SyscallResult<Vec<(OsString, u64, bool)>> {
         let entries = self.tree.entries(directory).ok_or(Errno::ENOTDIR)?;
         let row =
             |(name, inode): (&OsString, &u64)| (name.clone(), *inode, self.tree.entries(*inode).is_some());
         Ok(entries.iter().map(row).collect())
     }
 
-    pub fn open(&mut self, inode: u64) -> Answer<u64> {
+    pub fn open(&mut self, inode: u64) -> SyscallResult<u64> {
         self.inode(inode)?;
         self.next_handle += 1;
         self.handles.insert(self.next_handle, Handle { inode, cuts: self.counters.cuts });
@@ -140,13 +140,13 @@ impl Disk {
         self.tree.collect(self.handles.values().map(|handle| handle.inode));
     }
 
-    pub fn read(&mut self, handle: u64, offset: u64, most: u32) -> Answer<&[u8]> {
+    pub fn read(&mut self, handle: u64, offset: u64, most: u32) -> SyscallResult<&[u8]> {
         let inode = self.opened(handle)?;
         let from = usize::try_from(offset).unwrap_or(usize::MAX);
         Ok(self.file(inode)?.read(from, most as usize))
     }
 
-    pub fn write(&mut self, handle: u64, offset: u64, data: &[u8]) -> Answer<()> {
+    pub fn write(&mut self, handle: u64, offset: u64, data: &[u8]) -> SyscallResult<()> {
         let inode = self.opened(handle)?;
         let offset = usize::try_from(offset).map_err(|_| Errno::EFBIG)?;
         let end = offset.checked_add(data.len()).filter(|end| *end <= FILE_BYTES_MAX).ok_or(Errno::EFBIG)?;
@@ -165,7 +165,7 @@ impl Disk {
     }
 
     // Through the handle if there is one, because a file can also be resized by name.
-    pub fn resize(&mut self, inode: u64, handle: Option<u64>, len: u64) -> Answer<()> {
+    pub fn resize(&mut self, inode: u64, handle: Option<u64>, len: u64) -> SyscallResult<()> {
         if let Some(handle) = handle {
             self.opened(handle)?;
         }
@@ -184,7 +184,7 @@ impl Disk {
     }
 
     /// fsync or fdatasync, which have the same effect here.
-    pub fn sync(&mut self, handle: u64) -> Answer<()> {
+    pub fn sync(&mut self, handle: u64) -> SyscallResult<()> {
         let inode = self.opened(handle)?;
         let failed = self.failing_syncs > 0;
         self.failing_syncs = self.failing_syncs.saturating_sub(1);
@@ -240,7 +240,7 @@ impl Disk {
     }
 
     /// The inode of a handle, unless the power was cut since it was opened.
-    fn opened(&mut self, handle: u64) -> Answer<u64> {
+    fn opened(&mut self, handle: u64) -> SyscallResult<u64> {
         let found = self.handles.get(&handle).copied().ok_or(Errno::EBADF)?;
         if found.cuts != self.counters.cuts {
             self.counters.stale_requests += 1;
@@ -249,7 +249,7 @@ impl Disk {
         Ok(found.inode)
     }
 
-    fn file(&mut self, inode: u64) -> Answer<&mut Content> {
+    fn file(&mut self, inode: u64) -> SyscallResult<&mut Content> {
         match &mut self.inode_mut(inode)?.node {
             Node::File(content) => Ok(content),
             Node::Directory(_) => Err(Errno::EISDIR),

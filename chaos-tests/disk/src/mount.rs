@@ -31,7 +31,7 @@ pub struct Mount {
 struct Daemon {
     process: Child,
     /// The process ends when this is closed, which also happens if the parent dies.
-    orders: Option<ChildStdin>,
+    commands: Option<ChildStdin>,
     answers: BufReader<ChildStdout>,
 }
 
@@ -48,9 +48,9 @@ impl Mount {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let orders = process.stdin.take();
-        let answers = BufReader::new(process.stdout.take().expect("it was asked for"));
-        let daemon = Mutex::new(Daemon { process, orders, answers });
+        let commands = process.stdin.take();
+        let answers = BufReader::new(process.stdout.take().expect("stdout is piped"));
+        let daemon = Mutex::new(Daemon { process, commands, answers });
         let mount = Mount { point: point.to_owned(), daemon };
         let point = point.to_str().ok_or_else(|| io::Error::other("the mount point is not UTF-8"))?;
         mount.ask(point)?;
@@ -71,8 +71,8 @@ impl Mount {
 
     fn ask(&self, line: &str) -> io::Result<Counters> {
         let mut daemon = self.daemon.lock().unwrap_or_else(PoisonError::into_inner);
-        let orders = daemon.orders.as_mut().expect("it is closed only by drop");
-        orders.write_all(format!("{line}\n").as_bytes())?;
+        let commands = daemon.commands.as_mut().expect("it is closed only by drop");
+        commands.write_all(format!("{line}\n").as_bytes())?;
         let mut answer = String::new();
         daemon.answers.read_line(&mut answer)?;
         if answer.is_empty() {
@@ -85,7 +85,7 @@ impl Mount {
 impl Drop for Mount {
     fn drop(&mut self) {
         let daemon = self.daemon.get_mut().unwrap_or_else(PoisonError::into_inner);
-        drop(daemon.orders.take());
+        drop(daemon.commands.take());
         let _status = daemon.process.wait();
         // Only needed if the process died first.
         let _unmounted = umount2(&self.point, MntFlags::MNT_DETACH);

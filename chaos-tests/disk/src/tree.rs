@@ -18,7 +18,7 @@ pub struct Tree {
     inodes: BTreeMap<u64, Inode>,
     /// Never reused, because the kernel may remember removed inodes.
     next: u64,
-    journal: Vec<Entry>,
+    journal: Vec<JournalRecord>,
 }
 
 #[derive(Debug)]
@@ -38,10 +38,10 @@ pub enum Node {
 }
 
 /// Directory entries that changed together.
-type Entry = Vec<Set>;
+type JournalRecord = Vec<EntryChange>;
 
 #[derive(Debug)]
-struct Set {
+struct EntryChange {
     directory: u64,
     name: OsString,
     old: Option<u64>,
@@ -121,7 +121,7 @@ impl Tree {
 
     /// fsync of a directory.
     pub fn sync(&mut self, directory: u64) {
-        let touches = |entry: &Entry| entry.iter().any(|set| set.directory == directory);
+        let touches = |entry: &JournalRecord| entry.iter().any(|set| set.directory == directory);
         if let Some(last) = self.journal.iter().rposition(touches) {
             self.journal.drain(..=last);
         }
@@ -155,10 +155,10 @@ impl Tree {
     }
 
     fn change(&mut self, sets: Vec<(u64, &OsStr, Option<u64>)>) {
-        let mut entry = Entry::new();
+        let mut entry = JournalRecord::new();
         for (directory, name, new) in sets {
             let old = self.set(directory, name.to_owned(), new);
-            entry.push(Set { directory, name: name.to_owned(), old, new });
+            entry.push(EntryChange { directory, name: name.to_owned(), old, new });
         }
         self.journal.push(entry);
     }
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_changes_last_once_their_directory_is_synced() {
+    fn directory_changes_are_durable_after_a_directory_sync() {
         let mut tree = Tree::new();
         let first = tree.create(ROOT, name("first"), file());
         tree.sync(ROOT);
@@ -202,7 +202,7 @@ mod tests {
         tree.unlink(ROOT, name("first"));
         assert!(tree.entries(ROOT).is_some_and(BTreeMap::is_empty));
         tree.collect(std::iter::empty());
-        assert_eq!(tree.count(), 3, "what may come back is kept");
+        assert_eq!(tree.count(), 3, "inodes that a power cut may restore are kept");
         tree.revert(0);
         assert_eq!(tree.find(ROOT, name("first")), Some(first));
         assert_eq!(tree.find(ROOT, name("second")), None);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_synced_directory_carries_what_came_before() {
+    fn a_directory_sync_also_persists_earlier_changes_of_other_directories() {
         let mut tree = Tree::new();
         let inner = Inode::new(Node::Directory(BTreeMap::new()), 0o755, 0, 0);
         let inner = tree.create(ROOT, name("inner"), inner);

@@ -45,7 +45,7 @@ fn file(mount: &Mount, name: &str) -> (File, PathBuf) {
 }
 
 #[test]
-fn a_cut_loses_what_was_only_written() {
+fn a_power_cut_loses_unsynced_writes() {
     let Some((mount, _dir)) = mounted() else { return };
     let (kept, kept_path) = file(&mount, "kept");
     kept.write_all_at(b"synced", 0).unwrap();
@@ -65,7 +65,7 @@ fn a_cut_loses_what_was_only_written() {
 }
 
 #[test]
-fn a_cut_at_the_next_write_finds_it_unsynced() {
+fn a_power_cut_at_the_next_write_loses_that_write() {
     let Some((mount, _dir)) = mounted() else { return };
     let (file, path) = file(&mount, "file");
     let armed = mount.tell(&Command::CutAtWrite { survivors: Survivors::None }).unwrap();
@@ -78,7 +78,7 @@ fn a_cut_at_the_next_write_finds_it_unsynced() {
 }
 
 #[test]
-fn neither_a_close_nor_a_range_sync_is_a_sync() {
+fn close_and_sync_file_range_do_not_make_data_durable() {
     let Some((mount, _dir)) = mounted() else { return };
     let (ranged, path) = file(&mount, "ranged");
     ranged.write_all_at(b"written back at most", 0).unwrap();
@@ -131,7 +131,7 @@ fn directory_changes_need_a_sync_of_the_directory() {
 }
 
 #[test]
-fn survivors_follow_from_a_seed() {
+fn the_seed_determines_which_unsynced_data_survives() {
     let Some((mount, _dir)) = mounted() else { return };
     let cut = |name: &str, seed: u64| {
         let (file, path) = file(&mount, name);
@@ -154,7 +154,7 @@ fn survivors_follow_from_a_seed() {
 }
 
 #[test]
-fn a_full_disk_refuses_what_grows_until_it_is_healed() {
+fn a_full_disk_refuses_new_data_until_it_is_healed() {
     let Some((mount, _dir)) = mounted() else { return };
     let (early, path) = file(&mount, "early");
     early.write_all_at(b"0123456789", 0).unwrap();
@@ -193,11 +193,11 @@ fn a_failed_sync_loses_its_data_and_the_next_one_succeeds_without_it() {
     file.sync_data().unwrap();
     let counters = mount.tell(&CUT).unwrap();
     assert_eq!((counters.failed_syncs, counters.dropped_bytes), (1, 0));
-    assert_eq!(fs::read(&path).unwrap(), b"", "who retries believes what is not so");
+    assert_eq!(fs::read(&path).unwrap(), b"", "the second sync succeeded without writing the data");
 }
 
 #[test]
-fn slow_syncs_hold_up_nothing_else() {
+fn a_slow_sync_does_not_block_other_files() {
     let Some((mount, _dir)) = mounted() else { return };
     let (file, _) = file(&mount, "file");
     let (other, _) = self::file(&mount, "other");
@@ -218,7 +218,7 @@ fn slow_syncs_hold_up_nothing_else() {
 }
 
 #[test]
-fn nothing_is_mounted_once_it_is_dropped_though_a_file_is_open() {
+fn drop_unmounts_the_disk_even_with_an_open_file() {
     let Some((mount, dir)) = mounted() else { return };
     let (_open, _) = file(&mount, "file");
     let point = mount.point().to_owned();

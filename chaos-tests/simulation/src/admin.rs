@@ -19,7 +19,7 @@ use crate::workload::{History, OWNER};
 /// Longer than any response of the API.
 const ANSWER_MAX: usize = 1 << 20;
 /// How many deleted admins are kept, to try their keys again.
-const DEPRIVED_MAX: usize = 6;
+const REVOKED_ADMINS_MAX: usize = 6;
 /// The function that admins change. It is never invoked.
 pub const RULED: &str = "ruled";
 
@@ -27,7 +27,7 @@ pub const RULED: &str = "ruled";
 #[derive(Debug, Default)]
 pub struct Rights {
     admins: BTreeMap<u64, Admin>,
-    deprived: VecDeque<Admin>,
+    revoked: VecDeque<Admin>,
     /// Grants that certainly exist, and grants that no node may accept any more.
     grants: BTreeSet<Pattern>,
     withdrawn: BTreeSet<Pattern>,
@@ -62,7 +62,7 @@ pub fn root_key() -> (KeyId, String, KeyHash) {
     (id, key, hash)
 }
 
-/// Begins one of them through a node.
+/// Starts a random admin request through a node.
 pub fn step(host: &Host, services: Services, history: &History, rng: &mut Rng, number: u64) {
     let history = history.clone();
     match rng.below(8) {
@@ -76,8 +76,8 @@ pub fn step(host: &Host, services: Services, history: &History, rng: &mut Rng, n
         }
         2..=4 => {
             let changes = rng.chance(50);
-            let deprived = history.rights(|rights| rights.deprived.iter().cloned().collect::<Vec<_>>());
-            let admin = if deprived.is_empty() { None } else { Some(rng.pick(&deprived).clone()) };
+            let revoked = history.rights(|rights| rights.revoked.iter().cloned().collect::<Vec<_>>());
+            let admin = if revoked.is_empty() { None } else { Some(rng.pick(&revoked).clone()) };
             if let Some(admin) = admin {
                 host.spawn(use_revoked_key(services, history, admin, changes, number));
             }
@@ -119,7 +119,7 @@ async fn create_admin(services: Services, history: History, account: String) {
     }
 }
 
-/// Takes the key away, or the whole account.
+/// Revokes the admin's key, or deletes the whole account.
 async fn revoke_admin(services: Services, history: History, admin: Admin, whole: bool) {
     let (_, root, _) = root_key();
     let Admin { account, id, .. } = &admin;
@@ -130,15 +130,15 @@ async fn revoke_admin(services: Services, history: History, admin: Admin, whole:
     if ask(&services, &root, Method::DELETE, &path, Value::Null).await.0 == StatusCode::NO_CONTENT {
         history.withdrew();
         history.rights(|rights| {
-            rights.deprived.push_back(admin);
-            if rights.deprived.len() > DEPRIVED_MAX {
-                rights.deprived.pop_front();
+            rights.revoked.push_back(admin);
+            if rights.revoked.len() > REVOKED_ADMINS_MAX {
+                rights.revoked.pop_front();
             }
         });
     }
 }
 
-/// With a key that was taken away before: nothing of it may be done.
+/// Sends a request with a revoked key, which must not be executed.
 async fn use_revoked_key(services: Services, history: History, admin: Admin, changes: bool, number: u64) {
     let status = use_admin_key(&services, &admin.key, changes, number).await;
     history.count_revoked_use();
@@ -184,7 +184,7 @@ async fn withdraw(services: Services, history: History, pattern: Pattern) {
     }
 }
 
-/// Answers the status, and the body where it is JSON.
+/// Returns the status, and the body if it is JSON.
 async fn ask(services: &Services, key: &str, method: Method, path: &str, body: Value) -> (StatusCode, Value) {
     let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
     let request = Request::builder().method(method).uri(path).header(AUTHORIZATION, format!("Bearer {key}"));

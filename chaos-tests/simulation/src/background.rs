@@ -10,7 +10,9 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, StatusCode};
 use muster_chaos::chaos::invariants::schedules::problems;
 use muster_chaos::chaos::rng::Rng;
-use muster_core::calls::{self, CallId, CatchUp, Kind, Overlap, Phase, Retry, Rule, Schedule, ScheduleKey};
+use muster_core::calls::{
+    self, CallId, CallKind, CatchUp, Overlap, Phase, Retry, Rule, Schedule, ScheduleKey,
+};
 use muster_core::functions::{self, EventFilter, Program, ScalingPolicy, Spec};
 use muster_core::ids::{ChangeId, FunctionName};
 use muster_core::units::Millis;
@@ -45,7 +47,7 @@ impl Background {
         if let Some((event, id)) = self.calls.iter().find(|(_, id)| state.calls.get(**id).is_none()) {
             return Err(format!("the acknowledged call {id} of event {event} is lost"));
         }
-        let made = state.calls.newest(None).filter(|(_, call)| call.kind == Kind::Event).count();
+        let made = state.calls.newest(None).filter(|(_, call)| call.kind == CallKind::Event).count();
         if made > self.sent.len() {
             return Err(format!("{} events made {made} calls", self.sent.len()));
         }
@@ -119,7 +121,7 @@ pub fn pause() -> Command {
 pub fn runs(state: &ClusterState) -> BTreeMap<i64, Vec<i64>> {
     let mut runs: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
     for (_, call) in state.calls.newest(None) {
-        if let Kind::Schedule { due, .. } = &call.kind {
+        if let CallKind::Schedule { due, .. } = &call.kind {
             runs.entry(due.0.cast_signed()).or_default().push(call.accepted_at.0.cast_signed());
         }
     }

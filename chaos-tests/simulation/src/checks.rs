@@ -22,13 +22,13 @@ const CRC_BYTES: usize = 4;
 #[derive(Debug, Default)]
 pub struct Checks {
     /// The hash and the leader of each committed entry, and the node that had it first.
-    chain: BTreeMap<u64, Committed>,
+    chain: BTreeMap<u64, CommittedEntry>,
     states: BTreeMap<u64, (u64, Arc<ClusterState>)>,
-    seen: BTreeMap<u64, Seen>,
+    seen: BTreeMap<u64, NodeProgress>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Committed {
+struct CommittedEntry {
     fingerprint: u64,
     /// The leader that proposed it: term and node.
     leader: (u64, u64),
@@ -37,7 +37,7 @@ struct Committed {
 
 /// The progress of one process of a node.
 #[derive(Debug, Default)]
-struct Seen {
+struct NodeProgress {
     applied: u64,
     /// How long it has run. A stopped process writes nothing.
     ran_ms: u64,
@@ -111,13 +111,13 @@ impl Checks {
             let Some(record) = assemble(parts.into_iter().map(|(_, part)| part)) else {
                 return Err(format!("node {} keeps a part of entry {index}", host.id));
             };
-            let Some(Stored { leader, index: stored, bytes }) = Stored::read(&record) else {
+            let Some(StoredLogEntry { leader, index: stored, bytes }) = StoredLogEntry::read(&record) else {
                 return Err(format!("node {} keeps no log entry under index {index}", host.id));
             };
             if stored != index {
                 return Err(format!("node {} keeps entry {stored} under index {index}", host.id));
             }
-            let entry = Committed { fingerprint: trace::of_bytes(bytes), leader, node: host.id };
+            let entry = CommittedEntry { fingerprint: trace::of_bytes(bytes), leader, node: host.id };
             let known = *self.chain.entry(index).or_insert(entry);
             if known.fingerprint != entry.fingerprint {
                 let (one, other) = (known.node, host.id);
@@ -152,7 +152,7 @@ fn assemble(parts: impl IntoIterator<Item = Vec<u8>>) -> Option<Vec<u8>> {
 
 /// The content of a log entry's record.
 #[derive(Debug, PartialEq, Eq)]
-struct Stored<'a> {
+struct StoredLogEntry<'a> {
     /// Term and node of the leader.
     leader: (u64, u64),
     index: u64,
@@ -161,24 +161,24 @@ struct Stored<'a> {
     bytes: &'a [u8],
 }
 
-impl Stored<'_> {
-    fn read(record: &[u8]) -> Option<Stored<'_>> {
+impl StoredLogEntry<'_> {
+    fn read(record: &[u8]) -> Option<StoredLogEntry<'_>> {
         let (format, linked) = record.split_first()?;
         if *format != ENTRY_FORMAT {
             return None;
         }
-        let mut numbers = Numbers(linked);
+        let mut numbers = VarintReader(linked);
         let _link = numbers.next();
         let bytes = numbers.0;
         let leader = (numbers.next(), numbers.next());
-        Some(Stored { leader, index: numbers.next(), bytes })
+        Some(StoredLogEntry { leader, index: numbers.next(), bytes })
     }
 }
 
 /// Decodes bincode's variable-length integers.
-struct Numbers<'a>(&'a [u8]);
+struct VarintReader<'a>(&'a [u8]);
 
-impl Numbers<'_> {
+impl VarintReader<'_> {
     fn next(&mut self) -> u64 {
         let (length, value) = match self.0[0] {
             251 => (3, u64::from(u16::from_le_bytes(self.0[1..3].try_into().expect("two bytes")))),
@@ -231,22 +231,22 @@ mod tests {
     const ENTRY: &str = include_str!("../../../node/storage/tests/golden/entry_normal.v1.hex");
 
     #[test]
-    fn entries_are_read_as_they_are_laid_out() {
+    fn the_golden_log_entry_is_decoded() {
         let byte = |at: usize| u8::from_str_radix(&ENTRY[at..at + 2], 16).expect("hexadecimal");
         let record: Vec<u8> = (0..ENTRY.trim_end().len()).step_by(2).map(byte).collect();
         let entry = &record[6..];
-        let want = Stored { leader: (1, 1), index: 7, bytes: entry };
-        assert_eq!(Stored::read(&record), Some(want));
+        let want = StoredLogEntry { leader: (1, 1), index: 7, bytes: entry };
+        assert_eq!(StoredLogEntry::read(&record), Some(want));
         // The same entry behind another, and behind none.
         for link in [&[7][..], &[0]] {
             let other = [&[ENTRY_FORMAT], link, entry].concat();
-            assert_eq!(Stored::read(&other).map(|stored| stored.bytes), Some(entry));
+            assert_eq!(StoredLogEntry::read(&other).map(|stored| stored.bytes), Some(entry));
         }
-        assert_eq!(Stored::read(&[9]), None);
+        assert_eq!(StoredLogEntry::read(&[9]), None);
     }
 
     #[test]
-    fn records_end_where_their_parts_say() {
+    fn a_record_is_assembled_up_to_its_final_part() {
         let parts = [&[1, 1, 2][..], &[0, 3, 9, 9, 9, 9], &[0, 8]].map(<[u8]>::to_vec);
         assert_eq!(assemble(parts.clone()), Some(vec![1, 2, 3]));
         assert_eq!(assemble(parts.into_iter().take(1)), None, "a part is missing");

@@ -11,21 +11,21 @@ use muster_chaos::chaos::rng::Rng;
 use muster_core::functions::EngineKind;
 use muster_core::ids::{ClusterId, Generation, InstanceId};
 use muster_core::units::Millis;
-use muster_engine::readiness::{Attempt, NotReady};
-use muster_engine::{Engine, EngineError, Exit, Launch, RunState, Running};
+use muster_engine::readiness::{NotReady, ReadinessError};
+use muster_engine::{Engine, EngineError, Exit, Launch, LocalInstance, RunState};
 use muster_node::services::Engines;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 /// The containers of one host. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Containers(Arc<Mutex<Host>>);
+pub struct Containers(Arc<Mutex<ContainerHost>>);
 
 #[derive(Debug)]
-struct Host {
+struct ContainerHost {
     node: u64,
     rng: Rng,
-    running: BTreeMap<InstanceId, Running>,
+    running: BTreeMap<InstanceId, LocalInstance>,
     /// The running requests by instance.
     serving: BTreeMap<InstanceId, u32>,
     /// Stopped instances with their generations. They must not be launched again.
@@ -39,7 +39,7 @@ struct Host {
 
 impl Containers {
     pub fn new(node: u64, seed: u64) -> Containers {
-        Containers(Arc::new(Mutex::new(Host {
+        Containers(Arc::new(Mutex::new(ContainerHost {
             node,
             rng: Rng::new(seed, 1_000 + node),
             running: BTreeMap::new(),
@@ -88,7 +88,7 @@ impl Containers {
     }
 
     /// Starts a request in an instance. It ends when the returned value is dropped, also if the node dies.
-    pub fn serve(&self, id: InstanceId) -> Serving {
+    pub fn serve(&self, id: InstanceId) -> RequestGuard {
         let mut host = self.lock();
         let requests = host.serving.entry(id).or_default();
         *requests += 1;
@@ -97,7 +97,7 @@ impl Containers {
             host.violation = Some(format!("{requests} requests at a time in {id} on node {node}"));
         }
         host.check_awake(id);
-        Serving { containers: self.clone(), id }
+        RequestGuard { containers: self.clone(), id }
     }
 
     /// All instances that were ever launched here.
@@ -125,7 +125,7 @@ impl Containers {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Host> {
+    fn lock(&self) -> MutexGuard<'_, ContainerHost> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -133,7 +133,7 @@ impl Containers {
     async fn delay(
         &self,
         operation: &'static str,
-        span: impl FnOnce(&mut Host) -> u64,
+        span: impl FnOnce(&mut ContainerHost) -> u64,
     ) -> Result<(), EngineError> {
         let (millis, fails) = {
             let mut host = self.lock();
@@ -147,12 +147,12 @@ impl Containers {
 
 /// A running request.
 #[derive(Debug)]
-pub struct Serving {
+pub struct RequestGuard {
     containers: Containers,
     id: InstanceId,
 }
 
-impl Drop for Serving {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         let mut host = self.containers.lock();
         host.check_awake(self.id);
@@ -162,7 +162,7 @@ impl Drop for Serving {
     }
 }
 
-impl Host {
+impl ContainerHost {
     /// An instance with a running request must not be paused.
     fn check_awake(&mut self, id: InstanceId) {
         if self.running.get(&id).is_some_and(|running| running.paused) {
@@ -191,7 +191,7 @@ impl Host {
                 Some(format!("node {} launched {what} again after it had stopped it", self.node));
         }
         self.launched.insert(launch.instance);
-        let running = Running {
+        let running = LocalInstance {
             instance: launch.instance,
             generation: launch.generation,
             function: launch.function.clone(),
@@ -242,11 +242,11 @@ impl Engine for Containers {
         Ok(())
     }
 
-    async fn probe(&self, _: SocketAddr, _: Option<&str>) -> Result<(), Attempt> {
+    async fn probe(&self, _: SocketAddr, _: Option<&str>) -> Result<(), ReadinessError> {
         Ok(())
     }
 
-    async fn list(&self) -> Result<Vec<Running>, EngineError> {
+    async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
         // As with Docker, the list may be outdated when it arrives.
         let listed = self.lock().running.values().cloned().collect();
         self.delay("list containers", |host| host.rng.below(20)).await?;

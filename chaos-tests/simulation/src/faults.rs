@@ -41,15 +41,15 @@ pub struct Faults {
     next_ms: u64,
     /// The mean time between two faults.
     pause_ms: u64,
-    mends: BTreeMap<(u64, u64), Repair>,
+    repairs: BTreeMap<(u64, u64), Repair>,
     injected: BTreeMap<&'static str, u64>,
     count: u64,
-    trap: Option<Trap>,
+    trap: Option<ElectionTrap>,
 }
 
 /// Waits for an election to cut the power of the nodes that have voted in it.
 #[derive(Clone, Copy, Debug)]
-struct Trap {
+struct ElectionTrap {
     /// The leader, which is stopped before the election.
     leader: usize,
     until_ms: u64,
@@ -60,8 +60,8 @@ impl Faults {
         let mut rng = Rng::new(seed, 3);
         let pause_ms = *rng.pick(&[300, 700, 1_500, 4_000]);
         let drift_most = if keeps_time(seed) { DRIFT_MOST_UNDER_LEASES } else { DRIFT_MOST };
-        let (mends, injected) = (BTreeMap::new(), BTreeMap::new());
-        Faults { rng, drift_most, next_ms: now_ms, pause_ms, mends, injected, count: 0, trap: None }
+        let (repairs, injected) = (BTreeMap::new(), BTreeMap::new());
+        Faults { rng, drift_most, next_ms: now_ms, pause_ms, repairs, injected, count: 0, trap: None }
     }
 
     /// The number of faults by kind.
@@ -71,12 +71,13 @@ impl Faults {
 
     /// Injects and heals what is due.
     pub fn tick(&mut self, now_ms: u64, hosts: &mut [Host], network: &Network, checks: &mut Checks) {
-        while let Some(((at, _), repair)) = self.mends.first_key_value().map(|(key, repair)| (*key, *repair))
+        while let Some(((at, _), repair)) =
+            self.repairs.first_key_value().map(|(key, repair)| (*key, *repair))
         {
             if at > now_ms {
                 break;
             }
-            self.mends.pop_first();
+            self.repairs.pop_first();
             apply_repair(repair, now_ms, hosts, network);
         }
         self.restart_failed(now_ms, hosts, checks);
@@ -91,7 +92,7 @@ impl Faults {
     /// Heals everything.
     pub fn heal(&mut self, now_ms: u64, hosts: &mut [Host], network: &Network, checks: &mut Checks) {
         self.restart_failed(now_ms, hosts, checks);
-        self.mends.clear();
+        self.repairs.clear();
         self.trap = None;
         apply_repair(Repair::Links, now_ms, hosts, network);
         apply_repair(Repair::Conditions, now_ms, hosts, network);
@@ -107,7 +108,7 @@ impl Faults {
     fn later(&mut self, now_ms: u64, least: u64, most: u64, repair: Repair) {
         self.count += 1;
         let at = now_ms + self.rng.between(least, most);
-        self.mends.insert((at, self.count), repair);
+        self.repairs.insert((at, self.count), repair);
     }
 
     fn inject(
@@ -232,14 +233,14 @@ impl Faults {
         }
         cut_off(leader, hosts, network);
         self.later(now_ms, TRAP_MS, TRAP_MS, Repair::Links);
-        self.trap = Some(Trap { leader, until_ms: now_ms + TRAP_MS });
+        self.trap = Some(ElectionTrap { leader, until_ms: now_ms + TRAP_MS });
         "trap for voters"
     }
 
     /// After the election, the voters lose their power with all unsynced data, the new leader is isolated, and the old one
     /// continues. A node that has forgotten its vote would follow the wrong leader.
     fn spring(&mut self, now_ms: u64, hosts: &mut [Host], network: &Network, checks: &mut Checks) {
-        let Some(Trap { leader, until_ms }) = self.trap else { return };
+        let Some(ElectionTrap { leader, until_ms }) = self.trap else { return };
         if now_ms >= until_ms {
             self.trap = None;
             return;

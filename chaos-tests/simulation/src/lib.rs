@@ -1,13 +1,13 @@
 //! Whole Muster clusters in one process, on virtual time, each run from one seed.
 //!
 //! What runs is the product's own [`muster_node::services::Services`]: consensus over openraft, state
-//! machine, snapshots, proposer, reads, controller, agent, meter, the admin API and the gateway's books.
+//! machine, snapshots, proposer, reads, controller, agent, meter, the admin API and the gateway's pools.
 //! Simulated are the disk below the store ([`muster_storage::Memory`]), the [`network`], the container
 //! engine ([`containers`]), and the process's time and randomness ([`system`]). Not run: sockets, HTTP
 //! below the admin API's router, sled, real containers, and invocations beyond the usage that they leave.
 //!
-//! Reading order: [`run`] is a run from boot to verdict; [`host`] one simulated host; [`faults`] what
-//! befalls them; [`workload`] what clients do and what its answers promise, [`admin`] the part of it that
+//! Reading order: [`run`] is a run from boot to verdict; [`host`] one simulated host; [`faults`] the
+//! injected faults; [`workload`] what clients do and what the responses guarantee, [`admin`] the part of it that
 //! goes through the admin API; [`checks`] what must hold at every moment.
 //!
 //! **Invariant.** A seed always gives exactly the same run. There is a single thread, no real clock, and no randomness except the

@@ -277,7 +277,7 @@ impl World {
         self.until(left, "each node writes and reads", |world| done.load(Relaxed) == world.hosts.len())?;
         self.prove_service()?;
         self.finish_background()?;
-        self.until(CONVERGED_LIMIT_MS, "what runs is what should run", World::has_converged)?;
+        self.until(CONVERGED_LIMIT_MS, "the running instances match the desired ones", World::has_converged)?;
         self.until(ALIVE_LIMIT_MS, "all are at the newest version", |world| {
             let version = |host: &Host| host.services().map(|services| services.consensus.version());
             world.hosts.iter().all(|host| version(host) == Some(NEXT_RELEASE.newest))
@@ -286,7 +286,7 @@ impl World {
         while self.now_ms < until {
             self.tick()?;
         }
-        self.until(CONVERGED_LIMIT_MS, "all nodes are equally far", World::is_even)?;
+        self.until(CONVERGED_LIMIT_MS, "all nodes have applied the same index", World::is_even)?;
         self.check_end()
     }
 

@@ -43,14 +43,14 @@ fn next() -> u64 {
 }
 
 /// # Safety
-/// As of getrandom(2): `buffer` is valid for `length` bytes.
+/// As for getrandom(2): `buffer` is valid for `length` bytes.
 unsafe fn fill(buffer: *mut c_void, length: size_t) {
     let mut number = [0; 8];
     for at in 0..length {
         if at % 8 == 0 {
             number = next().to_le_bytes();
         }
-        // SAFETY: `at` is below the length that the caller vouches for.
+        // SAFETY: `at` is below the length that the caller guarantees.
         unsafe { buffer.cast::<u8>().add(at).write(number[at % 8]) };
     }
 }
@@ -73,7 +73,7 @@ type Getrandom = unsafe extern "C" fn(*mut c_void, size_t, c_uint) -> ssize_t;
 type Syscall = unsafe extern "C" fn(c_long, c_long, c_long, c_long, c_long, c_long, c_long) -> c_long;
 
 /// # Safety
-/// As of clock_gettime(2).
+/// As for clock_gettime(2).
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, into: *mut timespec) -> c_int {
     static REAL: AtomicUsize = AtomicUsize::new(0);
@@ -86,7 +86,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, into: *mut timespec) -> c_i
     }
     let wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
     let time = if wall { WALL.get() } else { MONOTONIC.get() };
-    let seconds = time.as_secs().try_into().expect("a simulation ends before time does");
+    let seconds = time.as_secs().try_into().expect("the simulated time fits into time_t");
     let time = timespec { tv_sec: seconds, tv_nsec: time.subsec_nanos().into() };
     // SAFETY: the caller gives a pointer that is valid for writes.
     unsafe { into.write(time) };
@@ -94,7 +94,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, into: *mut timespec) -> c_i
 }
 
 /// # Safety
-/// As of getrandom(2).
+/// As for getrandom(2).
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uint) -> ssize_t {
     static REAL: AtomicUsize = AtomicUsize::new(0);
@@ -113,7 +113,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
 /// Variadic in C; on every Linux ABI its arguments are passed as these are.
 ///
 /// # Safety
-/// As of syscall(2).
+/// As for syscall(2).
 #[unsafe(no_mangle)]
 unsafe extern "C" fn syscall(
     number: c_long,

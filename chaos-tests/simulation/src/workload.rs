@@ -30,10 +30,10 @@ const LARGE_TEXT_BYTES: usize = 23_000;
 
 /// Everything that responses have guaranteed. Clones share it.
 #[derive(Clone, Debug)]
-pub struct History(Arc<Mutex<Promises>>);
+pub struct History(Arc<Mutex<ClientGuarantees>>);
 
 #[derive(Debug, Default)]
-struct Promises {
+struct ClientGuarantees {
     /// The names of accounts, and whether their creation was acknowledged.
     accounts: BTreeMap<String, bool>,
     /// Keys whose revocation was acknowledged.
@@ -74,7 +74,7 @@ pub struct Figures {
 }
 
 /// The least that a read must include.
-struct Floor {
+struct ReadLowerBound {
     index: u64,
     accounts: BTreeSet<String>,
     revoked: BTreeSet<KeyId>,
@@ -84,7 +84,7 @@ struct Floor {
 impl History {
     /// `keeps_time`: whether clocks are accurate enough for leases.
     pub fn new(keeps_time: bool) -> History {
-        History(Arc::new(Mutex::new(Promises { keeps_time, ..Promises::default() })))
+        History(Arc::new(Mutex::new(ClientGuarantees { keeps_time, ..ClientGuarantees::default() })))
     }
 
     pub(crate) fn rights<T>(&self, with: impl FnOnce(&mut Rights) -> T) -> T {
@@ -110,9 +110,9 @@ impl History {
 
     /// Records that a revoked permission was accepted, which is a violation if clocks are accurate.
     pub(crate) fn wrong_decision(&self, what: String) {
-        let mut promises = self.lock();
-        if promises.keeps_time {
-            promises.violation.get_or_insert(what);
+        let mut guarantees = self.lock();
+        if guarantees.keeps_time {
+            guarantees.violation.get_or_insert(what);
         }
     }
 
@@ -124,18 +124,18 @@ impl History {
         self.lock().violation.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Promises> {
+    fn lock(&self) -> MutexGuard<'_, ClientGuarantees> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn floor(&self) -> Floor {
-        let promises = self.lock();
-        let made = promises.accounts.iter().filter(|(_, made)| **made);
-        Floor {
-            index: promises.floor,
+    fn floor(&self) -> ReadLowerBound {
+        let guarantees = self.lock();
+        let made = guarantees.accounts.iter().filter(|(_, made)| **made);
+        ReadLowerBound {
+            index: guarantees.floor,
             accounts: made.map(|(name, _)| name.clone()).collect(),
-            revoked: promises.revoked.clone(),
-            versions: promises.versions.clone(),
+            revoked: guarantees.revoked.clone(),
+            versions: guarantees.versions.clone(),
         }
     }
 
@@ -144,15 +144,16 @@ impl History {
     /// # Errors
     /// With the key or grant.
     pub fn check_admission(&self, node: u64, state: &ClusterState) -> Result<(), String> {
-        let promises = self.lock();
-        if !promises.keeps_time {
+        let guarantees = self.lock();
+        if !guarantees.keeps_time {
             return Ok(());
         }
-        if let Some(pattern) = promises.rights.stale_grant(state) {
+        if let Some(pattern) = guarantees.rights.stale_grant(state) {
             return Err(format!("node {node} admits by the revoked grant for {pattern}"));
         }
         let owner = state.accounts.get(OWNER);
-        let key = owner.and_then(|owner| promises.withdrawn.iter().find(|key| owner.keys.contains_key(*key)));
+        let key =
+            owner.and_then(|owner| guarantees.withdrawn.iter().find(|key| owner.keys.contains_key(*key)));
         key.map_or(Ok(()), |key| Err(format!("node {node} admits the revoked key {key}")))
     }
 
@@ -166,25 +167,25 @@ impl History {
     /// With the violated guarantee.
     pub fn check_final(&self, state: &ClusterState) -> Result<(), String> {
         self.floor().check(state)?;
-        let promises = self.lock();
+        let guarantees = self.lock();
         for (name, _) in state.accounts.iter().filter(|(name, _)| name.as_str().starts_with('a')) {
-            if !promises.accounts.contains_key(name.as_str()) {
+            if !guarantees.accounts.contains_key(name.as_str()) {
                 return Err(format!("account {name} was never created"));
             }
         }
         let owner = state.accounts.get(OWNER).ok_or("the owner's account is gone")?;
-        if let Some(pattern) = promises.rights.lost_grant(state) {
+        if let Some(pattern) = guarantees.rights.lost_grant(state) {
             return Err(format!("the acknowledged grant for {pattern} is gone"));
         }
-        if let Some(key) = promises.keys.iter().find(|key| !owner.keys.contains_key(*key)) {
+        if let Some(key) = guarantees.keys.iter().find(|key| !owner.keys.contains_key(*key)) {
             return Err(format!("the acknowledged key {key} is gone"));
         }
-        promises.background.check(state)?;
+        guarantees.background.check(state)?;
         let hours = state.ledger.usage().values().map(|usage| usage.invocations);
         let rollups = state.ledger.rollups().days().values().chain(state.ledger.rollups().months().values());
         let counted: u64 = hours.chain(rollups.map(|sums| sums.usage.invocations)).sum();
-        if counted < promises.acknowledged || counted > promises.recorded {
-            let Promises { acknowledged, recorded, .. } = &*promises;
+        if counted < guarantees.acknowledged || counted > guarantees.recorded {
+            let ClientGuarantees { acknowledged, recorded, .. } = &*guarantees;
             return Err(format!(
                 "{counted} invocations in the ledger, {acknowledged} acknowledged, {recorded} made"
             ));
@@ -193,7 +194,7 @@ impl History {
     }
 }
 
-impl Floor {
+impl ReadLowerBound {
     fn check(&self, state: &ClusterState) -> Result<(), String> {
         if let Some(name) = self.accounts.iter().find(|name| state.accounts.get(name).is_none()) {
             return Err(format!("the acknowledged account {name} is not there"));
@@ -319,9 +320,9 @@ async fn create(services: Services, history: History, trace: Trace, name: String
 }
 
 fn acknowledged(history: &History, index: u64) {
-    let mut promises = history.lock();
-    promises.floor = promises.floor.max(index);
-    promises.figures.writes += 1;
+    let mut guarantees = history.lock();
+    guarantees.floor = guarantees.floor.max(index);
+    guarantees.figures.writes += 1;
 }
 
 async fn change(services: Services, history: History, trace: Trace, function: u64, command: Command) {
@@ -330,8 +331,8 @@ async fn change(services: Services, history: History, trace: Trace, function: u6
     trace.note(&[2, index, u64::from(answer.is_ok())]);
     if let Ok(Ok(Reply::Put { version, .. })) = answer {
         acknowledged(&history, index);
-        let mut promises = history.lock();
-        let known = promises.versions.entry(format!("f{function}")).or_default();
+        let mut guarantees = history.lock();
+        let known = guarantees.versions.entry(format!("f{function}")).or_default();
         *known = version.max(*known);
     }
 }
@@ -359,9 +360,9 @@ async fn revoke_key(services: Services, history: History, id: KeyId) {
         acknowledged(&history, services.consensus.state().applied_index());
         // As the admin API does before it answers.
         services.consensus.wait_for_revocations().await;
-        let mut promises = history.lock();
-        promises.withdrawn.insert(id);
-        promises.figures.withdrawn += 1;
+        let mut guarantees = history.lock();
+        guarantees.withdrawn.insert(id);
+        guarantees.figures.withdrawn += 1;
     }
 }
 
@@ -380,9 +381,9 @@ async fn read(services: Services, history: History, trace: Trace) {
     if let Err(what) = floor.check(&published.state) {
         history.violated(format!("a read through node {node} at index {index}: {what}"));
     }
-    let mut promises = history.lock();
-    promises.floor = promises.floor.max(index);
-    promises.figures.reads += 1;
+    let mut guarantees = history.lock();
+    guarantees.floor = guarantees.floor.max(index);
+    guarantees.figures.reads += 1;
 }
 
 /// An invocation through this node: it is authorized, queued, gets a slot for some time, and is metered. Returns whether it got
@@ -411,14 +412,14 @@ pub async fn call(
     let mut durable = true;
     if let Some(recorded) = recorded {
         durable = recorded.await.is_ok();
-        let mut promises = history.lock();
-        promises.acknowledged += u64::from(durable);
+        let mut guarantees = history.lock();
+        guarantees.acknowledged += u64::from(durable);
     }
     history.lock().figures.served += 1;
     durable
 }
 
-/// Leaves the usage that an invocation on this node leaves.
+/// Records the usage of one invocation on this node.
 async fn invoke(
     services: Services,
     history: History,
@@ -442,9 +443,9 @@ async fn invoke(
     if let Some(durable) = services.meter().record(row, durability)
         && durable.await.is_ok()
     {
-        let mut promises = history.lock();
-        promises.acknowledged += 1;
-        promises.figures.usage += 1;
+        let mut guarantees = history.lock();
+        guarantees.acknowledged += 1;
+        guarantees.figures.usage += 1;
     }
 }
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use super::catalog::{SCHEDULE, SCHEDULED};
-use super::evidence::Liveness;
+use super::evidence::LivenessCheck;
 use super::plan::Plan;
 use super::recorder::TOKEN;
 use super::workload::{RunContext, rest};
@@ -32,11 +32,11 @@ const LAUNCH_PAUSE: Duration = Duration::from_secs(60);
 pub struct Call {
     pub status: InvocationStatus,
     /// What the function saw of the request, according to its answer. `None`: the cluster has no answer.
-    pub seen: Option<Seen>,
+    pub seen: Option<EchoedRequest>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct EchoedRequest {
     /// The operation that made the call.
     pub operation: Option<u64>,
     pub body_bytes: u64,
@@ -59,7 +59,7 @@ pub(super) async fn work(context: RunContext, plan: Plan, stop: CancellationToke
 }
 
 /// Checks that the schedule fires, after all faults.
-pub(super) async fn fires(context: &RunContext) -> Liveness {
+pub(super) async fn fires(context: &RunContext) -> LivenessCheck {
     let began = std::time::Instant::now();
     let newest = || async {
         let path = format!("/v1/functions/{SCHEDULED}/schedules");
@@ -80,9 +80,9 @@ pub(super) async fn fires(context: &RunContext) -> Liveness {
     match fires.await {
         Ok(()) => {
             let after_ms = u64::try_from(began.elapsed().as_millis()).ok();
-            Liveness { node, what, after_ms, detail: String::new() }
+            LivenessCheck { node, what, after_ms, detail: String::new() }
         }
-        Err(error) => Liveness { node, what, after_ms: None, detail: format!("{error:#}") },
+        Err(error) => LivenessCheck { node, what, after_ms: None, detail: format!("{error:#}") },
     }
 }
 
@@ -129,7 +129,7 @@ async fn list(context: &RunContext) -> Result<Vec<InvocationStatus>> {
 }
 
 /// What the function saw, from its answer.
-async fn seen(context: &RunContext, id: &str) -> Result<Option<Seen>> {
+async fn seen(context: &RunContext, id: &str) -> Result<Option<EchoedRequest>> {
     let path = format!("/v1/invocations/{id}/result");
     let ask = || async {
         let answer =
@@ -142,10 +142,10 @@ async fn seen(context: &RunContext, id: &str) -> Result<Option<Seen>> {
 }
 
 /// Reads the answer of `echo`.
-fn read(echoed: &Value) -> Seen {
+fn read(echoed: &Value) -> EchoedRequest {
     let mut query = echoed["query"].as_str().unwrap_or_default().split('&');
     let token = query.find_map(|pair| pair.strip_prefix(TOKEN)?.strip_prefix('='));
-    Seen {
+    EchoedRequest {
         operation: token.and_then(|token| token.parse().ok()),
         body_bytes: echoed["body_bytes"].as_u64().unwrap_or_default(),
         due: echoed["headers"]["ce-time"][0].as_str().map(str::to_owned),
@@ -159,11 +159,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_function_saw() {
+    fn the_echoed_request_is_parsed() {
         let echoed = json!({ "query": "token=17&work_ms=3", "body_bytes": 5, "headers": {} });
-        assert_eq!(read(&echoed), Seen { operation: Some(17), body_bytes: 5, due: None });
+        assert_eq!(read(&echoed), EchoedRequest { operation: Some(17), body_bytes: 5, due: None });
         let due = "2026-12-22T10:00:00Z";
         let echoed = json!({ "query": null, "body_bytes": 0, "headers": { "ce-time": [due] } });
-        assert_eq!(read(&echoed), Seen { due: Some(due.into()), ..Seen::default() });
+        assert_eq!(read(&echoed), EchoedRequest { due: Some(due.into()), ..EchoedRequest::default() });
     }
 }

@@ -42,7 +42,7 @@ pub const HUNGRY: &str = "hungry";
 
 /// The most instances of each function.
 pub const INSTANCES_MAX: u32 = 3;
-/// With their pauses, so many attempts take longer than any fault.
+/// With their pauses, this many attempts take longer than any fault.
 const ATTEMPTS_MAX: u32 = 100;
 /// The queue of [`HERD`] at each node; further requests are refused.
 const HERD_WAITING_MAX: u32 = 50;

@@ -15,7 +15,7 @@ use super::execute::invoked;
 use super::op::{Mode, Op, Outcome, Verdict};
 use super::recorder::TOKEN;
 use super::workload::RunContext;
-use crate::cluster::Answer;
+use crate::cluster::NodeHttpResponse;
 
 /// The worker number of these operations, above those of the plan.
 pub const WORKER: u64 = 1_000;
@@ -55,7 +55,7 @@ pub struct Request {
 
 /// How a client's connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ended {
+pub struct ClientOutcome {
     /// Whether a part of a response arrived.
     pub answered: bool,
 }
@@ -64,7 +64,7 @@ pub struct Ended {
 ///
 /// # Errors
 /// If it cannot be recorded.
-pub async fn call(context: &RunContext, node: u64, request: &Request) -> Result<Ended> {
+pub async fn call(context: &RunContext, node: u64, request: &Request) -> Result<ClientOutcome> {
     let caller = ACCOUNTS[0];
     let (function, work_ms) = (CROWD.to_owned(), request.work_ms);
     let op = Op::Invoke { function, caller: caller.to_owned(), work_ms, mode: Mode::Answer };
@@ -88,7 +88,7 @@ pub async fn call(context: &RunContext, node: u64, request: &Request) -> Result<
         },
     };
     context.recorder.end(id, outcome)?;
-    Ok(Ended { answered: !got.is_empty() })
+    Ok(ClientOutcome { answered: !got.is_empty() })
 }
 
 fn unknown(why: &str, got: &[u8]) -> Outcome {
@@ -110,7 +110,7 @@ async fn exchange_raw(
     head: String,
     request: &Request,
     got: &mut Vec<u8>,
-) -> Result<Option<Answer>> {
+) -> Result<Option<NodeHttpResponse>> {
     let body = vec![b'x'; request.body_bytes];
     let slow_until = Instant::now() + SLOW_FOR;
     match request.behavior {
@@ -161,7 +161,7 @@ async fn exchange_raw(
     }
 }
 
-fn leave(stream: &TcpStream) -> Result<Option<Answer>> {
+fn leave(stream: &TcpStream) -> Result<Option<NodeHttpResponse>> {
     // With a linger of zero, the kernel sends a reset when the socket is dropped.
     stream.set_zero_linger()?;
     Ok(None)
@@ -169,7 +169,7 @@ fn leave(stream: &TcpStream) -> Result<Option<Answer>> {
 
 /// Parses a response; `None` if it is incomplete. Functions and nodes respond with a length, or in chunks, which end with
 /// an empty one.
-fn answer(got: &[u8]) -> Result<Option<Answer>> {
+fn answer(got: &[u8]) -> Result<Option<NodeHttpResponse>> {
     let Some(end) = got.windows(4).position(|bytes| bytes == b"\r\n\r\n") else { return Ok(None) };
     let head = std::str::from_utf8(&got[..end]).context("the head is not text")?;
     let body = &got[end + 4..];
@@ -186,7 +186,7 @@ fn answer(got: &[u8]) -> Result<Option<Answer>> {
     }
     let status = head.split(' ').nth(1).context("no status")?.parse().context("not a status")?;
     let is_problem = field("content-type").is_some_and(|kind| kind == muster_api::PROBLEM_JSON);
-    Ok(Some(Answer {
+    Ok(Some(NodeHttpResponse {
         status,
         invocation_id: field(headers::INVOCATION_ID),
         node: field(headers::NODE).and_then(|node| node.parse().ok()),
@@ -218,8 +218,8 @@ mod tests {
             r#"{"status":408,"title":"t","detail":"d","invocation_id":"i","invocation_state":"not_started"}"#;
         let head = "HTTP/1.1 408 X\r\ncontent-type: application/problem+json\r\ncontent-length:";
         let problem = format!("{head} {}\r\n\r\n{body}", body.len());
-        let described = answer(problem.as_bytes()).unwrap().unwrap();
-        assert_eq!(invoked(&described).verdict, Verdict::Refused);
+        let response = answer(problem.as_bytes()).unwrap().unwrap();
+        assert_eq!(invoked(&response).verdict, Verdict::Refused);
         assert!(answer(b"HTTP/1.1 x\r\n\r\n0\r\n\r\n").is_err());
     }
 

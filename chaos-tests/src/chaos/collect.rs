@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use muster_api::{Account, Function, Instance, Usage};
 use serde_json::Value;
 
-use super::evidence::{Bounds, FinalState, FinalView, Liveness};
+use super::evidence::{Bounds, FinalState, FinalView, LivenessCheck};
 use super::execute::{granted, rev};
 use super::execution_log::ExecutionLog;
 use super::op::{Mode, Op, Verdict};
@@ -40,7 +40,7 @@ const REASON_LINES: usize = 6;
 ///
 /// # Errors
 /// If the history cannot be written.
-pub async fn liveness(context: &RunContext, plan: &Plan) -> Result<Vec<Liveness>> {
+pub async fn liveness(context: &RunContext, plan: &Plan) -> Result<Vec<LivenessCheck>> {
     let worker = plan.workers + plan.nodes + 1;
     let mut all = Vec::new();
     let invoked = [catalog::ACKNOWLEDGED, catalog::REPLICATED, catalog::INTERVAL, catalog::COLD];
@@ -61,7 +61,13 @@ pub async fn liveness(context: &RunContext, plan: &Plan) -> Result<Vec<Liveness>
     Ok(all)
 }
 
-async fn attempt(context: &RunContext, worker: u64, node: u64, what: String, op: &Op) -> Result<Liveness> {
+async fn attempt(
+    context: &RunContext,
+    worker: u64,
+    node: u64,
+    what: String,
+    op: &Op,
+) -> Result<LivenessCheck> {
     let began = Instant::now();
     let bound = Duration::from_millis(context.bounds.liveness_ms);
     loop {
@@ -69,10 +75,10 @@ async fn attempt(context: &RunContext, worker: u64, node: u64, what: String, op:
         let took = began.elapsed();
         if outcome.verdict == Verdict::Done {
             let after_ms = u64::try_from(took.as_millis()).ok();
-            return Ok(Liveness { node, what, after_ms, detail: String::new() });
+            return Ok(LivenessCheck { node, what, after_ms, detail: String::new() });
         }
         if took >= bound {
-            return Ok(Liveness { node, what, after_ms: None, detail: outcome.detail });
+            return Ok(LivenessCheck { node, what, after_ms: None, detail: outcome.detail });
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
@@ -106,15 +112,15 @@ pub async fn final_state(context: &RunContext, plan: &Plan, executions: &Executi
         final_state.samples.extend(watch::sample(context, node).await);
     }
     (final_state.applied, final_state.replicas) = seen.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let books = Mutex::new(None);
+    let latest = Mutex::new(None);
     let still = || async {
-        let (taken, same) = books_of_now(context).await?;
-        *books.lock().unwrap_or_else(PoisonError::into_inner) = Some(taken);
+        let (taken, same) = usage_and_instances(context).await?;
+        *latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(taken);
         ensure!(same, "the instances still change");
         Ok(())
     };
     let unsettled = until("usage and instances are consistent", within, still).await;
-    let taken = books.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let taken = latest.into_inner().unwrap_or_else(PoisonError::into_inner);
     let Some((usage, instances, running)) = taken else {
         return Err(unsettled.err().context("nothing was collected")?);
     };
@@ -130,15 +136,17 @@ pub async fn final_state(context: &RunContext, plan: &Plan, executions: &Executi
 /// Messages of nodes that panicked, or ended although no fault can cause it.
 pub fn panics(context: &RunContext, plan: &Plan) -> Vec<(u64, String)> {
     let faults = plan.faults.iter().filter_map(|name| faults::by_name(name));
-    let last_words: Vec<&str> = faults.flat_map(|fault| fault.info().last_words.iter().copied()).collect();
+    let exit_messages: Vec<&str> =
+        faults.flat_map(|fault| fault.info().exit_messages.iter().copied()).collect();
     let own = (1..=plan.nodes).map(|node| (node, context.cluster.log(node)));
     let guests = context.cluster.guest_numbers().into_iter().map(|n| (n, context.cluster.guest_log(n)));
     let mut panics = Vec::new();
     for (node, log) in own.chain(guests) {
-        let expected = |line: &String| last_words.iter().any(|words| line.contains(words));
-        let telling = telling(&log).into_iter();
-        let telling = telling.filter(|line| !line.contains("cannot listen on") && !expected(line));
-        panics.extend(telling.take(PANICS_MAX).map(|line| (node, line)));
+        let expected = |line: &String| exit_messages.iter().any(|words| line.contains(words));
+        let fatal_messages = fatal_messages(&log).into_iter();
+        let fatal_messages =
+            fatal_messages.filter(|line| !line.contains("cannot listen on") && !expected(line));
+        panics.extend(fatal_messages.take(PANICS_MAX).map(|line| (node, line)));
     }
     panics
 }
@@ -155,10 +163,10 @@ pub async fn ended(context: &RunContext, plan: &Plan) -> Vec<u64> {
 }
 
 /// Panics and fatal errors in a log, each with its message.
-fn telling(log: &str) -> Vec<String> {
+fn fatal_messages(log: &str) -> Vec<String> {
     let lines: Vec<&str> = log.lines().collect();
-    let tells = |line: &str| line.contains("panicked at") || line.starts_with("Error:");
-    let first = (0..lines.len()).filter(|at| tells(lines[*at]));
+    let is_fatal = |line: &str| line.contains("panicked at") || line.starts_with("Error:");
+    let first = (0..lines.len()).filter(|at| is_fatal(lines[*at]));
     first.map(|at| lines[at..lines.len().min(at + REASON_LINES)].join(" ")).collect()
 }
 
@@ -166,11 +174,11 @@ async fn get<T: serde::de::DeserializeOwned>(context: &RunContext, node: u64, pa
     context.cluster.get(node, path).await
 }
 
-type Books = (Vec<Usage>, Vec<Instance>, BTreeMap<String, u64>);
+type UsageAndInstances = (Vec<Usage>, Vec<Instance>, BTreeMap<String, u64>);
 
 /// Usage, listed instances and running instances, and whether the instances stayed the same meanwhile. Otherwise an instance
 /// that ended between two requests would be in one result only.
-async fn books_of_now(context: &RunContext) -> Result<(Books, bool)> {
+async fn usage_and_instances(context: &RunContext) -> Result<(UsageAndInstances, bool)> {
     let phases = |instances: &[Instance]| -> BTreeSet<(String, String)> {
         instances.iter().map(|i| (i.id.clone(), i.phase.clone())).collect()
     };

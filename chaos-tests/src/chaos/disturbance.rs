@@ -88,7 +88,7 @@ pub fn without_quorum<'a>(windows: impl Iterator<Item = &'a Window>, nodes: u64)
             present.push(next);
         }
         present.retain(|window| window.end_us > begin);
-        if !majority_is_whole(&present, nodes) {
+        if !has_healthy_majority(&present, nodes) {
             lost.push((begin, end));
         }
     }
@@ -96,7 +96,7 @@ pub fn without_quorum<'a>(windows: impl Iterator<Item = &'a Window>, nodes: u64)
 }
 
 /// Whether a majority has none of these faults. Tries all sets of nodes, which are few.
-fn majority_is_whole(windows: &[&Window], nodes: u64) -> bool {
+fn has_healthy_majority(windows: &[&Window], nodes: u64) -> bool {
     let majorities = (0_u64..1 << nodes).filter(|set| 2 * u64::from(set.count_ones()) > nodes);
     let mut majorities = majorities.map(|set| move |node: u64| set >> (node - 1) & 1 == 1);
     majorities.any(|among| windows.iter().all(|window| window.spares(&among)))

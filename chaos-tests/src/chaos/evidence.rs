@@ -108,7 +108,7 @@ pub struct Population {
 
 /// A request through one node after all faults were healed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Liveness {
+pub struct LivenessCheck {
     pub node: u64,
     pub what: String,
     /// The time until it succeeded; `None` if it did not within the limit.
@@ -184,7 +184,7 @@ pub struct Evidence {
     pub instance_counts: InstanceCounts,
     /// The time of the last operation of the workload.
     pub busy_until_us: u64,
-    pub liveness: Vec<Liveness>,
+    pub liveness: Vec<LivenessCheck>,
     pub final_state: FinalState,
 }
 

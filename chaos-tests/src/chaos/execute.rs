@@ -14,7 +14,7 @@ use super::catalog;
 use super::op::{Mode, Op, Outcome, Verdict};
 use super::recorder::TOKEN;
 use crate::Cluster;
-use crate::cluster::{Answer, send};
+use crate::cluster::{NodeHttpResponse, send};
 
 /// Timeout of administrative requests, longer than a node tries to commit a proposal.
 const ADMIN_LIMIT: Duration = Duration::from_secs(6);
@@ -138,11 +138,11 @@ fn request(cluster: &Cluster, keys: &Keys, node: u64, id: u64, op: &Op) -> Resul
 }
 
 /// The outcome of an administrative request.
-fn judge(keys: &Keys, op: &Op, answer: &Answer) -> Outcome {
+fn judge(keys: &Keys, op: &Op, answer: &NodeHttpResponse) -> Outcome {
     let status = answer.status;
     let is_read = !op.is_write();
     let outcome = |verdict| Outcome::new(verdict).status(status);
-    let described = |verdict| outcome(verdict).detail(detail(answer));
+    let with_detail = |verdict| outcome(verdict).detail(detail(answer));
     match status {
         200..300 if is_read => match value(op, &answer.body) {
             Ok(value) => outcome(Verdict::Done).value(value),
@@ -158,10 +158,10 @@ fn judge(keys: &Keys, op: &Op, answer: &Answer) -> Outcome {
             outcome(Verdict::Done)
         }
         404 if is_read => outcome(Verdict::Done),
-        400..500 => described(Verdict::Refused),
+        400..500 => with_detail(Verdict::Refused),
         // The API guarantees that this text only appears if nothing was changed.
-        503 if detail(answer).contains("nothing was changed") => described(Verdict::Refused),
-        _ => described(Verdict::Unknown),
+        503 if detail(answer).contains("nothing was changed") => with_detail(Verdict::Refused),
+        _ => with_detail(Verdict::Unknown),
     }
 }
 
@@ -218,7 +218,7 @@ async fn invoke(
 }
 
 /// The outcome of an invocation.
-pub(super) fn invoked(answer: &Answer) -> Outcome {
+pub(super) fn invoked(answer: &NodeHttpResponse) -> Outcome {
     let verdict = match (&answer.problem, answer.status) {
         (None, 200..300) => Verdict::Done,
         (Some(problem), _) if problem.invocation_state == Some(InvocationState::NotStarted) => {
@@ -250,7 +250,7 @@ fn unanswered(error: &reqwest::Error) -> Outcome {
     Outcome { hung, cut, ..Outcome::new(Verdict::Unknown).detail(shortened(&format!("{when}: {cause}"))) }
 }
 
-fn detail(answer: &Answer) -> String {
+fn detail(answer: &NodeHttpResponse) -> String {
     match &answer.problem {
         Some(problem) => shortened(&format!("{}: {}", problem.title, problem.detail)),
         None => shortened(&String::from_utf8_lossy(&answer.body)),

@@ -139,18 +139,18 @@ impl Collector {
 /// This host's address in Docker's default network, which containers of all networks can reach.
 async fn bridge() -> Result<IpAddr> {
     let format = "{{(index .IPAM.Config 0).Subnet}}";
-    let described = Command::new("docker")
+    let output = Command::new("docker")
         .args(["network", "inspect", "bridge", "--format", format])
         .stdin(Stdio::null())
         .output()
         .await
         .context("cannot run docker")?;
     ensure!(
-        described.status.success(),
+        output.status.success(),
         "Docker has no default network: {}",
-        String::from_utf8_lossy(&described.stderr)
+        String::from_utf8_lossy(&output.stderr)
     );
-    let subnet = String::from_utf8_lossy(&described.stdout);
+    let subnet = String::from_utf8_lossy(&output.stdout);
     let subnet = subnet.split('/').next().unwrap_or_default().trim();
     let subnet: Ipv4Addr = subnet.parse().with_context(|| format!("Docker's network is `{subnet}`"))?;
     // Connecting a UDP socket sends nothing. It only selects the source address for this network.
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_note_is_counted_before_it_is_acknowledged() {
+    async fn only_complete_messages_are_counted_and_acknowledged() {
         let collector = Collector::on([127, 0, 0, 1].into()).await.unwrap();
         for (sent, acknowledged) in
             [("3\n", true), ("3\n", true), ("4\n", true), ("4", false), ("x\n", false)]

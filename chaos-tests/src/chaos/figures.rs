@@ -11,7 +11,7 @@ use super::op::Verdict;
 
 /// The faults of one kind.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Faults {
+pub struct FaultStats {
     pub planned: u64,
     /// Planned faults that were injected.
     pub injections: u64,
@@ -23,8 +23,8 @@ pub struct Faults {
 }
 
 /// By kind, including planned kinds that were never injected.
-pub fn faults(run: &Evidence) -> BTreeMap<String, Faults> {
-    let mut all: BTreeMap<String, Faults> = BTreeMap::new();
+pub fn faults(run: &Evidence) -> BTreeMap<String, FaultStats> {
+    let mut all: BTreeMap<String, FaultStats> = BTreeMap::new();
     for planned in &run.plan.schedule {
         all.entry(planned.fault.clone()).or_default().planned += 1;
     }

@@ -10,8 +10,8 @@ use muster_api::Instance;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::workload::{RunContext, Seen, rest};
-use crate::cluster::{Kind, RunningInstance};
+use super::workload::{RunContext, RunObservations, rest};
+use crate::cluster::{InstanceHandle, RunningInstance};
 
 /// Between two counts: about the time of a launch.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
@@ -64,7 +64,7 @@ impl InstanceCounts {
 pub(super) async fn watch(
     context: RunContext,
     nodes: u64,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<RunObservations>>,
     stop: CancellationToken,
 ) -> Result<()> {
     for turn in 0.. {
@@ -111,7 +111,7 @@ async fn still_doubled(context: &RunContext, instances: &[RunningInstance]) -> B
 }
 
 fn doubled(instances: &[RunningInstance]) -> BTreeSet<String> {
-    let mut by_instance: BTreeMap<&str, Vec<&Kind>> = BTreeMap::new();
+    let mut by_instance: BTreeMap<&str, Vec<&InstanceHandle>> = BTreeMap::new();
     for running in instances {
         by_instance.entry(&running.instance).or_default().push(&running.kind);
     }
@@ -146,7 +146,7 @@ mod tests {
             node: 1,
             instance: instance.into(),
             function: "f".into(),
-            kind: Kind::Process(pid),
+            kind: InstanceHandle::Process(pid),
         };
         let instances = [running("i-1", 1), running("i-2", 2), running("i-1", 3)];
         assert_eq!(doubled(&instances), BTreeSet::from(["i-1".to_owned()]));

@@ -22,7 +22,7 @@ const FREE_WITHIN: Duration = Duration::from_secs(30);
 
 /// The faults of a run.
 #[derive(Debug, Default)]
-pub struct Injected {
+pub struct InjectedFaults {
     pub windows: Vec<Window>,
     /// Descriptions of planned faults for which no node was free.
     pub missed: Vec<String>,
@@ -32,14 +32,14 @@ struct Nemesis {
     context: RunContext,
     /// The current faults, by layer and node.
     current: Mutex<BTreeMap<(Layer, u64), String>>,
-    injected: Mutex<Injected>,
+    injected: Mutex<InjectedFaults>,
 }
 
 /// Injects all planned faults. Returns when every node is healed and ready again.
 ///
 /// # Errors
 /// If a fault cannot be injected or healed, or a node does not recover.
-pub async fn run(context: RunContext, plan: &Plan) -> Result<Injected> {
+pub async fn run(context: RunContext, plan: &Plan) -> Result<InjectedFaults> {
     let nemesis = Arc::new(Nemesis { context, current: Mutex::default(), injected: Mutex::default() });
     let began = Instant::now();
     let mut tasks = JoinSet::new();
@@ -139,7 +139,7 @@ impl Nemesis {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn injected(&self) -> MutexGuard<'_, Injected> {
+    fn injected(&self) -> MutexGuard<'_, InjectedFaults> {
         self.injected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -54,14 +54,14 @@ pub(super) fn document(title: &str, body: &str) -> String {
     format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
          <title>{}</title><style>{STYLE}</style>{body}</html>\n",
-        Escaped(title)
+        EscapedHtml(title)
     )
 }
 
 /// Text in which special characters of HTML are escaped.
-pub(super) struct Escaped<'a>(pub(super) &'a str);
+pub(super) struct EscapedHtml<'a>(pub(super) &'a str);
 
-impl fmt::Display for Escaped<'_> {
+impl fmt::Display for EscapedHtml<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use fmt::Write;
         for c in self.0.chars() {
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_cannot_become_markup() {
+    fn html_in_texts_is_escaped() {
         let mut run = evidence();
         run.version = "<script>".into();
         run.windows.push(window(&[1], 1, 2));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_needs_nothing_else_and_charts_have_numbers_only() {
+    fn a_page_is_self_contained_and_has_only_finite_numbers() {
         let mut run = evidence();
         for at in 0..50 {
             push(&mut run, 10 * at, Some((10 * at + at, done())), put("f", at + 1));
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_told_as_people_say_them() {
+    fn counts_and_durations_are_formatted() {
         assert_eq!(count(7), "7");
         assert_eq!(count(1_234_567), "1\u{202f}234\u{202f}567");
         assert_eq!((span(999_000), span(1_250_000)), ("999 ms".to_owned(), "1.2 s".to_owned()));

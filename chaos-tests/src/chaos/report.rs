@@ -186,7 +186,7 @@ fn too_little(run: &Evidence) -> Vec<String> {
 }
 
 fn faults(run: &Evidence) -> Vec<String> {
-    let line = |(fault, of): (&String, &figures::Faults)| {
+    let line = |(fault, of): (&String, &figures::FaultStats)| {
         format!("{fault}: planned {}, injected on {} nodes, affected {}", of.planned, of.nodes, of.affected)
     };
     let figures = figures::faults(run);

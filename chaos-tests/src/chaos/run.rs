@@ -9,12 +9,12 @@ use anyhow::{Context, Result, anyhow, bail};
 use muster_api::{Action, CreateKey, Role};
 
 use super::catalog::{self, ACCOUNTS};
-use super::evidence::{Bounds, Evidence, FinalState, Liveness};
+use super::evidence::{Bounds, Evidence, FinalState, LivenessCheck};
 use super::execute::Keys;
 use super::execution_log::ExecutionLog;
 use super::history::Recorder;
 use super::machine::Machine;
-use super::nemesis::{self, Injected};
+use super::nemesis::{self, InjectedFaults};
 use super::plan::Plan;
 use super::workload::{RunContext, Workload};
 use super::{collect, faults};
@@ -91,7 +91,7 @@ pub async fn run(plan: Plan, bounds: Bounds, report_dir: &Path) -> Result<Eviden
     {
         let reported = alarm
             .downcast::<String>()
-            .map_or_else(|_| "it did not end well".to_owned(), |reported| *reported);
+            .map_or_else(|_| "the teardown of the cluster failed".to_owned(), |reported| *reported);
         evidence.final_state.left.push(reported);
     }
     Ok(evidence)
@@ -126,7 +126,7 @@ async fn on(
     let seen = workload.stop().await?;
     let (affected, (liveness, final_state)) = match affected {
         Ok(affected) => (affected, end(&context, &plan, &executions).await?),
-        Err(error) => (Injected::default(), cut_short(&context, &plan, Vec::new(), error)?),
+        Err(error) => (InjectedFaults::default(), cut_short(&context, &plan, Vec::new(), error)?),
     };
     Ok(Evidence {
         plan,
@@ -151,7 +151,7 @@ async fn end(
     context: &RunContext,
     plan: &Plan,
     executions: &ExecutionLog,
-) -> Result<(Vec<Liveness>, FinalState)> {
+) -> Result<(Vec<LivenessCheck>, FinalState)> {
     context.recorder.note("all faults are healed")?;
     let ended = collect::ended(context, plan).await;
     if !ended.is_empty() {
@@ -174,7 +174,7 @@ fn cut_short(
     plan: &Plan,
     ended: Vec<u64>,
     why: anyhow::Error,
-) -> Result<(Vec<Liveness>, FinalState)> {
+) -> Result<(Vec<LivenessCheck>, FinalState)> {
     let panics = collect::panics(context, plan);
     if panics.is_empty() && ended.is_empty() {
         return Err(why);
@@ -213,5 +213,5 @@ async fn prepare(cluster: &Cluster, keys: &Keys, plan: &Plan, executions: &Execu
             root.wait_ready(name, DEPLOY_WITHIN).await?;
         }
     }
-    cluster.spread().await
+    cluster.await_applied().await
 }

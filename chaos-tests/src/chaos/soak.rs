@@ -25,7 +25,7 @@ const STREAM: u64 = 1 << 32;
 /// The most kinds of faults in one run. With more, their effects are hard to distinguish.
 const KINDS_MAX: u64 = 4;
 /// The additional time of a run on a busy machine, for start, healing and checks.
-const BEYOND: Duration = Duration::from_secs(600);
+const RUN_OVERHEAD: Duration = Duration::from_secs(600);
 /// How many folders are kept completely. Of later runs that did not pass, only the report is kept.
 const KEPT_MAX: usize = 50;
 /// How many lines of a failed run's output are kept.
@@ -56,7 +56,7 @@ pub async fn soak(soak: &Soak) -> Result<Total> {
     let (mut runs, mut stops) = (earlier(&soak.dir)?, StopSignals::new()?);
     let until = Instant::now() + Duration::from_secs(soak.minutes * 60);
     let mut seed = soak.seed;
-    tell(&soak.dir, &runs)?;
+    write_pages(&soak.dir, &runs)?;
     while Instant::now() < until {
         let plan = soak.plan(seed);
         eprintln!("{}: {} nodes, {} s, {}", seed, plan.nodes, plan.seconds, plan.faults.join(", "));
@@ -65,10 +65,10 @@ pub async fn soak(soak: &Soak) -> Result<Total> {
         for problem in summary.problems.iter().take(OUTPUT_LINES) {
             eprintln!("    {problem}");
         }
-        note(&soak.dir, &summary)?;
+        append_summary(&soak.dir, &summary)?;
         runs.push(summary);
         soak.tidy(seed, &runs)?;
-        tell(&soak.dir, &runs)?;
+        write_pages(&soak.dir, &runs)?;
         seed += 1;
     }
     Ok(Total::of(&runs))
@@ -109,10 +109,10 @@ impl Soak {
             .kill_on_drop(true)
             .spawn()
             .context("cannot start a run")?;
-        let within = Duration::from_secs(plan.seconds) + BEYOND;
+        let within = Duration::from_secs(plan.seconds) + RUN_OVERHEAD;
         let ended = tokio::select! {
             ended = tokio::time::timeout(within, child.wait()) => Some(ended),
-            () = stops.came() => None,
+            () = stops.received() => None,
         };
         let Some(ended) = ended else {
             // The cluster's guard process removes the cluster.
@@ -181,7 +181,7 @@ fn earlier(dir: &Path) -> Result<Vec<Summary>> {
     text.lines().map(|line| serde_json::from_str(line).context("an earlier run cannot be read")).collect()
 }
 
-fn note(dir: &Path, summary: &Summary) -> Result<()> {
+fn append_summary(dir: &Path, summary: &Summary) -> Result<()> {
     let file = File::options().create(true).append(true).open(dir.join(RUNS_FILE));
     let mut line = serde_json::to_vec(summary).context("a summary is plain data")?;
     line.push(b'\n');
@@ -189,7 +189,7 @@ fn note(dir: &Path, summary: &Summary) -> Result<()> {
 }
 
 /// Replaces the pages atomically.
-fn tell(dir: &Path, runs: &[Summary]) -> Result<()> {
+fn write_pages(dir: &Path, runs: &[Summary]) -> Result<()> {
     for (name, text) in [("summary.txt", Total::of(runs).text()), ("index.html", page::index(runs))] {
         let new = dir.join(format!("{name}.new"));
         let written = fs::write(&new, text).and_then(|()| fs::rename(&new, dir.join(name)));
@@ -213,7 +213,7 @@ impl StopSignals {
         })
     }
 
-    async fn came(&mut self) {
+    async fn received(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_run_that_leaves_no_figures_has_failed() {
+    async fn a_run_without_a_summary_has_failed() {
         let dir = tempfile::tempdir().unwrap();
         let summary = one(&soaking(dir.path(), "echo no cluster; exit 1")).await;
         assert_eq!(summary.verdict, FAILED);
@@ -256,20 +256,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_passed_is_thrown_away_and_every_run_is_counted() {
+    async fn only_folders_of_passed_runs_are_removed_and_every_run_is_counted() {
         let dir = tempfile::tempdir().unwrap();
         for (seed, verdict, kept) in [(5, "PASSED", false), (6, "VIOLATED", true)] {
             let figures = Summary { seed, verdict: verdict.into(), ..Summary::default() };
             let text = serde_json::to_string(&figures).unwrap();
             let soak = Soak { seed, ..soaking(dir.path(), &format!("echo '{text}' > $dir/summary.json")) };
             let summary = one(&soak).await;
-            note(&soak.dir, &summary).unwrap();
+            append_summary(&soak.dir, &summary).unwrap();
             soak.tidy(seed, &[summary]).unwrap();
             assert_eq!(soak.folder(seed).exists(), kept, "{verdict}");
         }
         let out = dir.path().join("out");
         let runs = earlier(&out).unwrap();
-        tell(&out, &runs).unwrap();
+        write_pages(&out, &runs).unwrap();
         assert!(fs::read_to_string(out.join("summary.txt")).unwrap().contains("| runs | 2 |"));
         let index = fs::read_to_string(out.join("index.html")).unwrap();
         assert!(index.contains("seed-6/report.html") && !index.contains("seed-5/report.html"));

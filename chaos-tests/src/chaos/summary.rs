@@ -6,7 +6,7 @@ use std::fmt::Write;
 use serde::{Deserialize, Serialize};
 
 use super::evidence::Evidence;
-use super::figures::{self, Faults};
+use super::figures::{self, FaultStats};
 use super::op::Verdict;
 use super::report::Report;
 
@@ -23,7 +23,7 @@ pub struct Summary {
     pub nodes: u64,
     /// The duration of the workload.
     pub ms: u64,
-    pub faults: BTreeMap<String, Faults>,
+    pub faults: BTreeMap<String, FaultStats>,
     pub operations: u64,
     pub acknowledged: u64,
     pub facts: u64,
@@ -67,7 +67,7 @@ pub struct Total {
     pub runs: BTreeMap<String, u64>,
     pub ms: u64,
     /// By fault, with the number of runs in which it had an effect.
-    pub faults: BTreeMap<String, (u64, Faults)>,
+    pub faults: BTreeMap<String, (u64, FaultStats)>,
     pub operations: u64,
     pub acknowledged: u64,
     pub facts: u64,
@@ -148,7 +148,7 @@ impl Total {
             let layer =
                 figures::layer(fault).map_or_else(String::new, |layer| format!("{layer:?}").to_lowercase());
             let minutes = format!("{}.{}", of.ms / 60_000, of.ms / 6_000 % 10);
-            let Faults { injections, nodes, affected, .. } = of;
+            let FaultStats { injections, nodes, affected, .. } = of;
             writeln!(to, "| {fault} | {layer} | {runs} | {injections} | {nodes} | {affected} | {minutes} |")?;
         }
         Ok(())

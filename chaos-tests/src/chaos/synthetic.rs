@@ -80,7 +80,7 @@ impl Model {
     }
 }
 
-fn made_up(operations: u64) -> Evidence {
+fn generate_evidence(operations: u64) -> Evidence {
     let workers = 6;
     let seconds = operations * OPERATION_US / workers / 1_000_000 + 1;
     let mut run = Evidence { plan: Plan::new(1, 10, 3, Engine::Process, &[]), ..evidence() };
@@ -132,7 +132,7 @@ fn made_up(operations: u64) -> Evidence {
 
 /// The time that each invariant takes to check `operations`.
 fn judge(operations: u64) -> Vec<(&'static str, Duration)> {
-    let run = made_up(operations);
+    let run = generate_evidence(operations);
     let mut took = Vec::new();
     for invariant in invariants::all() {
         // These need evidence that is not generated here.
@@ -149,13 +149,13 @@ fn judge(operations: u64) -> Vec<(&'static str, Duration)> {
 }
 
 #[test]
-fn a_long_run_without_a_fault_of_its_own_is_found_good() {
+fn a_long_correct_history_has_no_violations() {
     judge(20_000);
 }
 
 #[test]
 #[ignore = "takes ten seconds and a gigabyte of memory; run it after changes of an invariant: `--run-ignored only --no-capture`"]
-fn a_million_operations_are_judged_in_seconds_each() {
+fn each_invariant_checks_a_million_operations_within_a_minute() {
     for (name, took) in judge(1_000_000) {
         eprintln!("{name}: {took:.1?}");
         assert!(took < Duration::from_secs(60), "{name} took {took:?}");

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::collect;
 use super::evidence::{Population, ReadinessSample, Sample};
-use super::workload::{RunContext, Seen, rest};
+use super::workload::{RunContext, RunObservations, rest};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 const SAMPLE_LIMIT: Duration = Duration::from_millis(250);
@@ -30,7 +30,7 @@ const DIGEST_CHARS: usize = 32;
 pub(super) async fn node(
     context: RunContext,
     node: u64,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<RunObservations>>,
     stop: CancellationToken,
 ) -> Result<()> {
     while !stop.is_cancelled() {
@@ -79,7 +79,7 @@ async fn ready(context: &RunContext, node: u64) -> Option<ReadinessSample> {
 /// Samples the number of instances, as listed by nodes and as running.
 pub(super) async fn population(
     context: RunContext,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<RunObservations>>,
     stop: CancellationToken,
 ) -> Result<()> {
     while !stop.is_cancelled() {

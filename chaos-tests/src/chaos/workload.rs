@@ -63,12 +63,12 @@ impl RunContext {
 pub struct Workload {
     stop: CancellationToken,
     tasks: JoinSet<Result<()>>,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<RunObservations>>,
 }
 
 /// What was recorded besides the operations.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct RunObservations {
     pub samples: Vec<Sample>,
     pub population: Vec<Population>,
     pub stalls: Vec<(u64, u64)>,
@@ -104,7 +104,7 @@ impl Workload {
     ///
     /// # Errors
     /// If a worker failed.
-    pub async fn stop(mut self) -> Result<Seen> {
+    pub async fn stop(mut self) -> Result<RunObservations> {
         self.stop.cancel();
         while let Some(ended) = self.tasks.join_next().await {
             ended.context("a worker panicked")??;
@@ -177,7 +177,7 @@ fn probed(node: u64, rev: u64) -> String {
 async fn watch_machine(
     context: RunContext,
     scratch: File,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<RunObservations>>,
     stop: CancellationToken,
 ) -> Result<()> {
     let scratch = Arc::new(scratch);

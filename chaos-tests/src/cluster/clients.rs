@@ -23,10 +23,10 @@ impl Cluster {
         self.client_of(&[n], &self.root_key)
     }
 
-    /// A client of some nodes with some key. Patient: it waits for a quorum.
+    /// A client of the given nodes with the given key. It waits for a quorum.
     ///
     /// # Panics
-    /// For a text that cannot be a key.
+    /// If `key` is not a valid key.
     pub fn client_of(&self, nodes: &[u64], key: &str) -> Client {
         let key = Key::new(key).expect("a key is printable");
         // Short if there is another node to try.
@@ -39,16 +39,16 @@ impl Cluster {
     /// Makes an account with a key, and a client of all nodes with that key.
     ///
     /// # Errors
-    /// Where the account cannot be made; it may be there already.
+    /// If the account cannot be made; it may exist already.
     pub async fn client_for(&self, account: &str) -> Result<Client> {
         Ok(self.client_of(&self.numbers(), &self.key_for(account).await?))
     }
 
-    /// A new key for an account, which is made if need be. Every running node knows the key when
+    /// A new key for an account, which is created if necessary. Every running node knows the key when
     /// this returns.
     ///
     /// # Errors
-    /// Where the cluster refuses.
+    /// If the cluster refuses.
     pub async fn key_for(&self, account: &str) -> Result<String> {
         let client = self.client();
         // On a busy machine a request may have to be repeated. An additional key does no harm.
@@ -60,7 +60,7 @@ impl Cluster {
             Ok(client.create_key(account, &CreateKey::default()).await?.key)
         };
         let key = until(&format!("{account} has a key"), READY_WITHIN, made).await?;
-        self.spread().await?;
+        self.await_applied().await?;
         Ok(key)
     }
 
@@ -68,8 +68,8 @@ impl Cluster {
     /// them acts on it.
     ///
     /// # Errors
-    /// Where one does not catch up.
-    pub async fn spread(&self) -> Result<()> {
+    /// If a node does not catch up.
+    pub async fn await_applied(&self) -> Result<()> {
         let running = self.running();
         let mut newest = 0;
         for n in &running {

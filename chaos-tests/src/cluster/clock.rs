@@ -13,12 +13,12 @@ use nix::time::{ClockId, clock_gettime};
 const SHIFTED_AT: u64 = 8;
 const DRIFTED_AT: u64 = 16;
 const BEGUN_AT: u64 = 24;
-const STRETCHES_AT: u64 = 32;
-const STRETCH_BYTES: u64 = 32;
-const STRETCHES: u64 = 64;
+const PERIODS_AT: u64 = 32;
+const PERIOD_BYTES: u64 = 32;
+const DRIFT_PERIODS: u64 = 64;
 const FILE_BYTES: usize = 32 + 64 * 32;
 
-/// How long before its start a stretch is written. If it were written late, on a busy machine, a clock that was read
+/// How long before its start a period is written. If it were written late, on a busy machine, a clock that was read
 /// meanwhile would be set back.
 const LEAD: Duration = Duration::from_millis(250);
 const MILLION: i64 = 1_000_000;
@@ -34,7 +34,7 @@ pub struct Clock {
 
 /// The rate and offset of the clocks from one time of the real monotonic clock on.
 #[derive(Clone, Copy, Debug, Default)]
-struct Stretch {
+struct DriftPeriod {
     since_ns: i64,
     ahead_ns: i64,
     rate_ppm: i64,
@@ -44,10 +44,10 @@ struct Stretch {
 #[derive(Debug, Default)]
 struct Drift {
     begun: u64,
-    last: Stretch,
+    last: DriftPeriod,
 }
 
-impl Stretch {
+impl DriftPeriod {
     fn ahead_ns(&self, now_ns: i64) -> i64 {
         let gaining_ns = now_ns.min(self.until_ns).saturating_sub(self.since_ns).max(0);
         self.ahead_ns + gaining_ns / MILLION * self.rate_ppm + gaining_ns % MILLION * self.rate_ppm / MILLION
@@ -58,7 +58,7 @@ impl Clock {
     /// Clocks that are right. `library` is [`programs::clock`](super::programs::clock).
     ///
     /// # Errors
-    /// Where its file cannot be made.
+    /// If its file cannot be made.
     pub fn new(path: PathBuf, library: PathBuf) -> Result<Self> {
         fs::write(&path, [0; FILE_BYTES]).with_context(|| format!("cannot write {}", path.display()))?;
         let file =
@@ -75,7 +75,7 @@ impl Clock {
     /// Shifts the wall clock by this much from now on; 0 makes it right.
     ///
     /// # Errors
-    /// Where its file cannot be written.
+    /// If its file cannot be written.
     pub fn shift_ms(&self, ms: i64) -> Result<()> {
         let shift_ns = ms.saturating_mul(1_000_000);
         self.file.write_all_at(&shift_ns.to_ne_bytes(), 0).context("cannot set a clock")
@@ -84,7 +84,7 @@ impl Clock {
     /// Makes all clocks run faster by this many millionths, or slower, from the next moment on.
     ///
     /// # Errors
-    /// Where its file cannot be written.
+    /// If its file cannot be written.
     pub fn drift_ppm(&self, rate_ppm: i64) -> Result<()> {
         self.begin(|_| (rate_ppm, i64::MAX))
     }
@@ -92,8 +92,8 @@ impl Clock {
     /// Returns the clocks to the right time, at a rate of at most this much. No clock is ever set back.
     ///
     /// # Errors
-    /// Where its file cannot be written.
-    pub fn come_back_ppm(&self, most_ppm: i64) -> Result<()> {
+    /// If its file cannot be written.
+    pub fn correct_drift_ppm(&self, most_ppm: i64) -> Result<()> {
         self.begin(|now| match now.ahead_ns {
             0 => (0, now.since_ns),
             ahead_ns => {
@@ -106,7 +106,7 @@ impl Clock {
     /// How often a program has read a shifted wall clock.
     ///
     /// # Errors
-    /// Where its file cannot be read.
+    /// If its file cannot be read.
     pub fn shifted_readings(&self) -> Result<u64> {
         self.read(SHIFTED_AT)
     }
@@ -114,21 +114,21 @@ impl Clock {
     /// How often a program has read a clock that had run too fast or too slow.
     ///
     /// # Errors
-    /// Where its file cannot be read.
+    /// If its file cannot be read.
     pub fn drifted_readings(&self) -> Result<u64> {
         self.read(DRIFTED_AT)
     }
 
-    /// Starts a stretch after [`LEAD`]; `rate` returns its rate and its end.
-    fn begin(&self, rate: impl FnOnce(Stretch) -> (i64, i64)) -> Result<()> {
+    /// Starts a drift period after [`LEAD`]; `rate` returns its rate and its end.
+    fn begin(&self, rate: impl FnOnce(DriftPeriod) -> (i64, i64)) -> Result<()> {
         let mut drift = self.drift.lock().unwrap_or_else(PoisonError::into_inner);
         let since_ns = now_ns()? + i64::try_from(LEAD.as_nanos()).context("a moment")?;
         let ahead_ns = drift.last.ahead_ns(since_ns);
-        let without_drift = Stretch { since_ns, ahead_ns, ..Stretch::default() };
+        let without_drift = DriftPeriod { since_ns, ahead_ns, ..DriftPeriod::default() };
         let (rate_ppm, until_ns) = rate(without_drift);
-        let next = Stretch { rate_ppm, until_ns, ..without_drift };
+        let next = DriftPeriod { rate_ppm, until_ns, ..without_drift };
         let fields = [next.since_ns, next.ahead_ns, next.rate_ppm, next.until_ns];
-        let place = STRETCHES_AT + drift.begun % STRETCHES * STRETCH_BYTES;
+        let place = PERIODS_AT + drift.begun % DRIFT_PERIODS * PERIOD_BYTES;
         self.file
             .write_all_at(&fields.map(i64::to_ne_bytes).concat(), place)
             .context("cannot set a clock")?;
@@ -137,7 +137,7 @@ impl Clock {
         self.file.write_all_at(&drift.begun.to_ne_bytes(), BEGUN_AT).context("cannot set a clock")?;
         ensure!(
             now_ns()? < since_ns,
-            "this machine stood still as a clock was set: it may have been set back"
+            "this machine stalled while a clock was set, so the clock may have gone back"
         );
         Ok(())
     }

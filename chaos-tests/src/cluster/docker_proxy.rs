@@ -59,7 +59,7 @@ struct Shared {
     /// Requests since the fault began.
     seen: AtomicU64,
     /// Requests that were affected.
-    felt: AtomicU64,
+    affected_requests: AtomicU64,
     held: AtomicU64,
 }
 
@@ -67,7 +67,7 @@ impl DockerProxy {
     /// Listens at `socket` and forwards to this host's Docker Engine.
     ///
     /// # Errors
-    /// Where the socket cannot be made.
+    /// If the socket cannot be made.
     pub fn start(socket: PathBuf) -> Result<Self> {
         Self::before(&docker_socket(), socket)
     }
@@ -79,7 +79,7 @@ impl DockerProxy {
             docker: docker.to_owned(),
             impairment: watch::Sender::default(),
             seen: AtomicU64::new(0),
-            felt: AtomicU64::new(0),
+            affected_requests: AtomicU64::new(0),
             held: AtomicU64::new(0),
         });
         let serving = tokio::spawn(serve(listener, Arc::clone(&shared)));
@@ -93,13 +93,13 @@ impl DockerProxy {
     /// Sets the fault for new requests.
     pub fn set(&self, impairment: Impairment) {
         self.shared.seen.store(0, Relaxed);
-        self.shared.felt.store(0, Relaxed);
+        self.shared.affected_requests.store(0, Relaxed);
         self.shared.impairment.send_replace(impairment);
     }
 
     /// How many requests the present fault has affected.
-    pub fn felt(&self) -> u64 {
-        self.shared.felt.load(Relaxed)
+    pub fn affected_requests(&self) -> u64 {
+        self.shared.affected_requests.load(Relaxed)
     }
 }
 
@@ -134,10 +134,10 @@ async fn connection(stream: UnixStream, shared: Arc<Shared>) {
     let _ended = server::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }
 
-type Answer = Response<UnsyncBoxBody<Bytes, hyper::Error>>;
+type DockerResponse = Response<UnsyncBoxBody<Bytes, hyper::Error>>;
 
 /// An error closes the connection without an answer.
-async fn carry_out(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Answer> {
+async fn carry_out(shared: Arc<Shared>, request: Request<Incoming>) -> Result<DockerResponse> {
     let (head, body) = request.into_parts();
     let body = Limited::new(body, BODY_MAX_BYTES).collect().await.map_err(anyhow::Error::from_boxed)?;
     let request = Request::from_parts(head, Full::new(body.to_bytes()));
@@ -151,7 +151,7 @@ async fn carry_out(shared: Arc<Shared>, request: Request<Incoming>) -> Result<An
     if !hit {
         return forward(&shared, request).await;
     }
-    shared.felt.fetch_add(1, Relaxed);
+    shared.affected_requests.fetch_add(1, Relaxed);
     match impairment {
         Impairment::None => {}
         Impairment::Hang => shared.hold().await?,
@@ -172,7 +172,7 @@ fn spread(number: u64, least: Duration, most: Duration) -> Duration {
     least + most.saturating_sub(least) * percent / 100
 }
 
-fn failure() -> Answer {
+fn failure() -> DockerResponse {
     let body = Full::from(r#"{"message":"the engine fails, as the chaos run asks"}"#);
     let mut answer = Response::new(body.map_err(|never| match never {}).boxed_unsync());
     *answer.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
@@ -180,7 +180,7 @@ fn failure() -> Answer {
     answer
 }
 
-async fn forward(shared: &Shared, request: Request<Full<Bytes>>) -> Result<Answer> {
+async fn forward(shared: &Shared, request: Request<Full<Bytes>>) -> Result<DockerResponse> {
     let stream = UnixStream::connect(&shared.docker).await.context("Docker does not listen")?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     // It ends with the answer's body.
@@ -225,7 +225,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(10);
     const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok";
 
-    /// A proxy before a server that counts its requests and answers each with `ok`.
+    /// A proxy in front of a server that counts its requests and answers each with `ok`.
     fn engine(dir: &Path) -> (DockerProxy, Arc<AtomicU64>) {
         let docker = dir.join("docker.sock");
         let listener = UnixListener::bind(&docker).unwrap();
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_pass_fail_and_get_lost() {
+    async fn requests_are_forwarded_failed_or_lose_their_reply() {
         let dir = tempfile::tempdir().unwrap();
         let (proxy, done) = engine(dir.path());
         assert!(ask(&proxy).await.ends_with("ok"));
@@ -263,23 +263,27 @@ mod tests {
         assert!(ask(&proxy).await.ends_with("ok"));
         let failed = ask(&proxy).await;
         assert!(failed.starts_with("HTTP/1.1 500 ") && failed.contains(r#"{"message":"#), "{failed}");
-        assert_eq!((proxy.felt(), done.load(Relaxed)), (1, 2), "what failed was not carried out");
+        assert_eq!(
+            (proxy.affected_requests(), done.load(Relaxed)),
+            (1, 2),
+            "the failed request was not executed"
+        );
         proxy.set(Impairment::LoseReplies { every: 1 });
         assert_eq!(ask(&proxy).await, "");
-        assert_eq!((proxy.felt(), done.load(Relaxed)), (1, 3), "what was lost was carried out");
+        assert_eq!((proxy.affected_requests(), done.load(Relaxed)), (1, 3), "only the reply was lost");
         proxy.set(Impairment::None);
         assert!(ask(&proxy).await.ends_with("ok"));
     }
 
     #[tokio::test]
-    async fn what_hangs_is_carried_out_afterwards() {
+    async fn hanging_requests_are_executed_after_the_fault_ends() {
         let dir = tempfile::tempdir().unwrap();
         let (proxy, done) = engine(dir.path());
         proxy.set(Impairment::Hang);
         drop(send(&proxy).await);
         let mut waits = send(&proxy).await;
-        let both = crate::wait::until("both are felt", LONG, || async {
-            anyhow::ensure!(proxy.felt() == 2, "{}", proxy.felt());
+        let both = crate::wait::until("both requests are affected", LONG, || async {
+            anyhow::ensure!(proxy.affected_requests() == 2, "{}", proxy.affected_requests());
             Ok(())
         });
         both.await.unwrap();

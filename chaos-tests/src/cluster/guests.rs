@@ -13,7 +13,7 @@ use muster_local::config::Address;
 use muster_local::free_ports;
 
 use super::Cluster;
-use super::node::{Launch, Node};
+use super::node::{Node, NodeLaunchOptions};
 use crate::wait::until;
 
 /// The last log message of a node that was removed.
@@ -26,7 +26,7 @@ pub(super) struct Guests {
     /// The guest at each station of the network.
     stations: BTreeMap<u64, u64>,
     /// Those that have become members.
-    welcomed: BTreeSet<u64>,
+    joined: BTreeSet<u64>,
     /// Those that were removed.
     gone: BTreeSet<u64>,
 }
@@ -35,11 +35,11 @@ impl Cluster {
     /// Starts a node that joins; returns at once, with its number.
     ///
     /// # Errors
-    /// Where no token can be created, the node does not start, or the network has no free station.
+    /// If no token can be created, the node does not start, or the network has no free station.
     pub async fn invite(&self) -> Result<u64> {
         let created = self.client().create_join_token(&CreateToken::default()).await?;
         let n = created.node_id;
-        let (station, launch) = self.room(n)?;
+        let (station, launch) = self.reserve_station(n)?;
         let ports = free_ports(2)?;
         let host = match (&self.network, station) {
             (Some(network), Some(station)) => network.address(station),
@@ -70,34 +70,34 @@ impl Cluster {
             Ok(())
         };
         until(&format!("the guest {guest} is a member"), within, look).await?;
-        self.guests().welcomed.insert(guest);
+        self.guests().joined.insert(guest);
         Ok(())
     }
 
-    /// Removes a guest as an operator would, and waits until its process has ended. One that was never
-    /// [welcomed](Self::welcome) is ended first.
+    /// Removes a guest as an operator would, and waits until its process has ended. A guest that has never
+    /// [joined](Self::join_guest) is killed first.
     ///
     /// # Errors
-    /// Where it is not removed, or its process does not end then.
-    pub async fn delete_admin(&self, guest: u64, within: Duration) -> Result<()> {
+    /// If it is not removed, or its process does not end then.
+    pub async fn remove_guest(&self, guest: u64, within: Duration) -> Result<()> {
         let node = self.guest(guest)?;
-        let welcomed = self.guests().welcomed.contains(&guest);
-        if !welcomed {
+        let joined = self.guests().joined.contains(&guest);
+        if !joined {
             node.kill()?;
         }
         let removed = || async {
             let members = self.members_at(self.running_node()?).await?;
             if members.iter().any(|member| member.id == guest) {
-                self.client().remove_node(guest, !welcomed).await?;
-                bail!("it is on its way");
+                self.client().remove_node(guest, !joined).await?;
+                bail!("its removal is in progress");
             }
             Ok(())
         };
         until(&format!("the guest {guest} is removed"), within, removed).await?;
-        if !welcomed {
+        if !joined {
             self.clear_host_of(guest).await?;
         }
-        if welcomed {
+        if joined {
             let look = || async { node.ended()?.context("it still runs") };
             let ended = until(&format!("the guest {guest} ends"), within, look).await?;
             let reported = node.log().contains(REMOVED_MESSAGE);
@@ -139,13 +139,16 @@ impl Cluster {
     }
 
     /// A free station for a guest, if the cluster has a network of its own.
-    fn room(&self, guest: u64) -> Result<(Option<u64>, Launch)> {
-        let Some(network) = &self.network else { return Ok((None, Launch::default())) };
+    fn reserve_station(&self, guest: u64) -> Result<(Option<u64>, NodeLaunchOptions)> {
+        let Some(network) = &self.network else { return Ok((None, NodeLaunchOptions::default())) };
         let mut guests = self.guests();
         let station = network.spare().find(|station| !guests.stations.contains_key(station));
         let station = station.context("the network has no room for another guest")?;
         guests.stations.insert(station, guest);
-        Ok((Some(station), Launch { wrapper: network.wrapper(station), ..Launch::default() }))
+        Ok((
+            Some(station),
+            NodeLaunchOptions { wrapper: network.wrapper(station), ..NodeLaunchOptions::default() },
+        ))
     }
 
     fn guest(&self, n: u64) -> Result<Arc<Node>> {

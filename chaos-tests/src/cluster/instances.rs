@@ -19,11 +19,11 @@ pub struct RunningInstance {
     pub node: u64,
     pub instance: String,
     pub function: String,
-    pub kind: Kind,
+    pub kind: InstanceHandle,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum InstanceHandle {
     Process(i32),
     Container(String),
 }
@@ -41,7 +41,7 @@ impl Cluster {
     /// The running instances, frozen ones included.
     ///
     /// # Errors
-    /// Where Docker does not answer.
+    /// If Docker does not answer.
     pub async fn running_instances(&self) -> Result<Vec<RunningInstance>> {
         match self.engine {
             Engine::Process | Engine::Sandbox => {
@@ -55,7 +55,7 @@ impl Cluster {
     /// removed nodes kept ready for new instances count too.
     ///
     /// # Errors
-    /// Where Docker does not answer or a folder cannot be read.
+    /// If Docker does not answer or a folder cannot be read.
     pub async fn remains(&self) -> Result<Vec<String>> {
         match self.engine {
             Engine::Docker => {
@@ -66,7 +66,7 @@ impl Cluster {
                 let gone = self.gone_guests();
                 let waiting =
                     all_waiting(self.id()).await?.into_iter().filter(|(_, node)| gone.contains(node));
-                let waiting = waiting.map(|(id, node)| format!("an instance of node {node} to come ({id})"));
+                let waiting = waiting.map(|(id, node)| format!("a prepared container of node {node} ({id})"));
                 Ok(ended.chain(waiting).collect())
             }
             Engine::Sandbox => {
@@ -97,7 +97,7 @@ impl Cluster {
     /// as that instance, and does not count.
     ///
     /// # Errors
-    /// Where Docker does not answer.
+    /// If Docker does not answer.
     pub async fn waiting(&self, node: u64) -> Result<Vec<String>> {
         let joined = joined_containers(self.id()).await?;
         let all = all_waiting(self.id()).await?.into_iter();
@@ -135,23 +135,23 @@ impl Cluster {
     /// How often Docker has seen a container of a function run out of memory since then.
     ///
     /// # Errors
-    /// Where Docker does not answer.
+    /// If Docker does not answer.
     pub async fn ooms(&self, function: &str, since: SystemTime) -> Result<usize> {
         let seconds = |at: SystemTime| anyhow::Ok(at.duration_since(UNIX_EPOCH)?.as_secs_f64().to_string());
         let (since, until) = (seconds(since)?, seconds(SystemTime::now())?);
         let cluster = format!("label=muster.cluster={}", self.id());
         let function = format!("label=muster.function={function}");
         let words = ["events", "--since", &since, "--until", &until, "--filter", "event=oom"];
-        let described =
+        let output =
             docker(&[words.as_slice(), &["--filter", &cluster, "--filter", &function]].concat()).await?;
-        ensure!(described.status.success(), "docker events: {}", String::from_utf8_lossy(&described.stderr));
-        Ok(String::from_utf8_lossy(&described.stdout).lines().count())
+        ensure!(output.status.success(), "docker events: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8_lossy(&output.stdout).lines().count())
     }
 
     /// The networks of this cluster.
     ///
     /// # Errors
-    /// Where Docker does not answer.
+    /// If Docker does not answer.
     pub fn networks(&self) -> Result<Vec<String>> {
         match self.engine {
             Engine::Process | Engine::Sandbox => Ok(Vec::new()),
@@ -162,10 +162,10 @@ impl Cluster {
     /// Sends a signal to an instance. False if it no longer exists.
     ///
     /// # Errors
-    /// Where Docker cannot be run.
+    /// If Docker cannot be run.
     pub async fn signal_instance(&self, running: &RunningInstance, signal: InstanceSignal) -> Result<bool> {
         match &running.kind {
-            Kind::Process(pid) => {
+            InstanceHandle::Process(pid) => {
                 // The system may have reused its pid.
                 let same = u32::try_from(*pid).ok().and_then(process).is_some_and(|now| now == *running);
                 let signal = match signal {
@@ -175,7 +175,7 @@ impl Cluster {
                 };
                 Ok(same && kill(Pid::from_raw(*pid), signal).is_ok())
             }
-            Kind::Container(id) => {
+            InstanceHandle::Container(id) => {
                 let command = match signal {
                     InstanceSignal::Kill => "kill",
                     InstanceSignal::Freeze => "pause",
@@ -189,17 +189,17 @@ impl Cluster {
     /// Whether an instance is frozen now.
     ///
     /// # Errors
-    /// Where Docker cannot be run.
+    /// If Docker cannot be run.
     pub async fn is_frozen(&self, running: &RunningInstance) -> Result<bool> {
         match &running.kind {
-            Kind::Process(pid) => {
+            InstanceHandle::Process(pid) => {
                 let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
                 // The state follows the name in parentheses.
                 Ok(stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('T')))
             }
-            Kind::Container(id) => {
-                let described = docker(&["inspect", "--format", "{{.State.Paused}}", id]).await?;
-                Ok(described.stdout.starts_with(b"true"))
+            InstanceHandle::Container(id) => {
+                let output = docker(&["inspect", "--format", "{{.State.Paused}}", id]).await?;
+                Ok(output.stdout.starts_with(b"true"))
             }
         }
     }
@@ -218,7 +218,12 @@ fn process(pid: u32) -> Option<RunningInstance> {
             link("fd/1")?.iter().rev().find_map(|name| name.to_str()?.strip_prefix("node")?.parse().ok());
         node.zip(variable("MUSTER_INSTANCE="))
     })?;
-    Some(RunningInstance { node, instance, function, kind: Kind::Process(i32::try_from(pid).ok()?) })
+    Some(RunningInstance {
+        node,
+        instance,
+        function,
+        kind: InstanceHandle::Process(i32::try_from(pid).ok()?),
+    })
 }
 
 /// The instance in the folder of a sandbox. A prepared sandbox has none.
@@ -286,7 +291,7 @@ fn container(line: &str) -> Result<RunningInstance> {
     };
     let node = node.parse().context("not a node")?;
     let (instance, function) = (instance.to_owned(), function.to_owned());
-    Ok(RunningInstance { node, instance, function, kind: Kind::Container(id.to_owned()) })
+    Ok(RunningInstance { node, instance, function, kind: InstanceHandle::Container(id.to_owned()) })
 }
 
 async fn docker(words: &[&str]) -> Result<Output> {

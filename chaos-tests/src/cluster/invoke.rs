@@ -10,7 +10,7 @@ use super::Cluster;
 
 /// The answer to an invocation.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct NodeHttpResponse {
     pub status: u16,
     pub invocation_id: Option<String>,
     /// The node it ran on.
@@ -27,7 +27,7 @@ pub struct Answer {
     pub problem: Option<Problem>,
 }
 
-impl Answer {
+impl NodeHttpResponse {
     /// The body as JSON.
     ///
     /// # Errors
@@ -57,41 +57,41 @@ impl Cluster {
     /// in `function`.
     ///
     /// # Errors
-    /// Where the node could not be reached or the answer broke off.
+    /// If the node could not be reached or the answer broke off.
     pub async fn invoke(
         &self,
         n: u64,
         key: &str,
         function: &str,
         body: impl Into<reqwest::Body> + Send,
-    ) -> Result<Answer, reqwest::Error> {
+    ) -> Result<NodeHttpResponse, reqwest::Error> {
         self.entry(n, key).invoke(function, body).await
     }
 
     /// The address of node `n` and a key, for a load generator.
-    pub fn entry(&self, n: u64, key: &str) -> Entry {
-        Entry { http: self.http.clone(), url: self.url(n), key: key.to_owned() }
+    pub fn entry(&self, n: u64, key: &str) -> NodeInvoker {
+        NodeInvoker { http: self.http.clone(), url: self.url(n), key: key.to_owned() }
     }
 }
 
 /// The address of a node and a key to invoke functions there.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct NodeInvoker {
     http: reqwest::Client,
     url: String,
     key: String,
 }
 
-impl Entry {
+impl NodeInvoker {
     /// As [`Cluster::invoke`].
     ///
     /// # Errors
-    /// Where the node could not be reached or the answer broke off.
+    /// If the node could not be reached or the answer broke off.
     pub async fn invoke(
         &self,
         function: &str,
         body: impl Into<reqwest::Body> + Send,
-    ) -> Result<Answer, reqwest::Error> {
+    ) -> Result<NodeHttpResponse, reqwest::Error> {
         let url = format!("{}/function/{function}", self.url);
         send(self.http.post(url).bearer_auth(&self.key).body(body)).await
     }
@@ -100,13 +100,13 @@ impl Entry {
 /// Sends a request and reads the whole answer.
 ///
 /// # Errors
-/// Where the node could not be reached or the answer broke off.
-pub async fn send(request: RequestBuilder) -> Result<Answer, reqwest::Error> {
+/// If the node could not be reached or the answer broke off.
+pub async fn send(request: RequestBuilder) -> Result<NodeHttpResponse, reqwest::Error> {
     let response = request.send().await?;
     let text = |name: &str| Some(response.headers().get(name)?.to_str().ok()?.to_owned());
     let (node, cold_start) = (text(headers::NODE), text(headers::COLD_START));
     let is_problem = text("content-type").is_some_and(|kind| kind == muster_api::PROBLEM_JSON);
-    let mut answer = Answer {
+    let mut answer = NodeHttpResponse {
         status: response.status().as_u16(),
         invocation_id: text(headers::INVOCATION_ID),
         node: node.and_then(|node| node.parse().ok()),

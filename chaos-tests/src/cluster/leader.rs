@@ -16,7 +16,7 @@ impl Cluster {
     /// The leader: a node that is ready and leads, while no running node knows a later term.
     ///
     /// # Errors
-    /// Where there is no leader within [`READY_WITHIN`].
+    /// If there is no leader within [`READY_WITHIN`].
     pub async fn leader(&self) -> Result<u64> {
         until("there is a leader", READY_WITHIN, || self.present_leader()).await
     }

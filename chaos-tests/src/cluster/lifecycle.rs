@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 
 use super::settings::data_dir;
 use super::{Cluster, READY_WITHIN};
-use crate::wait::{Permanent, until};
+use crate::wait::{PermanentError, until};
 
 impl Cluster {
     /// SIGKILL; returns when the process is gone.
@@ -57,7 +57,7 @@ impl Cluster {
     /// Waits until a node's process has ended.
     ///
     /// # Errors
-    /// Where it has not, within the time.
+    /// If it has not, within the time.
     pub async fn ended(&self, n: u64, within: Duration) -> Result<ExitStatus> {
         let node = self.node(n);
         let look = || async { node.ended()?.context("it still runs") };
@@ -68,7 +68,7 @@ impl Cluster {
     /// registered again.
     ///
     /// # Errors
-    /// With the end of its log, where it does not become ready.
+    /// With the end of its log, if it does not become ready.
     pub async fn restart(&self, n: u64) -> Result<()> {
         self.kill(n)?;
         self.begin(n)?;
@@ -78,7 +78,7 @@ impl Cluster {
     /// Moves a node's data away, as if its disk were lost. The node must not run.
     ///
     /// # Errors
-    /// Where the folder cannot be moved.
+    /// If the folder cannot be moved.
     pub fn set_data_aside(&self, n: u64) -> Result<()> {
         let (data, aside) = self.data_dirs(n);
         fs::rename(&data, &aside).with_context(|| format!("cannot move {}", data.display()))
@@ -87,7 +87,7 @@ impl Cluster {
     /// Undoes [`set_data_aside`](Self::set_data_aside); what the node has written meanwhile is gone.
     ///
     /// # Errors
-    /// Where the folder cannot be moved.
+    /// If the folder cannot be moved.
     pub fn put_data_back(&self, n: u64) -> Result<()> {
         let (data, aside) = self.data_dirs(n);
         fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
@@ -110,7 +110,7 @@ impl Cluster {
 
     /// Sets whether a fault may now make a node end. If so, waiting for the node continues until it is
     /// [started again](Self::revive); otherwise its end is an error.
-    pub fn let_end(&self, n: u64, may: bool) {
+    pub fn allow_exit(&self, n: u64, may: bool) {
         let mut may_end = self.may_end.lock().unwrap_or_else(PoisonError::into_inner);
         if may {
             may_end.insert(n)
@@ -122,9 +122,9 @@ impl Cluster {
     /// Starts a node that has ended without being killed, and returns whether it did.
     ///
     /// # Errors
-    /// Where it ended and its log has none of `last_words`.
-    pub fn revive(&self, n: u64, last_words: &[&str]) -> Result<bool> {
-        self.node(n).revive(last_words)
+    /// If it ended and its log has none of `exit_messages`.
+    pub fn revive(&self, n: u64, exit_messages: &[&str]) -> Result<bool> {
+        self.node(n).revive(exit_messages)
     }
 
     /// Starts all nodes that do not run and waits until all are ready.
@@ -178,7 +178,7 @@ impl Cluster {
         let ended = format!("its process ended with {status}");
         match self.may_end.lock().unwrap_or_else(PoisonError::into_inner).contains(&n) {
             true => bail!(ended),
-            false => Err(Permanent(ended).into()),
+            false => Err(PermanentError(ended).into()),
         }
     }
 

@@ -9,7 +9,7 @@ use muster_api::{ClusterNode, CreateToken, CreatedToken};
 use muster_local::config::Address;
 use muster_local::free_ports;
 
-use super::node::{Launch, Node};
+use super::node::{Node, NodeLaunchOptions};
 use super::{Cluster, Proxy, READY_WITHIN};
 use crate::wait::until;
 
@@ -17,7 +17,7 @@ impl Cluster {
     /// Starts a node that joins by a new token; returns at once, with its number.
     ///
     /// # Errors
-    /// Where no token can be created, or the node does not start.
+    /// If no token can be created, or the node does not start.
     pub async fn join(&mut self) -> Result<u64> {
         let created = self.client().create_join_token(&CreateToken::default()).await?;
         self.admit(&created).await
@@ -26,7 +26,7 @@ impl Cluster {
     /// Starts a node that joins by this token; returns at once, with its number.
     ///
     /// # Errors
-    /// Where the node does not start.
+    /// If the node does not start.
     pub async fn admit(&mut self, created: &CreatedToken) -> Result<u64> {
         let n = created.node_id;
         ensure!(self.network.is_none(), "a network has room for its first nodes only");
@@ -40,7 +40,7 @@ impl Cluster {
             address.peer_advertised = proxy.address().to_string();
             self.links.insert(n, proxy);
         }
-        let node = self.joiner(address, created, Launch::default())?;
+        let node = self.joiner(address, created, NodeLaunchOptions::default())?;
         self.nodes.insert(n, node);
         self.begin(n)?;
         Ok(n)
@@ -49,7 +49,7 @@ impl Cluster {
     /// Gives a stopped node another port for other nodes; returns the old address and the new one.
     ///
     /// # Errors
-    /// Where its configuration cannot be changed.
+    /// If its configuration cannot be changed.
     pub fn move_peer_port(&self, n: u64) -> Result<(String, String)> {
         let file = self.config_file(n);
         let mut config: toml::Table = fs::read_to_string(file)?.parse()?;
@@ -63,7 +63,12 @@ impl Cluster {
     }
 
     /// A node that will join by this token when it is started.
-    pub(super) fn joiner(&self, address: Address, created: &CreatedToken, launch: Launch) -> Result<Node> {
+    pub(super) fn joiner(
+        &self,
+        address: Address,
+        created: &CreatedToken,
+        launch: NodeLaunchOptions,
+    ) -> Result<Node> {
         let dir = self.dir.path();
         let token_file = format!("join{}.token", address.id);
         fs::write(dir.join(&token_file), &created.token).context("cannot write the token")?;
@@ -77,7 +82,7 @@ impl Cluster {
     /// Waits until a removed node has ended, and takes it off the list of nodes.
     ///
     /// # Errors
-    /// Where it still runs.
+    /// If it still runs.
     pub async fn retire(&mut self, n: u64, within: Duration) -> Result<ExitStatus> {
         let ended = self.ended(n, within).await?;
         let node = self.nodes.remove(&n).with_context(|| format!("there is no node {n}"))?;
@@ -88,8 +93,8 @@ impl Cluster {
     /// Kills a node for good and takes it off the list of nodes.
     ///
     /// # Errors
-    /// Where it cannot be killed.
-    pub fn bury(&mut self, n: u64) -> Result<()> {
+    /// If it cannot be killed.
+    pub fn kill_and_retire(&mut self, n: u64) -> Result<()> {
         self.kill(n)?;
         let node = self.nodes.remove(&n).with_context(|| format!("there is no node {n}"))?;
         self.retired.push(node);
@@ -99,7 +104,7 @@ impl Cluster {
     /// Removes a node, and waits until it is no member.
     ///
     /// # Errors
-    /// Where it is refused, or takes too long.
+    /// If it is refused, or takes too long.
     pub async fn remove(&self, n: u64, force: bool) -> Result<()> {
         let client = self.client_of(&self.others(n), &self.root_key);
         client.remove_node(n, force).await?;
@@ -114,7 +119,7 @@ impl Cluster {
     /// The cluster's nodes as node `n` knows them.
     ///
     /// # Errors
-    /// Where it does not answer.
+    /// If it does not answer.
     pub async fn members_at(&self, n: u64) -> Result<Vec<ClusterNode>> {
         let cluster: muster_api::Cluster = self.get(n, "/v1/cluster").await?;
         Ok(cluster.nodes)

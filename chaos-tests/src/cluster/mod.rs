@@ -3,9 +3,9 @@
 //! [`Settings`] describe it, [`start`] starts it and [`teardown`] removes it. [`node`] is one process; [`lifecycle`]
 //! kills, pauses and restarts nodes; [`members`] adds and removes them, and [`guests`] are nodes that join for a while.
 //!
-//! What tests ask: [`clients`], [`invoke`], [`leader`], [`views`] (the state that each node has) and [`instances`]
-//! (the processes and containers that run). What they disturb: [`proxy`] and [`network`] between nodes,
-//! [`docker_proxy`] before Docker, and [`clock`]. [`programs`] finds or builds the programs, [`turn`] limits how many
+//! Queries: [`clients`], [`invoke`], [`leader`], [`views`] (the state that each node has) and [`instances`]
+//! (the processes and containers that run). Faults: [`proxy`] and [`network`] between nodes,
+//! [`docker_proxy`] for Docker, and [`clock`]. [`programs`] finds or builds the programs, [`turn`] limits how many
 //! clusters run at the same time, and [`cleanup`] removes what is left.
 //!
 //! Configuration files, ports and the removal of containers come from `muster-local`, which `muster dev` uses too.
@@ -43,13 +43,13 @@ use tempfile::TempDir;
 pub use cleanup::processes_of;
 pub use clock::Clock;
 pub use docker_proxy::{DockerProxy, Impairment};
-pub use instances::{InstanceSignal, Kind, RunningInstance};
-pub use invoke::{Answer, Entry, send};
+pub use instances::{InstanceHandle, InstanceSignal, RunningInstance};
+pub use invoke::{NodeHttpResponse, NodeInvoker, send};
 
 pub use network::Network;
 pub use proxy::{Link, Proxy};
 pub use settings::{Engine, Settings};
-pub use turn::{CLUSTERS_MAX, Turn};
+pub use turn::{CLUSTERS_MAX, ClusterPermit};
 
 use cleanup::Guard;
 use node::Node;
@@ -78,11 +78,11 @@ pub struct Cluster {
     root_key: String,
     id: String,
     http: reqwest::Client,
-    // Dropped in this order: mounts first, the guard before the folder that it watches, the turn last.
+    // Dropped in this order: mounts first, the guard before the folder that it watches, the permit last.
     disks: BTreeMap<u64, Mount>,
     _guard: Guard,
     dir: TempDir,
-    _turn: Turn,
+    _turn: ClusterPermit,
 }
 
 impl Cluster {
@@ -135,7 +135,7 @@ impl Cluster {
         &self.node(n).address.http
     }
 
-    /// The proxy before the peer listener of node `n`, under [`Settings::proxied`].
+    /// The proxy in front of the peer listener of node `n`, under [`Settings::proxied`].
     ///
     /// # Panics
     /// If the cluster was started without it.
@@ -148,7 +148,7 @@ impl Cluster {
     /// # Panics
     /// If the cluster was started without it.
     pub fn docker_link(&self, n: u64) -> &DockerProxy {
-        self.docker_links.get(&n).expect("the settings asked for proxies before Docker")
+        self.docker_links.get(&n).expect("the settings asked for Docker proxies")
     }
 
     /// A node's disk, under [`Settings::faulty_disks`].
@@ -193,7 +193,7 @@ impl Cluster {
     /// The ids of the containers of this cluster's instances, those that have ended too.
     ///
     /// # Errors
-    /// Where Docker does not answer.
+    /// If Docker does not answer.
     pub fn containers(&self) -> Result<BTreeSet<String>> {
         Ok(docker::containers(&self.id, &["label=muster.instance"])?.into_iter().collect())
     }

@@ -15,7 +15,7 @@ use super::programs;
 
 /// How a node's process is started, beside its configuration.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Launch {
+pub(super) struct NodeLaunchOptions {
     /// A command that runs the program, such as one that enters a network namespace.
     pub(super) wrapper: Vec<String>,
     pub(super) env: Vec<(String, String)>,
@@ -28,7 +28,7 @@ pub(super) struct Node {
     config: PathBuf,
     log: PathBuf,
     log_filter: String,
-    launch: Launch,
+    launch: NodeLaunchOptions,
     /// The cluster versions that it claims to support from its next start on; `None` for its real ones.
     claim: Mutex<Option<String>>,
     process: Mutex<Process>,
@@ -49,7 +49,7 @@ struct Process {
 }
 
 impl Node {
-    pub(super) fn new(dir: &Path, address: Address, log_filter: &str, launch: Launch) -> Self {
+    pub(super) fn new(dir: &Path, address: Address, log_filter: &str, launch: NodeLaunchOptions) -> Self {
         let name = format!("node{}", address.id);
         Node {
             config: dir.join(format!("{name}.toml")),
@@ -75,9 +75,9 @@ impl Node {
         self.start_in(&mut self.process())
     }
 
-    /// Starts the process again if it has ended without being killed, and returns whether it did. One of `last_words`
-    /// must be in its log.
-    pub(super) fn revive(&self, last_words: &[&str]) -> Result<bool> {
+    /// Starts the process again if it has ended without being killed, and returns whether it did. One of
+    /// `exit_messages` must be in its log.
+    pub(super) fn revive(&self, exit_messages: &[&str]) -> Result<bool> {
         let mut process = self.process();
         let Some(status) = process.look()? else { return Ok(false) };
         if process.killed {
@@ -86,8 +86,8 @@ impl Node {
         let log = self.log();
         let reported = log.get(process.log_bytes..).unwrap_or_default();
         ensure!(
-            last_words.iter().any(|words| reported.contains(words)),
-            "node {} ended with {status}, and its log has none of {last_words:?}:\n{reported}",
+            exit_messages.iter().any(|words| reported.contains(words)),
+            "node {} ended with {status}, and its log has none of {exit_messages:?}:\n{reported}",
             self.address.id
         );
         self.start_in(&mut process).map(|()| true)
@@ -147,7 +147,7 @@ impl Node {
         self.process().look()
     }
 
-    /// SIGKILL, and waits until it is gone. Does nothing where nothing runs.
+    /// SIGKILL, and waits until it is gone. Does nothing if it is not running.
     pub(super) fn kill(&self) -> Result<()> {
         let mut process = self.process();
         process.killed = true;

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_link_keeps_what_is_sent_until_it_opens() {
+    async fn a_silent_link_buffers_data_until_it_opens() {
         let (proxy, mut client) = echo().await;
         round_trip(&mut client).await;
         proxy.set(Link::Silent);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_breaks_connections_until_it_is_mended() {
+    async fn a_cut_breaks_connections_until_the_link_opens() {
         let (proxy, mut client) = echo().await;
         round_trip(&mut client).await;
         proxy.set(Link::Cut);

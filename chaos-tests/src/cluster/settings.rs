@@ -94,7 +94,7 @@ impl Settings {
         self
     }
 
-    /// Puts a [`Proxy`](super::Proxy) before each node's peer listener: see
+    /// Puts a [`Proxy`](super::Proxy) in front of each node's peer listener: see
     /// [`Cluster::peer_link`](super::Cluster::peer_link).
     #[must_use]
     pub fn proxied(mut self) -> Self {

@@ -11,9 +11,9 @@ use muster_local::config::{Address, ROOT_KEY_FILE, SECRET_FILE};
 use muster_local::free_ports;
 
 use super::cleanup::{CLUSTER_ID_FILE, Guard};
-use super::node::{Launch, Node};
+use super::node::{Node, NodeLaunchOptions};
 use super::settings::{Settings, disk_dir, docker_socket};
-use super::{Clock, Cluster, DockerProxy, Network, Proxy, READY_WITHIN, Turn, programs};
+use super::{Clock, Cluster, ClusterPermit, DockerProxy, Network, Proxy, READY_WITHIN, programs};
 use crate::wait::until;
 
 /// How often a start is tried if other programs take the chosen ports.
@@ -23,7 +23,7 @@ impl Cluster {
     /// Starts a cluster and waits until every node is ready and takes instances.
     ///
     /// # Errors
-    /// With the end of a node's log, where one does not become ready.
+    /// With the end of a node's log, if a node does not become ready.
     pub async fn start(settings: Settings) -> Result<Self> {
         tokio::task::spawn_blocking(programs::built).await.context("the programs were not built")?;
         for start in 1..=STARTS_MAX {
@@ -38,7 +38,7 @@ impl Cluster {
     }
 
     async fn spawn(settings: &Settings) -> Result<Self> {
-        let turn = Turn::take().await?;
+        let turn = ClusterPermit::take().await?;
         // Processes are found by the path of this folder.
         let dir = tempfile::Builder::new().prefix("muster-chaos-").tempdir().context("no folder")?;
         let path = dir.path();
@@ -74,7 +74,7 @@ impl Cluster {
         let (mut nodes, mut disks, mut clocks) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for address in &addresses {
             let wrapper = network.as_ref().map(|network| network.wrapper(address.id)).unwrap_or_default();
-            let mut launch = Launch { wrapper, ..Launch::default() };
+            let mut launch = NodeLaunchOptions { wrapper, ..NodeLaunchOptions::default() };
             if settings.faulty_disks {
                 let program = tokio::task::spawn_blocking(programs::faultdisk).await??;
                 let mount = Mount::start(&program, &disk_dir(path, address.id));
@@ -92,7 +92,7 @@ impl Cluster {
             nodes.insert(address.id, node);
         }
         let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(trusting_nobody()?)
+            .tls_backend_preconfigured(tls_without_roots()?)
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .build()?;
@@ -148,7 +148,7 @@ impl Cluster {
 }
 
 /// The HTTP client needs a TLS configuration, though the tests use plain HTTP.
-fn trusting_nobody() -> Result<rustls::ClientConfig> {
+fn tls_without_roots() -> Result<rustls::ClientConfig> {
     let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.context("cannot set up TLS")?;

@@ -21,23 +21,23 @@ impl Cluster {
     }
 
     fn take_down(&self) -> Vec<String> {
-        let mut troubles = Vec::new();
+        let mut problems = Vec::new();
         for node in self.nodes.values() {
             if let Err(error) = node.kill() {
-                troubles.push(format!("{error:#}"));
+                problems.push(format!("{error:#}"));
             }
         }
-        troubles.extend(self.end_guests().err().map(|error| format!("{error:#}")));
+        problems.extend(self.end_guests().err().map(|error| format!("{error:#}")));
         for node in self.numbers().into_iter().chain(self.guest_numbers()) {
-            troubles.extend(self.remove_sandboxes(node).err().map(|error| format!("{error:#}")));
+            problems.extend(self.remove_sandboxes(node).err().map(|error| format!("{error:#}")));
         }
-        troubles.extend(cleanup::kill_processes_of(self.dir.path()).err());
+        problems.extend(cleanup::kill_processes_of(self.dir.path()).err());
         if self.engine == Engine::Docker && !self.id.is_empty() {
             let removed =
                 docker::remove_containers(&self.id).and_then(|()| docker::remove_package_images(&self.id));
-            troubles.extend(removed.err().map(|error| error.to_string()));
+            problems.extend(removed.err().map(|error| error.to_string()));
         }
-        troubles
+        problems
     }
 }
 
@@ -54,18 +54,18 @@ impl Drop for Cluster {
         if failing {
             eprintln!("{}", self.log_tails());
         }
-        let mut troubles = self.take_down();
+        let mut problems = self.take_down();
         let own = self.nodes.values().chain(&self.retired).map(|node| (node.address.id, node.log()));
         let guests = self.guest_numbers().into_iter().map(|n| (n, self.guest_log(n)));
         for (n, log) in own.chain(guests) {
             let panics = log.lines().filter(|line| line.contains("panicked at")).count();
             if panics > 0 {
-                troubles.push(format!("node {n} panicked {panics} times:\n{}", tail(&log)));
+                problems.push(format!("node {n} panicked {panics} times:\n{}", tail(&log)));
             }
         }
-        if !troubles.is_empty() {
-            eprintln!("{}", troubles.join("\n"));
-            assert!(failing, "the cluster did not end well: {}", troubles.join("; "));
+        if !problems.is_empty() {
+            eprintln!("{}", problems.join("\n"));
+            assert!(failing, "the teardown of the cluster failed: {}", problems.join("; "));
         }
     }
 }

@@ -11,21 +11,21 @@ use super::programs;
 /// would measure the machine.
 pub const CLUSTERS_MAX: usize = 2;
 
-/// Between two attempts to get a turn.
+/// Between two attempts to get a permit.
 const POLL: Duration = Duration::from_millis(50);
 
 /// The right to run a cluster. Dropping it lets the next one start; the kernel does so for a process that dies.
 #[derive(Debug)]
-pub struct Turn {
+pub struct ClusterPermit {
     slot: usize,
     _lock: File,
 }
 
-impl Turn {
+impl ClusterPermit {
     /// Waits without a limit: the tests that run now have deadlines of their own.
     ///
     /// # Errors
-    /// Where the locks cannot be made.
+    /// If the locks cannot be made.
     pub async fn take() -> Result<Self> {
         let dir = programs::shared_dir()?;
         loop {
@@ -34,7 +34,7 @@ impl Turn {
                 let open = File::options().create(true).truncate(false).write(true).open(&path);
                 let lock = open.with_context(|| format!("cannot open {}", path.display()))?;
                 match lock.try_lock() {
-                    Ok(()) => return Ok(Turn { slot, _lock: lock }),
+                    Ok(()) => return Ok(ClusterPermit { slot, _lock: lock }),
                     Err(std::fs::TryLockError::WouldBlock) => {}
                     Err(std::fs::TryLockError::Error(error)) => {
                         return Err(error).with_context(|| format!("cannot lock {}", path.display()));

@@ -51,7 +51,7 @@ impl Cluster {
     /// All instances of a function, ended ones included, by a linearizable read.
     ///
     /// # Errors
-    /// Where no node answers.
+    /// If no node answers.
     pub async fn instances_ever(&self, function: &str) -> Result<Vec<Instance>> {
         let path = format!("/v1/instances?all=true&function={function}");
         self.get(self.running_node()?, &path).await
@@ -60,7 +60,7 @@ impl Cluster {
     /// One of a node's metrics without labels.
     ///
     /// # Errors
-    /// Where the node does not answer or has no such metric.
+    /// If the node does not answer or has no such metric.
     pub async fn metric(&self, n: u64, name: &str) -> Result<u64> {
         let answer = self.request(n, Method::GET, "/metrics", None).send().await?;
         let text = answer.error_for_status()?.text().await?;
@@ -71,7 +71,7 @@ impl Cluster {
     /// The index of the last log entry that node `n` has applied.
     ///
     /// # Errors
-    /// Where it does not answer.
+    /// If it does not answer.
     pub async fn applied(&self, n: u64) -> Result<u64> {
         self.metric(n, "muster_raft_applied_index").await
     }

@@ -9,8 +9,8 @@ use clap::{Subcommand, ValueEnum};
 use muster_client::api::{Account, CreateKey, Grant, Role};
 
 use super::confirm::Confirmation;
-use super::failure::{Doing, Failure};
-use super::grants::{self, Granted, action_name};
+use super::failure::{ErrorContext, Failure};
+use super::grants::{self, ActionName, action_name};
 use super::human::moment;
 use super::output::{Table, note};
 use super::{Context, completion};
@@ -54,7 +54,7 @@ enum Command {
     ///
     /// With --key-file and a file that does not exist yet, a key for the account is created, too, and written to that
     /// file, readable only by you.
-    Create(Creation),
+    Create(CreateArguments),
     /// Change an account's role
     Role {
         #[arg(add = completion::accounts())]
@@ -71,7 +71,7 @@ enum Command {
 }
 
 #[derive(clap::Args)]
-struct Creation {
+struct CreateArguments {
     name: String,
     /// What the account may do besides what it is granted
     #[arg(long, value_enum, default_value = "user")]
@@ -84,7 +84,7 @@ struct Creation {
     grant: Vec<String>,
     /// What it may do with them
     #[arg(long, value_enum, value_delimiter = ',', default_value = "invoke")]
-    action: Vec<Granted>,
+    action: Vec<ActionName>,
     #[arg(skip)]
     new_key_file: Option<PathBuf>,
 }
@@ -120,7 +120,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             output.show(&account, || details(&account))
         }
         Command::Delete { name, confirmation } => {
-            confirmation.must(&format!("delete account `{name}` with its keys and grants"))?;
+            confirmation.require(&format!("delete account `{name}` with its keys and grants"))?;
             client.delete_account(&name).await.changing(format_args!("delete account `{name}`"))?;
             note(&format!("account `{name}` deleted"));
             Ok(())
@@ -128,9 +128,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
 }
 
-async fn create(context: &Context, creation: &Creation) -> Result<(), Failure> {
+async fn create(context: &Context, creation: &CreateArguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
-    let Creation { name, role, admin, grant, action, new_key_file } = creation;
+    let CreateArguments { name, role, admin, grant, action, new_key_file } = creation;
     // First, so that no key is lost because its file cannot be written.
     let file = new_key_file.as_deref().map(NewKeyFile::create).transpose()?;
     let role = if *admin { Role::Admin } else { (*role).into() };
@@ -180,7 +180,7 @@ impl<'a> NewKeyFile<'a> {
 impl Drop for NewKeyFile<'_> {
     fn drop(&mut self) {
         if !self.written {
-            // An empty file would be in the way, but does no harm.
+            // Best effort: a leftover empty file is harmless.
             let _left = fs::remove_file(self.path);
         }
     }

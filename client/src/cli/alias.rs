@@ -5,7 +5,7 @@ use std::str::FromStr;
 use muster_client::api::{Alias, PutAlias};
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::{Table, note};
 
 const EXAMPLES: &str = "Examples:
@@ -24,7 +24,7 @@ pub(super) struct Arguments {
     alias: Option<String>,
     /// A version and its share of the calls
     #[arg(value_name = "VERSION=WEIGHT")]
-    weights: Vec<Share>,
+    weights: Vec<VersionWeight>,
     /// Send all calls of one caller to the same version
     #[arg(long, requires = "weights")]
     sticky: bool,
@@ -38,18 +38,18 @@ pub(super) struct Arguments {
 
 /// `VERSION=WEIGHT`, or only `VERSION`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Share {
+struct VersionWeight {
     version: u64,
     weight: u32,
 }
 
-impl FromStr for Share {
+impl FromStr for VersionWeight {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (version, weight) = text.split_once('=').unwrap_or((text, "100"));
         match (version.parse(), weight.parse()) {
-            (Ok(version), Ok(weight)) => Ok(Share { version, weight }),
+            (Ok(version), Ok(weight)) => Ok(VersionWeight { version, weight }),
             _ => Err("expected a version and its weight, such as 7=90".to_owned()),
         }
     }
@@ -111,7 +111,7 @@ mod tests {
     fn a_share_is_a_version_and_a_weight() {
         for (text, share) in [("7=90", Some((7, 90))), ("7", Some((7, 100))), ("7=", None), ("live=1", None)]
         {
-            let share = share.map(|(version, weight)| Share { version, weight });
+            let share = share.map(|(version, weight)| VersionWeight { version, weight });
             assert_eq!(text.parse().ok(), share, "{text}");
         }
     }

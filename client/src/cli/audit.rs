@@ -9,7 +9,7 @@ use muster_client::api::AuditRecord;
 use sha2::{Digest, Sha256};
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::{moment, parse_time};
 use super::output::{Table, note};
 
@@ -22,11 +22,11 @@ pub(super) struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    span: Span,
+    span: TimeRangeArguments,
 }
 
 #[derive(clap::Args)]
-struct Span {
+struct TimeRangeArguments {
     /// Start of the changes: 2026-11-23T10:00:00Z, a date, or a time before now such as 24h
     #[arg(long, value_parser = parse_time, value_name = "TIME")]
     from: Option<String>,
@@ -40,7 +40,7 @@ enum Command {
     /// Print the records as JSON, one per line
     Export {
         #[command(flatten)]
-        span: Span,
+        span: TimeRangeArguments,
     },
     /// Check that no record was changed or removed, and name the first one that was
     Verify {
@@ -50,7 +50,7 @@ enum Command {
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let read = async |span: Span| {
+    let read = async |span: TimeRangeArguments| {
         let records = context.client.audit(span.from.as_deref(), span.to.as_deref()).await;
         records.doing("read the audit log")
     };
@@ -62,7 +62,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         Some(Command::Export { span }) => export(&read(span).await?),
         Some(Command::Verify { file }) => {
             let saved = file.as_deref().map(load).transpose()?.unwrap_or_default();
-            let present = read(Span { from: None, to: None }).await?;
+            let present = read(TimeRangeArguments { from: None, to: None }).await?;
             let count = verify(&saved, &present).map_err(Failure::failed)?;
             note(&format!("{count} records are intact"));
             Ok(())
@@ -109,7 +109,7 @@ fn load(file: &Path) -> Result<Vec<AuditRecord>, Failure> {
 /// Checks the records of both chains: those of an earlier export, and those that the cluster has now. Returns how many there
 /// are, or says which one is wrong.
 fn verify(saved: &[AuditRecord], present: &[AuditRecord]) -> Result<usize, String> {
-    // The export alone, too: the cluster does not keep the records that may be missing in it for ever.
+    // Check the export by itself too: the cluster eventually drops the records that could fill its gaps.
     check(saved.iter())?;
     let count = check(saved.iter().chain(present))?;
     let newest = |records: &[AuditRecord], chain: &str| {
@@ -210,8 +210,8 @@ mod tests {
         assert_eq!(verify(&records(), &records()), Ok(6));
         let lost = verify(&records(), &records()[..5]).unwrap_err();
         assert!(lost.contains("has lost record 3 of the chain `users`"), "{lost}");
-        type Alter = fn(&mut Vec<AuditRecord>);
-        let rows: [(Alter, &str); 4] = [
+        type Tampering = fn(&mut Vec<AuditRecord>);
+        let rows: [(Tampering, &str); 4] = [
             (|records| records[1].account = Some("alice".into()), "record 2 of the chain `administration`"),
             (|records| drop(records.remove(4)), "record 2 of the chain `users` is missing"),
             (

@@ -10,7 +10,7 @@ use std::time::Duration;
 use muster_client::archive::{self, Damage, Decoder, Metadata, Summary};
 use tokio::time::timeout;
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::bytes;
 use super::output::{Output, Table, note};
 use super::{Context, packages};
@@ -42,7 +42,7 @@ pub(super) async fn write(context: &Context, file: Option<&Path>, packages: bool
     }
     let partial = partial(file.unwrap_or(Path::new("muster.backup")));
     let cannot = |what: &str, error: io::Error| Failure::failed(format!("cannot {what}: {error}"));
-    // The rest of an earlier attempt may be readable by others, or a symbolic link.
+    // A leftover of an earlier attempt may be readable by others, or a symbolic link.
     match fs::remove_file(&partial) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(cannot(&format!("remove {}", partial.display()), error));
@@ -93,12 +93,12 @@ async fn receive(context: &Context, packages: bool, out: &mut impl Write) -> Res
     decoder.finish().map_err(damaged)
 }
 
-/// Says which packages the backup lacks, and how to bring them.
+/// Says which packages the backup lacks, and how to upload them again.
 async fn note_missing(context: &Context, summary: &Summary) {
     if summary.packages.len() as u64 >= summary.metadata.counts.packages {
         return;
     }
-    // Only a help: the backup is complete without it. `muster-node restore` lists them, too.
+    // Best effort: the backup is complete without it. `muster-node restore` lists them, too.
     let known = context.client.packages().await.unwrap_or_default();
     let contains = |digest: &str| summary.packages.iter().any(|package| package.digest == digest);
     note("these packages are not in the backup:");

@@ -11,14 +11,14 @@ use tokio::time::sleep;
 
 use super::Context;
 use super::confirm::Confirmation;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::{duration, moment, moment_or_none};
 use super::output::{Table, note};
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const ID_DIGITS: usize = 32;
-/// Requests at the same time.
-const CANCELLED_TOGETHER: usize = 16;
+/// How many cancel requests are sent concurrently.
+const CANCEL_CONCURRENCY: usize = 16;
 
 /// List invocations in the background
 #[derive(clap::Args)]
@@ -37,7 +37,7 @@ pub(super) struct ListArguments {
     limit: usize,
 }
 
-/// The error names the states.
+/// Parses a state. The error lists the valid ones.
 fn state(text: &str) -> Result<CallState, String> {
     serde_json::from_value(text.into()).map_err(|error| error.to_string())
 }
@@ -161,9 +161,9 @@ pub(super) async fn cancel(context: &Context, arguments: CancelArguments) -> Res
     }
     // Fails if there is no such function.
     client.function(&target).await.doing(&doing)?;
-    arguments.confirmation.must(&format!("cancel all unfinished invocations of `{target}`"))?;
+    arguments.confirmation.require(&format!("cancel all unfinished invocations of `{target}`"))?;
     let mut count = 0;
-    // In the order in which they change, so that none is missed.
+    // In the order in which an invocation passes through the states, so that none is missed.
     for state in [CallState::Queued, CallState::Retrying, CallState::Running] {
         let mut before = None;
         loop {
@@ -172,7 +172,7 @@ pub(super) async fn cancel(context: &Context, arguments: CancelArguments) -> Res
             let Some(last) = found.last() else { break };
             before = Some(last.id.clone());
             let cancelled = stream::iter(&found).map(|call| client.cancel(&call.id));
-            let cancelled: Vec<_> = cancelled.buffer_unordered(CANCELLED_TOGETHER).collect().await;
+            let cancelled: Vec<_> = cancelled.buffer_unordered(CANCEL_CONCURRENCY).collect().await;
             for result in cancelled {
                 match result {
                     // It has ended meanwhile.

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_name_fields_but_no_values_of_variables() {
+    fn changes_list_fields_and_hide_environment_values() {
         let spec = |text: &str| -> FunctionSpec { serde_json::from_str(text).unwrap() };
         let nightly = r#"{"name":"nightly","cron":"@daily"}"#;
         let before = spec(&format!(

@@ -12,13 +12,13 @@ use muster_client::api::{Cluster, CreateToken, CreatedToken};
 use super::Context;
 use super::backup;
 use super::confirm::Confirmation;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::{moment, parse_duration};
 use super::output::{Table, note};
 
 /// How long to wait for a removal, unless `--timeout` is given. The removal continues after that.
 const REMOVED_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Show the cluster's status, add and remove nodes, and write backups
 #[derive(clap::Args)]
@@ -57,9 +57,9 @@ enum Command {
         no_packages: bool,
     },
     /// Create a token for a new node and print the configuration that it needs
-    Join(Joining),
+    Join(JoinTokenArguments),
     /// Create a token for a new node and print only the token: `muster cluster token > join.token`
-    Token(Joining),
+    Token(JoinTokenArguments),
     /// Remove a node permanently, after its instances were moved to other nodes
     Remove {
         id: u64,
@@ -76,7 +76,7 @@ enum Command {
     Replace {
         id: u64,
         #[command(flatten)]
-        joining: Joining,
+        joining: JoinTokenArguments,
     },
     /// Transfer the leadership to another node, for example before you stop the leader
     Transfer {
@@ -87,7 +87,7 @@ enum Command {
 }
 
 #[derive(Args)]
-struct Joining {
+struct JoinTokenArguments {
     /// How long the token is valid, such as 1h [default: 10m]
     #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     expires: Option<Duration>,
@@ -122,13 +122,13 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
         Command::Remove { id, force, no_wait, confirmation } => {
             let lost = if force { ", with its instances and the usage that it has not reported" } else { "" };
-            confirmation.must(&format!("remove node {id} for ever{lost}"))?;
+            confirmation.require(&format!("remove node {id} for ever{lost}"))?;
             client.remove_node(id, force).await.changing(format_args!("remove node {id}"))?;
             if no_wait {
                 note(&format!("node {id} is being removed: `muster cluster status` shows the progress"));
                 return Ok(());
             }
-            gone(context, id).await
+            wait_until_removed(context, id).await
         }
         Command::Transfer { to } => {
             let leader = client.transfer_leadership(to).await.changing("transfer the leadership")?;
@@ -138,7 +138,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
 }
 
-async fn token(context: &Context, joining: &Joining, replaces: Option<u64>) -> Result<CreatedToken, Failure> {
+async fn token(
+    context: &Context,
+    joining: &JoinTokenArguments,
+    replaces: Option<u64>,
+) -> Result<CreatedToken, Failure> {
     let expires_in_ms = joining.expires.map(|e| u64::try_from(e.as_millis()).unwrap_or(u64::MAX));
     let created = context.client.create_join_token(&CreateToken { expires_in_ms, replaces }).await;
     let created = created.changing("create a token")?;
@@ -155,7 +159,7 @@ async fn token(context: &Context, joining: &Joining, replaces: Option<u64>) -> R
     Ok(created)
 }
 
-async fn join(context: &Context, joining: &Joining, replaces: Option<u64>) -> Result<(), Failure> {
+async fn join(context: &Context, joining: &JoinTokenArguments, replaces: Option<u64>) -> Result<(), Failure> {
     let created = token(context, joining, replaces).await?;
     context.output.show(&created, || {
         let addresses: Vec<String> = created.addresses.iter().map(|address| format!("{address:?}")).collect();
@@ -176,7 +180,7 @@ fn write_secret(path: &Path, secret: &str) -> std::io::Result<()> {
     writeln!(file, "{secret}")
 }
 
-async fn gone(context: &Context, id: u64) -> Result<(), Failure> {
+async fn wait_until_removed(context: &Context, id: u64) -> Result<(), Failure> {
     let within = context.timeout.unwrap_or(REMOVED_WITHIN);
     let began = Instant::now();
     loop {
@@ -192,7 +196,7 @@ async fn gone(context: &Context, id: u64) -> Result<(), Failure> {
                 within.as_secs()
             )));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

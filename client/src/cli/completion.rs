@@ -12,7 +12,7 @@ use clap_complete::env::{CompleteEnv, Shells};
 use muster_client::{Client, Error, Options};
 
 use super::failure::Failure;
-use super::{Arguments as All, Global};
+use super::{Arguments as All, GlobalOptions};
 
 /// The variable with which a shell asks this program for completions.
 const VARIABLE: &str = "COMPLETE";
@@ -27,7 +27,7 @@ pub(super) struct Arguments {
 }
 
 /// If a shell asks for completions, prints them and ends the process.
-pub(super) fn answer_shell() {
+pub(super) fn complete_if_requested() {
     CompleteEnv::with_factory(super::command).var(VARIABLE).complete();
 }
 
@@ -76,7 +76,8 @@ fn names(
     let current = current.to_string_lossy();
     let listed = || {
         let matches = All::command().try_get_matches_from(["muster", "functions"]).ok()?;
-        let global = Global { timeout: Some(NAMES_WITHIN), ..All::from_arg_matches(&matches).ok()?.global };
+        let global =
+            GlobalOptions { timeout: Some(NAMES_WITHIN), ..All::from_arg_matches(&matches).ok()?.global };
         let context = super::context(&global).ok()?;
         let options = Options { wait_and_retry: false, ..context.options };
         let client = Client::with_options(&context.urls, context.key, options).ok()?;

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use super::failure::Failure;
 
-/// The option of commands that ask.
+/// The `--yes` option of commands that ask for confirmation.
 #[derive(clap::Args)]
 pub(super) struct Confirmation {
     /// Do not ask
@@ -14,14 +14,14 @@ pub(super) struct Confirmation {
 
 impl Confirmation {
     /// Asks whether to do `what`, such as "remove node 1". Without a terminal it refuses, unless `--yes` was given.
-    pub(super) fn must(&self, what: &str) -> Result<(), Failure> {
+    pub(super) fn require(&self, what: &str) -> Result<(), Failure> {
         match self.yes || is_interactive() {
             true => self.ask(what),
             false => Err(Failure::Usage(format!("this cannot be undone: to {what}, add --yes"))),
         }
     }
 
-    /// Asks only on a terminal, for what can be repaired.
+    /// Asks only on a terminal. For actions that can be undone.
     pub(super) fn ask(&self, what: &str) -> Result<(), Failure> {
         if self.yes || !is_interactive() {
             return Ok(());

@@ -3,7 +3,7 @@
 use muster_client::api::Correction;
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::note;
 
 /// Add an amount to an account's statement of the present month, or take it off

@@ -2,7 +2,7 @@
 
 use muster_client::api::Decision;
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::Table;
 use super::{Context, completion};

@@ -1,7 +1,7 @@
 //! `muster delete`: delete a function.
 
 use super::confirm::Confirmation;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::{Context, completion};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_client::Error;
 use muster_client::api::{Function, FunctionSpec};
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::packages::PackageFile;
 use super::{Context, function_file, functions, packages};
@@ -77,7 +77,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     };
     if let Err(error) = &put
         && error.status() == Some(400)
-        && let Some(place) = error.problem().and_then(|problem| file.place_of(&problem.detail))
+        && let Some(place) = error.problem().and_then(|problem| file.location_of(&problem.detail))
     {
         note(&place);
     }
@@ -171,7 +171,7 @@ async fn pack(context: &Context, arguments: &Arguments, spec: &mut FunctionSpec)
 }
 
 /// Without a new package, a function keeps the present one, and with it the image that it contains. A function with
-/// another image, or with another program outside of the package, has no use for it.
+/// another image, or with another program outside of the package, does not keep it.
 fn keep_package(before: &FunctionSpec, spec: &mut FunctionSpec) {
     if spec.package.is_some() || before.package.is_none() {
         return;
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_package_is_kept_until_the_program_is_another() {
+    fn a_package_is_kept_until_the_program_changes() {
         let spec = |source: &str, package: &str| -> FunctionSpec {
             serde_json::from_str(&format!("{{{source}{package}}}")).unwrap()
         };

@@ -3,7 +3,7 @@
 use muster_client::api::Domain;
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::moment_or_none;
 use super::output::{Table, note};
 

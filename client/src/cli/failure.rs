@@ -49,8 +49,8 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Adds to an error what was attempted, as the end of "cannot …".
-pub(super) trait Doing<T> {
+/// Adds the attempted operation to an error. It completes the message "cannot …".
+pub(super) trait ErrorContext<T> {
     /// For a request that only reads: "list functions".
     fn doing(self, what: impl Display) -> Result<T, Failure>;
 
@@ -58,7 +58,7 @@ pub(super) trait Doing<T> {
     fn changing(self, what: impl Display) -> Result<T, Failure>;
 }
 
-impl<T> Doing<T> for Result<T, Error> {
+impl<T> ErrorContext<T> for Result<T, Error> {
     fn doing(self, what: impl Display) -> Result<T, Failure> {
         self.map_err(|error| Failure::Request { what: what.to_string(), changes: false, error })
     }
@@ -111,7 +111,7 @@ pub(super) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Who can allow what was refused, and how. The detail names the account, and the function or the roles that may do it.
+/// Says how to get the missing permission. The detail names the account, and the function or the roles that may do it.
 fn permission_hint(error: &Error, what: &str) -> String {
     let detail = error.problem().map(|problem| problem.detail.clone()).unwrap_or_default();
     let names: Vec<&str> = detail.split('`').skip(1).step_by(2).collect();

@@ -76,7 +76,7 @@ impl FunctionFile {
     }
 
     /// Where the file sets the field with which a problem's detail begins, such as "`scaling.max`: must be …".
-    pub(super) fn place_of(&self, detail: &str) -> Option<String> {
+    pub(super) fn location_of(&self, detail: &str) -> Option<String> {
         let (field, _) = detail.strip_prefix('`')?.split_once("`:")?;
         let (line, text) = line_of(&self.text, field)?;
         Some(format!("{}, line {line}: {text}", self.shown))
@@ -97,7 +97,7 @@ pub(super) fn read_text(path: &Path) -> std::io::Result<String> {
     Ok(text)
 }
 
-/// An error continues "in FILE".
+/// The caller appends the error text to "in FILE".
 pub(super) fn parse(text: &str, is_json: bool) -> Result<FunctionFile, String> {
     let file: FunctionFile = if is_json {
         let mut json = serde_json::Deserializer::from_str(text);

@@ -2,7 +2,7 @@
 
 use muster_client::api::{Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer};
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::{cores, duration, memory, moment, moment_or_none};
 use super::output::Table;
 use super::{Context, completion};

@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use muster_client::api::{Action, Grant};
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::{Table, note};
 use super::similar::closest;
 use super::{Context, completion};
@@ -18,7 +18,7 @@ pub(super) struct GrantArguments {
     function: String,
     /// What the account may do, in addition to what it may do already
     #[arg(long, value_enum, value_delimiter = ',', default_value = "invoke")]
-    action: Vec<Granted>,
+    action: Vec<ActionName>,
 }
 
 /// Delete a grant
@@ -31,7 +31,7 @@ pub(super) struct RevokeArguments {
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-pub(super) enum Granted {
+pub(super) enum ActionName {
     Invoke,
     /// Create, change and delete functions, and read their logs
     Manage,
@@ -58,12 +58,12 @@ pub(super) async fn put(
     context: &Context,
     account: &str,
     pattern: &str,
-    action: &[Granted],
+    action: &[ActionName],
     present: Vec<Action>,
 ) -> Result<Grant, Failure> {
     let added = action.iter().map(|action| match action {
-        Granted::Invoke => Action::Invoke,
-        Granted::Manage => Action::Manage,
+        ActionName::Invoke => Action::Invoke,
+        ActionName::Manage => Action::Manage,
     });
     let mut actions: Vec<Action> = present.into_iter().chain(added).collect();
     actions.sort_unstable();
@@ -72,12 +72,12 @@ pub(super) async fn put(
     result.changing(format_args!("grant account `{account}` function `{pattern}`"))
 }
 
-/// Says so if there is no function with this name yet. A pattern may be meant for later functions.
+/// Warns if there is no function with this name yet. A pattern may be meant for later functions.
 pub(super) async fn warn_if_missing(context: &Context, function: &str) {
     if function.contains('*') {
         return;
     }
-    // Only a help: the grant is made.
+    // Best effort: the grant has already succeeded.
     let Ok(functions) = context.client.functions().await else { return };
     let names = || functions.iter().map(|known| known.name.as_str());
     if names().all(|name| name != function) {

@@ -2,7 +2,7 @@
 
 use muster_client::api::Instance;
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::{memory, moment};
 use super::output::Table;
 use super::{Context, completion};

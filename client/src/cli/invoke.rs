@@ -9,7 +9,7 @@ use http::{HeaderMap, Method};
 use muster_client::{Body, Invocation, Request};
 use tokio::io::AsyncReadExt;
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::{Context, completion};
 
@@ -53,8 +53,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         None => Body::empty(),
         Some("-") => standard_input(&mut headers).await?,
         Some(data) => match data.strip_prefix('@') {
-            Some(file) => known(read_file(file)?, &mut headers),
-            None => known(data.to_owned(), &mut headers),
+            Some(file) => buffered_body(read_file(file)?, &mut headers),
+            None => buffered_body(data.to_owned(), &mut headers),
         },
     };
     let doing = format!("invoke function `{name}`");
@@ -92,7 +92,7 @@ fn provenance(answer: &Invocation) -> String {
 }
 
 /// A body in memory. JSON gets a `Content-Type`, unless the caller has set one.
-fn known(data: impl Into<Bytes>, headers: &mut HeaderMap) -> Body {
+fn buffered_body(data: impl Into<Bytes>, headers: &mut HeaderMap) -> Body {
     let data = data.into();
     let is_json = data.len() <= READ_AHEAD && serde_json::from_slice::<serde::de::IgnoredAny>(&data).is_ok();
     if is_json && !headers.contains_key(CONTENT_TYPE) {
@@ -115,7 +115,7 @@ async fn standard_input(headers: &mut HeaderMap) -> Result<Body, Failure> {
     let read = (&mut stdin).take(READ_AHEAD as u64).read_to_end(&mut ahead).await;
     read.map_err(|e| Failure::failed(format!("cannot read standard input: {e}")))?;
     if ahead.len() < READ_AHEAD {
-        return Ok(known(ahead, headers));
+        return Ok(buffered_body(ahead, headers));
     }
     let rest = stream::unfold(stdin, |mut stdin| async move {
         let mut chunk = vec![0; CHUNK];

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use muster_client::api::{CreateKey, Key};
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::{duration, moment, moment_or_none, parse_duration};
 use super::output::{Table, note};
 use super::{Context, completion};

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use clap::ValueEnum;
 use muster_client::api::{AccountLimits, AtEnd, Budget, BudgetPeriod, Limits};
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::{Table, note};
 use super::{Context, completion};
 
@@ -17,41 +17,41 @@ pub(super) struct Arguments {
     account: String,
     /// Number of functions
     #[arg(long, value_name = "N")]
-    functions: Option<Setting>,
+    functions: Option<LimitValue>,
     /// Total size of its functions' specs in bytes
     #[arg(long, value_name = "BYTES")]
-    spec_bytes: Option<Setting>,
+    spec_bytes: Option<LimitValue>,
     /// Live instances of all its functions
     #[arg(long, value_name = "N")]
-    instances: Option<Setting>,
+    instances: Option<LimitValue>,
     /// Memory that its instances reserve, in MiB
     #[arg(long, value_name = "MIB")]
-    memory_mb: Option<Setting>,
+    memory_mb: Option<LimitValue>,
     /// Processor time that its instances reserve, in thousandths of a core
     #[arg(long, value_name = "N")]
-    cpu_millis: Option<Setting>,
+    cpu_millis: Option<LimitValue>,
     /// Unpacked size of its packages in bytes
     #[arg(long, value_name = "BYTES")]
-    package_bytes: Option<Setting>,
+    package_bytes: Option<LimitValue>,
     /// Changes through the API per minute
     #[arg(long, value_name = "N")]
-    changes_per_minute: Option<Setting>,
+    changes_per_minute: Option<LimitValue>,
     /// Its calls to functions per second, through all nodes
     #[arg(long, value_name = "N")]
-    requests_per_second: Option<Setting>,
+    requests_per_second: Option<LimitValue>,
     /// Its calls that run or wait at the same time, through all nodes
     #[arg(long, value_name = "N")]
-    in_flight: Option<Setting>,
+    in_flight: Option<LimitValue>,
     /// What it may use in a month, in the currency of its plan, such as 50.00; `none` removes the budget
     #[arg(long, value_name = "AMOUNT")]
     budget: Option<String>,
     /// What happens when the budget is used up: refuse calls, admit one per second, or only warn
     #[arg(long, value_enum, value_name = "HOW")]
-    at_end: Option<End>,
+    at_end: Option<BudgetEndAction>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum End {
+enum BudgetEndAction {
     Stop,
     Throttle,
     Warn,
@@ -59,16 +59,16 @@ enum End {
 
 /// The value of an option: a number, or `default`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Setting(Option<u64>);
+struct LimitValue(Option<u64>);
 
-impl FromStr for Setting {
+impl FromStr for LimitValue {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
-            "default" => Ok(Setting(None)),
+            "default" => Ok(LimitValue(None)),
             number => match number.parse() {
-                Ok(number) => Ok(Setting(Some(number))),
+                Ok(number) => Ok(LimitValue(Some(number))),
                 Err(_) => Err("expected a whole number, or `default`".to_owned()),
             },
         }
@@ -107,7 +107,7 @@ impl Arguments {
             (self.requests_per_second, &mut limits.requests_per_second),
             (self.in_flight, &mut limits.in_flight),
         ] {
-            if let Some(Setting(wanted)) = setting {
+            if let Some(LimitValue(wanted)) = setting {
                 *limit = wanted;
             }
         }
@@ -127,9 +127,9 @@ impl Arguments {
             }
             (Some(end), Some(budget)) => {
                 budget.at_end = match end {
-                    End::Stop => AtEnd::Stop,
-                    End::Throttle => AtEnd::Throttle,
-                    End::Warn => AtEnd::Warn,
+                    BudgetEndAction::Stop => AtEnd::Stop,
+                    BudgetEndAction::Throttle => AtEnd::Throttle,
+                    BudgetEndAction::Warn => AtEnd::Warn,
                 };
             }
         }
@@ -197,9 +197,12 @@ mod tests {
 
     #[test]
     fn a_limit_is_a_number_or_the_default() {
-        for (text, setting) in
-            [("5", Some(Setting(Some(5)))), ("default", Some(Setting(None))), ("-1", None), ("5m", None)]
-        {
+        for (text, setting) in [
+            ("5", Some(LimitValue(Some(5)))),
+            ("default", Some(LimitValue(None))),
+            ("-1", None),
+            ("5m", None),
+        ] {
             assert_eq!(text.parse().ok(), setting, "{text}");
         }
     }

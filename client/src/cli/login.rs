@@ -5,11 +5,11 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use muster_client::Client;
 use serde::Serialize;
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::logins::{DEFAULT, Login, Logins};
 use super::output::{Output, Table, note};
 use super::terminal::read_secret;
-use super::{Global, KEY_FILE_MAX, context, options, parse_key, urls_of};
+use super::{GlobalOptions, KEY_FILE_MAX, context, options, parse_key, urls_of};
 
 /// Remember a cluster and its API key, so that commands need neither --url nor --key
 ///
@@ -43,13 +43,13 @@ pub(super) struct LogoutArguments {
 }
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct LoginRow<'a> {
     name: &'a str,
     urls: &'a [String],
     current: bool,
 }
 
-pub(super) async fn login(global: Global, arguments: LoginArguments) -> Result<(), Failure> {
+pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> Result<(), Failure> {
     let LoginArguments { address, oidc, port, name, print_key } = arguments;
     if print_key {
         let context = context(&global)?;
@@ -116,10 +116,10 @@ pub(super) fn logout(arguments: LogoutArguments) -> Result<(), Failure> {
 
 fn list(output: &Output, logins: &Logins) -> Result<(), Failure> {
     let is_current = |name: &String| logins.current.as_ref() == Some(name);
-    let shown: Vec<Shown<'_>> = logins
+    let shown: Vec<LoginRow<'_>> = logins
         .clusters
         .iter()
-        .map(|(name, login)| Shown { name, urls: &login.urls, current: is_current(name) })
+        .map(|(name, login)| LoginRow { name, urls: &login.urls, current: is_current(name) })
         .collect();
     output.list(&shown, "saved logins: `muster login URL` makes one", || {
         let mut table = Table::new(&["NAME", "USED", "URLS"]);

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_belong_to_addresses() {
+    fn a_saved_key_is_used_only_for_its_own_addresses() {
         let login = |urls: &[&str], key: &str| Login {
             urls: urls.iter().map(|url| (*url).to_owned()).collect(),
             key: key.to_owned(),

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use muster_client::api::LogLine;
 use muster_client::{LogQuery, Logs};
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::parse_time;
 use super::output::{Format, note, printable};
 use super::{Context, completion};
@@ -45,7 +45,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Arguments { name, follow, since, instance, tail } = arguments;
     let doing = format!("read the logs of function `{name}`");
     let mut query = LogQuery { follow, since, instance };
-    let mut shown = Shown::default();
+    let mut shown = LogCursor::default();
     if let Some(count) = tail {
         let past = LogQuery { follow: false, ..query.clone() };
         let mut logs = context.client.logs(&name, &past).await.doing(&doing)?;
@@ -75,7 +75,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 async fn last(
     logs: &mut Logs,
     count: usize,
-    shown: &mut Shown,
+    shown: &mut LogCursor,
 ) -> Result<VecDeque<LogLine>, muster_client::Error> {
     let mut lines = VecDeque::new();
     while let Some(line) = logs.next().await? {
@@ -93,7 +93,7 @@ async fn last(
 async fn print(
     context: &Context,
     logs: &mut Logs,
-    shown: &mut Shown,
+    shown: &mut LogCursor,
 ) -> Result<Result<(), muster_client::Error>, Failure> {
     loop {
         let line = match logs.next().await {
@@ -133,13 +133,13 @@ fn print_line(context: &Context, line: LogLine) -> Result<(), Failure> {
 
 /// Remembers what was printed, so that no line is printed twice.
 #[derive(Default)]
-struct Shown {
+struct LogCursor {
     /// The time of the last line, by instance. These times have a fixed width, so they sort as text.
     last: BTreeMap<String, String>,
     latest: Option<String>,
 }
 
-impl Shown {
+impl LogCursor {
     fn is_new(&mut self, line: &LogLine) -> bool {
         let Some(instance) = &line.instance else { return true };
         if line.stream == REMARKS {

@@ -3,7 +3,7 @@
 use muster_client::api::Margin;
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::Table;
 
 /// Compare what accounts are charged with what the hosts cost

@@ -66,7 +66,7 @@ use muster_client::{Client, Consistency, Key, Options};
 use failure::Failure;
 use logins::Logins;
 use output::{Format, Output};
-use shell::Access;
+use shell::ShellAccess;
 
 const DEFAULT_URL: &str = "http://127.0.0.1:8081";
 /// A key file has one line. A longer file is not a key file.
@@ -78,14 +78,14 @@ const KEY_FILE_MAX: u64 = 16 * 1024;
 #[command(after_help = "Exit status: 0 success, 1 refused or failed, 2 wrong usage")]
 struct Arguments {
     #[command(flatten)]
-    global: Global,
+    global: GlobalOptions,
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
-struct Global {
+struct GlobalOptions {
     /// Addresses of the cluster's nodes, separated by commas. If one fails, the next is used [default: those of `muster
     /// login`, or http://127.0.0.1:8081]
     #[arg(
@@ -117,11 +117,11 @@ struct Global {
     timeout: Option<Duration>,
     /// Consistency of reads: `local` works without a quorum, but may return stale data
     #[arg(long, global = true, value_enum, default_value_t, value_name = "HOW")]
-    consistency: Freshness,
+    consistency: ConsistencyName,
 }
 
 #[derive(Clone, Copy, Default, ValueEnum)]
-enum Freshness {
+enum ConsistencyName {
     #[default]
     Linearizable,
     Local,
@@ -184,12 +184,12 @@ struct Context {
     timeout: Option<Duration>,
     output: Output,
     /// For commands that the user may run next.
-    access: Access,
+    access: ShellAccess,
 }
 
 pub(crate) fn main() -> ExitCode {
     // Ends the process if a shell asks for completions.
-    completion::answer_shell();
+    completion::complete_if_requested();
     let Arguments { global, command } = match Arguments::from_arg_matches(&command().get_matches()) {
         Ok(arguments) => arguments,
         Err(error) => error.exit(),
@@ -216,7 +216,7 @@ fn command() -> clap::Command {
     examples::add(Arguments::command())
 }
 
-fn on_cluster(mut global: Global, mut command: Command) -> ExitCode {
+fn on_cluster(mut global: GlobalOptions, mut command: Command) -> ExitCode {
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => return failure::exit(Err(Failure::failed(format!("cannot start: {error}"))), false),
@@ -293,7 +293,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
     }
 }
 
-fn context(global: &Global) -> Result<Context, Failure> {
+fn context(global: &GlobalOptions) -> Result<Context, Failure> {
     let given = urls_of(global.url.iter().map(String::as_str));
     let key = key_from_options(global)?;
     let key = match global.cluster {
@@ -320,13 +320,13 @@ fn context(global: &Global) -> Result<Context, Failure> {
     let key = key.or_else(|| login.map(|login| login.key.clone()));
     let key = key.map(|key| parse_key(&key, "the API key")).transpose()?;
     let consistency = match global.consistency {
-        Freshness::Linearizable => Consistency::Linearizable,
-        Freshness::Local => Consistency::Local,
+        ConsistencyName::Linearizable => Consistency::Linearizable,
+        ConsistencyName::Local => Consistency::Local,
     };
     let client = Client::with_options(&urls, key.clone(), options.clone())
         .map_err(|error| Failure::Usage(error.to_string()))?
         .with_consistency(consistency);
-    let (output, access) = (Output::new(global.output), Access::new(global));
+    let (output, access) = (Output::new(global.output), ShellAccess::new(global));
     Ok(Context { client, urls, key, options, timeout: global.timeout, output, access })
 }
 
@@ -348,7 +348,7 @@ fn options(urls: &[String], ca_file: Option<PathBuf>, timeout: Option<Duration>)
 }
 
 /// The API key in `--key` or `--key-file`.
-fn key_from_options(global: &Global) -> Result<Option<String>, Failure> {
+fn key_from_options(global: &GlobalOptions) -> Result<Option<String>, Failure> {
     match (&global.key, &global.key_file) {
         (Some(text), _) => parse_key(text, "--key").map(|_| Some(text.clone())),
         (None, Some(file)) => read_key(file).map(Some),

@@ -65,7 +65,7 @@ impl Language {
 }
 
 #[derive(Serialize)]
-struct Created {
+struct CreatedProject {
     name: String,
     files: Vec<String>,
 }
@@ -91,7 +91,7 @@ pub(super) fn run(output: &Output, Arguments { name, lang }: Arguments) -> Resul
         files.push(path.display().to_string());
     }
     let text = files.join("\n");
-    output.show(&Created { name: name.clone(), files }, || text)?;
+    output.show(&CreatedProject { name: name.clone(), files }, || text)?;
     note(&format!("next: `muster run {name}` runs it on this machine, `muster up {name}` deploys it"));
     Ok(())
 }

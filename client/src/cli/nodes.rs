@@ -6,7 +6,7 @@ use clap::Subcommand;
 use muster_client::api::Node;
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::{cores, memory, moment};
 use super::output::{Table, note};
 

@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::note;
 
 /// How long a person may take to sign in.
@@ -70,7 +70,7 @@ fn open_browser(url: &Url) {
     let _opened = command.spawn();
 }
 
-/// Answers the browser until it brings the code. Others on this machine can connect too, but do not know `state`.
+/// Serves requests until one has the code. Others on this machine can connect too, but do not know `state`.
 async fn wait_for_code(listener: &TcpListener, state: &str) -> Result<String, Failure> {
     loop {
         let Ok((stream, _)) = listener.accept().await else { continue };
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_answer_to_the_own_request_counts() {
+    fn only_a_callback_with_the_expected_state_is_accepted() {
         for (target, expected) in [
             ("/callback?code=a%2Fb&state=s", Some(Ok("a/b".to_owned()))),
             ("/callback?code=x&state=other", None),

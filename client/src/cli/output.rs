@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_are_aligned_and_harmless() {
+    fn tables_are_aligned_and_have_no_control_characters() {
         let mut table = Table::new(&["NAME", ">READY", "WHY"]);
         table.row(["alpha".into(), "2".into(), "a\nb\u{1b}[31m".into()]);
         table.row(["b".into(), "10".into(), String::new()]);

@@ -1,6 +1,6 @@
 //! `muster owner`: transfer a function to another account.
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::{Context, completion};
 

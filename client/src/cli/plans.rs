@@ -6,7 +6,7 @@ use clap::Subcommand;
 use muster_client::api::{Model, NamedPlan, Plan};
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::function_file::{mistake, read_text};
 use super::human::{moment_or_none, parse_time};
 use super::output::{Table, note};
@@ -121,13 +121,13 @@ fn read(file: &Path) -> Result<(String, Plan), Failure> {
     parse(&text).map_err(|mistake| Failure::Usage(format!("in {shown}{mistake}")))
 }
 
-/// An error continues "in FILE".
+/// The caller appends the error text to "in FILE".
 fn parse(text: &str) -> Result<(String, Plan), String> {
     let mut file: toml::Table = text.parse().map_err(|error: toml::de::Error| format!(": {error}"))?;
     let Some(toml::Value::String(name)) = file.remove("name") else {
         return Err(": field `name`: the plan's name is missing".to_owned());
     };
-    // TOML has times, and the API has texts.
+    // TOML has a datetime type, but the API expects a string.
     if let Some(from) = file.get_mut("from").filter(|from| from.is_datetime()) {
         *from = toml::Value::String(from.to_string());
     }

@@ -4,7 +4,7 @@ use muster_client::api::ScheduleStatus;
 
 use super::Context;
 use super::changes::changes;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::note;
 
 /// Go back to an earlier version of a function, and wait until it serves

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use muster_client::api::ScheduleStatus;
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::{Table, note};
 
@@ -24,17 +24,17 @@ enum Action {
         function: String,
     },
     /// Show the next due times and last runs of a schedule
-    Show(Chosen),
+    Show(ScheduleArguments),
     /// Run a schedule now
-    Run(Chosen),
+    Run(ScheduleArguments),
     /// Pause a schedule
-    Pause(Chosen),
+    Pause(ScheduleArguments),
     /// Resume a paused schedule
-    Resume(Chosen),
+    Resume(ScheduleArguments),
 }
 
 #[derive(clap::Args)]
-struct Chosen {
+struct ScheduleArguments {
     #[arg(value_name = "FUNCTION")]
     function: String,
     #[arg(value_name = "SCHEDULE")]
@@ -49,7 +49,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             let found = found.doing(format_args!("list the schedules of `{function}`"))?;
             output.list(&found, &format!("schedules of `{function}`"), || table(&found))
         }
-        Action::Show(Chosen { function, schedule }) => {
+        Action::Show(ScheduleArguments { function, schedule }) => {
             let doing = format!("show the schedule `{schedule}` of `{function}`");
             let found = client.schedules(&function).await.doing(&doing)?;
             let found = found.into_iter().find(|known| known.name == schedule).ok_or_else(|| {
@@ -57,7 +57,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             })?;
             output.show(&found, || details(&found))
         }
-        Action::Run(Chosen { function, schedule }) => {
+        Action::Run(ScheduleArguments { function, schedule }) => {
             let doing = format!("run the schedule `{schedule}` of `{function}`");
             let started = client.run_schedule(&function, &schedule).await.changing(&doing)?;
             output.show(&started, || started.id.clone())
@@ -67,8 +67,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
 }
 
-async fn pause(context: &Context, chosen: Chosen, pause: bool) -> Result<(), Failure> {
-    let Chosen { function, schedule } = chosen;
+async fn pause(context: &Context, chosen: ScheduleArguments, pause: bool) -> Result<(), Failure> {
+    let ScheduleArguments { function, schedule } = chosen;
     let verb = if pause { "pause" } else { "resume" };
     let changed = context.client.pause_schedule(&function, &schedule, pause).await;
     changed.changing(format_args!("{verb} the schedule `{schedule}` of `{function}`"))?;

@@ -6,11 +6,11 @@ use clap::Subcommand;
 use muster_client::api::Secret;
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::{Table, note};
 
-/// The cluster accepts 64 KiB. More is only read to be refused with its reason.
+/// The cluster accepts 64 KiB. More is read so that the cluster can reject the value with its own message.
 const VALUE_MAX: u64 = 128 * 1024;
 
 /// Set, list and delete secrets, which functions read from files

@@ -3,10 +3,10 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use super::Global;
+use super::GlobalOptions;
 
 /// How other programs reach the cluster as this one did: with the same options, and with the same key.
-pub(super) struct Access {
+pub(super) struct ShellAccess {
     /// The options for `muster`.
     options: String,
     /// A shell expression with the API key.
@@ -15,8 +15,8 @@ pub(super) struct Access {
     pub(super) lacks_key: bool,
 }
 
-impl Access {
-    pub(super) fn new(global: &Global) -> Self {
+impl ShellAccess {
+    pub(super) fn new(global: &GlobalOptions) -> Self {
         let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
         let urls = Some(OsString::from(global.url.join(","))).filter(|urls| !urls.is_empty());
         let path = |path: Option<&Path>| path.map(|path| path.as_os_str().to_owned());
@@ -27,7 +27,7 @@ impl Access {
             ("ca-file", path(global.ca_file.as_deref()), set("MUSTER_CA_FILE")),
             ("key-file", path(global.key_file.as_deref()), None),
         ] {
-            // What is in the environment holds for the other programs, too.
+            // The other programs inherit the environment, so its values need no option.
             if let Some(value) = value.filter(|value| !value.is_empty() && Some(value) != variable.as_ref()) {
                 options = format!("{options} --{option} {}", quoted(&value));
             }
@@ -42,7 +42,7 @@ impl Access {
         } else {
             format!("$({} login --print-key{options})", program())
         };
-        Access { options, key, lacks_key: global.key.is_some() && set("MUSTER_KEY").is_none() }
+        ShellAccess { options, key, lacks_key: global.key.is_some() && set("MUSTER_KEY").is_none() }
     }
 
     pub(super) fn muster(&self, arguments: &str) -> String {
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_one_word() {
+    fn quoting_yields_one_shell_word() {
         for (text, word) in [("/a/b-1.key", "/a/b-1.key"), ("/a b/c", "'/a b/c'"), ("/it's", r"'/it'\''s'")] {
             assert_eq!(quoted(text), word);
         }

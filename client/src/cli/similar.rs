@@ -22,7 +22,7 @@ pub(super) fn closest<'a>(wanted: &str, candidates: impl IntoIterator<Item = &'a
 pub(super) async fn of_missing(client: &Client, error: &Error) -> Option<String> {
     let detail = &error.problem().filter(|problem| problem.status == 404)?.detail;
     let named = |kind: &str| detail.split_once(&format!("there is no {kind} `"))?.1.split('`').next();
-    // Only a help: without permission to list the names there is none.
+    // Best effort: there is no suggestion without permission to list the names.
     let (names, wanted): (Vec<String>, _) = if let Some(wanted) = named("function") {
         (client.functions().await.ok()?.into_iter().map(|function| function.name).collect(), wanted)
     } else {

@@ -3,7 +3,7 @@
 use muster_client::api::Statement;
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::Table;
 
 /// Show what an account pays for a month

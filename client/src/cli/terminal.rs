@@ -10,11 +10,11 @@ const END_OF_INPUT: u8 = 4;
 const BACKSPACE: [u8; 2] = [8, 127];
 
 /// While this exists, the terminal on standard input gives each key at once and does not show it. Ctrl-C is a key, too.
-pub(super) struct SilentKeys {
+pub(super) struct RawModeGuard {
     before: Termios,
 }
 
-impl SilentKeys {
+impl RawModeGuard {
     /// # Errors
     /// If standard input is no terminal.
     pub(super) fn begin() -> io::Result<Self> {
@@ -23,11 +23,11 @@ impl SilentKeys {
         let mut silent = before.clone();
         silent.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG);
         tcsetattr(stdin.as_fd(), SetArg::TCSADRAIN, &silent)?;
-        Ok(SilentKeys { before })
+        Ok(RawModeGuard { before })
     }
 }
 
-impl Drop for SilentKeys {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
         // If the terminal is gone, there is nothing to restore.
         let _gone = tcsetattr(io::stdin().as_fd(), SetArg::TCSADRAIN, &self.before);
@@ -47,7 +47,7 @@ pub(super) fn read_secret(prompt: &str) -> io::Result<String> {
     let mut stderr = io::stderr();
     write!(stderr, "{prompt}")?;
     stderr.flush()?;
-    let _silent = SilentKeys::begin()?;
+    let _silent = RawModeGuard::begin()?;
     let mut secret = Vec::new();
     for key in io::stdin().lock().bytes() {
         match key? {

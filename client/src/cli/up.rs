@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::process::Command;
 
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::packages::PackageFile;
 use super::project::{self, Project};
@@ -33,7 +33,7 @@ pub(super) struct Arguments {
 }
 
 #[derive(Serialize)]
-struct Deployed {
+struct DeployedFunction {
     name: String,
     version: u64,
     /// Whether the cluster had this version already.
@@ -73,7 +73,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if context.access.lacks_key {
         note("for the next commands, set MUSTER_KEY to your API key:");
     }
-    context.output.show(&Deployed { name, version: function.version, unchanged, url }, || text)
+    context.output.show(&DeployedFunction { name, version: function.version, unchanged, url }, || text)
 }
 
 /// The file to store in the cluster. `None` if the function needs none.

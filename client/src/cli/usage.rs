@@ -6,7 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use muster_client::UsageQuery;
 use muster_client::api::{Grain, SetUsageWebhook, Usage, UsageWebhook};
 
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::{bytes, duration, memory_time, parse_duration, parse_time};
 use super::output::{Table, note};
 use super::{Context, completion};
@@ -25,7 +25,7 @@ pub(super) struct Arguments {
     function: Option<String>,
     /// The period that each line covers
     #[arg(long, value_enum, default_value_t)]
-    by: By,
+    by: PeriodName,
     /// Start of the usage: 2026-11-23T10:00:00Z, a date, or a time before now such as 24h
     #[arg(long, value_parser = parse_time, value_name = "TIME")]
     from: Option<String>,
@@ -50,7 +50,7 @@ enum Command {
 }
 
 #[derive(Clone, Copy, Default, ValueEnum)]
-enum By {
+enum PeriodName {
     Hour,
     #[default]
     Day,
@@ -64,10 +64,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return webhook(context, receiver, interval, remove).await;
     }
     let grain = match by {
-        By::Hour => Grain::Hour,
-        By::Day => Grain::Day,
-        By::Month => Grain::Month,
-        By::Total => Grain::Total,
+        PeriodName::Hour => Grain::Hour,
+        PeriodName::Day => Grain::Day,
+        PeriodName::Month => Grain::Month,
+        PeriodName::Total => Grain::Total,
     };
     let of = match (&account, &function) {
         (None, None) => String::new(),

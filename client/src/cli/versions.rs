@@ -4,7 +4,7 @@ use muster_client::api::Version;
 
 use super::Context;
 use super::changes::{changes, program};
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::Table;
 

@@ -5,7 +5,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::fake::{Fake, Reply, THEN};
+use crate::fake::{FakeNode, Reply, THEN};
 use crate::{finish, muster};
 
 fn backup(content: &[u8]) -> Vec<u8> {
@@ -31,7 +31,7 @@ fn packages() -> Value {
 }
 
 #[test]
-fn only_a_complete_backup_gets_its_name() {
+fn only_a_complete_backup_is_renamed_to_the_target_file() {
     let good = backup(&vec![7; 600_000]);
     let mut changed = good.clone();
     changed[300_000] ^= 1;
@@ -41,12 +41,12 @@ fn only_a_complete_backup_gets_its_name() {
         ("changed", changed, Some("does not match its checksum")),
         ("no backup", b"{}".to_vec(), Some("not a Muster backup")),
     ] {
-        let node = Fake::new(move |seen, _| match seen.target.as_str() {
+        let node = FakeNode::new(move |seen, _| match seen.target.as_str() {
             "/v1/packages" => Reply::json(200, &packages()),
             _ => Reply::raw(200, sent.clone()),
         });
         let dir = tempfile::tempdir().unwrap();
-        // The rest of an earlier attempt, readable by others.
+        // A leftover of an earlier attempt, readable by others.
         fs::write(dir.path().join("b.backup.partial"), "old").unwrap();
         let path = dir.path().join("b.backup");
         let ran = finish(muster(&node.url).args(["cluster", "backup"]).arg(&path));
@@ -73,7 +73,7 @@ fn only_a_complete_backup_gets_its_name() {
 
 #[test]
 fn backups_go_to_stdout_or_to_a_default_name() {
-    let node = Fake::new(move |_, _| Reply::raw(200, backup(b"content")));
+    let node = FakeNode::new(move |_, _| Reply::raw(200, backup(b"content")));
     let output = muster(&node.url).args(["cluster", "backup", "-"]).output().unwrap();
     assert!(output.status.success() && output.stdout == backup(b"content"));
     let dir = tempfile::tempdir().unwrap();

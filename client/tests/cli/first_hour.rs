@@ -6,13 +6,13 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::fake::{self, Fake, Reply};
+use crate::fake::{self, FakeNode, Reply};
 use crate::tables::node;
 use crate::{finish, muster, run_with_input};
 
 /// Accepts one key.
-fn guarded(key: &'static str) -> Fake {
-    Fake::new(move |seen, _| match seen.header("authorization") == Some(&format!("Bearer {key}")) {
+fn guarded(key: &'static str) -> FakeNode {
+    FakeNode::new(move |seen, _| match seen.header("authorization") == Some(&format!("Bearer {key}")) {
         true => Reply::json(200, &json!([fake::function("alpha", 3)])),
         false => Reply::problem(401, "not authenticated", "the key is unknown"),
     })
@@ -65,7 +65,7 @@ fn login_keeps_each_key_for_its_cluster() {
 #[test]
 fn deploy_finds_the_file_and_says_what_changed() {
     let folder = tempfile::tempdir().unwrap();
-    let node = Fake::new(|seen, _| {
+    let node = FakeNode::new(|seen, _| {
         let mut function = fake::function("alpha", 3);
         function["spec"]["package"] = "sha256:1".into();
         match (seen.method.as_str(), seen.target.as_str()) {
@@ -112,7 +112,7 @@ fn deploy_finds_the_file_and_says_what_changed() {
 fn names_with_typing_errors_are_recognized() {
     let missing =
         |kind: &str, name: &str| Reply::problem(404, "Not found", &format!("there is no {kind} `{name}`"));
-    let node = Fake::new(move |seen, _| match seen.target.as_str() {
+    let node = FakeNode::new(move |seen, _| match seen.target.as_str() {
         "/v1/functions" => Reply::json(200, &json!([fake::function("alpha", 3)])),
         "/v1/accounts" => Reply::json(200, &json!([fake::account("alice")])),
         "/v1/accounts/alice" => Reply::json(200, &fake::account("alice")),
@@ -170,7 +170,7 @@ fn an_image_archive_comes_from_standard_input() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("alpha.toml");
     fs::write(&file, "name = 'alpha'\n").unwrap();
-    let node = Fake::new(|seen, _| match (seen.method.as_str(), seen.target.as_str()) {
+    let node = FakeNode::new(|seen, _| match (seen.method.as_str(), seen.target.as_str()) {
         ("PUT", "/v1/functions/alpha") => Reply::json(201, &fake::function("alpha", 1)),
         ("PUT", package) if package.starts_with("/v1/packages/sha256:") => Reply::json(
             201,
@@ -192,7 +192,7 @@ fn an_image_archive_comes_from_standard_input() {
 }
 
 #[test]
-fn top_shows_what_happened_in_a_second() {
+fn top_once_reports_a_one_second_sample() {
     let calls = |count: usize| {
         format!(
             "muster_function_invocations_total{{function=\"alpha\",code=\"200\"}} {count}\n\
@@ -201,9 +201,9 @@ fn top_shows_what_happened_in_a_second() {
              muster_function_requests_waiting{{function=\"alpha\"}} 4\n"
         )
     };
-    let metrics = Fake::new(move |_, before| Reply::raw(200, calls(100 + 1000 * before)));
+    let metrics = FakeNode::new(move |_, before| Reply::raw(200, calls(100 + 1000 * before)));
     let address = metrics.url.replace("http://", "");
-    let node = Fake::new(move |seen, _| match seen.target.split('?').next() {
+    let node = FakeNode::new(move |seen, _| match seen.target.split('?').next() {
         Some("/v1/nodes") => Reply::json(
             200,
             &json!([{"id": 1, "address": address, "peer_address": "n1:9081", "condition": "ready", "reason": "",

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::fake::{Closed, Fake, Reply};
+use crate::fake::{ClosedPort, FakeNode, Reply};
 use crate::tables::node;
 use crate::{finish, muster, run, run_with_input};
 
@@ -54,8 +54,8 @@ fn deploy_reads_function_files() {
     assert_eq!(node.lines().len(), requests);
 }
 
-fn echo() -> Fake {
-    Fake::new(|seen, _| {
+fn echo() -> FakeNode {
+    FakeNode::new(|seen, _| {
         let reply = match seen.target.as_str() {
             "/function/alpha/teapot" => Reply::raw(418, "short and stout"),
             "/function/full" => {
@@ -135,7 +135,7 @@ fn invoke_reports_failures() {
 
 #[test]
 fn a_closed_stdout_ends_the_command_silently() {
-    let node = Fake::new(|_, _| Reply::raw(200, vec![b'x'; 32 * 1024 * 1024]));
+    let node = FakeNode::new(|_, _| Reply::raw(200, vec![b'x'; 32 * 1024 * 1024]));
     let mut child = muster(&node.url)
         .args(["invoke", "alpha"])
         .stdout(Stdio::piped())
@@ -152,7 +152,7 @@ fn a_closed_stdout_ends_the_command_silently() {
 
 #[test]
 fn bench_counts_all_responses() {
-    let node = Fake::new(|_, before| match before % 4 {
+    let node = FakeNode::new(|_, before| match before % 4 {
         3 => Reply::invocation_problem(429, "Queue full", "1000 requests wait", "not_started"),
         _ => Reply::raw(200, "ok").with("muster-cold-start", if before == 0 { "true" } else { "false" }),
     });
@@ -166,7 +166,7 @@ fn bench_counts_all_responses() {
     assert!(latency("p99_us") <= latency("max_us"), "{report}");
     assert!(node.seen().iter().all(|seen| seen.line() == "POST /function/alpha" && seen.body == "hello"));
 
-    let closed = Closed::new();
+    let closed = ClosedPort::new();
     let ran = finish(muster(&closed.url).args(["bench", "alpha", "-n", "2"]).env("LC_ALL", "C.UTF-8"));
     assert!(ran.status == 1 && ran.stderr.contains("cannot connect to any node"), "{}", ran.stderr);
     assert!(ran.stdout.contains("2 × none"), "{}", ran.stdout);
@@ -177,7 +177,7 @@ fn a_stall_delays_every_request_of_the_open_loop() {
     const STALL: Duration = Duration::from_millis(400);
     let node = || {
         // The fake node has one thread, so this stalls all of its requests.
-        Fake::new(|_, before| {
+        FakeNode::new(|_, before| {
             if before == 60 {
                 std::thread::sleep(STALL);
             }
@@ -186,7 +186,7 @@ fn a_stall_delays_every_request_of_the_open_loop() {
     };
     for (options, p90_is_slow, not_started) in [
         ("--rate 200", true, false),
-        // Most requests of the stall find no place.
+        // Most requests during the stall find no free connection.
         ("--rate 200 -c 2", false, true),
         // The same requests one after the other: only one of them is slow.
         ("", false, false),
@@ -206,8 +206,8 @@ fn a_stall_delays_every_request_of_the_open_loop() {
 }
 
 #[test]
-fn bench_draws_what_the_terminal_can_show() {
-    let node = Fake::new(|_, _| Reply::raw(200, "ok"));
+fn bench_uses_unicode_only_in_a_utf8_locale() {
+    let node = FakeNode::new(|_, _| Reply::raw(200, "ok"));
     for (locale, bar) in [("C", "  ##"), ("C.UTF-8", "  ██")] {
         let line = ["bench", "alpha", "--rate", "100", "--warm-up", "100ms", "--duration", "200ms"];
         let ran = finish(muster(&node.url).args(line).env("LC_ALL", locale));
@@ -218,7 +218,7 @@ fn bench_draws_what_the_terminal_can_show() {
 }
 
 #[test]
-fn a_function_that_does_not_exist_has_nothing_to_send_again() {
+fn redrive_fails_for_an_unknown_function() {
     let node = node();
     let known = run(&node, "redrive alpha");
     assert!(known.status == 0 && known.stderr.starts_with("0 dead"), "{}", known.stderr);

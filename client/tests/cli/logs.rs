@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 
 use serde_json::{Value, json};
 
-use crate::fake::{Fake, Reply};
+use crate::fake::{FakeNode, Reply};
 use crate::{finish, muster, run};
 
 fn log_line(time: &str, instance: Option<&str>, stream: &str, text: &str) -> String {
@@ -19,9 +19,9 @@ fn logs_in_every_format() {
         log_line("2026-11-25T10:00:00.000000003Z", Some("i-1"), "stderr", "a\u{1b}[31mb"),
     ];
     let body = lines.concat();
-    let described = body.clone();
-    let node = Fake::new(move |seen, _| match seen.target.starts_with("/v1/functions/alpha/logs") {
-        true => Reply::raw(200, described.clone()).with("content-type", "application/x-ndjson"),
+    let served_body = body.clone();
+    let node = FakeNode::new(move |seen, _| match seen.target.starts_with("/v1/functions/alpha/logs") {
+        true => Reply::raw(200, served_body.clone()).with("content-type", "application/x-ndjson"),
         false => Reply::problem(404, "Not found", "the function `beta` does not exist"),
     });
     let ran = run(&node, "logs alpha --since 2026-11-25 --instance i-1 --follow");
@@ -62,7 +62,7 @@ fn logs_follow_continues_with_another_node() {
         let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 9999\r\n\r\n{first}");
         stream.write_all(answer.as_bytes()).expect("it reads");
     });
-    let node = Fake::new(move |_, _| Reply::raw(200, again.clone()));
+    let node = FakeNode::new(move |_, _| Reply::raw(200, again.clone()));
     let ran = finish(muster(&format!("{url},{}", node.url)).args(["logs", "alpha", "-f"]));
     served.join().expect("served");
     assert_eq!(ran.status, 0, "{}", ran.stderr);

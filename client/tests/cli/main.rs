@@ -14,7 +14,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use fake::{Closed, Fake, Reply};
+use fake::{ClosedPort, FakeNode, Reply};
 use serde_json::json;
 use tables::node;
 
@@ -32,7 +32,7 @@ pub(crate) fn muster(url: &str) -> Command {
     for name in ["MUSTER_URL", "MUSTER_KEY", "MUSTER_KEY_FILE", "MUSTER_CA_FILE", "COLUMNS"] {
         command.env_remove(name);
     }
-    // So that no saved login of this machine's user plays a part.
+    // Ignore the saved logins of this machine's user.
     command.env("XDG_CONFIG_HOME", "/nonexistent");
     command.env("MUSTER_URL", url).stdin(Stdio::null());
     command
@@ -50,11 +50,11 @@ impl From<Output> for Run {
     }
 }
 
-pub(crate) fn run(node: &Fake, line: &str) -> Run {
+pub(crate) fn run(node: &FakeNode, line: &str) -> Run {
     finish(muster(&node.url).args(line.split_whitespace()))
 }
 
-pub(crate) fn run_with_input(node: &Fake, arguments: &[&str], input: &[u8]) -> Run {
+pub(crate) fn run_with_input(node: &FakeNode, arguments: &[&str], input: &[u8]) -> Run {
     let mut command = muster(&node.url);
     let mut child = command
         .args(arguments)
@@ -70,7 +70,7 @@ pub(crate) fn run_with_input(node: &Fake, arguments: &[&str], input: &[u8]) -> R
 #[test]
 fn https_needs_a_trusted_authority() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let node = Fake::secured(dir.path(), |_, _| Reply::json(200, &json!([])));
+    let node = FakeNode::secured(dir.path(), |_, _| Reply::json(200, &json!([])));
     let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).expect("a certificate");
     let other = dir.path().join("other.pem");
     fs::write(&other, made.cert.pem()).expect("written");
@@ -95,7 +95,7 @@ fn https_needs_a_trusted_authority() {
 
 #[test]
 fn failures_have_a_status_and_a_hint() {
-    let refusing = Fake::new(|seen, _| match seen.target.as_str() {
+    let refusing = FakeNode::new(|seen, _| match seen.target.as_str() {
         "/v1/nodes" => Reply::problem(401, "not authenticated", "`Authorization: Bearer mk_…` is missing"),
         "/v1/accounts/bob" => Reply::problem(403, "not allowed", "`alice` is not an admin"),
         "/v1/cluster" => Reply::problem(
@@ -108,7 +108,7 @@ fn failures_have_a_status_and_a_hint() {
         }
         _ => Reply::problem(409, "conflict", "it has live instances"),
     });
-    let closed = Closed::new();
+    let closed = ClosedPort::new();
     for (url, line, status, expected) in [
         (&refusing.url, "nodes", 1, &["list nodes", "MUSTER_KEY", "--key-file"][..]),
         (&refusing.url, "nodes --key mk_1_hunter2", 1, &["is missing"]),
@@ -166,7 +166,7 @@ fn keys_come_from_arguments_files_or_the_environment() {
 
 #[test]
 fn requests_fail_over_to_the_next_node() {
-    let (closed, node) = (Closed::new(), node());
+    let (closed, node) = (ClosedPort::new(), node());
     let ran = finish(muster(&format!("{},{}", closed.url, node.url)).arg("functions"));
     assert!(ran.status == 0 && ran.stdout.contains("alpha"), "{}", ran.stderr);
 }
@@ -183,7 +183,7 @@ fn a_node_that_does_not_answer_leaves_time_for_the_next() {
 
 #[test]
 fn a_lost_response_to_a_change_is_reported_as_uncertain() {
-    let breaking = Fake::breaking();
+    let breaking = FakeNode::breaking();
     for (line, doubt) in [("accounts create bob", true), ("invoke alpha -d x", true), ("accounts", false)] {
         let ran = run(&breaking, line);
         assert_eq!(

@@ -4,12 +4,12 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::fake::{self, Fake, Reply, THEN};
+use crate::fake::{self, FakeNode, Reply, THEN};
 use crate::{finish, muster, run};
 
 /// A node that has one object of each kind.
-pub(crate) fn node() -> Fake {
-    Fake::new(|seen, _| {
+pub(crate) fn node() -> FakeNode {
+    FakeNode::new(|seen, _| {
         let path = seen.target.split('?').next().unwrap_or_default();
         match (seen.method.as_str(), path) {
             ("GET", "/v1/functions") => Reply::json(200, &json!([fake::function("alpha", 3)])),
@@ -279,7 +279,7 @@ fn contains(all: &Value, some: &Value) -> bool {
 
 #[test]
 fn empty_lists_are_reported_on_stderr() {
-    let node = Fake::new(|_, _| Reply::json(200, &json!([])));
+    let node = FakeNode::new(|_, _| Reply::json(200, &json!([])));
     let ran = run(&node, "functions");
     assert_eq!((ran.status, ran.stdout.as_str(), ran.stderr.as_str()), (0, "", "no functions\n"));
     assert_eq!(run(&node, "functions -o json").stdout, "[]\n");

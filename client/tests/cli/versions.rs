@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use crate::fake::{self, Fake, Reply, THEN};
+use crate::fake::{self, FakeNode, Reply, THEN};
 use crate::run;
 
 #[test]
 fn versions_can_be_listed_restored_and_named() {
-    let node = Fake::new(|seen, _| {
+    let node = FakeNode::new(|seen, _| {
         let alias =
             json!({"name": "live", "weights": {"7": 90, "8": 10}, "sticky": true, "rollback_above": 0.01});
         let version = |number: u64, restores: Option<u64>, worked: bool, spec: Value| {

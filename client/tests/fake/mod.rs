@@ -19,7 +19,7 @@ const BODY_MAX: usize = 64 * 1024 * 1024;
 
 /// A recorded request.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct RecordedRequest {
     pub(crate) method: String,
     /// Path and query.
     pub(crate) target: String,
@@ -27,7 +27,7 @@ pub(crate) struct Seen {
     pub(crate) body: Bytes,
 }
 
-impl Seen {
+impl RecordedRequest {
     pub(crate) fn line(&self) -> String {
         format!("{} {}", self.method, self.target)
     }
@@ -74,16 +74,16 @@ impl Reply {
     }
 }
 
-pub(crate) struct Fake {
+pub(crate) struct FakeNode {
     pub(crate) url: String,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<RecordedRequest>>>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Fake {
+impl FakeNode {
     /// Answers each request with the result of `handler`, which gets the number of earlier requests.
-    pub(crate) fn new(handler: impl Fn(&Seen, usize) -> Reply + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(handler: impl Fn(&RecordedRequest, usize) -> Reply + Send + Sync + 'static) -> Self {
         Self::start(move |listener, seen| async move {
             axum::serve(listener, router(handler, seen)).await.unwrap();
         })
@@ -92,7 +92,7 @@ impl Fake {
     /// As [`new`](Self::new), with TLS. Writes the certificate, for 127.0.0.1, to `cert.pem` in `dir`.
     pub(crate) fn secured(
         dir: &std::path::Path,
-        handler: impl Fn(&Seen, usize) -> Reply + Send + Sync + 'static,
+        handler: impl Fn(&RecordedRequest, usize) -> Reply + Send + Sync + 'static,
     ) -> Self {
         let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
         let (certificate, key) = (dir.join("cert.pem"), dir.join("key.pem"));
@@ -100,7 +100,7 @@ impl Fake {
         std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
         let tls = PublicTls::load(&certificate, &key).unwrap();
         let mut fake = Self::start(move |listener, seen| async move {
-            axum::serve(Secured { listener, tls }, router(handler, seen)).await.unwrap();
+            axum::serve(FakeTlsListener { listener, tls }, router(handler, seen)).await.unwrap();
         });
         fake.url = fake.url.replace("http://", "https://");
         fake
@@ -116,7 +116,7 @@ impl Fake {
                 let head = String::from_utf8_lossy(&head[..count]).into_owned();
                 let mut words = head.split(' ').map(str::to_owned);
                 let (method, target) = (words.next().unwrap(), words.next().unwrap());
-                seen.lock().unwrap().push(Seen {
+                seen.lock().unwrap().push(RecordedRequest {
                     method,
                     target,
                     headers: HeaderMap::new(),
@@ -126,44 +126,44 @@ impl Fake {
         })
     }
 
-    pub(crate) fn seen(&self) -> Vec<Seen> {
+    pub(crate) fn seen(&self) -> Vec<RecordedRequest> {
         self.seen.lock().unwrap().clone()
     }
 
     pub(crate) fn lines(&self) -> Vec<String> {
-        self.seen().iter().map(Seen::line).collect()
+        self.seen().iter().map(RecordedRequest::line).collect()
     }
 
     fn start<F: Future<Output = ()>>(
-        serve: impl FnOnce(TcpListener, Arc<Mutex<Vec<Seen>>>) -> F + Send + 'static,
+        serve: impl FnOnce(TcpListener, Arc<Mutex<Vec<RecordedRequest>>>) -> F + Send + 'static,
     ) -> Self {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let (stop, stopped) = oneshot::channel();
-        let (tell, described) = std::sync::mpsc::channel::<SocketAddr>();
+        let (send_address, bound_address) = std::sync::mpsc::channel::<SocketAddr>();
         let shared = seen.clone();
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-                tell.send(listener.local_addr().unwrap()).unwrap();
+                send_address.send(listener.local_addr().unwrap()).unwrap();
                 tokio::select! {
                     () = serve(listener, shared) => {}
                     _ = stopped => {}
                 }
             });
         });
-        let url = format!("http://{}", described.recv().unwrap());
-        Fake { url, seen, stop: Some(stop), thread: Some(thread) }
+        let url = format!("http://{}", bound_address.recv().unwrap());
+        FakeNode { url, seen, stop: Some(stop), thread: Some(thread) }
     }
 }
 
 /// Accepts connections with TLS.
-struct Secured {
+struct FakeTlsListener {
     listener: TcpListener,
     tls: PublicTls,
 }
 
-impl axum::serve::Listener for Secured {
+impl axum::serve::Listener for FakeTlsListener {
     type Io = TlsStream<TcpStream>;
     type Addr = SocketAddr;
 
@@ -182,20 +182,20 @@ impl axum::serve::Listener for Secured {
 }
 
 /// A port that refuses connections, and that no other test can take.
-pub(crate) struct Closed {
+pub(crate) struct ClosedPort {
     pub(crate) url: String,
     _socket: TcpSocket,
 }
 
-impl Closed {
+impl ClosedPort {
     pub(crate) fn new() -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        Closed { url: format!("http://{}", socket.local_addr().unwrap()), _socket: socket }
+        ClosedPort { url: format!("http://{}", socket.local_addr().unwrap()), _socket: socket }
     }
 }
 
-impl Drop for Fake {
+impl Drop for FakeNode {
     fn drop(&mut self) {
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(());
@@ -207,8 +207,8 @@ impl Drop for Fake {
 }
 
 fn router(
-    handler: impl Fn(&Seen, usize) -> Reply + Send + Sync + 'static,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    handler: impl Fn(&RecordedRequest, usize) -> Reply + Send + Sync + 'static,
+    seen: Arc<Mutex<Vec<RecordedRequest>>>,
 ) -> axum::Router {
     let handler = Arc::new(handler);
     axum::Router::new().fallback(move |request: Request<Body>| {
@@ -218,13 +218,13 @@ fn router(
 }
 
 async fn answer(
-    handler: &(dyn Fn(&Seen, usize) -> Reply + Send + Sync),
-    seen: &Mutex<Vec<Seen>>,
+    handler: &(dyn Fn(&RecordedRequest, usize) -> Reply + Send + Sync),
+    seen: &Mutex<Vec<RecordedRequest>>,
     request: Request<Body>,
 ) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let body = to_bytes(body, BODY_MAX).await.unwrap();
-    let one = Seen {
+    let one = RecordedRequest {
         method: parts.method.to_string(),
         target: parts.uri.to_string(),
         headers: parts.headers,

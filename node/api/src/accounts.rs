@@ -165,7 +165,7 @@ pub struct Key {
     /// When the key expires. If absent, it does not.
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub expires_at: Option<String>,
-    /// When the key was used last, a few minutes more or less. Absent if it was not used.
+    /// When the key was last used, accurate to a few minutes. Absent if it was not used.
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub last_used_at: Option<String>,
 }

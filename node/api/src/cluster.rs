@@ -150,7 +150,7 @@ pub struct Node {
     pub changed_at: String,
     /// The number of its starts.
     pub incarnation: u64,
-    /// Its engines: `docker`, `process` or both.
+    /// Its engines: one or more of `docker`, `process` and `sandbox`.
     pub engines: Vec<String>,
     /// The labels in its configuration.
     pub labels: BTreeMap<String, String>,

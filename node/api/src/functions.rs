@@ -72,7 +72,7 @@ pub struct FunctionSpec {
     pub public: bool,
     #[serde(default)]
     pub cors: Cors,
-    /// What instances speak.
+    /// The protocol of the instances.
     #[serde(default)]
     pub protocol: Protocol,
     /// The owner's secrets that instances need. Each is a file in the folder that `MUSTER_SECRETS_DIR` names:

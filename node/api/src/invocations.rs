@@ -84,7 +84,7 @@ pub struct WebhookSecret {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Retry {
-    /// The number of attempts, with the first one.
+    /// The number of attempts, including the first one.
     pub attempts: u32,
     /// The pause after the first attempt, in milliseconds. It doubles with each further one.
     pub min_wait_ms: u64,
@@ -163,7 +163,7 @@ pub struct ScheduleStatus {
     pub paused: bool,
     /// The next five due times. Empty while the schedule is paused.
     pub next: Vec<String>,
-    /// The last ten runs, the newest first: due times, and times at which somebody asked for a run.
+    /// The last ten runs, the newest first: scheduled and manual ones.
     pub runs: Vec<ScheduleRun>,
 }
 

@@ -1,4 +1,4 @@
-//! What was charged against what the hosts cost.
+//! Compares the charges to accounts with the cost of the hosts.
 
 use serde::{Deserialize, Serialize};
 

@@ -33,9 +33,9 @@ pub struct Plan {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Model {
-    /// The time of instances costs, from launch to end.
+    /// Instance time is charged, from launch to end.
     InstanceTime,
-    /// Calls cost, and the start-up of instances that were launched for a burst of them.
+    /// Calls are charged, and so is the start-up of instances that were launched for a burst of them.
     PerInvocation,
 }
 
@@ -76,7 +76,7 @@ pub struct Free {
     pub invocations: u64,
 }
 
-/// Other prices for what goes beyond an amount in a month, by ascending amount.
+/// Other prices for usage beyond an amount in a month, by ascending amount.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -139,7 +139,7 @@ pub struct AssignPlan {
 pub struct AssignedPlan {
     pub account: String,
     pub plan: String,
-    /// Since when, or from when on.
+    /// When the plan took effect, or will take effect.
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub from: String,
 }

@@ -10,7 +10,7 @@ pub struct SignInProvider {
     pub scope: String,
 }
 
-/// `POST /v1/sign-in`: what the browser brought back.
+/// `POST /v1/sign-in`: the authorization code that the browser got from the provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

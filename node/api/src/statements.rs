@@ -25,7 +25,7 @@ pub struct Statement {
 pub struct StatementLine {
     /// `invocations`, `busy_time`, `instance_time`, `burst_startup`, `packages`, `minimum` or `correction`.
     pub item: String,
-    /// `null` for what does not belong to one function.
+    /// `null` for charges that do not belong to one function.
     pub function: Option<String>,
     pub quantity: String,
     /// The unit of the quantity: `invocation`, `GiB-second`, `GiB-month`, `month` or `correction`.
@@ -49,6 +49,6 @@ pub struct StatementLine {
 pub struct Correction {
     /// In the currency of the account's plan, such as `-12.50`. Negative for a credit.
     pub amount: String,
-    /// Why, for the account. At most 200 characters.
+    /// The reason, which is shown to the account. At most 200 characters.
     pub reason: String,
 }

@@ -20,7 +20,7 @@ pub struct Version {
     pub by: String,
     /// The earlier version that it restores, if it was made by a rollback.
     pub restores: Option<u64>,
-    /// Whether an instance of it has been ready. A rollback that names no version goes only to such a version.
+    /// Whether an instance of it has been ready. A rollback that names no version prefers such a version.
     #[serde(default)]
     pub worked: bool,
     /// The exact image that it runs, if it is known.

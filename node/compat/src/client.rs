@@ -1,4 +1,4 @@
-//! Asks Muster's API in the same process, for the caller of a translated request.
+//! Calls Muster's API in-process, on behalf of the caller of a translated request.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::{Backend, Unavailable};
 
 /// All characters that are not unreserved (RFC 3986, section 2.3).
 pub(crate) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-/// How often a change is made again if the function has changed meanwhile.
+/// How often a change is attempted if the function is modified concurrently.
 const CHANGE_ATTEMPTS: usize = 10;
 
 #[derive(Clone)]

@@ -14,7 +14,7 @@ use crate::snapshot::codec::Contents;
 
 /// The contents of a backup.
 #[derive(Debug)]
-pub struct Archived {
+pub struct DecodedBackup {
     pub metadata: Metadata,
     /// The packages whose files the backup contains.
     pub packages: Vec<Package>,
@@ -33,7 +33,7 @@ pub enum ArchiveError {
     Contradiction(String),
 }
 
-impl Archived {
+impl DecodedBackup {
     pub fn state(&self) -> &ClusterState {
         &self.contents.state
     }
@@ -93,7 +93,7 @@ pub fn begin_archive<W: Write>(
 ///
 /// # Errors
 /// If the backup is damaged, inconsistent, or not compatible with this release.
-pub fn read_archive(mut from: impl Read + Seek) -> Result<Archived, ArchiveError> {
+pub fn read_archive(mut from: impl Read + Seek) -> Result<DecodedBackup, ArchiveError> {
     let unreadable = |error| ArchiveError::Damaged(Damage::Read(error));
     // Reads it twice, to check and to decode it, so that it need not be in memory as a whole.
     let start = from.stream_position().map_err(unreadable)?;
@@ -113,7 +113,7 @@ pub fn read_archive(mut from: impl Read + Seek) -> Result<Archived, ArchiveError
         let difference = format!("the metadata counts {:?}, the contents have {found:?}", metadata.counts);
         return Err(ArchiveError::Contradiction(difference));
     }
-    Ok(Archived { metadata, packages: summary.packages, contents })
+    Ok(DecodedBackup { metadata, packages: summary.packages, contents })
 }
 
 /// Reads the state in an archive without its framing.

@@ -38,7 +38,7 @@ use crate::rpc;
 use crate::snapshot::receive::SnapshotReceiver;
 use crate::transport::Transport;
 use crate::types::{Member, Raft, TypeConfig};
-use crate::versions::{Versions, raised_beyond};
+use crate::versions::{Versions, find_too_new_version};
 
 /// The time limit for a transfer of the leadership that another node carries out.
 const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
@@ -165,14 +165,14 @@ impl Consensus {
     /// Resolves with the reason when this node can no longer take part: its log failed, its data must not be used, its
     /// release does not support the cluster version, one of its tasks panicked, or it was shut down.
     pub async fn stopped(&self) -> String {
-        let mut disowned = self.replica.identities.disowned();
+        let mut stop_reason = self.replica.identities.stop_reason();
         let mut unsupported = self.versions.ended();
         tokio::select! {
             // An unsupported version also stops the log, so it is checked first.
             biased;
             Ok(reason) = unsupported.wait_for(Option::is_some) => reason.expect("there is a reason").to_string(),
             reason = self.log_stopped() => reason,
-            Ok(reason) = disowned.wait_for(Option::is_some) => reason.clone().expect("there is a reason"),
+            Ok(reason) = stop_reason.wait_for(Option::is_some) => reason.clone().expect("there is a reason"),
             () = self.critical.panicked() => PANICKED.to_owned(),
         }
     }
@@ -470,7 +470,7 @@ async fn start_raft(
         Ok(raft) => raft,
         Err(fatal) => {
             // The log may contain a version that is too new. Report the last one, not the first.
-            let last = raised_beyond(log_reader, versions.range(), next_index).await;
+            let last = find_too_new_version(log_reader, versions.range(), next_index).await;
             let unsupported = last.or(*versions.ended().borrow());
             return Err(unsupported.map_or_else(|| StartError::Raft(Box::new(fatal)), StartError::from));
         }

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn it_depends_on_every_entry_and_result_but_not_on_the_text_of_rejections() {
+    fn the_digest_covers_entries_and_results_but_not_the_text_of_rejections() {
         let start = Digest::default();
         let done = Applied::Results(vec![Ok(Reply::Done)]);
         let reference = start.then(&entry(1, 7), Some(&done));

@@ -62,7 +62,7 @@ pub enum RpcError {
     Removed(NodeId),
     #[error("node {caller} spoke for node {claimed}")]
     Mismatch { caller: NodeId, claimed: NodeId },
-    #[error("node {0} has lost its data and takes no part")]
+    #[error("node {0} has lost its data and no longer takes part in the cluster")]
     Disowned(NodeId),
     #[error(
         "node {node} belongs to cluster {theirs}, and this node to cluster {own}. If its cluster was restored or \

@@ -30,7 +30,7 @@ use crate::identities::{Header, Identities, Identity};
 use crate::messages::{self, Proposal, ProposeResponse, ReadIndexResponse};
 use crate::snapshot::codec::Contents;
 use crate::types::{LogId, Member, TypeConfig, Vote};
-use crate::versions::Notice;
+use crate::versions::VersionPoll;
 
 fn commands() -> Vec<Command> {
     let profile = nodes::Profile {
@@ -95,7 +95,10 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         ("propose.versions", call(Proposal { id: entry().proposal, commands: raises() })),
         (
             "support",
-            call(Notice::new(Version(1), BTreeMap::from([(NodeId(1), Some(support())), (NodeId(2), None)]))),
+            call(VersionPoll::new(
+                Version(1),
+                BTreeMap::from([(NodeId(1), Some(support())), (NodeId(2), None)]),
+            )),
         ),
         ("support.answer", messages::encode(&support()).expect("plain data")),
         ("moved", call(Member { http: "10.0.0.2:8081".into(), peer: "10.0.0.2:9081".into() })),
@@ -170,7 +173,7 @@ fn decode_all(bytes: &[u8]) {
     request::<Member>(bytes);
     request::<()>(bytes);
     request::<u64>(bytes);
-    request::<Notice>(bytes);
+    request::<VersionPoll>(bytes);
     let _result = messages::decode::<Support>(bytes);
     let _result = messages::decode::<ProposeResponse>(bytes);
     let _result = messages::decode::<ReadIndexResponse>(bytes);

@@ -48,12 +48,12 @@ pub(crate) struct Identities {
     stored_cluster: Option<ClusterId>,
     state: SharedState,
     /// Why this node must stop, once it has found out that its data must not be used.
-    disowned: Arc<watch::Sender<Option<String>>>,
+    stop_reason: Arc<watch::Sender<Option<String>>>,
 }
 
 impl Identities {
     pub(crate) fn new(own: Identity, stored_cluster: Option<ClusterId>, state: SharedState) -> Self {
-        Identities { own, stored_cluster, state, disowned: Arc::new(watch::Sender::new(None)) }
+        Identities { own, stored_cluster, state, stop_reason: Arc::new(watch::Sender::new(None)) }
     }
 
     fn cluster(&self, applied: &AppliedState) -> Option<ClusterId> {
@@ -65,8 +65,8 @@ impl Identities {
     }
 
     /// Carries the reason once this node must stop because its data must not be used.
-    pub(crate) fn disowned(&self) -> watch::Receiver<Option<String>> {
-        self.disowned.subscribe()
+    pub(crate) fn stop_reason(&self) -> watch::Receiver<Option<String>> {
+        self.stop_reason.subscribe()
     }
 
     pub(crate) fn header(&self, target: NodeId) -> Header {
@@ -114,7 +114,7 @@ impl Identities {
 
     /// Makes this node stop with a reason: its data must not be used.
     pub(crate) fn stop(&self, reason: String) {
-        self.disowned.send_replace(Some(reason));
+        self.stop_reason.send_replace(Some(reason));
     }
 
     fn refuse_own_data(&self, reason: String) -> Result<(), RpcError> {
@@ -178,11 +178,14 @@ mod tests {
         ] {
             let target = identities(target);
             assert_eq!(target.check(&header).is_ok(), accepted, "{name}");
-            assert_eq!(target.disowned().borrow().is_none(), accepted, "{name}");
+            assert_eq!(target.stop_reason().borrow().is_none(), accepted, "{name}");
         }
         let other = identities(identity(3, 30, 1));
         assert!(matches!(other.check(&header), Err(RpcError::Misdirected(NodeId(3)))));
-        assert!(other.disowned().borrow().is_none(), "a request for another node does not concern its data");
+        assert!(
+            other.stop_reason().borrow().is_none(),
+            "a request for another node does not concern its data"
+        );
     }
 
     #[test]
@@ -196,7 +199,7 @@ mod tests {
             let header = Header { sender, target: NodeId(2), store: None, incarnation: None, cluster: None };
             assert_eq!(target.check(&header).is_ok(), accepted, "{name}");
         }
-        assert!(target.disowned().borrow().is_none());
+        assert!(target.stop_reason().borrow().is_none());
     }
 
     #[test]
@@ -218,7 +221,7 @@ mod tests {
             let checked = target.check(&sender.header(NodeId(2)));
             assert_eq!(checked.is_ok(), accepted, "{name}");
             assert!(accepted || matches!(checked, Err(RpcError::OtherCluster { .. })), "{name}");
-            assert!(target.disowned().borrow().is_none(), "{name}");
+            assert!(target.stop_reason().borrow().is_none(), "{name}");
         }
         // The applied state may be older than the cluster id in the store.
         let after_restart = in_cluster(2, 20, Some(7));

@@ -36,12 +36,12 @@ pub(crate) fn margin(lease: Duration) -> Duration {
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseTable {
     lease: Duration,
-    confirmed: Arc<Mutex<Confirmed>>,
+    confirmed: Arc<Mutex<TermConfirmations>>,
 }
 
 /// When the leader of one term last confirmed a read for each node.
 #[derive(Debug)]
-struct Confirmed {
+struct TermConfirmations {
     term: u64,
     /// Earlier leaders may have confirmed leases until this time.
     since: Instant,
@@ -50,7 +50,7 @@ struct Confirmed {
 
 impl LeaseTable {
     pub(crate) fn new(lease: Duration) -> Self {
-        let confirmed = Confirmed { term: 0, since: Instant::now(), last: BTreeMap::new() };
+        let confirmed = TermConfirmations { term: 0, since: Instant::now(), last: BTreeMap::new() };
         LeaseTable { lease, confirmed: Arc::new(Mutex::new(confirmed)) }
     }
 
@@ -83,11 +83,11 @@ impl LeaseTable {
     }
 }
 
-impl Confirmed {
+impl TermConfirmations {
     /// Starts over in a new term.
     fn enter(&mut self, term: u64, now: Instant) {
         if term != self.term {
-            *self = Confirmed { term, since: now, last: BTreeMap::new() };
+            *self = TermConfirmations { term, since: now, last: BTreeMap::new() };
         }
     }
 }

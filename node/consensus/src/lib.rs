@@ -3,7 +3,7 @@
 //!
 //! # Where to start
 //!
-//! [`Consensus`] is the handle that the rest of the node uses. A command takes this way through the crate:
+//! [`Consensus`] is the handle that the rest of the node uses. A command takes this path through the crate:
 //!
 //! 1. `proposer` packs waiting commands into a log entry and sends it to the leader.
 //! 2. `replica` appends it there, and openraft replicates it through `replication`.
@@ -71,7 +71,7 @@ mod types;
 mod versions;
 
 pub use applied_state::AppliedState;
-pub use archive::{ArchiveError, Archived, begin_archive, packages_in_use, read_archive};
+pub use archive::{ArchiveError, DecodedBackup, begin_archive, packages_in_use, read_archive};
 pub use clock::now;
 pub use config::Config;
 pub use consensus::{Consensus, MemberStatus, Status};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_core::ids::{Incarnation, NodeId};
 use muster_core::version::Unsupported;
 use muster_core::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId, mutant};
-use muster_storage::{Durable, SnapshotStore};
+use muster_storage::{DurabilityWatch, SnapshotStore};
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, Snapshot, StorageIOError};
 use parking_lot::Mutex;
@@ -86,7 +86,7 @@ pub struct Machine {
     pending: Arc<PendingProposal>,
     versions: Versions,
     /// Set if the log returns entries that are not durable yet.
-    durable: Option<Durable<TypeConfig>>,
+    durable: Option<DurabilityWatch<TypeConfig>>,
     /// Reports a panic while a snapshot is built.
     critical: CriticalTasks,
 }
@@ -121,7 +121,7 @@ impl Machine {
     }
 
     /// Makes the machine publish entries only once they are durable.
-    pub(crate) fn wait_for_disk(mut self, durable: Durable<TypeConfig>) -> Self {
+    pub(crate) fn wait_for_disk(mut self, durable: DurabilityWatch<TypeConfig>) -> Self {
         self.durable = Some(durable);
         self
     }
@@ -251,7 +251,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let synced = durable.up_to(applied.index).await;
             synced.map_err(|e| StorageIOError::apply(applied, AnyError::new(&e)))?;
         }
-        // The seeded bug spares a new cluster, which would not start with it, so that the invariant must find it.
+        // The seeded bug skips a new cluster, which could not start with it. So only the invariant can find the bug.
         if mutant!("answer-before-publish") && !self.state.functions.is_empty() {
             self.send_answers(&mut own_answers);
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;

@@ -14,7 +14,7 @@ use crate::identities::Identities;
 use crate::membership::address_book::AddressBook;
 use crate::transport::{CallError, Transport};
 use crate::types::Member;
-use crate::versions::Notice;
+use crate::versions::VersionPoll;
 use crate::{RPC_PREFIX, messages};
 
 pub(crate) type RaftRpcError<E = openraft::error::Infallible> =
@@ -67,7 +67,7 @@ impl Peers {
         &self,
         target: NodeId,
         address: &str,
-        notice: &Notice,
+        notice: &VersionPoll,
         limit: Duration,
     ) -> Result<Support, CallError> {
         self.call(target, address, "support", notice, limit).await

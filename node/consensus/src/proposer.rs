@@ -179,7 +179,7 @@ impl ProposeTask {
             Ok(ProposalOutcome::Answers(answers)) => {
                 assert_eq!(answers.len(), senders.len(), "one answer for each command");
                 for (sender, answer) in senders.into_iter().zip(answers) {
-                    // Fails if the caller was cancelled. Its command was applied all the same.
+                    // Fails if the caller was cancelled. Its command was applied anyway.
                     let _cancelled = sender.send(Ok(answer));
                 }
                 return;
@@ -191,7 +191,7 @@ impl ProposeTask {
         refuse(senders, &error);
     }
 
-    /// Sends a proposal to the leader, repeatedly if necessary, until this node has applied it or the time is over.
+    /// Sends a proposal to the leader, repeatedly if necessary, until this node has applied it or the timeout expires.
     async fn deliver(&self, proposal: Arc<Proposal>) -> Result<ProposalOutcome, ProposeError> {
         let deadline = Instant::now() + self.timeout;
         let mut outcome = self.pending.expect(proposal.id);

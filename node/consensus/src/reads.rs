@@ -26,18 +26,18 @@ type Waiter = oneshot::Sender<Result<(), ReadError>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Reads {
     queue: mpsc::Sender<Waiter>,
-    last_confirmed: Arc<LastConfirmed>,
+    last_confirmed: Arc<LastConfirmedRead>,
 }
 
 /// The start of the last read that a quorum confirmed and that this node has caught up with.
 #[derive(Debug)]
-struct LastConfirmed {
+struct LastConfirmedRead {
     epoch: Instant,
     /// Milliseconds since `epoch`, plus one; 0 if there was no such read.
     at: AtomicU64,
 }
 
-impl LastConfirmed {
+impl LastConfirmedRead {
     fn set(&self, at: Instant) {
         let millis = at.saturating_duration_since(self.epoch).as_millis();
         self.at.fetch_max(u64::try_from(millis).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
@@ -52,7 +52,7 @@ impl LastConfirmed {
 impl Reads {
     pub(crate) fn spawn(replica: Replica, timeout: Duration, critical: &CriticalTasks) -> Self {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        let last_confirmed = Arc::new(LastConfirmed { epoch: Instant::now(), at: AtomicU64::new(0) });
+        let last_confirmed = Arc::new(LastConfirmedRead { epoch: Instant::now(), at: AtomicU64::new(0) });
         let task = ReadTask { replica, timeout, last_confirmed: Arc::clone(&last_confirmed) };
         critical.spawn(task.run(waiting));
         let reads = Reads { queue, last_confirmed };
@@ -87,7 +87,7 @@ async fn probe(reads: Reads) {
 struct ReadTask {
     replica: Replica,
     timeout: Duration,
-    last_confirmed: Arc<LastConfirmed>,
+    last_confirmed: Arc<LastConfirmedRead>,
 }
 
 impl ReadTask {

@@ -17,11 +17,11 @@ use muster_storage::{LogStore, Store, StoreError};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader};
 
-use crate::archive::Archived;
+use crate::archive::DecodedBackup;
 use crate::machine::Machine;
 use crate::snapshot::store::StateSnapshots;
 use crate::types::{LogId, Member, SnapshotMeta, StorageError, StoredMembership, TypeConfig, Vote};
-use crate::versions::{Versions, raised_beyond};
+use crate::versions::{Versions, find_too_new_version};
 
 /// The number of entries that are read at a time.
 const READ_ENTRIES: u64 = 256;
@@ -112,7 +112,7 @@ impl SurvivingData {
             let next = in_snapshot.map_or(0, |id| id.index + 1);
             let end = log_state.last_log_id.map_or(0, |id| id.index + 1);
             if let Err(error) = replay(&mut log, &mut machine, next..end).await {
-                let unsupported = raised_beyond(log, versions.range(), next).await;
+                let unsupported = find_too_new_version(log, versions.range(), next).await;
                 return Err(unsupported.map_or(error, RecoveryError::from));
             }
             let (last, membership) = machine.applied_state().await?;
@@ -202,11 +202,11 @@ impl SurvivingData {
 #[inline(never)]
 pub fn restore(
     store: Store,
-    archived: Archived,
+    archived: DecodedBackup,
     founder: Founder,
 ) -> BoxFuture<'static, Result<(), RecoveryError>> {
     Box::pin(async move {
-        let Archived { metadata, contents, packages: _ } = archived;
+        let DecodedBackup { metadata, contents, packages: _ } = archived;
         let last = LogId::new(CommittedLeaderId::new(metadata.term, founder.node), metadata.index);
         let members = BTreeMap::from([(founder.node, founder.member.clone())]);
         let membership = Membership::new(vec![BTreeSet::from([founder.node])], members);

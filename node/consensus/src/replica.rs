@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::ids::NodeId;
 use muster_core::{Entry, mutant};
-use muster_storage::{Arrivals, Durable};
+use muster_storage::{Arrivals, DurabilityWatch};
 use openraft::RaftMetrics;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -31,7 +31,7 @@ pub(crate) struct Replica {
     /// The index of the last applied entry.
     pub(crate) applied_index: watch::Receiver<u64>,
     /// Which log entries are durable on this node.
-    pub(crate) durable: Durable<TypeConfig>,
+    pub(crate) durable: DurabilityWatch<TypeConfig>,
     pub(crate) leases: LeaseTable,
     pub(crate) transfer: TransferState,
     pub(crate) versions: Versions,

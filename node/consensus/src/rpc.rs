@@ -20,7 +20,7 @@ use crate::replica::Replica;
 use crate::snapshot::data::SnapshotData;
 use crate::snapshot::receive::Refusal;
 use crate::types::{Member, TypeConfig, Vote};
-use crate::versions::Notice;
+use crate::versions::VersionPoll;
 
 /// Handles one request of the node `caller`. `method` is the last segment of its path. Returns the body of the response.
 pub(crate) async fn handle(
@@ -99,7 +99,7 @@ pub(crate) async fn handle(
             encode(&replica.start_election(caller, request).await)
         }
         "support" => {
-            let notice: Notice = decode(identities, caller, body)?;
+            let notice: VersionPoll = decode(identities, caller, body)?;
             encode(&replica.versions.answer(notice))
         }
         "standing" => {

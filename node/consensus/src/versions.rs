@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::Consensus;
 use crate::types::TypeConfig;
 
-/// For one member to answer.
+/// The time limit for one member's answer.
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 /// A leader's report expires after this time. The leader polls more often than that.
 const REPORT_EXPIRY: Duration = Duration::from_secs(10);
@@ -30,16 +30,16 @@ const REPORT_EXPIRY: Duration = Duration::from_secs(10);
 /// The versions that each member supports; `None` if it did not answer.
 pub type MemberSupport = BTreeMap<NodeId, Option<Support>>;
 
-/// What a leader tells as it asks.
+/// The leader's poll: the version in effect, and the members' last answers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Notice {
+pub(crate) struct VersionPoll {
     in_effect: Version,
     supports: MemberSupport,
 }
 
-impl Notice {
+impl VersionPoll {
     pub(crate) fn new(in_effect: Version, supports: MemberSupport) -> Self {
-        Notice { in_effect, supports }
+        VersionPoll { in_effect, supports }
     }
 }
 
@@ -62,7 +62,7 @@ impl Versions {
         Versions(Arc::new(Inner { own, last_report, ended }))
     }
 
-    /// Those of this release, as it is built.
+    /// The versions that this release supports.
     pub fn of_release() -> Self {
         Versions::new(Support { range: version::SUPPORTED, holds: false })
     }
@@ -75,7 +75,7 @@ impl Versions {
         self.0.own.range
     }
 
-    /// Whether this node can go along with a state. If it cannot, it ends.
+    /// Checks that this node supports the version of a state. If it does not, the node stops.
     pub(crate) fn check(&self, state: &ClusterState) -> Result<(), Unsupported> {
         // Before there is a cluster there is no version either.
         if state.cluster.is_none() || mutant!("any-version-applied") {
@@ -91,14 +91,14 @@ impl Versions {
         })
     }
 
-    /// The reason, once this node cannot go along.
+    /// Carries the reason once this node has seen a version that it does not support.
     pub(crate) fn ended(&self) -> watch::Receiver<Option<Unsupported>> {
         self.0.ended.subscribe()
     }
 
-    /// Takes a leader's word, and answers with this node's.
-    pub(crate) fn answer(&self, notice: Notice) -> Support {
-        // A version is never lowered, so an old leader's word is true, too.
+    /// Records a leader's poll, and returns the versions that this node supports.
+    pub(crate) fn answer(&self, notice: VersionPoll) -> Support {
+        // A version is never lowered, so the poll of an old leader is valid, too.
         if self.check_version(notice.in_effect).is_ok() {
             self.note(notice.supports);
         }
@@ -116,9 +116,9 @@ impl Versions {
     }
 }
 
-/// Why a log cannot be read, if a later release has written it: what leads to its version stands before what only
-/// that one can read. Names the last of them that can be read.
-pub(crate) async fn raised_beyond(
+/// Finds out whether a log is unreadable because a later release wrote it. The commands that raise the version
+/// come before the entries that only that release can read. Returns the last unsupported version among them.
+pub(crate) async fn find_too_new_version(
     mut log: LogStore<TypeConfig>,
     own: Range,
     mut index: u64,
@@ -161,11 +161,11 @@ impl Consensus {
         version::next(self.version(), &self.members_support())
     }
 
-    /// Asks every member what it supports, and tells them what is known. For the leader.
+    /// Asks every member which versions it supports, and sends it the last report. For the leader.
     pub async fn ask_members(&self) -> MemberSupport {
         let own = self.node();
-        let members = self.everyone();
-        let notice = Notice::new(self.version(), self.members_support());
+        let members = self.current_and_enrolled_members();
+        let notice = VersionPoll::new(self.version(), self.members_support());
         let asked = members.iter().filter(|(id, _)| **id != own).map(|(id, peer)| {
             let (peers, notice) = (&self.peers, &notice);
             async move { (*id, peers.support(*id, peer, notice, ASK_LIMIT).await.ok()) }
@@ -176,8 +176,8 @@ impl Consensus {
         supports
     }
 
-    /// All to whom the log is sent, or will be, with their addresses.
-    fn everyone(&self) -> BTreeMap<NodeId, String> {
+    /// All nodes that receive the log or will receive it, with their addresses.
+    fn current_and_enrolled_members(&self) -> BTreeMap<NodeId, String> {
         let status = self.status();
         let mut all: BTreeMap<NodeId, String> =
             status.members.into_iter().map(|(id, status)| (id, status.member.peer)).collect();
@@ -194,12 +194,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_hears_of_a_version_it_does_not_support_ends_and_keeps_saying_what_it_is() {
+    fn an_unsupported_version_stops_the_node_but_it_still_answers_polls() {
         let range = Range { oldest: Version(1), newest: Version(1) };
         let own = Support { range, holds: false };
         let versions = Versions::new(own);
         let supports = MemberSupport::from([(NodeId(1), Some(own)), (NodeId(2), None)]);
-        let notice = |version| Notice::new(Version(version), supports.clone());
+        let notice = |version| VersionPoll::new(Version(version), supports.clone());
         assert_eq!(versions.answer(notice(1)), own);
         assert_eq!((versions.last_report(), *versions.ended().borrow()), (supports.clone(), None));
         assert_eq!(versions.answer(notice(2)), own);

@@ -1,8 +1,8 @@
 //! The audit log: who changed functions, permissions, money and the members of the cluster, when, and from where.
 //!
 //! The records form two chains, in which each record contains the hash of the one before. So a record that was changed or
-//! removed later is found. Each chain keeps its newest records. What accounts without a role in the administration
-//! change is in a chain of its own, so that no number of their changes can push out the records about permissions.
+//! removed later is found. Each chain keeps its newest records. Changes by accounts without an administrative role have
+//! their own chain, so that they cannot evict the records about permissions.
 
 use std::fmt::{self, Write};
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use crate::units::Timestamp;
 
 /// Records that each chain keeps. Every node has them in memory: about 300 bytes each, 30 MB for two full chains.
 pub const RECORDS_MAX: usize = 50_000;
-/// Bytes of a record's detail. What is longer is cut off.
+/// Bytes of a record's detail. A longer detail is truncated.
 const DETAIL_MAX: usize = 500;
 
 /// What was changed. It never contains a secret.
@@ -27,7 +27,7 @@ pub struct Change {
     pub action: Box<str>,
     /// The name of the object that was changed.
     pub object: Box<str>,
-    /// What the action and the object do not say. May be empty.
+    /// More information about the change. May be empty.
     pub detail: Box<str>,
 }
 
@@ -134,9 +134,9 @@ impl Chain {
     }
 }
 
-/// A record as it is listed.
+/// A record with its position in its chain.
 #[derive(Clone, Debug)]
-pub struct Listed {
+pub struct AuditEntry {
     pub chain: ChainName,
     /// The place in the chain, from 1.
     pub number: u64,
@@ -178,7 +178,7 @@ impl Audit {
     }
 
     /// The records from `from` on and before `to`, by time.
-    pub fn list(&self, from: Timestamp, to: Timestamp) -> Vec<Listed> {
+    pub fn list(&self, from: Timestamp, to: Timestamp) -> Vec<AuditEntry> {
         let mut listed = Vec::new();
         for (chain, of) in
             [(ChainName::Administration, &self.administration), (ChainName::Users, &self.users)]
@@ -186,7 +186,7 @@ impl Audit {
             let mut previous = of.dropped;
             for (number, record) in &of.records {
                 if (from..to).contains(&record.at) {
-                    listed.push(Listed { chain, number: *number, previous, record: Arc::clone(record) });
+                    listed.push(AuditEntry { chain, number: *number, previous, record: Arc::clone(record) });
                 }
                 previous = record.hash;
             }

@@ -110,8 +110,8 @@ pub fn share(instance: &Instance, account: &AccountName, until: Timestamp) -> u6
     u64::try_from(share).expect("a share is at most the total")
 }
 
-/// The time from which on an account's prices count for its part of an instance. A caller's part has the prices since its
-/// first call, so that it does not matter which ones the account had before.
+/// The time from which an account's prices apply to its share of an instance. For a caller this is its first call, so
+/// its earlier prices do not matter.
 pub fn priced_from(instance: &Instance, account: &AccountName) -> Timestamp {
     let first_call = instance.busy_by.get(account).filter(|_| instance.payer == Payer::Callers);
     first_call.map_or(instance.charged_from(), |busy| busy.since.max(instance.charged_from()))

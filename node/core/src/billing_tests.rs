@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::functions::EngineKind;
 use crate::ids::{FunctionName, Generation, NodeId};
-use crate::instances::{Busy, LaunchCause, Phase};
+use crate::instances::{CallerActivity, LaunchCause, Phase};
 use crate::nodes::Resources;
 
 const HOUR: u64 = 3_600_000;
@@ -38,7 +38,7 @@ fn instance(placed: u64, ready: Option<u64>, payer: Payer, busy: &[(&str, u64)])
         ended_at: None,
         busy_by: busy
             .iter()
-            .map(|(name, ms)| (account(name), Busy { time: Millis(*ms), since: Timestamp(placed) }))
+            .map(|(name, ms)| (account(name), CallerActivity { time: Millis(*ms), since: Timestamp(placed) }))
             .collect::<OrdMap<_, _>>(),
         package: None,
         drain_reason: None,

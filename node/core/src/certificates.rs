@@ -1,4 +1,4 @@
-//! Certificates of the public listeners. The leader orders them by ACME (RFC 8555), and all nodes show them.
+//! Certificates of the public listeners. The leader orders them by ACME (RFC 8555), and all nodes serve them.
 
 use std::sync::Arc;
 

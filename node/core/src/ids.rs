@@ -261,9 +261,9 @@ macro_rules! name {
                     static LAST: Cell<Option<$name>> = const { Cell::new(None) };
                 }
 
-                struct Text;
+                struct NameVisitor;
 
-                impl Visitor<'_> for Text {
+                impl Visitor<'_> for NameVisitor {
                     type Value = $name;
 
                     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -280,7 +280,7 @@ macro_rules! name {
                     }
                 }
 
-                deserializer.deserialize_string(Text)
+                deserializer.deserialize_string(NameVisitor)
             }
         }
 
@@ -415,8 +415,9 @@ mod tests {
 
     #[test]
     fn equal_names_decoded_in_a_row_share_their_text() {
-        type Words = SeqDeserializer<std::array::IntoIter<&'static str, 4>, value::Error>;
-        let names = Vec::<FunctionName>::deserialize(Words::new(["a", "a", "b", "a"].into_iter())).unwrap();
+        type NameList = SeqDeserializer<std::array::IntoIter<&'static str, 4>, value::Error>;
+        let names =
+            Vec::<FunctionName>::deserialize(NameList::new(["a", "a", "b", "a"].into_iter())).unwrap();
         let shared: Vec<bool> = names.windows(2).map(|pair| Arc::ptr_eq(&pair[0].0, &pair[1].0)).collect();
         assert_eq!(names, ["a", "a", "b", "a"].map(|name| FunctionName::new(name).unwrap()));
         assert_eq!(shared, [true, false, false]);

@@ -79,7 +79,7 @@ impl Token {
 
 /// A node that joined with a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Enrolled {
+pub struct EnrolledNode {
     pub addresses: Addresses,
     pub replaces: Option<NodeId>,
     pub at: Timestamp,
@@ -109,7 +109,7 @@ pub struct Members {
     #[serde(deserialize_with = "crate::maps::map")]
     tokens: OrdMap<TokenId, Token>,
     #[serde(deserialize_with = "crate::maps::map")]
-    enrolled: OrdMap<NodeId, Enrolled>,
+    enrolled: OrdMap<NodeId, EnrolledNode>,
     #[serde(deserialize_with = "crate::maps::map")]
     removing: OrdMap<NodeId, Removal>,
     #[serde(deserialize_with = "crate::maps::set")]
@@ -118,7 +118,7 @@ pub struct Members {
 
 impl Members {
     /// The nodes that joined with a token and have not been removed.
-    pub fn enrolled(&self) -> impl Iterator<Item = (NodeId, &Enrolled)> {
+    pub fn enrolled(&self) -> impl Iterator<Item = (NodeId, &EnrolledNode)> {
         self.enrolled.iter().map(|(id, enrolled)| (*id, enrolled))
     }
 
@@ -235,7 +235,7 @@ impl Members {
         }
         let replaces = token.replaces;
         self.check_not_removed(node)?;
-        let new = || Enrolled { addresses: addresses.clone(), replaces, at: now };
+        let new = || EnrolledNode { addresses: addresses.clone(), replaces, at: now };
         self.enrolled.entry(node).or_insert_with(new);
         Ok(node)
     }

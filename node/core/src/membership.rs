@@ -45,9 +45,9 @@ pub struct Member {
     pub caught_up: bool,
 }
 
-/// How long this leader has observed certain conditions.
+/// How long this leader has seen each node in a stage of its removal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Elapsed {
+pub struct RemovalTimers {
     /// Nodes that may no longer serve: the time since which this leader has given them no permission lease.
     pub refused: BTreeMap<NodeId, Millis>,
     /// Nodes that were expelled but are still in the Raft membership.
@@ -82,7 +82,7 @@ pub enum Step {
 }
 
 /// The next step; `None` if nothing needs to change, or nothing can be changed now.
-pub fn next(state: &ClusterState, view: &View, since: &Elapsed, limits: &Limits) -> Option<Step> {
+pub fn next(state: &ClusterState, view: &View, since: &RemovalTimers, limits: &Limits) -> Option<Step> {
     if view.joint {
         return Some(Step::FinishJoint);
     }
@@ -163,15 +163,15 @@ fn replace(state: &ClusterState, view: &View) -> Option<Step> {
     done.map(|node| Step::Propose(Members::Remove { node, force: true }))
 }
 
-fn take_out(state: &ClusterState, view: &View, since: &Elapsed) -> Option<Step> {
-    let described = |(node, member): &(&NodeId, &Member)| {
+fn take_out(state: &ClusterState, view: &View, since: &RemovalTimers) -> Option<Step> {
+    let is_notified = |(node, member): &(&NodeId, &Member)| {
         let known_for = since.expelled.get(node).copied();
         state.members.is_removed(**node)
             && !view.voters.contains(node)
             && known_for
                 .is_some_and(|span| span >= NOTIFY_TIMEOUT || (member.caught_up && span > Millis::ZERO))
     };
-    view.members.iter().find(described).map(|(node, _)| Step::RemoveLearner(*node))
+    view.members.iter().find(is_notified).map(|(node, _)| Step::RemoveLearner(*node))
 }
 
 fn add(state: &ClusterState, view: &View) -> Option<Step> {

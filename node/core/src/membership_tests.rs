@@ -6,7 +6,7 @@ use crate::accounts::KeyHash;
 use crate::ids::{Incarnation, NodeId, StoreId, TokenId};
 use crate::members::{Addresses, Command as Members};
 use crate::membership::{
-    Elapsed, Limits, Member, NOTIFY_TIMEOUT, Step, View, check_removal, next, successor,
+    Limits, Member, NOTIFY_TIMEOUT, RemovalTimers, Step, View, check_removal, next, successor,
 };
 use crate::nodes::{self, Condition, Profile, Resources};
 use crate::state::{ClusterState, Command, Entry, ProposalId};
@@ -151,15 +151,18 @@ fn the_next_change() {
         ("the replacement becomes a voter", "1 2 3! 4>3", "1 2 3 | 4", voters(&[1, 2, 4])),
         ("the replaced node is removed once", "1 2 4>3 3=", "1 2 4", None),
     ] {
-        assert_eq!(next(&state(nodes), &view(members), &Elapsed::default(), &LIMITS), want, "{name}");
+        assert_eq!(next(&state(nodes), &view(members), &RemovalTimers::default(), &LIMITS), want, "{name}");
     }
     let unfinished = View { joint: true, ..view("1 2 3") };
-    assert_eq!(next(&state("1 2 3x"), &unfinished, &Elapsed::default(), &LIMITS), Some(Step::FinishJoint));
+    assert_eq!(
+        next(&state("1 2 3x"), &unfinished, &RemovalTimers::default(), &LIMITS),
+        Some(Step::FinishJoint)
+    );
 }
 
 #[test]
 fn a_removal_waits_for_leases_and_informs_the_node() {
-    let since = |refused: u64, expelled: Option<u64>| Elapsed {
+    let since = |refused: u64, expelled: Option<u64>| RemovalTimers {
         refused: [(NodeId(3), Millis(refused))].into(),
         expelled: expelled.map(|ms| (NodeId(3), Millis(ms))).into_iter().collect(),
     };

@@ -30,7 +30,7 @@ pub struct Candidate {
 
 /// The resources and the engine that an instance needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Need {
+pub struct Requirements {
     pub resources: Resources,
     pub engine: EngineKind,
 }
@@ -38,7 +38,7 @@ pub struct Need {
 /// No node can run the instance. Each node is counted once, with the first obstacle.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct NoSuitableNode {
-    pub need: Need,
+    pub need: Requirements,
     pub nodes: BTreeMap<PlacementObstacle, u32>,
 }
 
@@ -99,7 +99,7 @@ impl fmt::Display for NoSuitableNode {
 /// 4. requests wait there;
 /// 5. the most free memory;
 /// 6. the lowest id.
-pub fn choose(candidates: &[Candidate], need: Need) -> Result<NodeId, NoSuitableNode> {
+pub fn choose(candidates: &[Candidate], need: Requirements) -> Result<NodeId, NoSuitableNode> {
     let mut nodes = BTreeMap::new();
     let mut fitting = Vec::new();
     for candidate in candidates {
@@ -116,11 +116,11 @@ pub fn choose(candidates: &[Candidate], need: Need) -> Result<NodeId, NoSuitable
 }
 
 /// Whether the node could run the instance if other instances there were stopped.
-pub fn lacks_only_room(candidate: &Candidate, need: &Need) -> bool {
+pub fn lacks_only_room(candidate: &Candidate, need: &Requirements) -> bool {
     matches!(obstacle(candidate, need), Some(PlacementObstacle::Memory | PlacementObstacle::Cpu))
 }
 
-fn obstacle(candidate: &Candidate, need: &Need) -> Option<PlacementObstacle> {
+fn obstacle(candidate: &Candidate, need: &Requirements) -> Option<PlacementObstacle> {
     let Candidate { condition, free, .. } = candidate;
     match condition {
         Condition::Down => return Some(PlacementObstacle::Down),
@@ -146,8 +146,10 @@ fn obstacle(candidate: &Candidate, need: &Need) -> Option<PlacementObstacle> {
 mod tests {
     use super::*;
 
-    const NEED: Need =
-        Need { resources: Resources { memory_mb: 512, cpu_millis: 1000 }, engine: EngineKind::Docker };
+    const NEED: Requirements = Requirements {
+        resources: Resources { memory_mb: 512, cpu_millis: 1000 },
+        engine: EngineKind::Docker,
+    };
 
     fn candidate(node: u64) -> Candidate {
         Candidate {

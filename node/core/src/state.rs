@@ -41,7 +41,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 pub use margin::{COST_LABEL, Margin, Row as MarginRow};
-pub use statements::Holder;
+pub use statements::AccountScope;
 
 use crate::accounts::{Accounts, Caller, Key, KeyHash, ROOT, Role};
 use crate::audit::Audit;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::ids::{AccountName, FunctionName, PlanName};
 use crate::ledger::{Correction, Quantities, Size};
-use crate::plans::{Amount, Currency, Decimal, Graded, Model, Prices, digits};
+use crate::plans::{Amount, Currency, Decimal, Model, Prices, TieredPrice, digits};
 use crate::units::{Month, Timestamp};
 
 /// Usage by price period, function and size of instances.
@@ -42,7 +42,7 @@ pub struct Statement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     pub item: Item,
-    /// `None` for what does not belong to one function.
+    /// `None` for charges that do not belong to one function.
     pub function: Option<FunctionName>,
     /// The month of the usage. Earlier than that of the statement if the usage was recorded too late.
     pub month: Month,
@@ -65,9 +65,9 @@ pub enum Item {
     InstanceTime,
     BurstStartup,
     Packages,
-    /// What is missing to the plan's minimum.
+    /// The difference to the plan's minimum.
     Minimum,
-    /// An amount that people have added, or taken off.
+    /// A manual charge or credit.
     Correction,
 }
 
@@ -153,7 +153,7 @@ pub(crate) struct Terms<'a> {
     pub(crate) minimum: Decimal,
 }
 
-/// Lines by account-wide or not, function, month of the usage, item and price.
+/// The units of each line. The key: whether the line has no function, the function, month of the usage, item and price.
 type Sums = BTreeMap<(bool, Option<FunctionName>, Month, Item, Decimal), u128>;
 
 impl Terms<'_> {
@@ -209,7 +209,7 @@ impl Terms<'_> {
     }
 }
 
-fn is_charged(price: &Graded, of_size: Option<Decimal>) -> bool {
+fn is_charged(price: &TieredPrice, of_size: Option<Decimal>) -> bool {
     price.is_charged() || of_size.is_some_and(|price| !price.is_zero())
 }
 

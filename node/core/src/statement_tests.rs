@@ -23,8 +23,8 @@ fn free_allowances_tiers_sizes_and_the_minimum() {
     let tier = |above, price| crate::plans::Tier { above, price: decimal(price) };
     let prices = Prices {
         model: Model::InstanceTime,
-        gib_second: Graded { free: 10, price: decimal("2"), tiers: vec![tier(30, "1")] },
-        million_invocations: Graded { free: 1, price: decimal("1000000"), tiers: Vec::new() },
+        gib_second: TieredPrice { free: 10, price: decimal("2"), tiers: vec![tier(30, "1")] },
+        million_invocations: TieredPrice { free: 1, price: decimal("1000000"), tiers: Vec::new() },
         burst_startup_gib_second: decimal("7"),
         package_gib_month: decimal("3"),
         memory_sizes: vec![crate::plans::MemorySize { above_mb: 1024, gib_second: decimal("5") }],

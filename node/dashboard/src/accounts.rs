@@ -1,4 +1,4 @@
-//! Who may do what.
+//! The accounts, with their roles and grants.
 
 use axum::extract::State;
 use maud::{Markup, html};

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{badge, button, duration, live, page, table, time};
-use crate::visitor::{Change, Visitor, name, read};
+use crate::visitor::{VerifiedForm, Visitor, name, read};
 
 const STATES: [CallState; 7] = [
     CallState::Queued,
@@ -157,7 +157,7 @@ async fn text(response: Result<Response<Body>, Failure>) -> Option<String> {
 
 pub(crate) async fn change(
     Path(id): Path<String>,
-    Change { visitor, fields }: Change<BTreeMap<String, String>>,
+    VerifiedForm { visitor, fields }: VerifiedForm<BTreeMap<String, String>>,
 ) -> Result<Redirect, Failure> {
     let path = format!("/v1/invocations/{}", name(&id)?);
     let none = BTreeMap::<String, String>::new();

@@ -16,8 +16,8 @@ use crate::failure::Failure;
 use crate::layout::{
     badge, bars, button, duration, hours_ago, live, number, page, percent, table, time, token_field,
 };
-use crate::overview::{Sum, state};
-use crate::visitor::{Change, Visitor, name};
+use crate::overview::{UsageTotals, state};
+use crate::visitor::{VerifiedForm, Visitor, name};
 
 const DECISIONS_SHOWN: usize = 15;
 const VERSIONS_SHOWN: usize = 10;
@@ -69,8 +69,8 @@ pub(crate) async fn show(
 }
 
 fn figures(usage: &[Usage]) -> Markup {
-    let mut hours: BTreeMap<String, Sum> =
-        (0..24).rev().map(|ago| (hours_ago(ago), Sum::default())).collect();
+    let mut hours: BTreeMap<String, UsageTotals> =
+        (0..24).rev().map(|ago| (hours_ago(ago), UsageTotals::default())).collect();
     for row in usage {
         // Both begin with date and hour.
         let hour = row.from.as_deref().and_then(|from| from.get(..13)).unwrap_or_default();
@@ -78,8 +78,8 @@ fn figures(usage: &[Usage]) -> Markup {
             sum.add(row);
         }
     }
-    let values = |value: fn(&Sum) -> (u64, String)| {
-        let bar = |(hour, sum): (&String, &Sum)| {
+    let values = |value: fn(&UsageTotals) -> (u64, String)| {
+        let bar = |(hour, sum): (&String, &UsageTotals)| {
             let (height, shown) = value(sum);
             (format!("{}:00 UTC", hour.get(5..13).unwrap_or_default().replace('T', " ")), height, shown)
         };
@@ -101,7 +101,7 @@ fn figures(usage: &[Usage]) -> Markup {
 
 /// What the time of a call consists of, and what could be changed.
 fn speed(function: &Function, usage: &[Usage], instances: &[Instance]) -> Markup {
-    let mut sum = Sum::default();
+    let mut sum = UsageTotals::default();
     usage.iter().for_each(|row| sum.add(row));
     let spec = &function.spec;
     let in_flight: u32 = instances.iter().filter_map(|instance| instance.in_flight).sum();
@@ -121,7 +121,7 @@ fn speed(function: &Function, usage: &[Usage], instances: &[Instance]) -> Markup
                 @if sum.cold_starts * 20 > sum.calls { code { "scaling.min = 1" } " keeps one ready." }
             }
             li {
-                (in_flight) " of " (slots) " places are taken now. "
+                (in_flight) " of " (slots) " slots are taken now. "
                 @if function.instances.ready >= spec.scaling.max && in_flight >= slots && slots > 0 {
                     strong { "All are taken, and there may be no more instances, so callers wait. " }
                     "Raise " code { "scaling.max" } " (" (spec.scaling.max) ") or " code { "concurrency" } " (" (spec.concurrency) ")"
@@ -235,14 +235,14 @@ fn invoke_form(visitor: &Visitor, function: &str) -> Markup {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Invoke {
+pub(crate) struct InvokeForm {
     path: String,
     body: String,
 }
 
 pub(crate) async fn invoke(
     Path(function): Path<String>,
-    Change { visitor, fields }: Change<Invoke>,
+    VerifiedForm { visitor, fields }: VerifiedForm<InvokeForm>,
 ) -> Result<Redirect, Failure> {
     let path = fields.path.trim().trim_start_matches('/');
     let (method, kind) = match fields.body.trim_start() {
@@ -263,7 +263,7 @@ pub(crate) async fn invoke(
 
 pub(crate) async fn rollback(
     Path(function): Path<String>,
-    Change { visitor, fields }: Change<BTreeMap<String, String>>,
+    VerifiedForm { visitor, fields }: VerifiedForm<BTreeMap<String, String>>,
 ) -> Result<Redirect, Failure> {
     let to = fields.get("to").and_then(|to| to.parse().ok());
     let path = format!("/v1/functions/{}/rollback", name(&function)?);
@@ -273,7 +273,7 @@ pub(crate) async fn rollback(
 
 pub(crate) async fn change_schedule(
     Path((function, schedule)): Path<(String, String)>,
-    Change { visitor, fields }: Change<BTreeMap<String, String>>,
+    VerifiedForm { visitor, fields }: VerifiedForm<BTreeMap<String, String>>,
 ) -> Result<Redirect, Failure> {
     let action = fields.get("action").map_or("", String::as_str);
     let path = format!("/v1/functions/{}/schedules/{}/{}", name(&function)?, name(&schedule)?, name(action)?);

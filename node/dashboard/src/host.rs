@@ -22,7 +22,7 @@ const FETCH_SITE: &str = "sec-fetch-site";
 /// How the dashboard is reached.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// Its host name, perhaps with a port. `dashboard.localhost` works too, and alone if this is absent.
+    /// Its host name, perhaps with a port. `dashboard.localhost` always works, also if this is absent.
     pub host: Option<String>,
     /// Whether the node has a certificate.
     pub is_https: bool,

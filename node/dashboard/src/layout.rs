@@ -100,7 +100,7 @@ pub(crate) fn table(caption: &str, columns: &[&str], rows: Vec<Markup>, if_empty
     }
 }
 
-/// A word that says how something is, in a color that says it too.
+/// A state as a colored label.
 pub(crate) fn badge(state: &str) -> Markup {
     let kind = match state {
         "ready" | "ok" | "current" | "succeeded" | "leader" => "good",
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_short() {
+    fn numbers_durations_and_percentages_are_formatted() {
         assert_eq!(
             [0, 12, 1_234, 1_234_567].map(number),
             ["0", "12", "1\u{202f}234", "1\u{202f}234\u{202f}567"]

@@ -26,7 +26,7 @@ use crate::visitor::{Visitor, name, read};
 use crate::{Dashboard, router};
 
 const EVERY: Duration = Duration::from_secs(2);
-/// The browser connects again after the last one. So nobody keeps a connection whose key was revoked.
+/// The browser connects again after the last one. So a connection whose key was revoked does not stay open.
 const PAGES_MAX: u32 = 150;
 /// Bytes of a line of the log. Instances write shorter ones.
 const LINE_MAX: usize = 1 << 20;
@@ -38,25 +38,25 @@ const STREAMS_MAX: usize = 10;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Streams(Arc<Mutex<BTreeMap<String, usize>>>);
 
-/// A stream that counts until this is dropped.
-struct Place {
+/// Counts a stream towards the limit until it is dropped.
+struct StreamPermit {
     streams: Streams,
     token: String,
 }
 
 impl Streams {
-    fn take(&self, token: String) -> Option<Place> {
+    fn take(&self, token: String) -> Option<StreamPermit> {
         let mut streams = self.0.lock();
         let count = streams.entry(token.clone()).or_default();
         if *count >= STREAMS_MAX {
             return None;
         }
         *count += 1;
-        Some(Place { streams: self.clone(), token })
+        Some(StreamPermit { streams: self.clone(), token })
     }
 }
 
-impl Drop for Place {
+impl Drop for StreamPermit {
     fn drop(&mut self) {
         let mut streams = self.streams.0.lock();
         if let Some(count) = streams.get_mut(&self.token) {
@@ -69,7 +69,7 @@ impl Drop for Place {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Page {
+pub(crate) struct PageParams {
     path: String,
 }
 
@@ -77,22 +77,22 @@ pub(crate) struct Page {
 pub(crate) async fn page(
     State(dashboard): State<Dashboard>,
     visitor: Visitor,
-    Query(Page { path }): Query<Page>,
+    Query(PageParams { path }): Query<PageParams>,
     parts: Parts,
 ) -> Result<impl IntoResponse, Failure> {
     if !path.starts_with("/ui/") || path.starts_with("/ui/live") {
         return Err(Failure::bad_request("`path` must be a page of the dashboard"));
     }
-    // Without a place, the page stays as it is.
-    let Some(place) = dashboard.streams.take(visitor.token()) else {
+    // Without a permit, the page stays as it is.
+    let Some(permit) = dashboard.streams.take(visitor.token()) else {
         return Err(Failure::busy("too many pages are kept up to date for this key already"));
     };
-    let place = Arc::new(place);
+    let permit = Arc::new(permit);
     let pages = router(dashboard.api, dashboard.settings);
     let again = move |(turn, last): (u32, Option<blake3::Hash>)| {
-        let (pages, path, parts, place) = (pages.clone(), path.clone(), parts.clone(), Arc::clone(&place));
+        let (pages, path, parts, permit) = (pages.clone(), path.clone(), parts.clone(), Arc::clone(&permit));
         async move {
-            let _place = place;
+            let _permit = permit;
             for turn in turn..PAGES_MAX {
                 if turn > 0 {
                     sleep(EVERY).await;
@@ -116,14 +116,14 @@ pub(crate) async fn page(
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Log {
+pub(crate) struct LogParams {
     function: String,
 }
 
 /// Sends the lines of a function's log, also the new ones.
 pub(crate) async fn logs(
     visitor: Visitor,
-    Query(Log { function }): Query<Log>,
+    Query(LogParams { function }): Query<LogParams>,
 ) -> Result<impl IntoResponse, Failure> {
     let path = format!("/v1/functions/{}/logs?follow=true", name(&function)?);
     let response = visitor.ask(Request::get(path).body(Body::empty()).map_err(Failure::bad_request)?).await?;

@@ -1,4 +1,4 @@
-//! The nodes, with their free room.
+//! The nodes, with their free capacity.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use muster_api::{Cluster, Node};
 use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{badge, button, button_with_question, live, meter, number, page, table};
-use crate::visitor::{Change, Visitor};
+use crate::visitor::{VerifiedForm, Visitor};
 
 pub(crate) async fn show(State(_): State<Dashboard>, visitor: Visitor) -> Result<Markup, Failure> {
     let nodes: Vec<Node> = visitor.get("/v1/nodes").await?;
@@ -60,7 +60,7 @@ pub(crate) async fn show(State(_): State<Dashboard>, visitor: Visitor) -> Result
 
 pub(crate) async fn change(
     Path(id): Path<u64>,
-    Change { visitor, fields }: Change<BTreeMap<String, String>>,
+    VerifiedForm { visitor, fields }: VerifiedForm<BTreeMap<String, String>>,
 ) -> Result<Redirect, Failure> {
     let method = match fields.get("action").map(String::as_str) {
         Some("drain") => Method::PUT,

@@ -13,7 +13,7 @@ use crate::visitor::Visitor;
 
 /// Usage of several accounts or periods together.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sum {
+pub(crate) struct UsageTotals {
     pub(crate) calls: u64,
     pub(crate) failed: u64,
     pub(crate) cold_starts: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Sum {
     pub(crate) startup_ms: u64,
 }
 
-impl Sum {
+impl UsageTotals {
     pub(crate) fn add(&mut self, usage: &Usage) {
         self.calls += usage.invocations;
         self.failed += usage.failures + usage.errors;
@@ -41,8 +41,8 @@ pub(crate) async fn show(State(_): State<Dashboard>, visitor: Visitor) -> Result
     let usage: Vec<Usage> = visitor.get(&format!("/v1/usage?by=hour&from={}", hours_ago(24))).await?;
     let dead: Vec<InvocationStatus> = visitor.get("/v1/invocations?state=dead&limit=1000").await?;
     let cluster: Option<Cluster> = visitor.get_if_allowed("/v1/cluster").await?;
-    let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
-    let mut all = Sum::default();
+    let mut sums: BTreeMap<&str, UsageTotals> = BTreeMap::new();
+    let mut all = UsageTotals::default();
     for row in &usage {
         sums.entry(&row.function).or_default().add(row);
         all.add(row);
@@ -89,7 +89,7 @@ fn nodes(cluster: &Cluster) -> Markup {
     }
 }
 
-fn row(function: &Function, sum: Sum) -> Markup {
+fn row(function: &Function, sum: UsageTotals) -> Markup {
     let counts = &function.instances;
     html! {
         th scope="row" { a href={ "/ui/functions/" (function.name) } { (function.name) } }
@@ -106,7 +106,7 @@ fn row(function: &Function, sum: Sum) -> Markup {
     }
 }
 
-/// How a function is, and what happens with its calls if the present version does not start.
+/// A function's health, and where its calls go if the present version does not start.
 pub(crate) fn state(function: &Function) -> Markup {
     html! {
         (badge(&function.health))

@@ -15,7 +15,7 @@ use crate::Dashboard;
 use crate::failure::Failure;
 use crate::host::host_of;
 use crate::layout::document;
-use crate::visitor::{ACCOUNT_COOKIE, Change, KEY_COOKIE, Visitor, cookie, cookie_name, read};
+use crate::visitor::{ACCOUNT_COOKIE, KEY_COOKIE, VerifiedForm, Visitor, cookie, cookie_name, read};
 
 /// The secret of a sign-in that has begun.
 const VERIFIER_COOKIE: &str = "muster_sign_in";
@@ -50,7 +50,7 @@ fn form(has_provider: bool, problem: Option<&str>) -> Markup {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Key {
+pub(crate) struct KeyForm {
     key: String,
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn with_key(
     State(dashboard): State<Dashboard>,
     headers: HeaderMap,
     extensions: Extensions,
-    Form(Key { key }): Form<Key>,
+    Form(KeyForm { key }): Form<KeyForm>,
 ) -> Result<Response, Failure> {
     let key = key.trim().to_owned();
     let visitor = Visitor::new(&dashboard, key.clone(), extensions.clone());
@@ -92,7 +92,7 @@ fn set_cookie(dashboard: &Dashboard, headers: &HeaderMap, name: &str, value: &st
 pub(crate) async fn sign_out(
     State(dashboard): State<Dashboard>,
     headers: HeaderMap,
-    _: Change<std::collections::BTreeMap<String, String>>,
+    _: VerifiedForm<std::collections::BTreeMap<String, String>>,
 ) -> Response {
     let cookie = set_cookie(&dashboard, &headers, KEY_COOKIE, "", 0);
     ([(SET_COOKIE, cookie)], Redirect::to("/ui/sign-in")).into_response()
@@ -132,14 +132,14 @@ pub(crate) async fn at_provider(
         .append_pair("redirect_uri", &return_address(&dashboard, &uri, &headers))
         .append_pair("code_challenge", &challenge(&verifier))
         .append_pair("code_challenge_method", "S256")
-        // Only this browser has the secret, so nobody can sign it in with the code of another person.
+        // Only this browser has the secret, so an attacker cannot sign it in with the code of another person.
         .append_pair("state", &challenge(&challenge(&verifier)));
     let cookie = set_cookie(&dashboard, &headers, VERIFIER_COOKIE, &verifier, SIGN_IN_S);
     Ok(([(SET_COOKIE, cookie)], Redirect::to(url.as_str())).into_response())
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Returned {
+pub(crate) struct CallbackParams {
     code: Option<String>,
     state: Option<String>,
     error: Option<String>,
@@ -152,16 +152,16 @@ pub(crate) async fn from_provider(
     uri: Uri,
     headers: HeaderMap,
     extensions: Extensions,
-    Query(returned): Query<Returned>,
+    Query(params): Query<CallbackParams>,
 ) -> Result<Response, Failure> {
     let verifier = cookie(&dashboard, &headers, VERIFIER_COOKIE).unwrap_or_default().to_owned();
-    if verifier.is_empty() || returned.state != Some(challenge(&challenge(&verifier))) {
+    if verifier.is_empty() || params.state != Some(challenge(&challenge(&verifier))) {
         return Err(Failure::forbidden(
             "this sign-in did not begin in this browser, or took too long. Begin again",
         ));
     }
-    let Some(code) = returned.code else {
-        let why = returned.error_description.or(returned.error).unwrap_or_default();
+    let Some(code) = params.code else {
+        let why = params.error_description.or(params.error).unwrap_or_default();
         return Err(Failure::forbidden(format!("the identity provider did not sign you in: {why}")));
     };
     let redirect_uri = return_address(&dashboard, &uri, &headers);

@@ -104,7 +104,7 @@ async fn programs_send_the_key_themselves() {
 }
 
 #[tokio::test]
-async fn browsers_use_a_host_name_of_its_own() {
+async fn browsers_must_use_the_host_name_of_the_dashboard() {
     let browser = |host: &str| {
         let request = Request::get("/ui/sign-in").header(HOST, host).header("user-agent", "Mozilla/5.0");
         request.header("x-forwarded-proto", "https")

@@ -1,4 +1,4 @@
-//! Who used how much, and an account's statement.
+//! Usage by account and function, and an account's statement.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use serde::Deserialize;
 use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{bars, duration, hours_ago, meter, number, page, percent, table};
-use crate::overview::Sum;
+use crate::overview::UsageTotals;
 use crate::visitor::{Visitor, name};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Choice {
+pub(crate) struct UsageFilter {
     /// A date. The present day if empty.
     day: String,
     account: String,
@@ -24,11 +24,11 @@ pub(crate) struct Choice {
 pub(crate) async fn show(
     State(_): State<Dashboard>,
     visitor: Visitor,
-    Query(choice): Query<Choice>,
+    Query(filter): Query<UsageFilter>,
 ) -> Result<Markup, Failure> {
     let date = |hours: i64| hours_ago(hours).get(..10).unwrap_or_default().to_owned();
     let (today, yesterday) = (date(0), date(24));
-    let day = if choice.day.is_empty() { &today } else { name(&choice.day)? };
+    let day = if filter.day.is_empty() { &today } else { name(&filter.day)? };
     let usage: Vec<Usage> = visitor.get(&format!("/v1/usage?by=day&from={}", date(24 * 29))).await?;
     let mut days: BTreeMap<String, u64> = (0..30).rev().map(|ago| (date(24 * ago), 0)).collect();
     let mut users: Vec<&Usage> = Vec::new();
@@ -57,7 +57,7 @@ pub(crate) async fn show(
     let days: Vec<_> = days.iter().map(bar).collect();
     let rows = users.iter().map(row).collect();
     let columns = ["Account", "Function", "Calls", "Failed", "Time of calls", "Time of instances"];
-    let account = account(&visitor, &choice.account).await?;
+    let account = account(&visitor, &filter.account).await?;
     let content = html! {
         h1 { "Usage on " (day) }
         p {
@@ -81,13 +81,13 @@ pub(crate) async fn show(
 }
 
 fn accounts_table(usage: &[&Usage], total_ms: u64) -> Markup {
-    let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
+    let mut sums: BTreeMap<&str, UsageTotals> = BTreeMap::new();
     for row in usage {
         sums.entry(&row.account).or_default().add(row);
     }
     let mut sums = Vec::from_iter(sums);
     sums.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.busy_ms));
-    let row = |(account, sum): (&str, Sum)| {
+    let row = |(account, sum): (&str, UsageTotals)| {
         html! {
             th scope="row" { (account) }
             td.number { (number(sum.calls)) }

@@ -153,33 +153,34 @@ impl FromRequestParts<Dashboard> for Visitor {
 }
 
 /// A form that was sent from a page of the dashboard.
-pub(crate) struct Change<T> {
+pub(crate) struct VerifiedForm<T> {
     pub(crate) visitor: Visitor,
     pub(crate) fields: T,
 }
 
 #[derive(serde::Deserialize)]
-struct Signed<T> {
+struct FormWithToken<T> {
     #[serde(default)]
     token: String,
     #[serde(flatten)]
     fields: T,
 }
 
-impl<T: DeserializeOwned> FromRequest<Dashboard> for Change<T> {
+impl<T: DeserializeOwned> FromRequest<Dashboard> for VerifiedForm<T> {
     type Rejection = Failure;
 
     async fn from_request(request: Request<Body>, dashboard: &Dashboard) -> Result<Self, Failure> {
         let (mut parts, body) = request.into_parts();
         let visitor = Visitor::from_request_parts(&mut parts, dashboard).await?;
-        let form = Form::<Signed<T>>::from_request(Request::from_parts(parts, body), dashboard).await;
-        let Form(Signed { token, fields }) = form.map_err(|error| Failure::bad_request(error.body_text()))?;
+        let form = Form::<FormWithToken<T>>::from_request(Request::from_parts(parts, body), dashboard).await;
+        let Form(FormWithToken { token, fields }) =
+            form.map_err(|error| Failure::bad_request(error.body_text()))?;
         visitor.must_have_token(Some(&token))?;
-        Ok(Change { visitor, fields })
+        Ok(VerifiedForm { visitor, fields })
     }
 }
 
-/// Refuses what cannot be a name, so that it can stand in a path of the API.
+/// Checks that a text is a name, so that it is safe in a path of the API.
 pub(crate) fn name(text: &str) -> Result<&str, Failure> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':');
     match !text.is_empty() && text.bytes().all(is_valid) && !text.starts_with('.') {

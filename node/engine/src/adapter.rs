@@ -1,5 +1,6 @@
-//! The adapter, which serves HTTP for functions whose program is no server (`protocol = "stdio"`, `"lines"` or `"lambda"`).
-//! It is a program of its own, so that it can run beside the function, in the function's container and with its limits.
+//! The adapter, which serves HTTP for functions whose program is not a server (`protocol = "stdio"`, `"lines"` or
+//! `"lambda"`). It is a program of its own, so that it can run beside the function, in the function's container and
+//! with its limits.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +28,7 @@ pub(crate) fn command(adapter: &Path, spec: &Spec, program: PathBuf) -> io::Resu
     Ok(command)
 }
 
-/// The problem if there is no adapter at this path.
+/// The error message if there is no adapter at this path.
 pub(crate) fn missing(path: &Path) -> String {
     let path = path.display();
     format!(
@@ -36,7 +37,7 @@ pub(crate) fn missing(path: &Path) -> String {
     )
 }
 
-/// What the adapter has to know, as environment variables.
+/// The adapter's settings, as environment variables.
 pub(crate) fn settings(spec: &Spec) -> BTreeMap<String, String> {
     if spec.protocol.adapted().is_none() {
         return BTreeMap::new();
@@ -77,7 +78,7 @@ impl MountedAdapter {
         self.libraries.iter().chain([&self.program]).map(|file| (Self::inside(file), file.as_path()))
     }
 
-    /// The words before the function's own command.
+    /// The adapter's command line, which precedes the function's own command.
     pub(crate) fn command(&self, protocol: &str) -> Vec<String> {
         let loader = self.libraries.iter().map(|file| Self::inside(file)).find(|file| file.contains("/ld-"));
         let loading = loader.map(|loader| [loader, "--library-path".to_owned(), Self::FOLDER.to_owned()]);

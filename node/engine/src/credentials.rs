@@ -53,7 +53,7 @@ fn explain(error: CredentialRetrievalError, registry: &str) -> Result<Option<Doc
             "the credential helper for `{registry}` cannot be run: it must be in the node's PATH"
         )),
         CredentialRetrievalError::ConfigReadError => {
-            Err("it is no Docker configuration file in JSON".to_owned())
+            Err("it is not a Docker configuration file in JSON".to_owned())
         }
         other => Err(format!("the credentials for `{registry}` are not valid: {other}")),
     }
@@ -99,7 +99,7 @@ mod tests {
         for (text, registry, problem) in [
             (text, "helper.test", "the credential helper for `helper.test` cannot be run"),
             (text, "broken.test", "the credentials for `broken.test` are not valid"),
-            ("{", "registry.test", "no Docker configuration file"),
+            ("{", "registry.test", "not a Docker configuration file"),
         ] {
             let error = find_in(text, registry).await.unwrap_err();
             assert!(error.contains(problem), "{error}");

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use crate::error::EngineError;
 use crate::images::WantedImage;
-use crate::instance::{Launch, Progress, Running};
-use crate::listening::Listening;
+use crate::instance::{Launch, LocalInstance, Progress};
+use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin};
 use crate::readiness;
 
@@ -53,17 +53,17 @@ pub trait Engine: Send + Sync + Debug {
     }
 
     /// Where an instance listens. `None` if the engine cannot find it out.
-    async fn listening(&self, _instance: InstanceId) -> Option<Listening> {
+    async fn listening(&self, _instance: InstanceId) -> Option<ListeningPorts> {
         None
     }
 
     /// Checks whether an instance still answers; see [`readiness::probe`].
-    async fn probe(&self, addr: SocketAddr, path: Option<&str>) -> Result<(), readiness::Attempt> {
+    async fn probe(&self, addr: SocketAddr, path: Option<&str>) -> Result<(), readiness::ReadinessError> {
         readiness::probe(addr, path).await
     }
 
     /// All instances of this cluster and node on this host, running or exited.
-    async fn list(&self) -> Result<Vec<Running>, EngineError>;
+    async fn list(&self) -> Result<Vec<LocalInstance>, EngineError>;
 
     /// Sends SIGTERM, resumes the instance if it is paused, sends SIGKILL after `grace`, and removes the instance. Does
     /// nothing if it does not exist.

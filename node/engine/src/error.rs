@@ -56,7 +56,7 @@ pub enum EngineError {
     /// The process engine cannot run images, and the Docker engine cannot run commands.
     #[error("the {engine} engine cannot run this function's source")]
     WrongEngine { engine: EngineKind },
-    /// The name that belongs to the instance is used otherwise.
+    /// Something else uses the name of the instance.
     #[error("the name {name} is in use by something else on this host")]
     NameTaken { name: String },
     #[error("the instance {instance} is not on this host")]

@@ -13,8 +13,8 @@
 //! seconds, because they are lost when a firewall is reloaded. If a node has no right to set them, it logs a warning;
 //! then the host needs a firewall of its own.
 //!
-//! Sandboxes have no bridge, but devices whose names begin alike. For them, the rules also do what Docker does for its
-//! containers: they keep them apart, and let them reach other networks through the host's address.
+//! Sandboxes have no bridge, but devices whose names share a prefix. For them, the rules also do what Docker does for
+//! its containers: they keep them apart, and let them reach other networks through the host's address.
 //!
 //! The nodes of a cluster on one host share the rules, and other clusters have rules of their own. So a node adds
 //! missing rules and does not move existing ones.
@@ -216,7 +216,7 @@ impl Firewall {
             let script = self.script(&kept, limited);
             run("iptables-restore", &["--noflush", "--wait", LOCK_SECS], &script).await
         };
-        // The first attempt may have failed only because another `iptables` was at work for too long.
+        // The first attempt may have failed only because another `iptables` held the lock for too long.
         if restore(true).await.is_err()
             && let Err(why) = restore(true).await
         {
@@ -305,8 +305,8 @@ impl Firewall {
     }
 }
 
-/// The rules that let sandboxes reach other networks, and nobody else reach them: table, command and rule. Those that accept come
-/// last, after the operator's own.
+/// The rules that let sandboxes reach other networks, and block connections to them from elsewhere. Each is
+/// a table, a command and a rule. Rules that accept come last, after the operator's own.
 fn routing(device: &str, addresses: Ipv4Net) -> [(&'static str, &'static str, String); 4] {
     [
         (

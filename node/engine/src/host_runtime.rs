@@ -70,7 +70,7 @@ const TOOLS: [&str; 52] = [
 const DATA: [&str; 3] = ["/etc/ld.so.cache", "/etc/nsswitch.conf", "/etc/ssl/certs/ca-certificates.crt"];
 /// Folders that are links to folders in `/usr` on most systems.
 const LINKED: [&str; 4] = ["/bin", "/lib", "/lib64", "/sbin"];
-/// Where a program is found whose own folder is not in the container's PATH.
+/// Gets a link to the program, because the program's own folder may not be in the container's PATH.
 const BIN: &str = "/usr/local/bin";
 /// Interpreters with a standard library: how their names begin, and the arguments with which they print their own path and
 /// the folders of the library, without what was installed besides it.
@@ -191,7 +191,7 @@ impl HostRuntime {
                     let mut header = Header::new_gnu();
                     header.set_mode(if is_program { 0o755 } else { 0o644 });
                     header.set_size(found.len());
-                    // Python checks whether what it has compiled belongs to the source.
+                    // Python uses this time to check that its compiled files match the source.
                     let changed = found.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
                     header.set_mtime(changed.as_secs());
                     layer.add(path, &mut header, file)?;
@@ -234,11 +234,12 @@ fn ask_interpreter(program: &Path, question: &[&str]) -> io::Result<(PathBuf, BT
     let answer = String::from_utf8_lossy(&asked.stdout).into_owned();
     let mut paths = answer.lines().map(PathBuf::from);
     let interpreter = paths.next().filter(|path| path.is_file());
-    let interpreter = interpreter.ok_or_else(|| io::Error::other("it does not tell where its library is"))?;
+    let interpreter =
+        interpreter.ok_or_else(|| io::Error::other("it does not report the path of its library"))?;
     Ok((interpreter, paths.filter(|folder| folder.is_dir()).collect()))
 }
 
-/// Writes a layer of an image. Docker makes missing folders unreadable for others than root, so each folder is written
+/// Writes a layer of an image. Docker makes missing folders readable only by root, so each folder is written
 /// before its files.
 pub(crate) struct LayerWriter<W: Write> {
     tar: Builder<W>,
@@ -300,7 +301,7 @@ pub(crate) fn find(program: &str) -> Option<PathBuf> {
 
 /// The shared libraries of some binaries, as the host's loader finds them.
 pub(crate) fn libraries(binaries: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> {
-    // Its status tells only that a file is a script or static.
+    // The exit status is ignored: it only shows that a file is a script or a static binary.
     let listed = Command::new("ldd").args(binaries).stdin(Stdio::null()).output();
     let listed = listed.map_err(|error| io::Error::other(format!("`ldd` cannot be run: {error}")))?;
     let text = String::from_utf8_lossy(&listed.stdout);

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tar::{Builder, Entry, EntryType, Header};
 
-use crate::tarball::{self, Bounded, LimitedReader, PackageError, Unpacked};
+use crate::tarball::{self, LimitedReader, PackageError, SizeCappedReader, UnpackedSize};
 
 const MANIFEST: &str = "manifest.json";
 const CONFIG: &str = "config.json";
@@ -45,7 +45,7 @@ pub(crate) struct ImageArchive {
     /// The most bytes that the archive and its layers may unpack to.
     bytes_max: u64,
     /// Its size when it is unpacked as a plain folder.
-    pub(crate) folder: Unpacked,
+    pub(crate) folder: UnpackedSize,
     images: Vec<Image>,
     /// `docker save` writes a repeated layer as a link to the first.
     links: BTreeMap<String, String>,
@@ -108,7 +108,7 @@ struct Parts {
 struct Layer {
     /// The size of its tar without compression.
     tar_bytes: u64,
-    unpacked: Unpacked,
+    unpacked: UnpackedSize,
 }
 
 impl ImageArchive {
@@ -118,12 +118,12 @@ impl ImageArchive {
         let mut archive = ImageArchive {
             file: file.to_owned(),
             bytes_max,
-            folder: Unpacked::default(),
+            folder: UnpackedSize::default(),
             images: Vec::new(),
             links: BTreeMap::new(),
         };
         let (mut manifest, mut is_oci) = (None, false);
-        let (mut links, mut folder) = (BTreeMap::new(), Unpacked::default());
+        let (mut links, mut folder) = (BTreeMap::new(), UnpackedSize::default());
         archive.each_entry(|name, entry| {
             folder.count(entry.size());
             is_oci |= name == oci_layout::MARKER;
@@ -142,7 +142,7 @@ impl ImageArchive {
             }
             Ok(())
         })?;
-        // In a package that is no image archive, the file may be something else.
+        // In a package that is not an image archive, the file may be something else.
         archive.images =
             manifest.and_then(|manifest| serde_json::from_slice(&manifest).ok()).unwrap_or_default();
         (archive.links, archive.folder) = (links, folder);
@@ -159,9 +159,9 @@ impl ImageArchive {
     }
 
     /// The size of all images once they are loaded. Docker stores a layer again if other layers are below it.
-    pub(crate) fn images_unpacked(&self) -> Result<Unpacked, PackageError> {
+    pub(crate) fn images_unpacked(&self) -> Result<UnpackedSize, PackageError> {
         let parts = self.parts(&self.images.iter().collect::<Vec<_>>())?;
-        let mut sum = Unpacked::default();
+        let mut sum = UnpackedSize::default();
         let mut stacks = BTreeMap::new();
         for image in &self.images {
             let mut below = 0;
@@ -183,8 +183,9 @@ impl ImageArchive {
     /// Selects one image and checks it. `None` if there is no such image.
     pub(crate) fn select(self, wanted: &ImageRef) -> Result<Option<SelectedImage>, PackageError> {
         if self.images.is_empty() {
-            let problem =
-                format!("it is no image archive, since it has no `{MANIFEST}`: make it with `docker save`");
+            let problem = format!(
+                "it is not an image archive, since it has no `{MANIFEST}`: make it with `docker save`"
+            );
             return Err(PackageError::Malformed(problem));
         }
         let is_wanted = |tag: &String| tag.parse::<ImageRef>().is_ok_and(|tag| tag == *wanted);
@@ -195,7 +196,7 @@ impl ImageArchive {
         let parts = self.parts(&[image])?;
         let config = parts.configs.get(self.target(&image.config)).ok_or_else(|| missing(&image.config))?;
         let config = reduce_config(config, image.layers.len())?;
-        let (mut sum, mut files, mut layers) = (Unpacked::default(), BTreeMap::new(), Vec::new());
+        let (mut sum, mut files, mut layers) = (UnpackedSize::default(), BTreeMap::new(), Vec::new());
         for layer in &image.layers {
             let name = self.target(layer);
             let found = parts.layers.get(name).ok_or_else(|| missing(layer))?;
@@ -213,7 +214,7 @@ impl ImageArchive {
         let configs: BTreeSet<&str> = images.iter().map(|image| self.target(&image.config)).collect();
         let layers = images.iter().flat_map(|image| &image.layers);
         let layers: BTreeSet<&str> = layers.map(|layer| self.target(layer)).collect();
-        let (mut parts, mut sum) = (Parts::default(), Unpacked::default());
+        let (mut parts, mut sum) = (Parts::default(), UnpackedSize::default());
         self.each_entry(|name, entry| {
             if !is_file(entry) {
                 return Ok(());
@@ -365,8 +366,8 @@ fn reduce_config(config: &[u8], layers: usize) -> Result<Vec<u8>, PackageError> 
 
 /// Measures an uncompressed layer.
 fn measure_layer(layer: impl Read, bytes_max: u64) -> Result<Layer, PackageError> {
-    let mut plain = Bounded::new(uncompressed(layer)?, bytes_max);
-    let mut unpacked = Unpacked::default();
+    let mut plain = SizeCappedReader::new(uncompressed(layer)?, bytes_max);
+    let mut unpacked = UnpackedSize::default();
     tarball::each_entry(&mut plain, |entry| {
         unpacked.count(entry.size());
         // Another format of sparse files, which can unpack to terabytes of zeros.

@@ -12,7 +12,7 @@ use muster_core::units::Timestamp;
 
 use crate::secrets::SecretValues;
 
-/// An instance to launch. All decisions about it are made.
+/// An instance to launch. The engine makes no further decisions about it.
 #[derive(Clone, Debug)]
 pub struct Launch {
     pub cluster: ClusterId,
@@ -32,22 +32,22 @@ pub struct Launch {
     /// The secrets that the instance gets as files.
     pub secrets: SecretValues,
     /// How the instance invokes other functions, if it may.
-    pub calls: Option<Calls>,
+    pub calls: Option<CallCredentials>,
     /// Whether an admin has chosen the program. Then it may be any file of the host.
     pub by_admin: bool,
 }
 
 /// What an instance needs to invoke other functions.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Calls {
+pub struct CallCredentials {
     pub url: String,
     /// A key that is valid while the instance lives.
     pub key: String,
 }
 
-impl fmt::Debug for Calls {
+impl fmt::Debug for CallCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Calls({})", self.url)
+        write!(f, "CallCredentials({})", self.url)
     }
 }
 
@@ -67,7 +67,7 @@ impl fmt::Display for Progress {
 
 /// An instance on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Running {
+pub struct LocalInstance {
     pub instance: InstanceId,
     pub generation: Generation,
     pub function: FunctionName,
@@ -145,7 +145,7 @@ impl Launch {
         if let Some(token) = &self.connection_token {
             env.insert("MUSTER_CONNECTION_TOKEN".into(), token.reveal());
         }
-        if let Some(Calls { url, key }) = &self.calls {
+        if let Some(CallCredentials { url, key }) = &self.calls {
             env.insert("MUSTER_URL".into(), url.clone());
             env.insert("MUSTER_KEY".into(), key.clone());
         }

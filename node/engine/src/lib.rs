@@ -6,8 +6,8 @@
 //! They survive a restart of the node. [`ProcessEngine`] runs
 //! commands as child processes, which end with the node. [`readiness`] waits until an instance can serve requests,
 //! [`listening`] finds out why one does not,
-//! `adapter` starts programs that are no servers, [`logs`] keeps the output of instances, [`images`] has the rules for images, [`package`] unpacks uploaded packages,
-//! and [`disk`] reserves disk space for the node.
+//! `adapter` starts programs that are not servers, [`logs`] keeps the output of instances, [`images`] has the rules for
+//! images, [`package`] unpacks uploaded packages, and [`disk`] reserves disk space for the node.
 //!
 //! **Invariant.** An engine makes no decisions: which instance runs, and for how long, is an argument. All its state
 //! can be rebuilt from the host by [`Engine::list`]. So after a lost reply or a restart of the node, the agent simply
@@ -39,7 +39,7 @@ pub use docker::{DockerEngine, PREPARED_MAX, docker_answers};
 pub use engine::{Engine, OUTPUT_MAX};
 pub use error::{Cause, EngineError};
 pub use images::{ImageRules, WantedImage};
-pub use instance::{Calls, Exit, Launch, Progress, RunState, Running};
+pub use instance::{CallCredentials, Exit, Launch, LocalInstance, Progress, RunState};
 pub use logs::{LogRead, LogStream, Origin};
 pub use process::ProcessEngine;
 pub use program_image::build_image;

@@ -15,7 +15,7 @@ const PORTS_MAX: usize = 5;
 
 /// Where an instance listens, and what its image says about it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listening {
+pub struct ListeningPorts {
     pub addresses: BTreeSet<SocketAddr>,
     /// The ports that the image exposes.
     pub exposed: BTreeSet<u16>,
@@ -28,7 +28,7 @@ pub(crate) struct Socket {
     pub inode: u64,
 }
 
-impl Listening {
+impl ListeningPorts {
     /// Why a connection to `wanted` fails. `None` if the instance listens there.
     pub fn problem(&self, wanted: SocketAddr) -> Option<String> {
         let port = wanted.port();
@@ -169,7 +169,7 @@ mod tests {
             ),
         ] {
             let addresses = found.iter().map(|address| address.parse().unwrap()).collect();
-            let listening = Listening { addresses, exposed: exposed.iter().copied().collect() };
+            let listening = ListeningPorts { addresses, exposed: exposed.iter().copied().collect() };
             assert_eq!(listening.problem(wanted.parse().unwrap()).as_deref(), problem, "{found:?}");
         }
     }

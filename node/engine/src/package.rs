@@ -9,21 +9,21 @@ use tar::EntryType;
 
 use crate::disk::Disk;
 use crate::image_archive::ImageArchive;
-pub use crate::tarball::{ENTRIES_MAX, PackageError, UNPACKED_BYTES_MAX, Unpacked};
+pub use crate::tarball::{ENTRIES_MAX, PackageError, UNPACKED_BYTES_MAX, UnpackedSize};
 use crate::tarball::{each_entry, open, unpacked_max};
 
 /// The size of a package when it is unpacked as a folder or loaded into Docker, whichever is larger.
 ///
 /// # Errors
-/// If it is no tar, or larger than a host accepts.
-pub fn measure(file: &Path) -> Result<Unpacked, PackageError> {
+/// If it is not a tar, or larger than a host accepts.
+pub fn measure(file: &Path) -> Result<UnpackedSize, PackageError> {
     let archive = ImageArchive::open(file)?;
     let images = archive.images_unpacked()?;
     Ok(if images.bytes > archive.folder.bytes { images } else { archive.folder })
 }
 
 /// Limits a reader whose content is written to `disk`. Fails when the disk's free space reaches the reserve.
-struct DiskLimited<'a, R> {
+struct DiskCheckingReader<'a, R> {
     inner: R,
     disk: &'a Disk,
     /// Bytes read since the last check of the disk.
@@ -33,7 +33,7 @@ struct DiskLimited<'a, R> {
 /// How much may be written between two checks of the disk.
 const CHECK_EVERY_BYTES: usize = 1 << 20;
 
-impl<R: Read> Read for DiskLimited<'_, R> {
+impl<R: Read> Read for DiskCheckingReader<'_, R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.unchecked >= CHECK_EVERY_BYTES {
             self.disk.room_for(CHECK_EVERY_BYTES as u64)?;
@@ -60,7 +60,7 @@ fn unpack_within(
 ) -> Result<(), PackageError> {
     let packed = open(from, bytes_max)?;
     let (mut links, mut bytes, mut count) = (Vec::new(), 0u64, 0);
-    each_entry(DiskLimited { inner: packed, disk, unchecked: CHECK_EVERY_BYTES }, |entry| {
+    each_entry(DiskCheckingReader { inner: packed, disk, unchecked: CHECK_EVERY_BYTES }, |entry| {
         count += 1;
         if count > entries_max {
             return Err(PackageError::TooMuch { max: entries_max as u64, what: "entries" });

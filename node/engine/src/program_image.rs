@@ -34,7 +34,7 @@ struct Layer {
     digest: String,
 }
 
-/// The command of a function's container. `None` if the function has an image, which has one.
+/// The command of a function's container. `None` if the function has an image with its own command.
 pub(crate) fn command(spec: &Spec) -> Option<Vec<String>> {
     entrypoint(spec.source.command()?, spec.protocol.adapted())
 }
@@ -47,8 +47,8 @@ fn entrypoint(command: &[String], protocol: Option<&str>) -> Option<Vec<String>>
     Some(adapter.into_iter().flatten().chain([program]).chain(arguments.iter().cloned()).collect())
 }
 
-/// Writes an image archive with a package and this host's runtime for its command. `protocol`: what the adapter speaks with
-/// the program, if that is no server.
+/// Writes an image archive with a package and this host's runtime for its command. `protocol`: the protocol
+/// between the adapter and the program, if the program is not a server.
 ///
 /// # Errors
 /// If the package, the runtime or the adapter cannot be read, or the archive cannot be written.
@@ -80,13 +80,13 @@ impl ProgramImage {
             return Err(io::Error::other(adapter::missing(adapter)).into());
         }
         let runtime = HostRuntime::collect(program, (adapter, ADAPTER))?;
-        let mut measured = [Measure::default(), Measure::default()];
+        let mut measured = [LayerHasher::default(), LayerHasher::default()];
         runtime.write(&mut measured[0])?;
         write_package(package, &mut measured[1])?;
         Ok(ProgramImage {
             runtime,
             package: package.to_owned(),
-            layers: measured.map(Measure::into_layer),
+            layers: measured.map(LayerHasher::into_layer),
             entrypoint: None,
         })
     }
@@ -190,19 +190,19 @@ fn write_package(package: &Path, to: impl Write) -> Result<(), PackageError> {
 
 /// Counts and hashes what is written.
 #[derive(Default)]
-struct Measure {
+struct LayerHasher {
     bytes: u64,
     hash: Sha256,
 }
 
-impl Measure {
+impl LayerHasher {
     fn into_layer(self) -> Layer {
         let digits: String = self.hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
         Layer { bytes: self.bytes, digest: format!("sha256:{digits}") }
     }
 }
 
-impl Write for Measure {
+impl Write for LayerHasher {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes += bytes.len() as u64;
         self.hash.update(bytes);

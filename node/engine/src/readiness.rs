@@ -17,12 +17,12 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 pub struct NotReady {
     pub addr: SocketAddr,
     pub waited: Duration,
-    pub source: Attempt,
+    pub source: ReadinessError,
 }
 
 /// Why an attempt has failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Attempt {
+pub enum ReadinessError {
     #[error("cannot connect")]
     Connect(#[source] std::io::Error),
     #[error("no answer to GET {path}")]
@@ -50,12 +50,12 @@ const ANSWER_MAX_BYTES: u64 = 64 * 1024;
 /// Waits until `addr` accepts a connection and, if there is a `path`, answers GET with 2xx.
 pub async fn wait_ready(addr: SocketAddr, path: Option<&str>, deadline: Instant) -> Result<(), NotReady> {
     let began = Instant::now();
-    let mut last = Attempt::Hung;
+    let mut last = ReadinessError::Hung;
     loop {
         match timeout_at(deadline, timeout(ATTEMPT_MAX, attempt(addr, path))).await {
             Ok(Ok(Ok(()))) => return Ok(()),
             Ok(Ok(Err(failed))) => last = failed,
-            Ok(Err(_)) => last = Attempt::Hung,
+            Ok(Err(_)) => last = ReadinessError::Hung,
             Err(_) => return Err(NotReady { addr, waited: began.elapsed(), source: last }),
         }
         let pause = (began.elapsed() / PAUSE_SHARE).clamp(PAUSE_MIN, PAUSE_MAX);
@@ -67,30 +67,30 @@ pub async fn wait_ready(addr: SocketAddr, path: Option<&str>, deadline: Instant)
 }
 
 /// Checks once whether an instance still answers. If there is a `path`, any status will do.
-pub async fn probe(addr: SocketAddr, path: Option<&str>) -> Result<(), Attempt> {
+pub async fn probe(addr: SocketAddr, path: Option<&str>) -> Result<(), ReadinessError> {
     match timeout(ATTEMPT_MAX, attempt(addr, path)).await {
-        Ok(Ok(()) | Err(Attempt::Status { .. })) => Ok(()),
+        Ok(Ok(()) | Err(ReadinessError::Status { .. })) => Ok(()),
         Ok(Err(failed)) => Err(failed),
-        Err(_) => Err(Attempt::Hung),
+        Err(_) => Err(ReadinessError::Hung),
     }
 }
 
-async fn attempt(addr: SocketAddr, path: Option<&str>) -> Result<(), Attempt> {
-    let stream = TcpStream::connect(addr).await.map_err(Attempt::Connect)?;
+async fn attempt(addr: SocketAddr, path: Option<&str>) -> Result<(), ReadinessError> {
+    let stream = TcpStream::connect(addr).await.map_err(ReadinessError::Connect)?;
     let Some(path) = path else { return Ok(()) };
     let status = get(stream, addr, path).await?;
-    if status.is_success() { Ok(()) } else { Err(Attempt::Status { path: path.into(), status }) }
+    if status.is_success() { Ok(()) } else { Err(ReadinessError::Status { path: path.into(), status }) }
 }
 
 /// Sends one GET request on a new connection.
-async fn get(stream: TcpStream, addr: SocketAddr, path: &str) -> Result<StatusCode, Attempt> {
-    let failed = |source| Attempt::Request { path: path.into(), source };
+async fn get(stream: TcpStream, addr: SocketAddr, path: &str) -> Result<StatusCode, ReadinessError> {
+    let failed = |source| ReadinessError::Request { path: path.into(), source };
     let request = Request::get(path)
         .header(header::HOST, addr.to_string())
         .header(header::USER_AGENT, "muster-readiness")
         .header(header::CONNECTION, "close")
         .body(Empty::<bytes::Bytes>::new())
-        .map_err(|_| Attempt::Path { path: path.into() })?;
+        .map_err(|_| ReadinessError::Path { path: path.into() })?;
     let (read, write) = stream.into_split();
     let stream = TokioIo::new(tokio::io::join(read.take(ANSWER_MAX_BYTES), write));
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(failed)?;
@@ -183,7 +183,7 @@ mod tests {
             stream.write_all(OK.as_bytes()).await.is_ok()
         });
         let error = attempt(addr, Some("/ready")).await.unwrap_err();
-        assert!(matches!(error, Attempt::Request { .. }), "{error:?}");
+        assert!(matches!(error, ReadinessError::Request { .. }), "{error:?}");
         assert!(!sent.await.unwrap(), "everything was read");
     }
 
@@ -211,7 +211,7 @@ mod tests {
     async fn after_the_deadline_the_last_failure_is_returned() {
         let (addr, _kept) = bound();
         let error = wait_ready(addr, None, soon(30)).await.unwrap_err();
-        assert!(matches!(error.source, Attempt::Connect(_)), "{error:?}");
+        assert!(matches!(error.source, ReadinessError::Connect(_)), "{error:?}");
         assert!(error.waited < Duration::from_secs(5), "{error}");
     }
 }

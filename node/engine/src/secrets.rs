@@ -166,7 +166,7 @@ impl Folders {
     }
 }
 
-/// The folder in which the folders of engines are: in memory, if the host has such a file system.
+/// The parent of the engines' folders: in memory, if the host has such a file system.
 fn parent() -> PathBuf {
     let is_usable = |path: &str| {
         let in_memory = statfs(path).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC);

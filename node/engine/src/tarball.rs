@@ -52,13 +52,13 @@ impl From<io::Error> for PackageError {
 
 /// The size of an unpacked package.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Unpacked {
+pub struct UnpackedSize {
     pub bytes: u64,
     /// Files, folders and links.
     pub entries: u64,
 }
 
-impl Unpacked {
+impl UnpackedSize {
     /// Adds a file.
     pub(crate) fn count(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes.max(BLOCK_BYTES));
@@ -67,7 +67,7 @@ impl Unpacked {
 
     pub(crate) fn add(
         &mut self,
-        more: Unpacked,
+        more: UnpackedSize,
         bytes_max: u64,
         entries_max: u64,
     ) -> Result<(), PackageError> {
@@ -98,20 +98,20 @@ pub(crate) fn open(path: &Path, bytes_max: u64) -> io::Result<Box<dyn Read + Sen
     let file = BufReader::new(file);
     let plain: Box<dyn Read + Send> =
         if magic == GZIP_MAGIC { Box::new(GzDecoder::new(file)) } else { Box::new(file) };
-    Ok(Box::new(Bounded::new(plain, bytes_max)))
+    Ok(Box::new(SizeCappedReader::new(plain, bytes_max)))
 }
 
 /// Limits a reader. Fails at the limit instead of ending there, so that a truncated file is not mistaken for a complete
 /// one.
-pub(crate) struct Bounded<R> {
+pub(crate) struct SizeCappedReader<R> {
     inner: R,
     count: u64,
     max: u64,
 }
 
-impl<R> Bounded<R> {
+impl<R> SizeCappedReader<R> {
     pub(crate) fn new(inner: R, max: u64) -> Self {
-        Bounded { inner, count: 0, max }
+        SizeCappedReader { inner, count: 0, max }
     }
 
     /// The number of bytes read so far.
@@ -120,7 +120,7 @@ impl<R> Bounded<R> {
     }
 }
 
-impl<R: Read> Read for Bounded<R> {
+impl<R: Read> Read for SizeCappedReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(into)?;
         self.count += count as u64;

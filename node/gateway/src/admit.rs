@@ -20,17 +20,18 @@ use crate::aliases::{AliasCalls, Sender};
 use crate::api_key::no_api_key;
 use crate::error::{ErrorKind, InvocationError};
 use crate::unserved::fails_to_start;
-use crate::webhook::{Unverified, is_signed, unsigned};
+use crate::webhook::{SignatureCheck, is_signed, unsigned};
 
 pub(crate) const PREFIX: &str = "/function/";
 
-/// The longest path and query. Another node gets them behind a prefix, and 64 KiB is the most that a target can have.
+/// The longest path and query. Forwarding to another node adds a prefix, and a request target is limited to 64 KiB.
 const TARGET_MAX_BYTES: usize = 32 * 1024;
-/// With these, `muster-adapter` lets a caller with a key choose the event of a function for Lambda, which trusts its events.
+/// With these headers, `muster-adapter` lets a caller with a key choose the event that a Lambda function receives. Such
+/// functions trust their events.
 const LAMBDA_EVENT_HEADERS: [&str; 3] = ["x-amz-invocation-type", "x-function-name", "ce-type"];
 
 /// An admitted request.
-pub(crate) struct Admitted {
+pub(crate) struct AdmittedRequest {
     /// The API key, which is checked again after the request was queued. `None` for an anonymous caller of a public
     /// function.
     pub(crate) key: Option<String>,
@@ -43,17 +44,17 @@ pub(crate) struct Admitted {
     /// What follows the function's name: path and query as the function sees them.
     pub(crate) target: Uri,
     /// Set if the request must have a valid signature.
-    pub(crate) unverified: Option<Unverified>,
-    pub(crate) checked: Checked,
+    pub(crate) unverified: Option<SignatureCheck>,
+    pub(crate) checked: PermissionCheck,
 }
 
 /// The state and the time at which permissions were checked. Another check with the same two has the same result.
 #[derive(Default)]
-pub(crate) struct Checked(Option<(Weak<ClusterState>, Timestamp)>);
+pub(crate) struct PermissionCheck(Option<(Weak<ClusterState>, Timestamp)>);
 
-impl Checked {
+impl PermissionCheck {
     pub(crate) fn new(state: &Arc<ClusterState>, now: Timestamp) -> Self {
-        Checked(Some((Arc::downgrade(state), now)))
+        PermissionCheck(Some((Arc::downgrade(state), now)))
     }
 
     pub(crate) fn is_for(&self, state: &Arc<ClusterState>, now: Timestamp) -> bool {
@@ -71,7 +72,7 @@ pub(crate) fn admit(
     body_max_bytes: u64,
     address: Option<IpAddr>,
     alias_calls: &AliasCalls,
-) -> Result<Admitted, InvocationError> {
+) -> Result<AdmittedRequest, InvocationError> {
     let caller = authenticate(state, key, now)?;
     let path = head.uri.path_and_query().map_or("", PathAndQuery::as_str);
     let (called, target) = split(path);
@@ -131,7 +132,7 @@ pub(crate) fn admit(
             "only the URL of this function is public: to send it other events, the account needs a grant";
         return Err(InvocationError::not_started(ErrorKind::Forbidden, detail));
     }
-    // The present secret also holds for earlier versions.
+    // The current secret also applies to earlier versions.
     let webhook = known.current().spec.webhook.as_ref().or(called.version.spec.webhook.as_ref());
     if let Some(webhook) = webhook
         && caller.is_none()
@@ -142,24 +143,24 @@ pub(crate) fn admit(
     if let Some(error) = crash_loop(state, &callee, now) {
         return Err(error.disclosed(manages(state, caller, &callee.function)));
     }
-    // Who has a key needs no signature. But a wrong one is refused.
+    // A caller with a key needs no signature, but an invalid signature is still refused.
     let webhook = webhook.filter(|webhook| caller.is_none() || is_signed(webhook.scheme, &head.headers));
-    Ok(Admitted {
+    Ok(AdmittedRequest {
         unverified: webhook
-            .map(|webhook| Unverified { owner: known.owner.clone(), webhook: Webhook::clone(webhook) }),
+            .map(|webhook| SignatureCheck { owner: known.owner.clone(), webhook: Webhook::clone(webhook) }),
         key: key.map(str::to_owned),
         account: caller.unwrap_or(&known.owner).clone(),
         callee,
         alias,
         spec: Arc::clone(&called.version.spec),
         target: Uri::from(target),
-        checked: Checked::default(),
+        checked: PermissionCheck::default(),
     })
 }
 
-/// Refuses strangers for a version that is not public, although the current one is. Refuses a version of an account that
-/// may not manage the function any more, because its code could read what the function may read now. An alias is a decision
-/// of those who manage it.
+/// Refuses anonymous callers if the version is not public, even if the current one is. Refuses a version deployed by an
+/// account that may no longer manage the function, because its code could read what the function may read now. Calls
+/// through an alias are exempt from the second rule, because a manager of the function chose that version.
 fn check_version(
     state: &ClusterState,
     caller: Option<&AccountName>,
@@ -167,7 +168,7 @@ fn check_version(
     version: &Version,
     by_number: bool,
 ) -> Result<(), InvocationError> {
-    if caller.is_none() && !version.spec.admits_strangers() {
+    if caller.is_none() && !version.spec.admits_anonymous() {
         return Err(no_key(&HeaderMap::new()));
     }
     if by_number && !state.allows(&version.by, Action::Manage, function) && !manages(state, caller, function)
@@ -212,8 +213,8 @@ pub(crate) fn manages(state: &ClusterState, caller: Option<&AccountName>, functi
     caller.is_some_and(|account| state.allows(account, Action::Manage, function))
 }
 
-/// The version of an alias to use if `chosen` fails to start, or is not in use any more: the one with the largest share that
-/// does not fail. `None` if `chosen` can serve, or if there is no other.
+/// The version of an alias to use if `chosen` fails to start, or is not in use any more: the one with the largest share
+/// that does not fail. `None` if `chosen` can serve, or if there is no other.
 pub(crate) fn other_version(
     state: &ClusterState,
     function: &FunctionName,
@@ -241,8 +242,8 @@ fn no_version(function: &FunctionName, version: impl fmt::Display) -> Invocation
     InvocationError::not_started(ErrorKind::NoFunction, detail)
 }
 
-/// The error for a callee that keeps failing to start, if it has no instance, none is being launched, and no version that
-/// worked before can serve.
+/// The error for a callee that keeps failing to start, if it has no instance, none is being launched, and no version
+/// that worked before can serve.
 pub(crate) fn crash_loop(state: &ClusterState, callee: &Callee, now: Timestamp) -> Option<InvocationError> {
     let health = state.functions.called(callee)?.health;
     if health.has_given_up(now) && state.fallback(callee, now).is_none() {
@@ -291,7 +292,7 @@ pub(crate) fn permitted<'a>(
     let known = state.functions.get(function.as_str()).ok_or_else(|| missing(caller, function.as_str()))?;
     match caller {
         _ if known.current().spec.public => Ok(known),
-        None if known.current().spec.admits_strangers() => Ok(known),
+        None if known.current().spec.admits_anonymous() => Ok(known),
         None => Err(no_key(&HeaderMap::new())),
         Some(account) if !state.allows(account, Action::Invoke, function) => {
             let role = state.accounts.get(account.as_str()).map(|known| known.role);
@@ -450,7 +451,7 @@ mod tests {
     #[test]
     fn a_check_holds_only_for_its_state_and_time() {
         let mut state = Arc::new(ClusterState::default());
-        let checked = Checked::new(&state, Timestamp(1));
+        let checked = PermissionCheck::new(&state, Timestamp(1));
         assert!(checked.is_for(&state, Timestamp(1)));
         assert!(!checked.is_for(&state, Timestamp(2)), "the key may have expired");
         Arc::make_mut(&mut state).clock = Timestamp(1);

@@ -1,5 +1,5 @@
-//! Limits requests without an API key, so that strangers leave room for callers that have one. The limits apply to each
-//! node.
+//! Limits requests without an API key, so that anonymous callers leave capacity for callers that have one. The limits
+//! apply to each node.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -30,7 +30,7 @@ const ADDRESSES_MAX: usize = 100_000;
 /// An address may send the requests of one second at once.
 const BURST: Duration = Duration::from_secs(1);
 const RETRY_AFTER_S: u64 = 1;
-/// Bodies in memory of which it is not known yet who sent them, in KiB.
+/// Memory for bodies whose signatures are not verified yet, in KiB.
 const UNVERIFIED_KIB: u32 = 256 << 10;
 /// The part of it that one address may use, so that slow senders do not keep others out.
 const UNVERIFIED_KIB_PER_ADDRESS: u32 = UNVERIFIED_KIB / 8;
@@ -175,15 +175,15 @@ impl Rates {
     }
 }
 
-/// What a request occupies until its response ends.
+/// The permits that a request holds until its response ends.
 #[derive(Default)]
-pub(crate) struct Held {
+pub(crate) struct RequestPermits {
     /// Of a request without a key.
     pub(crate) permit: Option<Arc<Permit>>,
     pub(crate) limited: Option<Box<dyn LimitedCall>>,
 }
 
-impl Held {
+impl RequestPermits {
     /// A request that did not reach an instance costs nothing.
     pub(crate) fn cancel_if_not_started(&mut self, error: &InvocationError) {
         if let Some(limited) = self.limited.as_mut().filter(|_| error.state == InvocationState::NotStarted) {
@@ -202,7 +202,7 @@ impl Held {
 /// The body of a response to a request that is in flight until the body ends.
 struct PermittedBody<B> {
     body: B,
-    _held: Held,
+    _held: RequestPermits,
 }
 
 impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for PermittedBody<B> {
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_of_strangers_use_limited_memory() {
+    fn unverified_bodies_use_limited_memory() {
         let limits = AnonymousLimits::new(&Config::default());
         let reserve = |host: u8, length: Option<&str>| {
             let headers = length.map(|length| (CONTENT_LENGTH, length.parse().unwrap()));

@@ -28,8 +28,8 @@ pub enum BadCredentials {
     Remembered,
 }
 
-/// The API key of a request: the value of `X-Muster-Key`, a bearer token, or the password of `Basic` credentials. `None` if
-/// it has none.
+/// The API key of a request: the value of `X-Muster-Key`, a bearer token, or the password of `Basic` credentials.
+/// `None` if it has none.
 ///
 /// # Errors
 /// If it has more than one, or one that is not sent in the right way.
@@ -43,8 +43,8 @@ pub fn api_key(headers: &HeaderMap) -> Result<Option<Cow<'_, str>>, BadCredentia
         match credentials(value) {
             Credentials::Others => {}
             Credentials::Bearer(key) => add(&mut found, Cow::Borrowed(key))?,
-            // Every function shares the host name with the admin API. Browsers would send the password with the requests
-            // of any function's pages.
+            // Every function shares the host name with the admin API. Browsers would send the password with the
+            // requests of any function's pages.
             Credentials::Basic(_) if headers.get(FETCH_SITE).is_some_and(|site| site != "none") => {
                 return Err(BadCredentials::Remembered);
             }
@@ -62,7 +62,8 @@ pub fn bearer_token(value: &HeaderValue) -> Option<&str> {
     (scheme.eq_ignore_ascii_case("bearer") && token.starts_with("eyJ")).then_some(token)
 }
 
-/// Why a request is refused in which [`api_key`] finds none. Tokens that the cluster accepts were replaced by keys before.
+/// The error message for a request in which [`api_key`] finds no key. Tokens that the cluster accepts have already been
+/// replaced by keys.
 pub fn no_api_key(headers: &HeaderMap) -> &'static str {
     match headers.get_all(AUTHORIZATION).iter().any(|value| bearer_token(value).is_some()) {
         true => {
@@ -136,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_of_an_unknown_issuer_is_no_missing_key() {
+    fn a_token_of_an_unknown_issuer_has_its_own_error_message() {
         for (authorization, expected) in [
             ("Bearer eyJhbGciOi.e30.x", "`[[oidc]]`"),
             ("Bearer app", "has no API key"),
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_what_the_function_gets() {
+    fn api_keys_are_found_and_removed_from_the_headers() {
         let basic = |text: &str| format!("Basic {}", BASE64_NOPAD.encode(text.as_bytes()));
         let (as_password, as_name, other) = (basic("me:mk_1_a"), basic("mk_1_a:"), basic("me:secret"));
         let one = Ok(Some("mk_1_a"));

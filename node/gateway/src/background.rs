@@ -24,9 +24,9 @@ use crate::forwarded::client_address;
 use crate::gateway::Gateway;
 use crate::metrics::InvocationTimer;
 use crate::pool::Pool;
-use crate::webhook::Unverified;
+use crate::webhook::SignatureCheck;
 
-/// How long a call in the background lets callers go first who wait for the same function.
+/// How long a background call yields to clients that wait for the same function.
 const YIELD_MAX: Duration = Duration::from_secs(10);
 const YIELD_PAUSE: Duration = Duration::from_millis(20);
 
@@ -48,32 +48,32 @@ pub struct BackgroundRequest {
 
 /// A request that may run later, once [`Gateway::verify`] has seen its body.
 #[derive(Debug)]
-pub struct AdmittedLater {
+pub struct BackgroundAdmission {
     pub request: BackgroundRequest,
-    unverified: Option<Unverified>,
+    unverified: Option<SignatureCheck>,
     _held: Option<(Permit, UnverifiedMemory)>,
 }
 
-impl AdmittedLater {
+impl BackgroundAdmission {
     /// Whether the request has an API key, and not only a signature that is still to be checked.
     pub fn has_key(&self) -> bool {
         self.unverified.is_none()
     }
 }
 
-/// Completes with whether a function may get a request. It begins when there is a slot for the request.
+/// Resolves to whether the request may be sent to the function. First polled when the request has a slot.
 pub type MaySend = Shared<BoxFuture<'static, bool>>;
 
-/// What came of an attempt.
+/// The result of an attempt.
 #[derive(Debug)]
-pub struct Attempted {
+pub struct AttemptResult {
     /// The function's response, or one that describes the error.
     pub response: Response<Body>,
     /// Set if the function did not answer: whether it may have received the request.
     pub failure: Option<InvocationState>,
 }
 
-impl Attempted {
+impl AttemptResult {
     /// How long the function or the gateway asks to wait before the next attempt.
     pub fn retry_after(&self) -> Option<Duration> {
         retry_after(self.response.headers())
@@ -99,7 +99,7 @@ impl Gateway {
         mut head: Parts,
         remote: SocketAddr,
         invocation: &str,
-    ) -> Result<AdmittedLater, Response<Body>> {
+    ) -> Result<BackgroundAdmission, Response<Body>> {
         let refused = |error| self.refuse(error, invocation);
         let proxies = &self.config.trusted_proxies;
         let address = client_address(&head.headers, remote.ip(), proxies);
@@ -119,7 +119,7 @@ impl Gateway {
                 let permit = self.anonymous.admit(address, &admitted.callee.function).map_err(refused)?;
                 Some((permit, self.anonymous.reserve_memory(address, &head.headers).map_err(refused)?))
             }
-            // Otherwise strangers could fill the disks.
+            // Otherwise anonymous callers could fill the disks.
             (None, None) => return Err(refused(no_key(&head.headers))),
         };
         let (mut headers, lines, _) = headers_for_function(self, &mut head, remote.ip(), invocation);
@@ -134,7 +134,7 @@ impl Gateway {
             headers,
             is_anonymous: admitted.key.is_none(),
         };
-        Ok(AdmittedLater { request, unverified: admitted.unverified, _held: held })
+        Ok(BackgroundAdmission { request, unverified: admitted.unverified, _held: held })
     }
 
     /// Checks the signature of a request, if it needs one.
@@ -143,11 +143,11 @@ impl Gateway {
     /// With the response for the client.
     pub async fn verify(
         &self,
-        admitted: AdmittedLater,
+        admitted: BackgroundAdmission,
         body: &[u8],
         invocation: &str,
     ) -> Result<BackgroundRequest, Response<Body>> {
-        let AdmittedLater { request, unverified, _held } = admitted;
+        let BackgroundAdmission { request, unverified, _held } = admitted;
         if let Some(unverified) = unverified {
             let verified = unverified.verify(&*self.control, &request.headers, body).await;
             verified.map_err(|error| self.refuse(error, invocation))?;
@@ -160,15 +160,15 @@ impl Gateway {
         error.into_response(invocation)
     }
 
-    /// Invokes a function on behalf of an account, if the account still has the right to. Without `may_send`, callers who
-    /// wait for the function go first.
+    /// Invokes a function on behalf of an account, if the account still has the right to. Without `may_send`, callers
+    /// who wait for the function go first.
     pub async fn attempt(
         self: &Arc<Self>,
         invocation: &str,
         request: BackgroundRequest,
         body: Bytes,
         may_send: Option<MaySend>,
-    ) -> Attempted {
+    ) -> AttemptResult {
         let pool = self.instances.pool(&request.callee);
         if may_send.is_none() {
             let_callers_go_first(&pool).await;
@@ -181,13 +181,13 @@ impl Gateway {
                 self.metrics.answered();
                 timer.answered(&response);
                 let response = response.map(|body| held.until_end_of(body.with_timer(timer)));
-                Attempted { response, failure: None }
+                AttemptResult { response, failure: None }
             }
             Err(error) => {
                 self.metrics.failed(error.kind);
                 timer.failed(error.kind);
                 let failure = Some(error.state);
-                Attempted { response: error.into_response(invocation), failure }
+                AttemptResult { response: error.into_response(invocation), failure }
             }
         }
     }
@@ -206,16 +206,16 @@ async fn let_callers_go_first(pool: &Pool) {
 }
 
 /// Counts a call in the background while it waits in the queue.
-pub(crate) struct Waiting<'a>(&'a AtomicU32);
+pub(crate) struct BackgroundWaitGuard<'a>(&'a AtomicU32);
 
-impl<'a> Waiting<'a> {
+impl<'a> BackgroundWaitGuard<'a> {
     pub(crate) fn new(count: &'a AtomicU32) -> Self {
         count.fetch_add(1, Relaxed);
-        Waiting(count)
+        BackgroundWaitGuard(count)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for BackgroundWaitGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_is_in_seconds_or_until_a_date() {
+    fn retry_after_is_in_seconds_or_a_date() {
         let hour = Duration::from_secs(3600);
         for (value, least) in [
             ("120".to_owned(), Some(Duration::from_secs(120))),

@@ -24,25 +24,25 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Joined chunks of this size are forwarded before the pause is over.
 const JOINED_MAX_BYTES: usize = 1024;
 
-type Next = Option<Result<Frame<Bytes>, ResponseError>>;
+type NextFrame = Option<Result<Frame<Bytes>, ResponseError>>;
 
 /// The body of a function's response. A small chunk waits only if another was forwarded just before it.
-pub(crate) struct Coalesced {
+pub(crate) struct CoalescedBody {
     incoming: Incoming,
     small_chunks: u32,
     joined: BytesMut,
     /// Runs after each small chunk, once the immediate ones are used up.
     pause: Option<Pin<Box<Sleep>>>,
     /// The frame after the joined chunks.
-    next: Option<Next>,
+    next: Option<NextFrame>,
 }
 
-impl Coalesced {
+impl CoalescedBody {
     pub(crate) fn new(incoming: Incoming) -> Self {
-        Coalesced { incoming, small_chunks: 0, joined: BytesMut::new(), pause: None, next: None }
+        CoalescedBody { incoming, small_chunks: 0, joined: BytesMut::new(), pause: None, next: None }
     }
 
-    pub(crate) fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Next> {
+    pub(crate) fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<NextFrame> {
         if let Some(next) = self.next.take() {
             return Poll::Ready(next);
         }
@@ -77,7 +77,7 @@ impl Coalesced {
         }
     }
 
-    fn forward(&mut self) -> Poll<Next> {
+    fn forward(&mut self) -> Poll<NextFrame> {
         if let Some(pause) = &mut self.pause {
             pause.as_mut().reset(Instant::now() + PAUSE);
         }

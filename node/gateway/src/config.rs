@@ -25,15 +25,15 @@ pub struct Config {
     /// Proxies before this node. What they say about the client in `Forwarded` and `X-Forwarded-…` is passed on to
     /// functions.
     pub trusted_proxies: Vec<Network>,
-    /// How many requests per second one address may send to public functions without an API key. The response to more is
-    /// 429.
+    /// How many requests per second one address may send to public functions without an API key. The response to more
+    /// is 429.
     pub anonymous_requests_per_second: u32,
     /// How many requests without an API key may wait or run at a time, for each function. The response to more is 429.
     pub anonymous_in_flight: u32,
     /// The largest request body. The response to a larger one is 413.
     pub body_max_bytes: u64,
-    /// Bodies of known length up to this size are read before a slot is taken. So a slow client occupies no slot, and the
-    /// request can be sent again.
+    /// Bodies of known length up to this size are read before a slot is taken. So a slow client occupies no slot, and
+    /// the request can be sent again.
     pub replay_max_bytes: u64,
     /// If a client sends nothing of its body for this long, the response is 408.
     pub body_idle_ms: u64,

@@ -1,9 +1,9 @@
 //! Connections to one instance.
 //!
-//! It is not known what a function's server does with a request that it did not expect. Many servers take a body that the
-//! function left unread for the next request. Some send more than they announce, which is then taken for the next
-//! response. So a connection carries requests of one account only, and closes after a request with a body or of an anonymous
-//! caller.
+//! It is not known what a function's server does with a request that it did not expect. Many servers take a body that
+//! the function left unread for the next request. Some send more than they announce, which is then taken for the next
+//! response. So a connection carries requests of one account only, and closes after a request with a body or of an
+//! anonymous caller.
 //!
 //! Neither limit applies to a server that guarantees that it leaves no unread data: see [`Connections::share`].
 
@@ -26,11 +26,11 @@ pub(crate) struct Connections {
     connect_timeout: Duration,
     idle_timeout: Duration,
     /// Idle connections, the last used one at the end. At most one for each slot of the instance.
-    idle: Mutex<Vec<Idle>>,
+    idle: Mutex<Vec<IdleInstanceConnection>>,
     is_shared: AtomicBool,
 }
 
-struct Idle {
+struct IdleInstanceConnection {
     connection: Connection,
     /// The account whose requests it has carried. `None` after an anonymous request, if connections are shared.
     account: Option<AccountName>,
@@ -52,8 +52,8 @@ impl Connections {
         self.address
     }
 
-    /// The server guarantees that it reads each request to its end or closes the connection, and that it sends only what
-    /// it announces. From now on its connections are shared by all accounts, and kept after requests with a body.
+    /// The server guarantees that it reads each request to its end or closes the connection, and that it sends only
+    /// what it announces. From now on its connections are shared by all accounts, and kept after requests with a body.
     pub(crate) fn share(&self) {
         self.is_shared.store(true, Relaxed);
     }
@@ -62,10 +62,12 @@ impl Connections {
         self.is_shared.load(Relaxed)
     }
 
-    /// An idle connection that may carry a request of this account, or of an anonymous caller. The one that was used last, so that surplus connections
-    /// reach their timeout.
+    /// An idle connection that may carry a request of this account, or of an anonymous caller. The one that was used
+    /// last, so that surplus connections reach their timeout.
     pub(crate) fn take(&self, account: Option<&AccountName>) -> Option<Connection> {
-        let fits = |idle: &Idle| self.is_shared() || account.is_some() && idle.account.as_ref() == account;
+        let fits = |idle: &IdleInstanceConnection| {
+            self.is_shared() || account.is_some() && idle.account.as_ref() == account
+        };
         loop {
             let mut idle = self.idle.lock();
             let Some(found) = idle.iter().rposition(fits) else {
@@ -76,7 +78,7 @@ impl Connections {
                 drop(oldest);
                 return None;
             };
-            let Idle { mut connection, since, .. } = idle.remove(found);
+            let IdleInstanceConnection { mut connection, since, .. } = idle.remove(found);
             drop(idle);
             if since.elapsed() < self.idle_timeout && connection.is_idle() {
                 return Some(connection);
@@ -98,7 +100,7 @@ impl Connections {
             let mut idle = self.idle.lock();
             let count = idle.iter().take_while(|idle| idle.since.elapsed() >= self.idle_timeout).count();
             expired = idle.drain(..count).collect();
-            idle.push(Idle { connection, account, since: Instant::now() });
+            idle.push(IdleInstanceConnection { connection, account, since: Instant::now() });
         }
         // Closed after the lock is released.
         drop(expired);

@@ -1,5 +1,5 @@
-//! Answers browsers that ask whether a web page may call a function (cross-origin resource sharing, in the Fetch standard),
-//! and lets pages read the responses, errors included. Only for functions whose spec has `cors`.
+//! Answers browsers that ask whether a web page may call a function (cross-origin resource sharing, in the Fetch
+//! standard), and lets pages read the responses, errors included. Only for functions whose spec has `cors`.
 
 use std::borrow::Cow;
 
@@ -26,12 +26,12 @@ const MAX_AGE_S: u64 = 600;
 /// Headers of Muster's responses that every page may read.
 const EXPOSED: &str =
     "Muster-Invocation-Id, Muster-Node, Muster-Instance, Muster-Version, Muster-Cold-Start, Retry-After";
-/// What the names of all headers of a CORS response begin with.
+/// The prefix of all CORS response headers.
 const NAMES: &str = "access-control-";
 
 /// What a request says about the web page that sent it.
 #[derive(Debug)]
-pub struct Page {
+pub struct CorsRequest {
     uri: Uri,
     origin: Option<HeaderValue>,
     preflight: Option<Preflight>,
@@ -45,19 +45,19 @@ struct Preflight {
 }
 
 impl Gateway {
-    /// Lets the page read a response, if the function's settings say so. Replaces what the function says about this.
-    pub fn allow_reading(&self, page: &Page, headers: &mut HeaderMap) {
+    /// Lets the page read a response, if the function's settings allow it. Replaces the function's own CORS headers.
+    pub fn allow_reading(&self, page: &CorsRequest, headers: &mut HeaderMap) {
         page.allow_reading(&*self.control, headers);
     }
 }
 
-impl Page {
+impl CorsRequest {
     pub fn of(head: &Parts) -> Self {
         let get = |name: HeaderName| head.headers.get(name).cloned();
         let method = get(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| head.method == Method::OPTIONS);
         let preflight =
             method.map(|method| Preflight { method, headers: get(ACCESS_CONTROL_REQUEST_HEADERS) });
-        Page { uri: head.uri.clone(), origin: get(ORIGIN), preflight }
+        CorsRequest { uri: head.uri.clone(), origin: get(ORIGIN), preflight }
     }
 
     /// The answer to a preflight request. `None` if the function gets the request.
@@ -78,7 +78,7 @@ impl Page {
         Some(response)
     }
 
-    /// Lets the page read a response. Replaces what the function says about this.
+    /// Lets the page read a response. Replaces the function's own CORS headers.
     pub(crate) fn allow_reading(&self, control: &dyn ControlPlane, headers: &mut HeaderMap) {
         let state = control.state();
         let Some(cors) = self.cors(&state) else { return };

@@ -45,7 +45,7 @@ pub trait ControlPlane: Send + Sync + 'static {
         &self,
         _caller: &AccountName,
         _function: &FunctionName,
-    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, NotReserved>>> {
+    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, CallLimitError>>> {
         None
     }
 
@@ -68,10 +68,10 @@ pub trait LimitedCall: Send + Sync {
 
 /// Why a limited call was not reserved.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NotReserved {
+pub enum CallLimitError {
     /// The detail names the limit.
     LimitReached { detail: String, retry_after: Duration },
-    /// No leader has answered, so nobody knows how many calls are left.
+    /// No leader has answered, so the number of remaining calls is unknown.
     NoLeader,
 }
 

@@ -21,15 +21,15 @@ use muster_net::{Body, Caller, ClientConnection, linger};
 use tokio::time::{Instant, timeout_at};
 
 use crate::admit::{
-    Admitted, Checked, admit, called, crash_loop, manages, other_version, permitted, permitted_function,
-    still_admitted,
+    AdmittedRequest, PermissionCheck, admit, called, crash_loop, manages, other_version, permitted,
+    permitted_function, still_admitted,
 };
-use crate::anonymous::Held;
+use crate::anonymous::RequestPermits;
 use crate::api_key::api_key;
 use crate::attempt::{Attempt, Message};
-use crate::background::{BackgroundRequest, MaySend, Waiting};
-use crate::cors::Page;
-use crate::deps::{BoxFuture, NotReserved};
+use crate::background::{BackgroundRequest, BackgroundWaitGuard, MaySend};
+use crate::cors::CorsRequest;
+use crate::deps::{BoxFuture, CallLimitError};
 use crate::error::{ErrorKind, InvocationError};
 use crate::forward::{AVOID_FOR, forward};
 use crate::forwarded::{Arrival, add_prefix_to_location, client_address};
@@ -43,7 +43,7 @@ use crate::remote::polling::{nodes_with_instances, start_polling};
 use crate::request_body::{BodyError, RequestBody, StreamedBody};
 use crate::response_body::ResponseBody;
 use crate::trace_context;
-use crate::traces::Recording;
+use crate::traces::TraceRecorder;
 use crate::tunnel::Upgrade;
 use crate::unserved::queue_timeout;
 use crate::webhook::BODY_MAX_BYTES;
@@ -63,7 +63,7 @@ impl Gateway {
         request: Request<Incoming>,
         caller: Caller,
     ) -> BoxFuture<'_, Response<Body>> {
-        Box::pin(self.answer(request.map(Unread::Body), caller.address, Some(caller.connection)))
+        Box::pin(self.answer(request.map(UnreadBody::Body), caller.address, Some(caller.connection)))
     }
 
     /// Like [`handle`](Self::handle), for a request whose body is in memory.
@@ -73,17 +73,17 @@ impl Gateway {
         remote: SocketAddr,
     ) -> BoxFuture<'_, Response<Body>> {
         let client = request.extensions().get().cloned();
-        Box::pin(self.answer(request.map(Unread::Whole), remote, client))
+        Box::pin(self.answer(request.map(UnreadBody::Whole), remote, client))
     }
 
     async fn answer(
         self: &Arc<Self>,
-        request: Request<Unread>,
+        request: Request<UnreadBody>,
         remote: SocketAddr,
         client: Option<Arc<ClientConnection>>,
     ) -> Response<Body> {
         let (mut head, mut unread) = request.into_parts();
-        let page = Page::of(&head);
+        let page = CorsRequest::of(&head);
         if let Some(answer) = page.preflight(&*self.control) {
             return answer;
         }
@@ -129,14 +129,14 @@ impl Gateway {
 }
 
 /// The part of a request's body that was not read, if the invocation fails before its end.
-enum Unread {
+enum UnreadBody {
     Body(Incoming),
     Whole(Bytes),
     Streamed(Arc<StreamedBody>),
     Nothing,
 }
 
-impl Unread {
+impl UnreadBody {
     /// Limits the body while it is read. `None` if it is empty.
     fn stream(
         &mut self,
@@ -144,18 +144,18 @@ impl Unread {
         max_bytes: u64,
         client: Option<Arc<ClientConnection>>,
     ) -> Option<Arc<StreamedBody>> {
-        let body = std::mem::replace(self, Unread::Nothing).take()?;
+        let body = std::mem::replace(self, UnreadBody::Nothing).take()?;
         let idle_limit = Duration::from_millis(gateway.config.body_idle_ms);
         let streamed = StreamedBody::new(body, max_bytes, Some(idle_limit), client);
-        *self = Unread::Streamed(Arc::clone(&streamed));
+        *self = UnreadBody::Streamed(Arc::clone(&streamed));
         Some(streamed)
     }
 
     fn take(self) -> Option<Incoming> {
         match self {
-            Unread::Body(body) => Some(body).filter(|body| !body.is_end_stream()),
-            Unread::Streamed(body) => body.take_unread(),
-            Unread::Whole(_) | Unread::Nothing => None,
+            UnreadBody::Body(body) => Some(body).filter(|body| !body.is_end_stream()),
+            UnreadBody::Streamed(body) => body.take_unread(),
+            UnreadBody::Whole(_) | UnreadBody::Nothing => None,
         }
     }
 }
@@ -165,16 +165,16 @@ async fn invoke(
     gateway: &Arc<Gateway>,
     invocation: &str,
     head: &mut Parts,
-    unread: &mut Unread,
+    unread: &mut UnreadBody,
     remote: SocketAddr,
     client: Option<Arc<ClientConnection>>,
     timer: &mut InvocationTimer,
-) -> Result<(Response<ResponseBody>, Held), InvocationError> {
+) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
     let proxies = &gateway.config.trusted_proxies;
     let address = client_address(&head.headers, remote.ip(), proxies);
     let admitted = admit_fresh(gateway, head, Some(address)).await;
-    let Admitted { key, account, callee, alias, spec, target, unverified, checked } =
-        admitted.inspect_err(|error| {
+    let AdmittedRequest { key, account, callee, alias, spec, target, unverified, checked } = admitted
+        .inspect_err(|error| {
             let function = permitted_function(&gateway.control.state(), head, error.kind);
             timer.pool = function.map(|function| gateway.instances.pool(&function.into()));
         })?;
@@ -185,7 +185,7 @@ async fn invoke(
     pool.function_counts().started();
     timer.pool = Some(Arc::clone(&pool));
     let permit = match (&key, &client) {
-        // Connections of strangers do not count for the owner, and are closed first if there are too many.
+        // Connections of anonymous callers do not count for the owner, and are closed first if there are too many.
         (None, _) => Some(Arc::new(gateway.anonymous.admit(address, &callee.function)?)),
         (Some(_), Some(client)) => {
             client.set_account(&account).map_err(too_many_connections)?;
@@ -194,7 +194,7 @@ async fn invoke(
         (Some(_), None) => None,
     };
     let upgrade = Upgrade::take(head, permit.clone());
-    let mut held = Held { permit, limited: None };
+    let mut held = RequestPermits { permit, limited: None };
     let deadline = timer.arrived + spec.time_limit().to_duration();
     let verified = match &unverified {
         Some(unverified) => {
@@ -291,9 +291,9 @@ pub(crate) fn headers_for_function(
 }
 
 /// `is_anonymous`: the caller learns nothing about the owner's limits.
-fn not_reserved(why: NotReserved, is_anonymous: bool) -> InvocationError {
+fn not_reserved(why: CallLimitError, is_anonymous: bool) -> InvocationError {
     match why {
-        NotReserved::LimitReached { mut detail, retry_after } => {
+        CallLimitError::LimitReached { mut detail, retry_after } => {
             if is_anonymous {
                 detail = "the function has reached a limit of its owner".to_owned();
             }
@@ -301,9 +301,9 @@ fn not_reserved(why: NotReserved, is_anonymous: bool) -> InvocationError {
             let seconds = u64::try_from(seconds).unwrap_or(u64::MAX);
             InvocationError::not_started(ErrorKind::RateLimited, detail).retry_after(seconds)
         }
-        NotReserved::NoLeader => {
+        CallLimitError::NoLeader => {
             let detail =
-                "the account or the function has limits, and no leader answers that could check them";
+                "the account or the function has limits, which cannot be checked because no leader answers";
             InvocationError::not_started(ErrorKind::NoQuorum, detail).retry_after(SOON_S)
         }
     }
@@ -319,7 +319,7 @@ pub(crate) async fn admit_fresh(
     gateway: &Gateway,
     head: &Parts,
     address: Option<IpAddr>,
-) -> Result<Admitted, InvocationError> {
+) -> Result<AdmittedRequest, InvocationError> {
     if check_lease(gateway).is_err() {
         gateway.control.refresh().await;
         check_lease(gateway)?;
@@ -332,7 +332,7 @@ pub(crate) async fn admit_fresh(
     let admit = |state: &Arc<ClusterState>| {
         let now = gateway.control.now();
         let mut admitted = admit(state, now, head, key, body_max_bytes, address, &gateway.alias_calls)?;
-        admitted.checked = Checked::new(state, now);
+        admitted.checked = PermissionCheck::new(state, now);
         Ok::<_, InvocationError>(admitted)
     };
     match admit(&state) {
@@ -345,13 +345,13 @@ pub(crate) async fn admit_fresh(
     }
 }
 
-/// A slot on this node for an invocation with this head, and whom it is billed to.
+/// A slot on this node for an invocation with this head, and its billing.
 pub(crate) async fn reserve_slot(
     gateway: &Arc<Gateway>,
     head: &Parts,
 ) -> Result<(SlotGuard, Billing), InvocationError> {
     let arrived = Instant::now();
-    let Admitted { key, account, callee, spec, target, .. } = admit_fresh(gateway, head, None).await?;
+    let AdmittedRequest { key, account, callee, spec, target, .. } = admit_fresh(gateway, head, None).await?;
     let invocation = Invocation {
         gateway,
         id: "reserved",
@@ -366,7 +366,7 @@ pub(crate) async fn reserve_slot(
         target,
         headers: HeaderMap::new(),
         lines: HeaderLines::default(),
-        checked: Checked::default(),
+        checked: PermissionCheck::default(),
         accepts_trailers: false,
         upgrade: None,
         payload: Payload::Whole(Bytes::new()),
@@ -396,7 +396,7 @@ pub(crate) async fn invoke_in_background(
     body: Bytes,
     may_send: Option<MaySend>,
     timer: &mut InvocationTimer,
-) -> Result<(Response<ResponseBody>, Held), InvocationError> {
+) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
     if check_lease(gateway).is_err() {
         gateway.control.refresh().await;
         check_lease(gateway)?;
@@ -417,7 +417,7 @@ pub(crate) async fn invoke_in_background(
     if let Some(error) = crash_loop(&state, &callee, gateway.control.now()) {
         return Err(error);
     }
-    let mut held = Held::default();
+    let mut held = RequestPermits::default();
     if let Some(reserving) = gateway.control.reserve(&account, &callee.function) {
         held.limited = Some(reserving.await.map_err(|why| not_reserved(why, is_anonymous))?);
     }
@@ -435,7 +435,7 @@ pub(crate) async fn invoke_in_background(
         target,
         headers,
         lines: HeaderLines::default(),
-        checked: Checked::default(),
+        checked: PermissionCheck::default(),
         accepts_trailers: false,
         upgrade: None,
         payload: Payload::Whole(body),
@@ -466,7 +466,7 @@ fn check_lease(gateway: &Gateway) -> Result<(), InvocationError> {
     if gateway.control.may_admit() {
         return Ok(());
     }
-    let detail = "this node has not heard from a leader lately and cannot know who may call what";
+    let detail = "this node has not heard from a leader lately and cannot check permissions";
     Err(InvocationError::not_started(ErrorKind::NoLease, detail).retry_after(SOON_S))
 }
 
@@ -479,13 +479,13 @@ enum Payload {
 /// Reads a short body into memory before a slot is taken. Other bodies are streamed.
 async fn receive(
     gateway: &Gateway,
-    unread: &mut Unread,
+    unread: &mut UnreadBody,
     deadline: Instant,
     client: Option<Arc<ClientConnection>>,
 ) -> Result<Payload, InvocationError> {
     let exact = match unread {
-        Unread::Body(body) => body.size_hint().exact(),
-        Unread::Whole(_) | Unread::Streamed(_) | Unread::Nothing => Some(0),
+        UnreadBody::Body(body) => body.size_hint().exact(),
+        UnreadBody::Whole(_) | UnreadBody::Streamed(_) | UnreadBody::Nothing => Some(0),
     };
     let max_bytes = gateway.config.body_max_bytes;
     if exact.is_some_and(|bytes| bytes <= gateway.config.replay_max_bytes) {
@@ -498,12 +498,12 @@ async fn receive(
 /// Reads a body into memory.
 async fn receive_whole(
     gateway: &Gateway,
-    unread: &mut Unread,
+    unread: &mut UnreadBody,
     max_bytes: u64,
     deadline: Instant,
     client: Option<Arc<ClientConnection>>,
 ) -> Result<Bytes, InvocationError> {
-    if let Unread::Whole(body) = unread {
+    if let UnreadBody::Whole(body) = unread {
         return Ok(std::mem::take(body));
     }
     let Some(streamed) = unread.stream(gateway, max_bytes, client) else { return Ok(Bytes::new()) };
@@ -551,7 +551,7 @@ struct Invocation<'a> {
     target: Uri,
     headers: HeaderMap,
     lines: HeaderLines,
-    checked: Checked,
+    checked: PermissionCheck,
     accepts_trailers: bool,
     upgrade: Option<Upgrade>,
     payload: Payload,
@@ -559,15 +559,15 @@ struct Invocation<'a> {
     /// Whether no client waits. The account itself must have the right to invoke the function then, instead of a key.
     is_background: bool,
     /// Set if the invocation is traced.
-    recording: Option<Arc<Recording>>,
+    recording: Option<Arc<TraceRecorder>>,
     may_send: Option<MaySend>,
 }
 
 /// Where the next attempt is sent.
 enum Route {
     Slot(Slot),
-    /// A node that probably has a free slot. The attempt is sent without asking for one first, which saves a round trip.
-    /// If no slot is free, the node refuses it.
+    /// A node that probably has a free slot. The attempt is sent without asking for one first, which saves a round
+    /// trip. If no slot is free, the node refuses it.
     Node(NodeId),
 }
 
@@ -608,7 +608,7 @@ impl Invocation<'_> {
             }
             let Some(body) = self.body() else {
                 // An attempt that failed has read a part of a streamed body, which cannot be sent again.
-                let detail = "the slot was withdrawn while the request was on its way; send it again";
+                let detail = "the slot was withdrawn while the request was being forwarded; send it again";
                 return Err(InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(SOON_S));
             };
             let may_retry = self.spec.idempotent && self.is_replayable() && runs + 1 < RUNS_MAX;
@@ -680,7 +680,7 @@ impl Invocation<'_> {
         let began = Instant::now();
         // Calls in the background have a queue of their own, from which only a few get here.
         let max = (queued_at.is_none() && !self.is_background).then_some(self.spec.max_waiting);
-        let _waiting = self.is_background.then(|| Waiting::new(&self.pool.background_waiting));
+        let _waiting = self.is_background.then(|| BackgroundWaitGuard::new(&self.pool.background_waiting));
         let since = *queued_at.get_or_insert(began);
         let left = self.deadline.saturating_duration_since(began);
         let slots = self.spec.scaling.max.saturating_mul(self.spec.concurrency);
@@ -693,7 +693,7 @@ impl Invocation<'_> {
         }
         let Some(mut ticket) = self.pool.queue(&self.account, since, max) else {
             let detail =
-                format!("{} requests wait for `{}` here already", self.spec.max_waiting, self.callee);
+                format!("{} requests wait for `{}` on this node already", self.spec.max_waiting, self.callee);
             return Err(InvocationError::not_started(ErrorKind::QueueFull, detail).retry_after(SOON_S));
         };
         if let Some(recording) = &self.recording {
@@ -764,7 +764,7 @@ impl Invocation<'_> {
             }
             Route::Node(node) => (node, None),
         };
-        // In memory of its own, which calls on this node do not need.
+        // Boxed, so that the future of a call on this node stays small.
         Box::pin(remote.invoke(node, token, attempt, message, metrics)).await
     }
 

@@ -56,7 +56,7 @@ pub(crate) async fn forward(
     let billing = attempt.billing;
     let caller = billing.caller().cloned();
     let meter = AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body);
-    // The server may leave a body unread, and the next anonymous request may come from somebody else.
+    // The server may leave a body unread, and the next anonymous request may come from another caller.
     let is_last = !message.body.is_end_stream() || caller.is_none();
     let request = InstanceRequest {
         instance: &instance,

@@ -1,8 +1,8 @@
-//! Tells functions how their callers reached them: the client's address, and the scheme, host and path prefix of the URLs
-//! that the client sees. With these, web frameworks make links and redirects that work.
+//! Tells functions how their callers reached them: the client's address, and the scheme, host and path prefix of the
+//! URLs that the client sees. With these, web frameworks make links and redirects that work.
 //!
-//! Clients can claim anything in such headers. So only claims of trusted proxies are passed on. `X-Forwarded-For` is the
-//! exception: every proxy appends to it, and its last entry is always from this node.
+//! Clients can claim anything in such headers. So only claims of trusted proxies are passed on. `X-Forwarded-For` is
+//! the exception: every proxy appends to it, and its last entry is always from this node.
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -20,12 +20,12 @@ use crate::headers::remove_where;
 use crate::routes::RoutePrefix;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const HOST_SEEN: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PATH_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 /// Muster does not set it, but some frameworks take it for the client's address.
 pub(crate) const REAL_IP: &str = "x-real-ip";
-/// What the names of all headers of this kind begin with, except `Forwarded` and `X-Real-IP`.
+/// The prefix of all forwarding headers, except `Forwarded` and `X-Real-IP`.
 pub(crate) const NAMES: &str = "x-forwarded-";
 
 /// A network such as `10.0.0.0/8`, or a single address.
@@ -97,7 +97,7 @@ impl Arrival<'_> {
         let peer = self.peer.to_canonical();
         let is_trusted = is_trusted(peer, self.proxies);
         // Most requests have none of these headers, so one pass saves many look-ups.
-        let has_some = headers.keys().any(is_of_this_kind);
+        let has_some = headers.keys().any(is_forwarding_header);
         if has_some && !is_trusted {
             remove_claims(headers);
         }
@@ -112,10 +112,11 @@ impl Arrival<'_> {
             None => lines.push(&PATH_PREFIX, &[prefix, PREFIX, self.called]),
         }
         let scheme = claim(PROTO, "proto").unwrap_or(if self.is_https { "https" } else { "http" });
-        let host = claim(HOST_SEEN, "host").or_else(|| self.host(headers)).filter(|host| is_authority(host));
+        let host =
+            claim(FORWARDED_HOST, "host").or_else(|| self.host(headers)).filter(|host| is_authority(host));
         lines.push(&PROTO, &[scheme]);
         if let Some(host) = host {
-            lines.push(&HOST_SEEN, &[host]);
+            lines.push(&FORWARDED_HOST, &[host]);
         }
         lines.push_with(&FORWARDED, |text| match sent.and_then(|sent| join(sent, &FORWARDED)) {
             Some(before) => {
@@ -156,22 +157,22 @@ fn is_authority(host: &str) -> bool {
         || host.parse::<Authority>().is_ok()
 }
 
-/// Removes all headers of this kind.
+/// Removes all forwarding headers.
 pub(crate) fn remove_all(headers: &mut HeaderMap) {
     remove_claims(headers);
     headers.remove(FOR);
 }
 
 fn remove_claims(headers: &mut HeaderMap) {
-    remove_where(headers, |name| is_of_this_kind(name) && *name != FOR);
+    remove_where(headers, |name| is_forwarding_header(name) && *name != FOR);
 }
 
-fn is_of_this_kind(name: &HeaderName) -> bool {
+fn is_forwarding_header(name: &HeaderName) -> bool {
     *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with(NAMES)
 }
 
-/// Writes the value of `Forwarded` (RFC 7239) for a request that passed these addresses. The first element describes what the
-/// client sees. `None` is an address that is not known.
+/// Writes the value of `Forwarded` (RFC 7239) for a request that passed these addresses. The first element describes
+/// what the client sees. `None` is an address that is not known.
 fn write_forwarded(
     text: &mut BytesMut,
     mut route: impl Iterator<Item = Option<IpAddr>>,
@@ -248,12 +249,12 @@ fn address(entry: &str) -> Option<IpAddr> {
     bare.or_else(|| entry.parse::<SocketAddr>().ok().map(|address| address.ip()))
 }
 
-/// Makes the redirects of functions work that do not know their prefix: the client would take `Location: /login` for a path of
-/// this node. `request` has the headers that the function got.
+/// Adds the path prefix to redirects of functions that do not know it: the client would take `Location: /login` for a
+/// path of this node. `request` has the headers that the function got.
 pub(crate) fn add_prefix_to_location(answer: &mut HeaderMap, request: &HeaderMap) {
     let Some(location) = answer.get(LOCATION).and_then(|location| location.to_str().ok()) else { return };
     let Some(prefix) = first(request, &PATH_PREFIX) else { return };
-    let own_host = first(request, &HOST_SEEN).or_else(|| first(request, &HOST));
+    let own_host = first(request, &FORWARDED_HOST).or_else(|| first(request, &HOST));
     let path = match location.split_once("://") {
         Some(("http" | "https", rest)) => {
             let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
@@ -306,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn functions_learn_how_they_are_reached() {
+    fn forwarding_headers_trust_only_configured_proxies() {
         const CLAIMS: &[(&str, &str)] = &[
             ("forwarded", "for=192.0.2.9;proto=https"),
             ("host", "example.org:81"),
@@ -426,10 +427,10 @@ mod tests {
     }
 
     #[test]
-    fn redirects_without_the_prefix_get_it() {
+    fn the_prefix_is_added_to_redirects_that_lack_it() {
         let request = HeaderMap::from_iter([
             (PATH_PREFIX, HeaderValue::from_static("/function/a")),
-            (HOST_SEEN, HeaderValue::from_static("x.example:8081")),
+            (FORWARDED_HOST, HeaderValue::from_static("x.example:8081")),
         ]);
         for (location, want) in [
             ("/login", "/function/a/login"),

@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::config::Config;
-use crate::metering::{AttemptMeter, Outcome, Recording};
+use crate::metering::{AttemptMeter, Outcome, UsageWrite};
 use crate::response_body::ResponseError;
 
 /// Bytes that a server may send for one request before they are read.
@@ -38,7 +38,7 @@ pub(crate) struct H2cClient {
     sender: Mutex<Option<http2::SendRequest<Body>>>,
 }
 
-/// How often a request is sent of which the server has seen nothing.
+/// The most attempts to send a request that the server has not received.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// Whether the server has certainly not processed the request (RFC 9113, section 8.7).
@@ -138,12 +138,12 @@ impl H2cClient {
     }
 }
 
-/// The body of an answer over HTTP/2. Its last frame waits until the usage is recorded. Dropping it resets the stream, which
-/// tells the function to stop.
+/// The body of an answer over HTTP/2. Its last frame waits until the usage is recorded. Dropping it resets the stream,
+/// which tells the function to stop.
 pub(crate) struct H2cResponse {
     body: Incoming,
     meter: AttemptMeter,
-    recording: Option<Recording>,
+    recording: Option<UsageWrite>,
     /// The last frame, while the usage is being recorded.
     held: Option<Frame<Bytes>>,
     is_over: bool,

@@ -27,11 +27,11 @@ pub(crate) const PEER_RESULT: HeaderName = HeaderName::from_static("muster-peer-
 const CALL_ID: HeaderName = HeaderName::from_static("x-call-id");
 const START_TIME: HeaderName = HeaderName::from_static("x-start-time");
 
-/// What the names of headers begin with that only Muster may set or read.
+/// Prefixes of the headers that only Muster may set or read.
 const OWN: [&str; 2] = ["muster-", "x-muster-"];
-/// Headers of answers that browsers apply to the whole host, and so to other functions too: with them, a function could answer for
-/// others, learn who calls them, or delete what they store.
-const CONCERN_HOST: [&str; 6] =
+/// Headers of answers that browsers apply to the whole host, and so to other functions too: with them, a function could
+/// answer for others, learn who calls them, or delete what they store.
+const HOST_WIDE_HEADERS: [&str; 6] =
     ["alt-svc", "clear-site-data", "nel", "report-to", "service-worker-allowed", "strict-transport-security"];
 
 /// Removes the headers of a client's request that the function must not get.
@@ -57,7 +57,7 @@ pub(crate) fn strip_from_function(headers: &mut HeaderMap) {
     remove_where(headers, |name| {
         concerns_connection(name)
             || belongs_to_muster(name)
-            || CONCERN_HOST.contains(&name.as_str())
+            || HOST_WIDE_HEADERS.contains(&name.as_str())
             || name == muster_api::headers::INTERNAL
     });
 }
@@ -133,8 +133,8 @@ pub(crate) fn accept_trailers(headers: &HeaderMap) -> bool {
     values.any(|value| value.split(',').any(|coding| coding.trim().eq_ignore_ascii_case("trailers")))
 }
 
-/// Announces the trailers of a gRPC answer. gRPC servers do not do it, and HTTP/1, which nodes speak with each other, passes
-/// only announced trailers on.
+/// Announces the trailers of a gRPC answer. gRPC servers do not do it, and HTTP/1, which nodes speak with each other,
+/// passes only announced trailers on.
 pub(crate) fn announce_grpc_trailers(headers: &mut HeaderMap) {
     let is_grpc =
         headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -165,9 +165,9 @@ fn strip_named_in_connection(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes a `Content-Length` that is not exactly one number: hyper would close the connection instead of sending it, and
-/// a response to HEAD may have one. Also removes one beside a `Transfer-Encoding`, which overrides it (RFC 9112, section
-/// 6.3). If the length of a body is known, hyper adds the header again.
+/// Removes a `Content-Length` that is not exactly one number: hyper would close the connection instead of sending it,
+/// and a response to HEAD may have one. Also removes one beside a `Transfer-Encoding`, which overrides it (RFC 9112,
+/// section 6.3). If the length of a body is known, hyper adds the header again.
 pub(crate) fn strip_invalid_length(headers: &mut HeaderMap) {
     let mut lengths = headers.get_all(CONTENT_LENGTH).iter();
     let is_number =
@@ -183,8 +183,8 @@ pub(crate) fn strip_own(headers: &mut HeaderMap) {
     remove_where(headers, belongs_to_muster);
 }
 
-/// Whether a name is `Muster-…` or `X-Muster-…`, or similar: CGI turns both `Muster-Account` and `Muster_Account` into the variable
-/// `HTTP_MUSTER_ACCOUNT`.
+/// Whether a name is `Muster-…` or `X-Muster-…`, or similar: CGI turns both `Muster-Account` and `Muster_Account` into
+/// the variable `HTTP_MUSTER_ACCOUNT`.
 fn belongs_to_muster(name: &HeaderName) -> bool {
     let name = name.as_str();
     matches!(name.as_bytes(), [b'm' | b'x', ..]) && (is_own(name) || is_similar_to_own(name))

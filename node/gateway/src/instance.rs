@@ -21,7 +21,7 @@ use crate::metrics::Metrics;
 
 pub(crate) struct Instance {
     pub(crate) id: InstanceId,
-    /// The id as each answer names it.
+    /// The id as text, for the header of each response.
     pub(crate) id_text: String,
     pub(crate) generation: Generation,
     /// The version of the function that it runs.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::headers::MUSTER_KEEP_ALIVE;
 use crate::instance::Instance;
-use crate::metering::{AttemptMeter, Outcome, Recording};
+use crate::metering::{AttemptMeter, Outcome, UsageWrite};
 use crate::request_body::RequestBody;
 
 /// How much of an abandoned response is drained. If there is more, the connection is closed.
@@ -29,7 +29,7 @@ pub(crate) type InstanceResponse = muster_http1::ResponseBody<TcpStream, Request
 /// Owns the slot of a request until the function has finished, also if the caller gave up before.
 pub(crate) struct InstanceCall {
     instance: Arc<Instance>,
-    /// There until the exchange ends.
+    /// `None` after the exchange has ended.
     pub(crate) meter: Option<AttemptMeter>,
     /// `None` if the caller is anonymous.
     caller: Option<AccountName>,
@@ -38,7 +38,7 @@ pub(crate) struct InstanceCall {
     deadline: Instant,
     /// The caller gets an error although the function has answered.
     pub(crate) has_failed: bool,
-    recording: Option<Recording>,
+    recording: Option<UsageWrite>,
 }
 
 impl InstanceCall {
@@ -53,8 +53,8 @@ impl InstanceCall {
         InstanceCall { instance, meter, caller, is_reusable, deadline, has_failed: false, recording: None }
     }
 
-    /// Waits until the function has finished, and then frees the slot. The connection stays open meanwhile: it is the only
-    /// way to see when the function has finished.
+    /// Waits until the function has finished, and then frees the slot. The connection stays open meanwhile: it is the
+    /// only way to see when the function has finished.
     fn await_end(&self, mut unfinished: Unfinished<TcpStream>, mut meter: AttemptMeter) {
         let outcome = match meter.has_response && !self.has_failed {
             true => Outcome::Answered,

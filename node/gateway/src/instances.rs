@@ -75,8 +75,8 @@ impl Instances {
         }
     }
 
-    /// Begins to send requests to an instance. Repeating it is harmless. Another generation of the same instance replaces
-    /// it.
+    /// Begins to send requests to an instance. Repeating it is harmless. Another generation of the same instance
+    /// replaces it.
     pub fn add(&self, ready: ReadyInstance) {
         let pool = self.pool(&ready.callee);
         let instance = Arc::new(Instance {

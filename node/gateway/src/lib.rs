@@ -1,19 +1,20 @@
 //! The invocation path: authenticate, authorize, route, queue, forward, meter.
 //!
-//! A request enters at any node (the *entry node*) and runs on the node of an instance; often they are the same. Nothing
-//! here waits for Raft: the path reads an immutable snapshot of the state through [`ControlPlane`].
+//! A request enters at any node (the *entry node*) and runs on the node of an instance; often they are the same.
+//! Nothing here waits for Raft: the path reads an immutable snapshot of the state through [`ControlPlane`].
 //!
 //! Read in this order:
-//! * `entry`: serves an invocation from its first byte to its response, including retries. `admit` decides whether it is
-//!   permitted; `api_key` finds the caller's key, and `anonymous` limits callers without one, and `webhook`
-//!   checks the signatures of services. `error` has all errors and
-//!   their HTTP responses. `aliases` chooses the version for a call to an alias.
+//! * `entry`: serves an invocation from its first byte to its response, including retries. `admit` decides whether it
+//!   is permitted; `api_key` finds the caller's key, and `anonymous` limits callers without one, and `webhook` checks
+//!   the signatures of services. `error` has all errors and their HTTP responses. `aliases` chooses the version for a
+//!   call to an alias.
 //! * `headers`, `forwarded` and `trace_context`: what functions get to know about a request. `cors` answers browsers.
-//! * `pool`: one callee's instances on this node (a callee is a function, or one version of it), their slots, and one queue for requests of this and other nodes.
-//!   `instances` owns the pools and is what the agent uses.
-//! * `forward`: one attempt on an instance of this node, over one of its `connections`, or over HTTP/2 (`h2c`). `instance_call` holds the slot until
-//!   the function has finished, and records the usage (`metering`). `response_body` passes the answer on within the `limits`
-//!   of the attempt. `tunnel` carries WebSocket and other protocols.
+//! * `pool`: one callee's instances on this node (a callee is a function, or one version of it), their slots, and one
+//!   queue for requests of this and other nodes. `instances` owns the pools and is what the agent uses.
+//! * `forward`: one attempt on an instance of this node, over one of its `connections`, or over HTTP/2 (`h2c`).
+//!   `instance_call` holds the slot until the function has finished, and records the usage (`metering`).
+//!   `response_body` passes the answer on within the `limits` of the attempt. `tunnel` carries WebSocket and other
+//!   protocols.
 //! * `routes`: finds the function for a host name and path.
 //! * `traces`: records the times of sampled invocations.
 //! * `remote`: slots and attempts on other nodes.
@@ -74,10 +75,10 @@ mod webhook;
 use http::Request;
 
 pub use api_key::{BadCredentials, api_key, bearer_token, no_api_key};
-pub use background::{AdmittedLater, Attempted, BackgroundRequest, MaySend, retry_after};
+pub use background::{AttemptResult, BackgroundAdmission, BackgroundRequest, MaySend, retry_after};
 pub use config::{Config, ConfigError};
-pub use cors::Page;
-pub use deps::{BoxFuture, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError, NotReserved};
+pub use cors::CorsRequest;
+pub use deps::{BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError};
 pub use error::Refusal;
 pub use forwarded::Network;
 pub use gateway::Gateway;
@@ -85,7 +86,7 @@ pub use instances::{Instances, ReadyInstance};
 pub use key_uses::KeyUses;
 pub use metrics::{MetricWriter, Metrics};
 pub use routes::{Routing, host_name};
-pub use simulation::{Refused, Reservation};
+pub use simulation::{Reservation, SlotRefusal};
 pub use traces::{Trace, Tracer};
 
 /// Whether [`Gateway::handle`] must answer a request of the public listener.

@@ -1,4 +1,4 @@
-//! What ends an attempt before its function does.
+//! Limits that end an attempt early: its deadline, and the removal of its instance or node.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -22,7 +22,8 @@ pub(crate) enum Interruption {
 #[derive(Default)]
 pub(crate) struct Removal {
     pub(crate) token: CancellationToken,
-    /// Left by earlier attempts, and still registered. Moving a timer to a later time is much cheaper than starting one.
+    /// Left by earlier attempts, and still registered. Moving a timer to a later time is much cheaper than starting
+    /// one.
     spare: Mutex<Vec<Alarms>>,
 }
 

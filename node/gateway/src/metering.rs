@@ -14,9 +14,9 @@ use crate::pool::SlotGuard;
 use crate::request_body::{RequestBody, StreamedBody};
 
 /// Resolves when a usage record is durable.
-pub(crate) type Recording = BoxFuture<'static, Result<(), MeterError>>;
+pub(crate) type UsageWrite = BoxFuture<'static, Result<(), MeterError>>;
 
-/// How an attempt ended that had reached its function.
+/// The outcome of an attempt that reached its function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Answered,
@@ -26,7 +26,7 @@ pub(crate) enum Outcome {
     Retried,
 }
 
-/// Whom an attempt is billed to, and how.
+/// Which account is billed for an attempt, and how.
 #[derive(Clone)]
 pub(crate) struct Billing {
     pub(crate) account: AccountName,
@@ -62,7 +62,7 @@ pub(crate) struct AttemptMeter {
     /// Whether the function may have received the request. Otherwise nothing is recorded.
     pub(crate) sent: bool,
     pub(crate) has_response: bool,
-    /// Whether the response has a status from 500.
+    /// Whether the response has a status of 500 or higher.
     pub(crate) is_error: bool,
 }
 
@@ -106,7 +106,7 @@ impl AttemptMeter {
     }
 
     /// Frees the slot and records the usage. If a future is returned, the end of the response must wait for it.
-    pub(crate) fn end(&mut self, outcome: Outcome) -> Option<Recording> {
+    pub(crate) fn end(&mut self, outcome: Outcome) -> Option<UsageWrite> {
         let mut slot = self.slot.take()?;
         if !self.sent {
             return None;

@@ -235,9 +235,9 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Scraped(Metrics);
+    struct TestCollector(Metrics);
 
-    impl Collector for Scraped {
+    impl Collector for TestCollector {
         fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
             let out = &mut MetricWriter(encoder);
             self.0.encode(out)?;
@@ -257,7 +257,7 @@ mod tests {
         );
         let mut text = String::new();
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(Scraped(metrics)));
+        registry.register_collector(Box::new(TestCollector(metrics)));
         prometheus_text::encode(&mut text, &registry).unwrap();
         for want in [
             "muster_invocation_duration_seconds_bucket{le=\"0.0001\"} 2\n",

@@ -12,7 +12,7 @@ use crate::instances::{Entry, Instances};
 const CHECK_EVERY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
 /// Since when an instance is idle.
-struct Idle {
+struct IdlePeriod {
     /// Requests that it had completed by then.
     completed: u64,
     since: Instant,
@@ -36,14 +36,14 @@ impl Instances {
     }
 
     /// The instances that were idle for this long. Each is returned once, until it serves another request.
-    fn idle_for(&self, after: Duration, known: &mut HashMap<InstanceId, Idle>) -> Vec<Entry> {
+    fn idle_for(&self, after: Duration, known: &mut HashMap<InstanceId, IdlePeriod>) -> Vec<Entry> {
         let loads = self.loads().into_iter().filter(|load| load.in_flight == 0);
         let completed: HashMap<InstanceId, u64> = loads.map(|load| (load.instance, load.completed)).collect();
         known.retain(|id, idle| completed.get(id) == Some(&idle.completed));
         let now = Instant::now();
         let mut due = Vec::new();
         for (id, completed) in completed {
-            let idle = known.entry(id).or_insert(Idle { completed, since: now, handled: false });
+            let idle = known.entry(id).or_insert(IdlePeriod { completed, since: now, handled: false });
             if !idle.handled && now.duration_since(idle.since) >= after {
                 idle.handled = true;
                 due.extend(self.get(id));

@@ -1,4 +1,4 @@
-//! The body of a request on its way to a function: in memory, or streamed with limits.
+//! The body of a request that is sent to a function: in memory, or streamed with limits.
 
 use std::future::Future;
 use std::pin::Pin;

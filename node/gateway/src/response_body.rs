@@ -1,4 +1,4 @@
-//! The body of an answer on its way to the client, with the limits of its attempt.
+//! The body of a response that is sent to the client, with the limits of its attempt.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use muster_net::{BoxError, ClientConnection};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::coalesce::Coalesced;
+use crate::coalesce::CoalescedBody;
 use crate::deps::MeterError;
 use crate::headers::strip_from_function;
 use crate::incoming::Incoming;
@@ -45,8 +45,8 @@ impl From<Interruption> for ResponseError {
 }
 
 pub(crate) struct ResponseBody {
-    /// There until its end or an error. `None` also for an answer without a body.
-    incoming: Option<Coalesced>,
+    /// `None` after the end of the body or an error, and for a response without a body.
+    incoming: Option<CoalescedBody>,
     limits: Option<Limits>,
     /// On the entry node.
     timer: Option<InvocationTimer>,
@@ -59,7 +59,7 @@ pub(crate) struct ResponseBody {
 impl ResponseBody {
     /// The response fails when a limit is reached.
     pub(crate) fn new(incoming: Incoming, limits: Limits, client: Option<Arc<ClientConnection>>) -> Self {
-        let incoming = (!incoming.is_end_stream()).then(|| Coalesced::new(incoming));
+        let incoming = (!incoming.is_end_stream()).then(|| CoalescedBody::new(incoming));
         ResponseBody { incoming, limits: Some(limits), timer: None, client, abort_timer: None, error: None }
     }
 

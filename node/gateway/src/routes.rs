@@ -18,8 +18,8 @@ pub enum Routing {
     NoRoutes,
     /// The request is an invocation now.
     Routed,
-    /// The host name has routes, but none for this path. Nothing else may answer, because browsers would trust it with the
-    /// cookies of this host name.
+    /// The host name has routes, but none for this path. Nothing else may answer, because browsers would trust it with
+    /// the cookies of this host name.
     NoMatch,
 }
 

@@ -7,7 +7,7 @@ use muster_core::ids::InstanceId;
 
 use crate::entry::reserve_slot;
 use crate::gateway::Gateway;
-use crate::metering::{AttemptMeter, Outcome, Recording};
+use crate::metering::{AttemptMeter, Outcome, UsageWrite};
 use crate::request_body::RequestBody;
 
 /// A slot, held until this is ended or dropped.
@@ -18,7 +18,7 @@ pub struct Reservation {
 
 /// Why no slot was reserved.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct SlotRefusal {
     /// The status that an invocation would get.
     pub status: u16,
     pub detail: String,
@@ -29,10 +29,10 @@ impl Gateway {
     ///
     /// # Errors
     /// If the invocation would fail, or would get a slot on another node.
-    pub async fn reserve(self: &Arc<Self>, head: &Parts) -> Result<Reservation, Refused> {
+    pub async fn reserve(self: &Arc<Self>, head: &Parts) -> Result<Reservation, SlotRefusal> {
         let reserved = reserve_slot(self, head).await;
         let (slot, billing) = reserved
-            .map_err(|error| Refused { status: error.kind.status().as_u16(), detail: error.detail })?;
+            .map_err(|error| SlotRefusal { status: error.kind.status().as_u16(), detail: error.detail })?;
         let instance = slot.instance.id;
         let body = RequestBody::Whole(bytes::Bytes::new());
         let mut meter = AttemptMeter::new(Arc::clone(&self.instances.meter), billing, slot, false, &body);
@@ -54,7 +54,7 @@ impl Reservation {
     }
 
     /// Frees the slot and records the usage, as the end of a response does.
-    pub fn end(mut self) -> Option<Recording> {
+    pub fn end(mut self) -> Option<UsageWrite> {
         self.meter.end(Outcome::Answered)
     }
 }

@@ -10,8 +10,8 @@ const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 const LENGTH: usize = 55;
 const SPAN_ID_DIGITS: usize = 16;
 
-/// Starts a trace unless the caller has sent a valid one. The id of the new trace is the invocation's id, which has the same
-/// form.
+/// Starts a trace unless the caller has sent a valid one. The id of the new trace is the invocation's id, which has the
+/// same form.
 pub(crate) fn start_if_missing(headers: &mut HeaderMap, lines: &mut HeaderLines, invocation: &str) {
     let mut parents = headers.get_all(TRACEPARENT).iter();
     if parents.next().is_some_and(is_valid) && parents.next().is_none() {

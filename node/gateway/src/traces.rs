@@ -37,7 +37,7 @@ pub struct Trace {
     pub function_span: u64,
     pub invocation: Arc<str>,
     pub function: FunctionName,
-    /// What has caused it, in the words of OpenTelemetry: `http`, `timer` or `pubsub`.
+    /// What caused it, in OpenTelemetry's terms: `http`, `timer` or `pubsub`.
     pub trigger: &'static str,
     pub arrived: SystemTime,
     /// When it began to wait for a slot.
@@ -53,7 +53,7 @@ pub struct Trace {
 
 /// The trace of a running invocation.
 #[derive(Debug)]
-pub(crate) struct Recording {
+pub(crate) struct TraceRecorder {
     tracer: Arc<Tracer>,
     arrived: Instant,
     trace: Mutex<Trace>,
@@ -72,7 +72,7 @@ impl Gateway {
         invocation: &str,
         callee: &Callee,
         arrived: Instant,
-    ) -> Option<Arc<Recording>> {
+    ) -> Option<Arc<TraceRecorder>> {
         let tracer = self.tracer.get()?;
         let own_id = u128::from_str_radix(invocation, 16).ok()?;
         // Requests that came without a trace have got one with the id of the invocation.
@@ -107,7 +107,7 @@ impl Gateway {
                 version: callee.version,
                 is_cold_start: false,
             };
-            Arc::new(Recording { tracer: Arc::clone(tracer), arrived, trace: Mutex::new(trace) })
+            Arc::new(TraceRecorder { tracer: Arc::clone(tracer), arrived, trace: Mutex::new(trace) })
         })
     }
 }
@@ -118,7 +118,7 @@ fn is_within(trace_id: u128, ratio: f64) -> bool {
     ((trace_id % STEPS) as f64) < ratio * STEPS as f64
 }
 
-impl Recording {
+impl TraceRecorder {
     pub(crate) fn queued(&self) {
         let mut trace = self.trace.lock();
         trace.queued.get_or_insert(self.arrived.elapsed());

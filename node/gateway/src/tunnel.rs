@@ -1,5 +1,5 @@
-//! Connections that speak another protocol after an answer 101, such as WebSocket. They have the same limits as any other
-//! request: a tunnel ends at the function's deadline.
+//! Connections that speak another protocol after an answer 101, such as WebSocket. They have the same limits as any
+//! other request: a tunnel ends at the function's deadline.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::instance_call::InstanceCall;
 use crate::limits::Limits;
 use crate::metering::Outcome;
 
-/// A client's wish to speak another protocol.
+/// A client's request to switch to another protocol.
 #[derive(Clone)]
 pub(crate) struct Upgrade {
     pub(crate) protocol: HeaderValue,
@@ -31,8 +31,8 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
-    /// `None` if the request asks for no other protocol, or its connection cannot change it. Also if it has a body: a server
-    /// that leaves the body unread would take it for the next request.
+    /// `None` if the request asks for no other protocol, or its connection cannot change it. Also if it has a body: a
+    /// server that leaves the body unread would take it for the next request.
     pub(crate) fn take(head: &mut Parts, permit: Option<Arc<Permit>>) -> Option<Upgrade> {
         let client = head.extensions.remove::<OnUpgrade>()?;
         let length = head.headers.get(CONTENT_LENGTH);
@@ -58,7 +58,8 @@ impl Upgrade {
         to.insert(UPGRADE, protocol);
     }
 
-    /// Connects the client with an instance of this node, until one of them closes the connection or a limit is reached.
+    /// Connects the client with an instance of this node, until one of them closes the connection or a limit is
+    /// reached.
     pub(crate) fn connect_instance(
         self,
         upgraded: Upgraded<TcpStream, InstanceCall>,
@@ -99,8 +100,8 @@ impl Upgrade {
     }
 }
 
-/// Whether a protocol could carry further requests. Their headers would reach the function unchecked, and could name another
-/// account.
+/// Whether a protocol could carry further requests. Their headers would reach the function unchecked, and could name
+/// another account.
 fn has_requests(protocols: &HeaderValue) -> bool {
     let Ok(protocols) = protocols.to_str() else { return true };
     protocols.split(',').any(|protocol| {

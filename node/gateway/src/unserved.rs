@@ -1,7 +1,7 @@
 //! Says why a waiting request got no slot, with what the cluster knows about the function's instances.
 //!
-//! Callers may read facts such as ports and sizes, but output of the function only if they manage it. So everything that
-//! may contain output is the error's `reason`.
+//! Callers may read facts such as ports and sizes, but output of the function only if they manage it. So everything
+//! that may contain output is the error's `reason`.
 
 use muster_core::ClusterState;
 use muster_core::functions::Callee;
@@ -36,7 +36,7 @@ pub(crate) fn fails_to_start(
     if let Some(observed) = observed {
         detail = format!("{detail}: {observed}");
     }
-    // What the reason says besides.
+    // The part of the reason that `observed` does not contain.
     let rest = match observed {
         Some(observed) => match reason.strip_prefix(observed) {
             Some(rest) => rest.trim_start_matches(": "),

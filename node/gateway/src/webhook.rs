@@ -10,10 +10,10 @@ use ring::hmac;
 use crate::deps::ControlPlane;
 use crate::error::{ErrorKind, InvocationError};
 
-/// The largest body. It is in memory before it is known who sent it.
+/// The largest body. It is held in memory before its sender is verified.
 pub(crate) const BODY_MAX_BYTES: u64 = 6 << 20;
-/// How old a signature may be, and how far in the future, as the services recommend. So a recorded request cannot be sent
-/// again later.
+/// How old a signature may be, and how far in the future, as the services recommend. So a recorded request cannot be
+/// sent again later.
 const TOLERANCE: Millis = Millis::from_secs(300);
 /// Secrets that are valid at the same time. Each costs a hash of the body.
 const SECRETS_MAX: usize = 4;
@@ -21,7 +21,7 @@ const STANDARD_PREFIX: &str = "whsec_";
 
 /// A request that a service must have signed.
 #[derive(Clone, Debug)]
-pub(crate) struct Unverified {
+pub(crate) struct SignatureCheck {
     /// The owner of the function and of the secret.
     pub(crate) owner: AccountName,
     pub(crate) webhook: Webhook,
@@ -29,12 +29,12 @@ pub(crate) struct Unverified {
 
 /// Why a request is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-enum Invalid {
+enum SignatureError {
     #[error("the function needs an API key or a signature in the header `{0}`")]
     Missing(&'static str),
     #[error("the header `{0}` is malformed")]
     Malformed(&'static str),
-    #[error("the signature is from another time: it must be at most 5 minutes old")]
+    #[error("the signature's timestamp is more than 5 minutes in the past or future")]
     Time,
     #[error("the signature does not match: check that the sender has the same secret as the function")]
     Mismatch,
@@ -42,15 +42,16 @@ enum Invalid {
 
 /// What a request says about its signature.
 #[derive(Debug, PartialEq, Eq)]
-struct Signed {
+struct SignatureHeaders {
     /// Comes before the body in what was signed.
     prefix: String,
     /// One of them must match.
     signatures: Vec<Vec<u8>>,
 }
 
-impl Unverified {
-    /// Refuses a request whose headers show already that its signature is not valid. So nobody needs to read its body.
+impl SignatureCheck {
+    /// Refuses a request whose headers show already that its signature is not valid. Its body then does not have to be
+    /// read.
     pub(crate) fn check_headers(
         &self,
         control: &dyn ControlPlane,
@@ -73,17 +74,17 @@ impl Unverified {
         control.refresh().await;
         match self.matches(control, &signed, body).await? {
             true => Ok(()),
-            false => Err(refused(Invalid::Mismatch)),
+            false => Err(refused(SignatureError::Mismatch)),
         }
     }
 
     async fn matches(
         &self,
         control: &dyn ControlPlane,
-        signed: &Signed,
+        signed: &SignatureHeaders,
         body: &[u8],
     ) -> Result<bool, InvocationError> {
-        let Unverified { owner, webhook } = self;
+        let SignatureCheck { owner, webhook } = self;
         let value = control.secret(owner, &webhook.secret).await.map_err(|why| {
             tracing::warn!(%owner, why, "the signature of a webhook cannot be checked");
             let detail =
@@ -94,13 +95,13 @@ impl Unverified {
     }
 }
 
-fn refused(error: Invalid) -> InvocationError {
+fn refused(error: SignatureError) -> InvocationError {
     InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string())
 }
 
 /// The error for a request with neither a key nor a signature.
 pub(crate) fn unsigned(scheme: Scheme) -> InvocationError {
-    refused(Invalid::Missing(signature_header(scheme)))
+    refused(SignatureError::Missing(signature_header(scheme)))
 }
 
 /// Whether a request has a signature, valid or not.
@@ -118,10 +119,10 @@ fn signature_header(scheme: Scheme) -> &'static str {
 }
 
 /// Reads the headers of a scheme.
-fn signed(scheme: Scheme, headers: &HeaderMap, now: Timestamp) -> Result<Signed, Invalid> {
+fn signed(scheme: Scheme, headers: &HeaderMap, now: Timestamp) -> Result<SignatureHeaders, SignatureError> {
     let get = |name: &'static str| {
-        let value = headers.get(name).ok_or(Invalid::Missing(name))?;
-        value.to_str().map_err(|_| Invalid::Malformed(name))
+        let value = headers.get(name).ok_or(SignatureError::Missing(name))?;
+        value.to_str().map_err(|_| SignatureError::Malformed(name))
     };
     let name = signature_header(scheme);
     let header = get(name)?;
@@ -133,7 +134,7 @@ fn signed(scheme: Scheme, headers: &HeaderMap, now: Timestamp) -> Result<Signed,
         Scheme::Stripe => {
             let fields = || header.split(',').filter_map(|field| field.trim().split_once('='));
             let time = fields().find(|(name, _)| *name == "t").map(|(_, time)| time);
-            let time = time.ok_or(Invalid::Malformed(name))?;
+            let time = time.ok_or(SignatureError::Malformed(name))?;
             let signatures = fields().filter(|(name, _)| *name == "v1");
             (Some(time), format!("{time}."), signatures.filter_map(|(_, text)| hexadecimal(text)).collect())
         }
@@ -146,7 +147,7 @@ fn signed(scheme: Scheme, headers: &HeaderMap, now: Timestamp) -> Result<Signed,
             let (id, time) = (get("webhook-id")?, get("webhook-timestamp")?);
             // With a dot, a part of an old body could pose as the time.
             if id.contains('.') {
-                return Err(Invalid::Malformed("webhook-id"));
+                return Err(SignatureError::Malformed("webhook-id"));
             }
             let signatures = header.split(' ').filter_map(|signature| signature.strip_prefix("v1,"));
             let signatures = signatures.filter_map(|text| BASE64.decode(text.as_bytes()).ok());
@@ -154,18 +155,19 @@ fn signed(scheme: Scheme, headers: &HeaderMap, now: Timestamp) -> Result<Signed,
         }
     };
     if signatures.is_empty() {
-        return Err(Invalid::Malformed(name));
+        return Err(SignatureError::Malformed(name));
     }
     if let Some(time) = time {
-        let seconds: u64 = time.parse().map_err(|_| Invalid::Malformed(name))?;
+        let seconds: u64 = time.parse().map_err(|_| SignatureError::Malformed(name))?;
         if now.0.abs_diff(seconds.saturating_mul(1000)) > TOLERANCE.0 {
-            return Err(Invalid::Time);
+            return Err(SignatureError::Time);
         }
     }
-    Ok(Signed { prefix, signatures })
+    Ok(SignatureHeaders { prefix, signatures })
 }
 
-/// The keys in the value of a secret, one on each line. So a sender can change its secret while the old one is still valid.
+/// The keys in the value of a secret, one on each line. So a sender can change its secret while the old one is still
+/// valid.
 fn keys(scheme: Scheme, value: &[u8]) -> Vec<hmac::Key> {
     let lines = value.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
     let key = |line: &[u8]| {
@@ -180,7 +182,7 @@ fn keys(scheme: Scheme, value: &[u8]) -> Vec<hmac::Key> {
     lines.take(SECRETS_MAX).filter_map(key).collect()
 }
 
-impl Signed {
+impl SignatureHeaders {
     fn matches(&self, key: &hmac::Key, body: &[u8]) -> bool {
         let mut context = hmac::Context::with_key(key);
         context.update(self.prefix.as_bytes());
@@ -209,11 +211,11 @@ mod tests {
         headers: &[(&'static str, &str)],
         body: &str,
         now_s: u64,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), SignatureError> {
         let headers = headers.iter().map(|(name, value)| ((*name).parse().unwrap(), value.parse().unwrap()));
         let signed = signed(scheme, &HeaderMap::from_iter(headers), Timestamp(now_s * 1000))?;
         let mut keys = keys(scheme, secret.as_bytes()).into_iter();
-        keys.any(|key| signed.matches(&key, body.as_bytes())).then_some(()).ok_or(Invalid::Mismatch)
+        keys.any(|key| signed.matches(&key, body.as_bytes())).then_some(()).ok_or(SignatureError::Mismatch)
     }
 
     /// Part of an old body would pose as the time.
@@ -221,7 +223,7 @@ mod tests {
     fn an_id_with_a_dot_is_refused() {
         let headers = [("webhook-id", "msg_1.1614265330.{"), STANDARD[1], STANDARD[2]];
         let checked = check(Scheme::Standard, STANDARD_KEY, &headers, "{}", 1_614_265_330);
-        assert_eq!(checked, Err(Invalid::Malformed("webhook-id")));
+        assert_eq!(checked, Err(SignatureError::Malformed("webhook-id")));
     }
 
     /// The values of GitHub and Slack are in their documentation. The others are from the Python packages `stripe` and
@@ -273,12 +275,16 @@ mod tests {
             let rotated = format!("\nwhsec_bmV3\n{secret}\n");
             assert_eq!(check(scheme, &rotated, headers, body, now), Ok(()), "{scheme:?} with two secrets");
             for (secret, body) in [("whsec_bmV3", body), ("", body), ("\n", body), (secret, &body[1..])] {
-                assert_eq!(check(scheme, secret, headers, body, now), Err(Invalid::Mismatch), "{scheme:?}");
+                assert_eq!(
+                    check(scheme, secret, headers, body, now),
+                    Err(SignatureError::Mismatch),
+                    "{scheme:?}"
+                );
             }
             for missing in 0..headers.len() {
                 let mut headers = headers.to_vec();
                 let (name, _) = headers.remove(missing);
-                assert_eq!(check(scheme, secret, &headers, body, now), Err(Invalid::Missing(name)));
+                assert_eq!(check(scheme, secret, &headers, body, now), Err(SignatureError::Missing(name)));
             }
             for (late, ok) in [(300, true), (301, scheme == Scheme::GitHub)] {
                 for now in [now + late, now.saturating_sub(late)] {
@@ -297,11 +303,15 @@ mod tests {
             (Scheme::Stripe, "stripe-signature", "t=1,v0=00"),
             (Scheme::Stripe, "stripe-signature", "t=-1,v1=00"),
         ] {
-            assert_eq!(check(scheme, "a", &[(name, value)], "", 1), Err(Invalid::Malformed(name)), "{value}");
+            assert_eq!(
+                check(scheme, "a", &[(name, value)], "", 1),
+                Err(SignatureError::Malformed(name)),
+                "{value}"
+            );
         }
         let [id, time, _] = STANDARD;
         let signature = ("webhook-signature", "v1a,AAAA");
         let refused = check(Scheme::Standard, STANDARD_KEY, &[id, time, signature], "", 1_614_265_330);
-        assert_eq!(refused, Err(Invalid::Malformed("webhook-signature")));
+        assert_eq!(refused, Err(SignatureError::Malformed("webhook-signature")));
     }
 }

@@ -20,11 +20,11 @@ use tokio::net::TcpStream;
 
 thread_local!(static ALLOCATIONS: Cell<u64> = const { Cell::new(0) });
 
-struct Counting;
+struct CountingAllocator;
 
 #[expect(unsafe_code, reason = "counts what the system's allocator is asked for")]
 // SAFETY: every call is passed on unchanged.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         unsafe { System.alloc(layout) }
@@ -36,7 +36,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Answers each request with a given number of bytes.
 fn serve(request_body: usize, response_body: usize) -> SocketAddr {
@@ -78,9 +78,9 @@ fn serve(request_body: usize, response_body: usize) -> SocketAddr {
 }
 
 /// Puts the connection back for the next request, as a pool does.
-struct Home(Arc<Mutex<Option<Connection<TcpStream>>>>);
+struct ConnectionSlot(Arc<Mutex<Option<Connection<TcpStream>>>>);
 
-impl Finish<TcpStream> for Home {
+impl Finish<TcpStream> for ConnectionSlot {
     fn finish(&mut self, outcome: Outcome<TcpStream>) {
         if let End::Complete(connection) = outcome.end {
             *self.0.lock().expect("nothing panics") = connection;
@@ -121,8 +121,10 @@ async fn by_this(address: SocketAddr, body: &Bytes, times: u32) {
             added: &[(OWN, b"alice")],
         };
         let body = Upload::new(Full::new(body.clone()));
-        let response =
-            connection.send(&request, body, Home(Arc::clone(&home)), 65536).await.expect("an answer");
+        let response = connection
+            .send(&request, body, ConnectionSlot(Arc::clone(&home)), 65536)
+            .await
+            .expect("an answer");
         let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
             frame.expect("a whole answer");

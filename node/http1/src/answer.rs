@@ -33,7 +33,7 @@ pub(crate) struct Head {
 /// How the end of an answer's body is found.
 #[derive(Debug)]
 pub(crate) enum Framing {
-    /// So many bytes are left.
+    /// The number of bytes left.
     Length(u64),
     Chunked(Chunked),
     UntilClose,
@@ -41,7 +41,8 @@ pub(crate) enum Framing {
     Upgraded,
 }
 
-/// Where the head at the beginning of `input` ends, if it is all there. `scanned` bytes were looked at by earlier calls.
+/// Where the head at the beginning of `input` ends, if it is all there. `scanned` bytes were looked at by earlier
+/// calls.
 pub(crate) fn find_end(input: &[u8], scanned: &mut usize) -> Option<usize> {
     // The line break before the empty line may be among those.
     let from = scanned.saturating_sub(2);
@@ -126,7 +127,8 @@ fn read_headers(
     if names_others {
         remove_named(headers);
     }
-    // A length that does not count, beside chunks for example, does not pass. Of a list of equal lengths, one does.
+    // A length that is ignored, for example with chunked encoding, is not forwarded. A list of equal lengths is
+    // forwarded as one.
     if matches!((&found.length, &found.coding), (Length::Bytes(_), Coding::Absent)) {
         let value = HeaderValue::from_maybe_shared(head.slice_ref(length)).map_err(|_| invalid())?;
         headers.insert(CONTENT_LENGTH, value);

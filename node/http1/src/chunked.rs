@@ -1,4 +1,5 @@
-//! Decodes a body in chunks: RFC 9112, section 7.1. Line breaks must be CRLF, as any other reading is a way to smuggle.
+//! Decodes a body in chunks: RFC 9112, section 7.1. Line breaks must be CRLF, because accepting others allows request
+//! smuggling.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
@@ -23,7 +24,7 @@ enum State {
     /// A line with the size of the next chunk comes next.
     #[default]
     Size,
-    /// So many bytes of a chunk are left, at least 1.
+    /// The number of bytes left in a chunk, at least 1.
     Data(u64),
     /// The line break after a chunk's data comes next.
     DataEnd,
@@ -192,7 +193,7 @@ mod tests {
         }
 
         #[test]
-        fn reads_anything_alike_in_pieces_of_any_size(
+        fn the_result_does_not_depend_on_the_size_of_the_pieces(
             encoded in prop::collection::vec(prop::sample::select(&b"\r\n\r\n0012;a: "[..]), 0..30),
             piece_bytes in 1..10_usize,
         ) {

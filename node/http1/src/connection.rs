@@ -9,7 +9,8 @@ use tokio::task::coop::unconstrained;
 
 use crate::answer::{HEADERS_MAX, PROXIED_HEADERS_MAX};
 
-/// How much is read at once: little at first, as most answers are small. The size grows with each read that fills the buffer.
+/// How much is read at once: little at first, as most answers are small. The size grows with each read that fills the
+/// buffer.
 const READ_BYTES: usize = 4 * 1024;
 const READ_MAX_BYTES: usize = 256 * 1024;
 /// An idle connection keeps a buffer up to this size for its next request.
@@ -51,11 +52,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Whether an idle connection can be used: the server has neither closed it nor sent anything.
     pub fn is_idle(&mut self) -> bool {
-        self.poll_disturbed(&mut Context::from_waker(Waker::noop())).is_pending()
+        self.poll_unusable(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
     /// Ready when the server closes an idle connection or sends something. The connection is of no use then.
-    pub fn poll_disturbed(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    pub fn poll_unusable(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if !self.input.is_empty() {
             return Poll::Ready(());
         }

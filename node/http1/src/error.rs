@@ -13,7 +13,7 @@ pub enum Error {
     /// The request cannot be written; the reason says what is wrong with it.
     #[error("the request cannot be sent: {0}")]
     Request(&'static str),
-    /// A kept connection was closed by the server, or the server sent something that nobody asked for.
+    /// A kept connection was closed by the server, or the server sent unrequested data.
     #[error("the connection was closed while it was idle")]
     Stale,
     #[error("the request cannot be written")]
@@ -62,8 +62,9 @@ pub struct SendError<B, F> {
 }
 
 impl<B, F> SendError<B, F> {
-    /// Whether the request may be sent again: the server has not seen it, or has probably not, and executing it twice does
-    /// no harm (RFC 9110, section 9.2.2). If [`body`](Self::body) is gone, only a caller that has kept a copy can do it.
+    /// Whether the request may be sent again: the server has not seen it, or has probably not, and executing it twice
+    /// does no harm (RFC 9110, section 9.2.2). If [`body`](Self::body) is gone, only a caller that has kept a copy can
+    /// do it.
     pub fn may_send_again(&self, method: &Method) -> bool {
         let was_closed_while_idle = self.was_reused && !self.has_answered;
         self.error.is_lost_connection() && (!self.is_sent || was_closed_while_idle && method.is_idempotent())

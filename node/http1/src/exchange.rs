@@ -18,16 +18,16 @@ use crate::request::{Framing, Options, Request};
 use crate::response_body::ResponseBody;
 use crate::upload::{Transmission, Upload};
 
-/// How long a request with `Expect: 100-continue` holds its body back. Many servers ignore the header: RFC 9110, section
-/// 10.1.1.
+/// How long a request with `Expect: 100-continue` holds its body back. Many servers ignore the header: RFC 9110,
+/// section 10.1.1.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One request over one connection: a future of the answer. Ready when the head of the answer has arrived; for an answer
-/// without a body, when [`Finish`] releases it.
+/// One request over one connection: a future of the answer. Ready when the head of the answer has arrived; for an
+/// answer without a body, when [`Finish`] releases it.
 #[derive(Debug)]
 #[must_use = "nothing is sent before it is polled"]
 pub struct Exchange<S, B, F: Finish<S>> {
-    /// Dropping it ends the exchange; there until this is ready. Boxed, because it is large and moves often.
+    /// Dropping it ends the exchange; `None` after this future is ready. Boxed, because it is large and moves often.
     body: Option<Box<ResponseBody<S, B, F>>>,
     /// The head of a complete answer, which waits for its release.
     head: Option<Parts>,
@@ -129,7 +129,7 @@ where
             if let Some(error) = self.error.take() {
                 return Poll::Ready(Err(error));
             }
-            if link.incoming.connection.poll_disturbed(context).is_ready() {
+            if link.incoming.connection.poll_unusable(context).is_ready() {
                 return Poll::Ready(Err(Error::Stale));
             }
             self.is_started = true;

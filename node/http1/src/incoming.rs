@@ -25,7 +25,7 @@ pub(crate) struct Incoming<S> {
     /// Bytes of an incomplete head that have been searched for its end.
     scanned: usize,
     informational_bytes: usize,
-    /// There once the head was read.
+    /// Set once the head was read.
     pub(crate) framing: Option<Framing>,
     pub(crate) keeps_open: bool,
     pub(crate) body_bytes: u64,

@@ -1,11 +1,12 @@
-//! A small HTTP/1.1 client for requests to instances and other nodes. It does one exchange at a time over a connection, in
-//! the caller's task: no other task, no channel, no copy of the headers.
+//! A small HTTP/1.1 client for requests to instances and other nodes. It does one exchange at a time over a connection,
+//! in the caller's task: no other task, no channel, no copy of the headers.
 //!
 //! * [`Connection`] is a socket with its buffers. The caller opens it and keeps it while it is idle.
 //! * [`Connection::send`] writes a [`Request`]. Its result, [`Exchange`], is a future of the answer.
-//! * [`ResponseBody`] reads the socket when it is polled. What is left of the request's body is sent meanwhile, so a server
-//!   may answer early.
-//! * [`Finish`] gets the connection back at the end, once for each exchange, and may hold back the last piece of the answer.
+//! * [`ResponseBody`] reads the socket when it is polled. What is left of the request's body is sent meanwhile, so a
+//!   server may answer early.
+//! * [`Finish`] gets the connection back at the end, once for each exchange, and may hold back the last piece of the
+//!   answer.
 //! * [`SendError`] tells whether the request may be sent again, and gives back its body if nothing of it was sent.
 //!
 //! ```no_run
@@ -46,8 +47,8 @@
 //!
 //! Two readers that disagree on the end of a message take a part of one for the next: request smuggling. Therefore:
 //!
-//! * The framing of a request comes from its body's `size_hint`. The client's `Content-Length` and `Transfer-Encoding` are
-//!   never passed on.
+//! * The framing of a request comes from its body's `size_hint`. The client's `Content-Length` and `Transfer-Encoding`
+//!   are never passed on.
 //! * An answer with two lengths, with a transfer coding other than `chunked`, or with chunks that are not exactly as
 //!   RFC 9112 has them, is an error.
 //! * A connection is kept only if request and answer were complete and nothing came after them.

@@ -25,9 +25,9 @@ pub struct Request<'a> {
     pub pass: fn(&HeaderName) -> bool,
     /// More headers, which are not filtered.
     pub lines: Option<&'a HeaderLines>,
-    /// Headers to add as they are: `Host` if the client sent none, `TE: trailers` if it can read trailers. Three of them have
-    /// an effect here: `Connection: close` ends the connection after the answer, `Upgrade` allows the answer 101, and
-    /// `Expect: 100-continue` holds the body back until the server asks for it, or for a second.
+    /// Headers to add as they are: `Host` if the client sent none, `TE: trailers` if it can read trailers. Three of
+    /// them have an effect here: `Connection: close` ends the connection after the answer, `Upgrade` allows the answer
+    /// 101, and `Expect: 100-continue` holds the body back until the server asks for it, or for a second.
     pub added: &'a [(HeaderName, &'a [u8])],
 }
 
@@ -106,7 +106,7 @@ impl<'a> Request<'a> {
         let mut options = Options::default();
         for (name, value) in self.added {
             if is_framing(name) {
-                return Err(Error::Request("the length of the body is not the caller's to say"));
+                return Err(Error::Request("an added header must not set the length of the body"));
             }
             if !is_value(value) {
                 return Err(Error::Request("an added header has a control character"));

@@ -12,12 +12,13 @@ use crate::incoming::Incoming;
 use crate::unfinished::Unfinished;
 use crate::upload::Transmission;
 
-/// The body of an answer. It reads the socket when it is polled, and sends what is left of the request's body meanwhile.
+/// The body of an answer. It reads the socket when it is polled, and sends what is left of the request's body
+/// meanwhile.
 #[derive(Debug)]
 pub struct ResponseBody<S, B, F: Finish<S>> {
-    /// There until the exchange ends.
+    /// `None` after the exchange has ended.
     pub(crate) link: Option<Link<S, B>>,
-    /// There until it is given back. Called when `link` is taken.
+    /// `None` after it was given back. Called when `link` is taken.
     pub(crate) finish: Option<F>,
     /// The last frame, which waits for its release.
     held: Option<Frame<Bytes>>,

@@ -68,7 +68,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Upload<B> {
 /// Writes one request.
 #[derive(Debug)]
 pub(crate) struct Transmission<B> {
-    /// There until its end was read, or the server wants no more of it.
+    /// `None` after its end was read, or if the server accepts no more of it.
     body: Option<Upload<B>>,
     has_read_body: bool,
     framing: Framing,

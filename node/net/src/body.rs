@@ -11,16 +11,16 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use crate::error::BoxError;
 
 /// If a stream fails, its connection is closed. This is how HTTP/1.1 reports an incomplete body.
-pub struct Body(Kind);
+pub struct Body(BodyContent);
 
-enum Kind {
+enum BodyContent {
     Whole(Bytes),
     Stream(UnsyncBoxBody<Bytes, BoxError>),
 }
 
 impl Body {
     pub fn empty() -> Self {
-        Body(Kind::Whole(Bytes::new()))
+        Body(BodyContent::Whole(Bytes::new()))
     }
 
     pub fn stream<B>(body: B) -> Self
@@ -28,13 +28,13 @@ impl Body {
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        Body(Kind::Stream(body.map_err(Into::into).boxed_unsync()))
+        Body(BodyContent::Stream(body.map_err(Into::into).boxed_unsync()))
     }
 }
 
 impl<T: Into<Bytes>> From<T> for Body {
     fn from(bytes: T) -> Self {
-        Body(Kind::Whole(bytes.into()))
+        Body(BodyContent::Whole(bytes.into()))
     }
 }
 
@@ -47,23 +47,23 @@ impl HttpBody for Body {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match &mut self.0 {
-            Kind::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
-            Kind::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
-            Kind::Stream(body) => Pin::new(body).poll_frame(cx),
+            BodyContent::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
+            BodyContent::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            BodyContent::Stream(body) => Pin::new(body).poll_frame(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match &self.0 {
-            Kind::Whole(bytes) => bytes.is_empty(),
-            Kind::Stream(body) => body.is_end_stream(),
+            BodyContent::Whole(bytes) => bytes.is_empty(),
+            BodyContent::Stream(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
-            Kind::Whole(bytes) => SizeHint::with_exact(u64::try_from(bytes.len()).unwrap_or(u64::MAX)),
-            Kind::Stream(body) => body.size_hint(),
+            BodyContent::Whole(bytes) => SizeHint::with_exact(u64::try_from(bytes.len()).unwrap_or(u64::MAX)),
+            BodyContent::Stream(body) => body.size_hint(),
         }
     }
 }
@@ -71,8 +71,8 @@ impl HttpBody for Body {
 impl std::fmt::Debug for Body {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self.0 {
-            Kind::Whole(_) => "Body(whole)",
-            Kind::Stream(_) => "Body(stream)",
+            BodyContent::Whole(_) => "Body(whole)",
+            BodyContent::Stream(_) => "Body(stream)",
         })
     }
 }

@@ -1,7 +1,7 @@
 //! The client's end of HTTP/1.1 connections between nodes, and a pool of idle ones for each server.
 //!
-//! A request runs in the task of its caller, who always learns whether it was sent. One small pool per server, instead of
-//! one for all, needs no lock that every request of the node takes.
+//! A request runs in the task of its caller, who always learns whether it was sent. One small pool per server, instead
+//! of one for all, needs no lock that every request of the node takes.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -72,13 +72,13 @@ impl Finish<Socket> for Lease {
 /// Idle connections to one server.
 #[derive(Debug)]
 pub struct Pool {
-    idle: Mutex<Vec<Idle>>,
+    idle: Mutex<Vec<IdlePeerConnection>>,
     idle_timeout: Duration,
     head_max_bytes: usize,
 }
 
 #[derive(Debug)]
-struct Idle {
+struct IdlePeerConnection {
     connection: Connection,
     since: Instant,
 }
@@ -89,7 +89,7 @@ impl Pool {
     }
 
     /// Sends a request over an idle connection, or over the one that `connect` makes, and waits for the head of its
-    /// response. A request of which an idle connection wrote nothing is sent again.
+    /// response. If an idle connection turns out to be closed before anything was written, the request is sent again.
     ///
     /// `on_sent` is called as soon as the server may have received something, for callers that stop waiting.
     pub(crate) async fn send<C>(
@@ -137,7 +137,7 @@ impl Pool {
     /// The idle connection that was used last, so that surplus connections reach their timeout.
     pub(crate) fn take(&self) -> Option<Connection> {
         loop {
-            let Idle { mut connection, since } = self.idle.lock().pop()?;
+            let IdlePeerConnection { mut connection, since } = self.idle.lock().pop()?;
             if since.elapsed() < self.idle_timeout && connection.is_idle() {
                 return Some(connection);
             }
@@ -149,7 +149,7 @@ impl Pool {
         self.close_expired();
         let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX {
-            idle.push(Idle { connection, since: Instant::now() });
+            idle.push(IdlePeerConnection { connection, since: Instant::now() });
         }
     }
 

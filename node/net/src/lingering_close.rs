@@ -46,7 +46,7 @@ pub struct LingeringBody {
     is_sent: bool,
 }
 
-/// Makes the body of a request one that is read to its end if the service answers early.
+/// Wraps the body of a request, so that it is read to its end if the service answers early.
 pub fn with_lingering_close(request: Request<Incoming>) -> Request<LingeringBody> {
     let is_sent = !request.headers().contains_key(EXPECT);
     request.map(|body| LingeringBody { body: Some(body), is_sent })

@@ -34,8 +34,8 @@ use crate::http1::{Connection, Lease, Pool, Request, ResponseBody, send_once};
 pub const GREETING_PATH: &str = "/peer/gateway/hello";
 /// The largest message between nodes: a snapshot chunk of 1 MiB or a batch of log entries, with room to spare.
 pub const MESSAGE_MAX_BYTES: usize = 8 * 1024 * 1024;
-/// Headers of a message between nodes. Clients and functions may send 100, hyper's own limit, and nodes add some. So the
-/// limits for clients and functions are the same through every node.
+/// Headers of a message between nodes. Clients and functions may send 100, hyper's own limit, and nodes add some. So
+/// the limits for clients and functions are the same through every node.
 pub(crate) const HEADERS_MAX: usize = muster_http1::PROXIED_HEADERS_MAX;
 /// The largest head of a response that does not come from a function.
 const OWN_HEAD_MAX_BYTES: usize = 16 * 1024;

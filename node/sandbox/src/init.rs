@@ -16,7 +16,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
 
-use crate::{CONTROL, ENDED, Ended, OUTPUTS, Request, receive, sys};
+use crate::{CONTROL, ENDED, ExitRecord, OUTPUTS, Request, receive, sys};
 
 const CAP_KILL: u32 = 1 << 5;
 /// All processes of the namespace but this one.
@@ -59,7 +59,7 @@ impl Init {
         std::process::exit(0)
     }
 
-    fn supervise(&self) -> anyhow::Result<Ended> {
+    fn supervise(&self) -> anyhow::Result<ExitRecord> {
         std::env::set_current_dir("/")?;
         sys::drop_capabilities(CAP_KILL)?;
         nix::sys::prctl::set_dumpable(false)?;
@@ -69,7 +69,7 @@ impl Init {
         while self.files.ended.metadata()?.nlink() > 0 {
             signals.read_signal()?;
             if let Some((_, status)) = std::iter::from_fn(sys::reap).find(|(pid, _)| *pid == self.function) {
-                return Ok(Ended { code: status.code(), signal: status.signal() });
+                return Ok(ExitRecord { code: status.code(), signal: status.signal() });
             }
             let mut sources =
                 [self.files.control.as_fd(), signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
@@ -78,7 +78,7 @@ impl Init {
                 let _node_is_gone = self.answer(self.files.control.accept()?.0);
             }
         }
-        Ok(Ended::default())
+        Ok(ExitRecord::default())
     }
 
     fn answer(&self, mut node: UnixStream) -> anyhow::Result<()> {

@@ -1,9 +1,10 @@
-//! What a node and a sandbox say to each other, as lines of JSON.
+//! The messages between a node and a sandbox, as lines of JSON.
 //!
 //! On the sandbox's stdin, the node sends a [`Setup`] and gets an empty line. Later it sends a [`Plan`], and the socket is
 //! closed when the function's program runs. In place of either answer it can get a [`Failure`].
 //!
-//! Sandboxes outlive their node, also an upgrade of it. So [`Request`], [`Ended`] and the files must stay compatible.
+//! Sandboxes outlive their node, also an upgrade of it. So [`Request`], [`ExitRecord`] and the files must stay
+//! compatible.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,10 +19,10 @@ pub const PROGRAM: &str = "muster-sandbox";
 pub const OUTPUTS: [&str; 2] = ["stdout", "stderr"];
 /// The socket in the folder that takes one [`Request`] per connection.
 pub const CONTROL: &str = "control";
-/// The file in the folder with [`Ended`]. If it is deleted, the sandbox ends.
+/// The file in the folder with [`ExitRecord`]. If it is deleted, the sandbox ends.
 pub const ENDED: &str = "ended";
 
-/// What is the same for all functions.
+/// The settings of a sandbox that do not depend on the function.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Setup {
     pub folder: PathBuf,
@@ -86,7 +87,7 @@ pub enum Request {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Ended {
+pub struct ExitRecord {
     pub code: Option<i32>,
     pub signal: Option<i32>,
 }

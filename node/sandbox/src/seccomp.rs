@@ -1,4 +1,4 @@
-//! The system calls that a function may make: about those of Docker's default profile, without `ptrace` and `sync`.
+//! The system calls that a function may make: roughly those of Docker's default profile, without `ptrace` and `sync`.
 //!
 //! The kernel needs about a millisecond for the long list. So that is installed ahead, and still allows the calls that
 //! build the sandbox. A short second filter takes these away before the function starts.
@@ -36,7 +36,7 @@ const ALLOWED_ON_X86: &str = "access alarm arch_prctl chmod chown creat dup2 epo
     getpgrp inotify_init lchown link lstat mkdir mknod open pause pipe poll readlink rename rmdir select \
     signalfd stat symlink time unlink utime utimes vfork";
 const FOR_BUILDING: &str = "mount mount_setattr pivot_root sethostname umount2 unshare";
-/// These fail with EPERM instead, which says more to a person.
+/// These fail with EPERM instead, which is a clearer error for users.
 const REFUSED: &str = "acct add_key bpf chroot clock_settime delete_module finit_module fsopen init_module io_uring_setup \
     kexec_load keyctl move_mount open_by_handle_at open_tree perf_event_open ptrace reboot request_key setns \
     settimeofday swapon syslog userfaultfd";
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_architectures_have_all_calls() {
+    fn the_filters_compile_for_both_architectures() {
         for architecture in [TargetArch::x86_64, TargetArch::aarch64] {
             filters(architecture).unwrap();
         }

@@ -48,7 +48,7 @@ pub(crate) fn keep_capabilities() -> Result<()> {
     prctl(libc::PR_SET_SECUREBITS, NO_SETUID_FIXUP)
 }
 
-/// Gives up all capabilities for good, except those in the mask `kept`.
+/// Gives up all capabilities permanently, except those in the mask `kept`.
 pub(crate) fn drop_capabilities(kept: u32) -> Result<()> {
     const VERSION_3: u32 = 0x2008_0522;
     for capability in 0.. {

@@ -1,7 +1,7 @@
 //! Certificates by ACME (RFC 8555) for the host names of routes, the dashboard and the API.
 //!
 //! The leader orders them ([`orders`]). Challenges and certificates are in the replicated state. So every node answers the
-//! authority ([`plain_http`]) and shows the certificates ([`show_certificates`]).
+//! authority ([`plain_http`]) and serves the certificates ([`install_certificates`]).
 
 mod orders;
 mod plain_http;
@@ -66,7 +66,7 @@ impl AcmeConfig {
 }
 
 /// Gives the public listener the certificates of the replicated state. Never returns.
-pub(crate) async fn show_certificates(consensus: Consensus, secrets: Secrets, tls: PublicTls) {
+pub(crate) async fn install_certificates(consensus: Consensus, secrets: Secrets, tls: PublicTls) {
     let mut shown = None;
     loop {
         let hosts = consensus.with_state(|state| state.certificates.hosts.clone());

@@ -22,7 +22,7 @@ use crate::secrets::{Purpose, Secrets};
 
 const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 /// How long the authority may take to check a challenge, and again to sign.
-const PATIENCE: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
+const POLL_POLICY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 /// Orders at the same time, so that a slow host name does not delay the others much.
 const ORDERS_MAX: usize = 8;
 
@@ -109,7 +109,7 @@ impl Orders {
     /// The cluster's account. It is created if there is none, or if the authority does not know it any more.
     async fn account(&self) -> anyhow::Result<Account> {
         let AcmeConfig { directory, email, .. } = &self.config;
-        let builder = || Account::builder_with_http(Box::new(Http(self.client.clone())));
+        let builder = || Account::builder_with_http(Box::new(AcmeHttpClient(self.client.clone())));
         let unreachable = || format!("cannot use the ACME directory {directory}");
         let contact = email.as_ref().map(|email| format!("mailto:{email}"));
         let contact = Vec::from_iter(contact.as_deref());
@@ -152,7 +152,7 @@ impl Orders {
                 challenge.set_ready().await.with_context(unconfirmed)?;
             }
         }
-        let status = order.poll_ready(&PATIENCE).await;
+        let status = order.poll_ready(&POLL_POLICY).await;
         if !matches!(status, Ok(OrderStatus::Ready)) {
             let why = challenge_error(&mut order)
                 .await
@@ -161,9 +161,9 @@ impl Orders {
             bail!("{}: {why}", unconfirmed());
         }
         let key = order.finalize().await?;
-        let chain = order.poll_certificate(&PATIENCE).await?;
+        let chain = order.poll_certificate(&POLL_POLICY).await?;
         let parsed = HostCertificate::parse(&chain, &key)?;
-        // Authorities date certificates back. And one that has expired by this clock would be ordered again and again.
+        // Authorities backdate certificates. One that has expired by this clock would be ordered endlessly.
         let (issued_at, expires_at) = (parsed.not_before.max(self.consensus.now()), parsed.not_after);
         anyhow::ensure!(issued_at < expires_at, "the new certificate has expired already: check the clocks");
         let (directory, key) =
@@ -185,9 +185,9 @@ async fn challenge_error(order: &mut Order) -> Option<String> {
     challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.clone())
 }
 
-struct Http(reqwest::Client);
+struct AcmeHttpClient(reqwest::Client);
 
-impl HttpClient for Http {
+impl HttpClient for AcmeHttpClient {
     fn request(
         &self,
         request: http::Request<BodyWrapper<Bytes>>,

@@ -1,4 +1,4 @@
-//! The listener for port 80. It answers challenges and health checks, and sends everybody else to HTTPS.
+//! The listener for port 80. It answers challenges and health checks, and redirects other requests to HTTPS.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use http::{Request, StatusCode, Uri};
@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::AcmeConfig;
 
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
-/// Its answers are short, and idle connections make way for new ones.
+/// Its answers are short, and idle connections are closed to admit new ones.
 const CONNECTIONS_MAX: usize = 128;
 
 pub(crate) async fn serve_plain_http(
@@ -33,7 +33,7 @@ pub(crate) async fn serve_plain_http(
 
 async fn answer(consensus: &Consensus, host: &str, is_known: bool, uri: &Uri) -> Response {
     if let Some(token) = uri.path().strip_prefix(CHALLENGES) {
-        // The leader has committed the challenge a moment ago. Without a quorum, this node may have it all the same.
+        // The leader has committed the challenge a moment ago. Without a quorum, this node may still have it.
         let _is_current = consensus.linearize().await;
         let answer = consensus.with_state(|state| state.certificates.hosts.get(host)?.challenge.clone());
         return answer

@@ -13,7 +13,7 @@ use muster_core::mutant;
 use muster_core::reconcile::AgentAction;
 use muster_core::units::{Millis, Timestamp};
 use muster_core::{ClusterState, Command};
-use muster_engine::{Calls, Engine, EngineError, Launch, RunState, Running};
+use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState};
 use muster_gateway::ReadyInstance;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::Context;
 use super::startup::{Failure, Startup};
 use crate::error_text::with_causes;
-use crate::images::Unready;
+use crate::images::ProvisionError;
 
 /// How long the report that an instance has ended waits for the instance's usage to be in the ledger. Later usage is
 /// still counted, but no longer considered when the instance's cost is split among callers.
@@ -45,11 +45,11 @@ pub(super) enum Outcome {
     Cancelled,
 }
 
-type Listed = Option<(EngineKind, Running)>;
+type ListedInstance = Option<(EngineKind, LocalInstance)>;
 
 /// A running instance that is to be adopted.
 #[derive(Clone, Copy)]
-struct Found {
+struct AdoptableInstance {
     kind: EngineKind,
     addr: SocketAddr,
     /// The instance may still be paused.
@@ -59,7 +59,7 @@ struct Found {
 pub(super) async fn run(
     context: Arc<Context>,
     action: AgentAction,
-    listed: Listed,
+    listed: ListedInstance,
     instance: Option<Arc<Instance>>,
     cancel: CancellationToken,
 ) -> Outcome {
@@ -74,7 +74,7 @@ pub(super) async fn run(
         }
         (AgentAction::Adopt { instance: id }, Some(instance)) => {
             let mut running = listed.and_then(|(kind, running)| match running.state {
-                RunState::Running { addr } => Some(Found { kind, addr, paused: running.paused }),
+                RunState::Running { addr } => Some(AdoptableInstance { kind, addr, paused: running.paused }),
                 _ => None,
             });
             // It may have been paused before a restart of this node.
@@ -94,7 +94,7 @@ pub(super) async fn run(
         (AgentAction::Drain { instance: id }, Some(instance)) => drain(&context, id, &instance).await,
         (AgentAction::ReportFailed { instance: id, generation, reason }, Some(instance)) => {
             let observed = match listed {
-                Some((_, Running { state: RunState::Exited(exit), .. })) => Some(exit.summary()),
+                Some((_, LocalInstance { state: RunState::Exited(exit), .. })) => Some(exit.summary()),
                 _ => None,
             };
             fail(&context, id, generation, instance.engine, Failure { reason, observed }).await
@@ -126,7 +126,7 @@ async fn start(
     context: &Context,
     id: InstanceId,
     instance: &Instance,
-    running: Option<Found>,
+    running: Option<AdoptableInstance>,
     cancel: CancellationToken,
 ) -> Outcome {
     let spec = context.consensus.with_state(|state| spec_of(state, instance));
@@ -212,7 +212,7 @@ async fn provide(
     let Some(package) = source.package else { return Ok(()) };
     let mut problem = "it is still being fetched".to_owned();
     let providing = async {
-        while let Err(Unready { why, may_retry }) = context.packages.provide(source).await {
+        while let Err(ProvisionError { why, may_retry }) = context.packages.provide(source).await {
             if !may_retry {
                 return Err(Failure { reason: why, observed: Some("its package cannot be used".to_owned()) });
             }
@@ -313,7 +313,7 @@ async fn calls(
     id: InstanceId,
     instance: &Instance,
     spec: &Spec,
-) -> Result<Option<Calls>, Failure> {
+) -> Result<Option<CallCredentials>, Failure> {
     if spec.calls.is_empty() {
         return Ok(None);
     }
@@ -326,7 +326,7 @@ async fn calls(
     let seed = context.consensus.with_state(|state| state.authority);
     let seed =
         seed.ok_or("the cluster has no certificate authority yet, which signs the keys of instances")?;
-    Ok(Some(Calls { url, key: seed.instance_key(id, instance.generation) }))
+    Ok(Some(CallCredentials { url, key: seed.instance_key(id, instance.generation) }))
 }
 
 /// How long to wait before a failed launch is retried. `None`: it is not retried. `refused_pauses` limits the retries

@@ -12,16 +12,16 @@ use super::{Context, actions};
 pub(super) async fn run(context: Arc<Context>) {
     let host = context.gateway.instances();
     // Also if pausing is disabled: instances may be paused since before a restart with another configuration.
-    host.set_pauser(Arc::new(Engines(Arc::clone(&context))));
+    host.set_pauser(Arc::new(EnginePauser(Arc::clone(&context))));
     match context.settings.pause_idle_after_ms {
         0 => std::future::pending().await,
         after_ms => host.pause_idle(Duration::from_millis(after_ms)).await,
     }
 }
 
-struct Engines(Arc<Context>);
+struct EnginePauser(Arc<Context>);
 
-impl Engines {
+impl EnginePauser {
     /// The engine that runs an instance. None if the instance is gone.
     fn of(&self, instance: InstanceId) -> Option<&Arc<dyn Engine>> {
         let kind = self.0.consensus.with_state(|state| state.instances.get(instance).map(|i| i.engine))?;
@@ -29,7 +29,7 @@ impl Engines {
     }
 }
 
-impl InstancePauser for Engines {
+impl InstancePauser for EnginePauser {
     fn pause(&self, instance: InstanceId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let Some(engine) = self.of(instance) else { return Ok(()) };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::functions::EngineKind;
-use muster_engine::{Engine, Running};
+use muster_engine::{Engine, LocalInstance};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -24,7 +24,7 @@ pub(super) struct Listing {
     pub(super) number: u64,
     pub(super) engine: EngineKind,
     /// `None`: the engine did not answer, so its last list remains valid.
-    pub(super) running: Option<Vec<Running>>,
+    pub(super) running: Option<Vec<LocalInstance>>,
 }
 
 /// The running listings, at most one for each engine.
@@ -132,7 +132,7 @@ mod tests {
             unreachable!("nothing is launched")
         }
 
-        async fn list(&self) -> Result<Vec<Running>, EngineError> {
+        async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
             match self.hangs {
                 true => std::future::pending().await,
                 false => Ok(Vec::new()),

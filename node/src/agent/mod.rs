@@ -23,7 +23,7 @@ use muster_core::functions::EngineKind;
 use muster_core::ids::{ClusterId, Incarnation, InstanceId, NodeId};
 use muster_core::instances;
 use muster_core::reconcile::{self, AgentAction, FoundInstance, FoundPhase};
-use muster_engine::{Engine, RunState, Running};
+use muster_engine::{Engine, LocalInstance, RunState};
 use muster_gateway::Gateway;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -72,32 +72,32 @@ struct Context {
 pub(crate) struct Agent {
     context: Arc<Context>,
     /// The instances that the engines listed last.
-    listed: BTreeMap<InstanceId, (EngineKind, Running)>,
+    listed: BTreeMap<InstanceId, (EngineKind, LocalInstance)>,
     /// Engines that were listed at least once. Until all were, a missing instance may still be running.
-    heard: BTreeSet<EngineKind>,
+    listed_engines: BTreeSet<EngineKind>,
     /// Instances that this process routes requests to.
     served: BTreeSet<InstanceId>,
     /// Instances that are left out of the comparison.
-    busy: BTreeMap<InstanceId, Busy>,
+    busy: BTreeMap<InstanceId, PendingAction>,
     actions: JoinSet<(InstanceId, actions::Outcome)>,
     listings: Listings,
 }
 
 /// Why an instance is left out of the comparison. `engine` is the one that runs it, if known.
 #[derive(Debug)]
-enum Busy {
+enum PendingAction {
     /// An action is running, which can be cancelled.
     Acting { cancel: CancellationToken, engine: Option<EngineKind> },
     /// An action has finished. The engine must be listed again: by the listing with this number or a later one.
     Settling { listing: u64, engine: Option<EngineKind> },
 }
 
-impl Busy {
+impl PendingAction {
     /// Whether the instance stays out of the comparison after listing `number` of the engine `listed`.
     fn outlasts(&self, number: u64, listed: EngineKind) -> bool {
         match self {
-            Busy::Acting { .. } => true,
-            Busy::Settling { listing, engine } => {
+            PendingAction::Acting { .. } => true,
+            PendingAction::Settling { listing, engine } => {
                 *listing > number || engine.is_some_and(|engine| engine != listed)
             }
         }
@@ -131,7 +131,7 @@ impl Agent {
         Agent {
             context: Arc::new(context),
             listed: BTreeMap::new(),
-            heard: BTreeSet::new(),
+            listed_engines: BTreeSet::new(),
             served: BTreeSet::new(),
             busy: BTreeMap::new(),
             actions: JoinSet::new(),
@@ -208,10 +208,10 @@ impl Agent {
             actions::Outcome::Cancelled => {}
         }
         let engine = match self.busy.get(&id) {
-            Some(Busy::Acting { engine, .. } | Busy::Settling { engine, .. }) => *engine,
+            Some(PendingAction::Acting { engine, .. } | PendingAction::Settling { engine, .. }) => *engine,
             None => None,
         };
-        self.busy.insert(id, Busy::Settling { listing: self.listings.next_number(), engine });
+        self.busy.insert(id, PendingAction::Settling { listing: self.listings.next_number(), engine });
     }
 
     fn take(&mut self, listing: Listing) {
@@ -220,7 +220,7 @@ impl Agent {
         self.listed.retain(|_, (listed_by, _)| *listed_by != kind);
         self.listed.extend(running.into_iter().map(|running| (running.instance, (kind, running))));
         self.busy.retain(|_, busy| busy.outlasts(listing.number, kind));
-        self.heard.insert(kind);
+        self.listed_engines.insert(kind);
         self.resume_unexpectedly_paused(kind);
     }
 
@@ -246,7 +246,7 @@ impl Agent {
 
     /// Compares what should run with what runs, and starts the actions that are due.
     fn act(&mut self) {
-        if self.heard.len() < self.context.engines.len() {
+        if self.listed_engines.len() < self.context.engines.len() {
             return;
         }
         let published = self.context.consensus.state();
@@ -260,7 +260,7 @@ impl Agent {
             let instance = state.instances.get(id).cloned();
             let engine = listed.as_ref().map(|(kind, _)| *kind).or(instance.as_ref().map(|i| i.engine));
             let cancel = CancellationToken::new();
-            self.busy.insert(id, Busy::Acting { cancel: cancel.clone(), engine });
+            self.busy.insert(id, PendingAction::Acting { cancel: cancel.clone(), engine });
             let task = actions::run(Arc::clone(&self.context), action, listed, instance, cancel);
             self.actions.spawn(async move { (id, task.await) });
         }
@@ -283,7 +283,7 @@ impl Agent {
     /// Cancels launches of instances that are no longer wanted or have exited.
     fn cancel_needless_launches(&self, state: &muster_core::ClusterState) {
         for (id, busy) in &self.busy {
-            let Busy::Acting { cancel, .. } = busy else { continue };
+            let PendingAction::Acting { cancel, .. } = busy else { continue };
             let wanted = state.instances.get(*id).is_some_and(|i| i.phase.is_wanted());
             let exited = self.listed.get(id).is_some_and(|(_, r)| matches!(r.state, RunState::Exited(_)));
             if !wanted || exited {
@@ -300,7 +300,7 @@ async fn forward(from: Arc<Notify>, to: Arc<Notify>) {
     }
 }
 
-fn found(running: &Running) -> FoundInstance {
+fn found(running: &LocalInstance) -> FoundInstance {
     FoundInstance {
         instance: running.instance,
         generation: running.generation,
@@ -332,13 +332,13 @@ mod tests {
     #[test]
     fn an_instance_is_compared_again_after_a_later_listing_of_its_engine() {
         use EngineKind::{Docker, Process};
-        let settling = |engine| Busy::Settling { listing: 5, engine };
+        let settling = |engine| PendingAction::Settling { listing: 5, engine };
         for (busy, number, listed, outlasts) in [
             (settling(Some(Docker)), 4, Docker, true),
             (settling(Some(Docker)), 5, Docker, false),
             (settling(Some(Docker)), 6, Process, true),
             (settling(None), 5, Process, false),
-            (Busy::Acting { cancel: CancellationToken::new(), engine: None }, 9, Docker, true),
+            (PendingAction::Acting { cancel: CancellationToken::new(), engine: None }, 9, Docker, true),
         ] {
             assert_eq!(busy.outlasts(number, listed), outlasts, "{busy:?} by {number} of {listed:?}");
         }

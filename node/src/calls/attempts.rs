@@ -1,9 +1,9 @@
-//! Counts the attempts of this node, for its metrics.
+//! Counts the call attempts of this node, for its metrics.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use muster_core::calls::Next;
+use muster_core::calls::NextStep;
 use muster_gateway::MetricWriter;
 
 #[derive(Debug, Default)]
@@ -14,13 +14,13 @@ pub(crate) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn count(&self, next: Next) {
+    pub(super) fn count(&self, next: NextStep) {
         let counter = match next {
-            Next::Succeeded => &self.succeeded,
-            Next::Retry { .. } => &self.retried,
-            Next::Dead => &self.dead,
+            NextStep::Succeeded => &self.succeeded,
+            NextStep::Retry { .. } => &self.retried,
+            NextStep::Dead => &self.dead,
             // The function was not reached.
-            Next::Remove | Next::Postpone { .. } => return,
+            NextStep::Remove | NextStep::Postpone { .. } => return,
         };
         counter.fetch_add(1, Relaxed);
     }

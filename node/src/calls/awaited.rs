@@ -3,27 +3,27 @@
 
 use std::time::Duration;
 
-use muster_core::calls::{CallId, Kind, Phase};
+use muster_core::calls::{CallId, CallKind, Phase};
 use muster_net::Body;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Answer, Calls, Draft, not_kept};
+use super::{CallResponse, Calls, Draft, missing_answer_reason};
 use crate::http::ApiError;
 
 /// What a request with an idempotency key gets.
 #[derive(Debug)]
-pub(crate) enum Awaited {
+pub(crate) enum IdempotentAnswer {
     /// The answer to this request, and its body if that is too large to be kept.
-    First(Answer, Option<Body>),
+    First(CallResponse, Option<Body>),
     /// The answer to an earlier request with the same key.
-    Repeated(Answer),
+    Repeated(CallResponse),
 }
 
-/// Removes the waiting client when it is gone.
-struct Waiting<'a>(&'a Calls, CallId);
+/// Unregisters the waiting client when it is dropped.
+struct WaiterGuard<'a>(&'a Calls, CallId);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.waiting.lock().remove(&self.1);
     }
@@ -31,13 +31,13 @@ impl Drop for Waiting<'_> {
 
 impl Calls {
     /// Runs a call and returns its answer, or that of the first call with the same key. `limit`: how long to wait.
-    pub(crate) async fn run_once(&self, draft: Draft, limit: Duration) -> Result<Awaited, ApiError> {
-        debug_assert_eq!(draft.kind, Kind::Awaited);
+    pub(crate) async fn run_once(&self, draft: Draft, limit: Duration) -> Result<IdempotentAnswer, ApiError> {
+        debug_assert_eq!(draft.kind, CallKind::Awaited);
         let (id, end) = (draft.id, Instant::now() + limit);
         let account = draft.request.account.clone();
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().insert(id, sender);
-        let _waiting = Waiting(self, id);
+        let _waiting = WaiterGuard(self, id);
         loop {
             let accepted = self.accept(draft.clone()).await?;
             if accepted == id {
@@ -45,28 +45,28 @@ impl Calls {
             }
             // Without an answer, the first request did not reach the function, and this one takes its place.
             if let Some(answer) = self.ended(accepted, end).await? {
-                return Ok(Awaited::Repeated(answer));
+                return Ok(IdempotentAnswer::Repeated(answer));
             }
         }
         match timeout_at(end, receiver).await {
             Ok(Ok((mut answer, body))) => {
                 // A client that reads slowly must not keep the memory that the answers of functions need.
-                let moved = self.leaving.take_over(&account, answer.body).await;
+                let moved = self.outgoing.take_over(&account, answer.body).await;
                 answer.body = moved.map_err(ApiError::MemoryFull)?;
-                Ok(Awaited::First(answer, body))
+                Ok(IdempotentAnswer::First(answer, body))
             }
-            // The call was cancelled, or the leader gave it up because it took this node for lost.
+            // The call was cancelled, or the leader ended it because it considered this node down.
             Ok(Err(_)) | Err(_) => {
                 let answer = self.ended(id, Instant::now()).await?;
                 let gone =
                     || ApiError::Unavailable("the request did not reach the function: try again".into());
-                answer.map(|answer| Awaited::First(answer, None)).ok_or_else(gone)
+                answer.map(|answer| IdempotentAnswer::First(answer, None)).ok_or_else(gone)
             }
         }
     }
 
     /// The answer to a call, once it has ended. `None`: it was removed, because it did not reach the function.
-    async fn ended(&self, id: CallId, end: Instant) -> Result<Option<Answer>, ApiError> {
+    async fn ended(&self, id: CallId, end: Instant) -> Result<Option<CallResponse>, ApiError> {
         let mut changes = self.consensus.changes();
         loop {
             changes.mark_unchanged();
@@ -81,7 +81,7 @@ impl Calls {
                         None => return Ok(Some(answer)),
                     },
                     None if call.phase == Phase::Cancelled => "it was cancelled".to_owned(),
-                    None => not_kept(&call),
+                    None => missing_answer_reason(&call),
                 };
                 let detail = format!("the invocation {id} has this key and no answer: {why}");
                 return Err(ApiError::NoAnswer(detail));

@@ -16,7 +16,7 @@ const FILE_MAX: usize = 256 << 10;
 pub(super) struct Bundles<T> {
     /// Takes new contents.
     open: Arc<Mutex<Arc<Bundle<T>>>>,
-    /// Held while a file is written. Meanwhile the next one fills.
+    /// Locked while a file is written. Meanwhile new contents are added to the next file.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -39,13 +39,13 @@ impl<T> Default for Bundles<T> {
 }
 
 impl<T: Clone> Bundles<T> {
-    /// Stores a content together with others. Returns the result of `store` for their file, and the place in it.
+    /// Stores a content together with others. Returns the result of `store` for their file, and the offset in it.
     pub(super) async fn add<F>(&self, content: &[u8], store: impl FnOnce(Bytes) -> F) -> (T, u64)
     where
         F: Future<Output = T>,
     {
         let (bundle, offset) = self.join(content);
-        // If the caller who stores the file is gone before its end, the next one begins again.
+        // If the caller that stores the file is cancelled, the next caller starts again.
         let storing = || async {
             let _turn = self.turn.lock().await;
             store(self.close(&bundle)).await
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_who_leaves_does_not_lose_the_contents_of_others() {
+    async fn a_cancelled_caller_does_not_lose_the_contents_of_others() {
         let bundles = Bundles::<Bytes>::default();
         let mut first = Box::pin(bundles.add(b"zero", |_| std::future::pending()));
         let mut leaves = Box::pin(bundles.add(b"one", |_| std::future::pending()));

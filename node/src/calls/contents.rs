@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::bundles::{self, Bundles};
 use crate::error_text::with_causes;
-use crate::packages::{Files, Held};
+use crate::packages::{FileGuard, Files};
 
 /// The path at which another node stores a file on this one. The body is the file. It contains the version of the format.
 pub(crate) const KEEP_PATH: &str = "/peer/calls/1/keep";
@@ -36,11 +36,11 @@ pub(crate) struct Contents {
     peers: PeerClient,
     /// `None` in a simulation, where nodes keep no files.
     files: Option<Files>,
-    bundles: Bundles<Stored>,
+    bundles: Bundles<StoredFile>,
 }
 
-/// A file that a majority of the nodes has. It is not removed before `Held` is dropped.
-type Stored = Result<(PackageDigest, Arc<Held>), String>;
+/// A file that a majority of the nodes has. It is not removed before `FileGuard` is dropped.
+type StoredFile = Result<(PackageDigest, Arc<FileGuard>), String>;
 
 impl Contents {
     pub(crate) fn new(consensus: Consensus, peers: PeerClient, files: Option<Files>) -> Self {
@@ -51,8 +51,8 @@ impl Contents {
         self.files.as_ref().ok_or_else(|| "this node keeps no files".to_owned())
     }
 
-    /// Stores bytes until a call that needs them is committed. The file is not removed before `Held` is dropped.
-    pub(crate) async fn keep(&self, bytes: Bytes) -> Result<(Content, Option<Arc<Held>>), String> {
+    /// Stores bytes until a call that needs them is committed. The file is not removed before `FileGuard` is dropped.
+    pub(crate) async fn keep(&self, bytes: Bytes) -> Result<(Content, Option<Arc<FileGuard>>), String> {
         if self.consensus.with_state(|state| state.calls.has_inline_room(bytes.len())) {
             return Ok((Content::Inline(Arc::from(&bytes[..])), None));
         }
@@ -66,14 +66,14 @@ impl Contents {
         Ok((Content::File { digest, offset, bytes: length }, Some(held)))
     }
 
-    async fn store(&self, file: Bytes) -> Stored {
+    async fn store(&self, file: Bytes) -> StoredFile {
         let (own, copies) = tokio::join!(self.write(file.clone()), self.copy(&file));
         copies?;
         own.map(|(digest, held)| (digest, Arc::new(held)))
     }
 
     /// Writes and syncs a file on this node.
-    async fn write(&self, bytes: Bytes) -> Result<(PackageDigest, Held), String> {
+    async fn write(&self, bytes: Bytes) -> Result<(PackageDigest, FileGuard), String> {
         let files = self.files()?.clone();
         let writing = tokio::task::spawn_blocking(move || {
             let digest = digest_of(&bytes);
@@ -81,14 +81,14 @@ impl Contents {
             if files.has(digest) {
                 return Ok((digest, held));
             }
-            let mut arrival = files.begin(digest).map_err(|error| with_causes(&error))?;
-            arrival.write(&bytes).map_err(|error| with_causes(&error))?;
-            arrival.finish().map(|held| (digest, held)).map_err(|error| with_causes(&error))
+            let mut partial = files.begin(digest).map_err(|error| with_causes(&error))?;
+            partial.write(&bytes).map_err(|error| with_causes(&error))?;
+            partial.finish().map(|held| (digest, held)).map_err(|error| with_causes(&error))
         });
         writing.await.map_err(|panicked| panicked.to_string())?
     }
 
-    /// Stores a file on so many other nodes that a majority has it.
+    /// Stores a file on enough other nodes for a majority to have it.
     async fn copy(&self, bytes: &Bytes) -> Result<(), String> {
         let status = self.consensus.status();
         let voters = status.members.iter().filter(|(_, member)| member.voter);
@@ -182,7 +182,7 @@ impl Contents {
         self.read_own(digest.ok_or("the request has no digest")?).await
     }
 
-    /// Takes care of this node's files. Never returns.
+    /// Copies missing files and removes unused ones. Never returns.
     pub(crate) async fn maintain(self) {
         tokio::join!(self.copy_to_new_node(), self.remove_unused());
     }
@@ -207,7 +207,7 @@ impl Contents {
                 Ok(file) => self.write(file).await.map(drop),
                 Err(problem) => Err(problem),
             };
-            // The others are copied all the same. This one may not be needed any more.
+            // After a failure the other files are still copied. This one may not be needed any more.
             result = result.and(copied);
         }
         result?;

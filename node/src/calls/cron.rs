@@ -20,12 +20,12 @@ static PARSER: LazyLock<CronParser> = LazyLock::new(|| {
 
 /// A parsed rule.
 #[derive(Debug)]
-pub(crate) struct Times {
+pub(crate) struct CronSchedule {
     cron: Cron,
     time_zone: TimeZone,
 }
 
-impl Times {
+impl CronSchedule {
     /// # Errors
     /// Names the field of a schedule that is invalid.
     pub(crate) fn parse(rule: &Rule) -> Result<Self, InvalidSpec> {
@@ -38,7 +38,7 @@ impl Times {
                 format!("`{}` is not a time zone: expected a name like `Europe/Berlin`", rule.time_zone);
             invalid("time_zone", problem)
         })?;
-        Ok(Times { cron, time_zone })
+        Ok(CronSchedule { cron, time_zone })
     }
 
     /// The first due time after `after`. `None`: there is no other.
@@ -72,8 +72,8 @@ mod tests {
     use super::*;
     use crate::http::time;
 
-    fn times(cron: &str, time_zone: &str) -> Result<Times, InvalidSpec> {
-        Times::parse(&Rule { cron: cron.into(), time_zone: time_zone.into() })
+    fn times(cron: &str, time_zone: &str) -> Result<CronSchedule, InvalidSpec> {
+        CronSchedule::parse(&Rule { cron: cron.into(), time_zone: time_zone.into() })
     }
 
     #[test]

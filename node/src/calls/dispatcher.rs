@@ -7,7 +7,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::calls::{BATCH_MAX, Call, CallId, Command, Next, Outcome, Phase, Worker};
+use muster_core::calls::{BATCH_MAX, Call, CallId, Command, NextStep, Outcome, Phase, Worker};
 use muster_core::ids::{AccountName, Incarnation, NodeId};
 use muster_core::nodes::Condition;
 use muster_core::units::Timestamp;
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::Calls;
 use super::ending::{Attempt, after_failure};
 use super::message::decode;
-use crate::packages::Held;
+use crate::packages::FileGuard;
 use crate::random;
 
 /// The longest pause between two checks. Nodes can go down without a new call.
@@ -30,17 +30,17 @@ const RUNNING_PER_NODE_MAX: usize = 500;
 impl Calls {
     /// Never returns.
     pub(crate) async fn dispatch(self) {
-        // Apart from each other, because the end of a lost call may have to read its request from another node.
+        // In separate loops, because ending a lost call may have to read its request from another node.
         tokio::join!(
             self.propose_if_leader(|state, now| ready((plan(&state, now), Vec::new()))),
             self.propose_if_leader(|state, now| self.end_lost(state, now)),
         );
     }
 
-    /// Proposes what `plan` finds, again and again. `plan` also returns what keeps files until then. Never returns.
+    /// Repeatedly proposes the commands of `plan`, and holds its file guards until then. Never returns.
     async fn propose_if_leader<F>(&self, plan: impl Fn(Arc<ClusterState>, Timestamp) -> F)
     where
-        F: Future<Output = (Vec<Command>, Vec<Arc<Held>>)>,
+        F: Future<Output = (Vec<Command>, Vec<Arc<FileGuard>>)>,
     {
         let mut changes = self.consensus.changes();
         loop {
@@ -70,15 +70,21 @@ impl Calls {
     }
 
     /// Ends the attempts of lost calls.
-    async fn end_lost(&self, state: Arc<ClusterState>, now: Timestamp) -> (Vec<Command>, Vec<Arc<Held>>) {
+    async fn end_lost(
+        &self,
+        state: Arc<ClusterState>,
+        now: Timestamp,
+    ) -> (Vec<Command>, Vec<Arc<FileGuard>>) {
         let (mut commands, mut held) = (Vec::new(), Vec::new());
         for (id, call, on) in lost(&state).take(BATCH_MAX) {
             let problem = format!("node {} went down while it ran the call", on.node);
             let attempt = Attempt::failed(problem.clone());
             let next = after_failure(&state, call, None, now, random::id());
-            // Nobody needs the request before the call is dead.
+            // The request is needed only if the call is dead.
             let request = match next {
-                Next::Dead => self.contents.read(&call.request).await.and_then(|stored| decode(&stored)).ok(),
+                NextStep::Dead => {
+                    self.contents.read(&call.request).await.and_then(|stored| decode(&stored)).ok()
+                }
                 _ => None,
             };
             match self.follow_ups(id, call, request.as_ref(), &attempt, next).await {
@@ -100,13 +106,13 @@ impl Calls {
     }
 }
 
-/// What is to be done now.
+/// The commands that are due now.
 fn plan(state: &ClusterState, now: Timestamp) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut free = BTreeMap::new();
     for (id, node) in state.nodes.iter().filter(|(_, node)| node.condition == Condition::Ready) {
-        // Calls that begin as they are accepted do not count beyond half of the places, so that one account cannot keep the
-        // calls of others waiting.
+        // Calls that begin as they are accepted do not count beyond half of the slots, so that one account cannot
+        // keep the calls of others waiting.
         let mut by_account: BTreeMap<&AccountName, usize> = BTreeMap::new();
         state.calls.running_on(id).for_each(|(_, call)| *by_account.entry(&call.account).or_default() += 1);
         let running: usize =
@@ -116,7 +122,7 @@ fn plan(state: &ClusterState, now: Timestamp) -> Vec<Command> {
     let room = free.values().map(|(free, _)| *free).sum::<usize>().min(BATCH_MAX);
     let mut assigned: BTreeMap<NodeId, (Incarnation, Vec<_>)> = BTreeMap::new();
     for call in state.startable_calls(now, room) {
-        // The node with the most room. There is one, because there are at most as many calls as places.
+        // The node with the most room. There is one, because there are at most as many calls as slots.
         let Some((node, (left, incarnation))) = free.iter_mut().max_by_key(|(_, (left, _))| *left) else {
             break;
         };

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, Method};
 use muster_api::{PROBLEM_JSON, Problem};
 use muster_core::ClusterState;
 use muster_core::calls::{
-    CALLBACK_RETRY, Call, CallId, DEPTH_MAX, Kind, NewCall, Next, REFUSED_WAIT_MAX, Retry, Verdict,
+    CALLBACK_RETRY, Call, CallId, CallKind, DEPTH_MAX, NewCall, NextStep, REFUSED_WAIT_MAX, Retry, Verdict,
     callback_verdict, function_verdict,
 };
 use muster_core::functions::Destination;
@@ -18,8 +18,8 @@ use muster_net::Body;
 use parking_lot::Mutex;
 
 use super::message::{AnswerHead, Headers, RequestHead, encode};
-use super::{Answer, Calls};
-use crate::packages::Held;
+use super::{CallResponse, Calls};
+use crate::packages::FileGuard;
 
 const CALL_ID: HeaderName = HeaderName::from_static("x-call-id");
 const FUNCTION_NAME: HeaderName = HeaderName::from_static("x-function-name");
@@ -31,7 +31,7 @@ const NO_ANSWER: u16 = 503;
 
 /// The result of an attempt.
 pub(super) struct Attempt {
-    pub(super) answer: Option<Answer>,
+    pub(super) answer: Option<CallResponse>,
     pub(super) problem: Option<String>,
     /// Whether it is certain that the function did not receive the request.
     pub(super) not_started: bool,
@@ -60,26 +60,29 @@ pub(super) fn next(
     attempt: &Attempt,
     now: Timestamp,
     random: u64,
-) -> Next {
+) -> NextStep {
     let verdict = if call.is_callback() { callback_verdict } else { function_verdict };
     match attempt.answer.as_ref().map(|answer| verdict(answer.head.status)) {
-        Some(Verdict::Success) => return Next::Succeeded,
-        _ if call.kind == Kind::Awaited => {
-            return if attempt.not_started { Next::Remove } else { Next::Dead };
+        Some(Verdict::Success) => return NextStep::Succeeded,
+        _ if call.kind == CallKind::Awaited => {
+            return if attempt.not_started { NextStep::Remove } else { NextStep::Dead };
         }
         Some(_) if attempt.not_started && is_busy(state, call, attempt) => {
             let wait = Retry::default().wait(1, random, retry_after(attempt)).min(REFUSED_WAIT_MAX);
             let due = now + wait;
-            return if due < state.call_deadline(call) { Next::Postpone { due } } else { Next::Dead };
+            return if due < state.call_deadline(call) { NextStep::Postpone { due } } else { NextStep::Dead };
         }
-        Some(Verdict::GiveUp) => return Next::Dead,
+        Some(Verdict::GiveUp) => return NextStep::Dead,
         Some(Verdict::TryAgain) | None => {}
     }
     after_failure(state, call, retry_after(attempt), now, random)
 }
 
 fn is_busy(state: &ClusterState, call: &Call, attempt: &Attempt) -> bool {
-    attempt.answer.as_ref().is_some_and(|answer| state.is_busy(&call.function, answer.head.status))
+    attempt
+        .answer
+        .as_ref()
+        .is_some_and(|answer| state.is_temporary_refusal(&call.function, answer.head.status))
 }
 
 fn retry_after(attempt: &Attempt) -> Option<Millis> {
@@ -93,11 +96,11 @@ pub(super) fn after_failure(
     retry_after: Option<Millis>,
     now: Timestamp,
     random: u64,
-) -> Next {
+) -> NextStep {
     let retry = match call.kind {
-        // Its client decides whether to send it again. Nodes end it in `next`, so this one went down.
-        Kind::Awaited => return if call.is_sent { Next::Dead } else { Next::Remove },
-        Kind::Callback => CALLBACK_RETRY,
+        // Reached only if its node went down: `next` handles other cases. The client decides whether to retry.
+        CallKind::Awaited => return if call.is_sent { NextStep::Dead } else { NextStep::Remove },
+        CallKind::Callback => CALLBACK_RETRY,
         _ => {
             let function = state.functions.get(call.function.as_str());
             function.map_or_else(Retry::default, |function| function.current().spec.background.retry)
@@ -105,27 +108,27 @@ pub(super) fn after_failure(
     };
     let due = now + retry.wait(call.tries(), random, retry_after);
     if call.tries() < retry.attempts && due < state.call_deadline(call) {
-        Next::Retry { due }
+        NextStep::Retry { due }
     } else {
-        Next::Dead
+        NextStep::Dead
     }
 }
 
 impl Calls {
-    /// The calls that tell of the end: they deliver the answer to the URL that the caller named and to `on_success`, or the
-    /// failed request to `on_failure`. Also returns what keeps their files from being removed.
+    /// The follow-up calls. They deliver the answer to the URL that the caller named and to `on_success`, or the
+    /// failed request to `on_failure`. Also returns the guards of their files.
     pub(super) async fn follow_ups(
         &self,
         id: CallId,
         call: &Call,
         request: Option<&(RequestHead, Bytes)>,
         attempt: &Attempt,
-        next: Next,
-    ) -> Result<(Vec<NewCall>, Vec<Arc<Held>>), String> {
+        next: NextStep,
+    ) -> Result<(Vec<NewCall>, Vec<Arc<FileGuard>>), String> {
         let (mut new, mut held) = (Vec::new(), Vec::new());
         // The answer to a waiting client is delivered already.
-        let is_delivery = matches!(call.kind, Kind::Callback | Kind::Awaited);
-        if !matches!(next, Next::Succeeded | Next::Dead) || is_delivery || call.depth >= DEPTH_MAX {
+        let is_delivery = matches!(call.kind, CallKind::Callback | CallKind::Awaited);
+        if !matches!(next, NextStep::Succeeded | NextStep::Dead) || is_delivery || call.depth >= DEPTH_MAX {
             return Ok((new, held));
         }
         let published = self.consensus.state();
@@ -133,14 +136,14 @@ impl Calls {
         let destination = function.and_then(|function| {
             let background = &function.current().spec.background;
             let chosen =
-                if next == Next::Succeeded { &background.on_success } else { &background.on_failure };
+                if next == NextStep::Succeeded { &background.on_success } else { &background.on_failure };
             Some((chosen.clone()?, function.owner.clone()))
         });
         let callback = request.and_then(|(head, _)| head.callback.clone());
         let callback = callback.map(|url| (Destination::Url(url), call.account.clone()));
         let answer = delivered(id, attempt);
-        // Only the request allows others to repair what failed.
-        let failed = request.filter(|_| next == Next::Dead);
+        // The receiver of a failure gets the request, so that it can repeat the work.
+        let failed = request.filter(|_| next == NextStep::Dead);
         let callback = callback.map(|(url, account)| (url, account, None));
         let destination = destination.map(|(to, account)| (to, account, failed));
         for (to, account, failed) in callback.into_iter().chain(destination) {
@@ -172,8 +175,8 @@ impl Calls {
             let (request, kept) = self.contents.keep(encode(&head, body)).await?;
             held.extend(kept);
             let (function, kind) = match to {
-                Destination::Url(_) => (call.function.clone(), Kind::Callback),
-                Destination::Function(name) => (name, Kind::Destination),
+                Destination::Url(_) => (call.function.clone(), CallKind::Callback),
+                Destination::Function(name) => (name, CallKind::Destination),
             };
             new.push(NewCall {
                 id: self.new_id(),
@@ -191,7 +194,7 @@ impl Calls {
     }
 
     /// The headers of a delivered answer, as OpenFaaS sends them.
-    fn describe(&self, id: CallId, call: &Call, answer: &Answer) -> HeaderMap {
+    fn describe(&self, id: CallId, call: &Call, answer: &CallResponse) -> HeaderMap {
         let text =
             |text: String| HeaderValue::try_from(text).expect("ids, names and numbers are printable ASCII");
         let running = match call.phase {
@@ -210,7 +213,7 @@ impl Calls {
 }
 
 /// The function's own headers, which receivers of callbacks get too. Others could steer the request or pose as a proxy's.
-fn custom_headers(answer: &Answer) -> HeaderMap {
+fn custom_headers(answer: &CallResponse) -> HeaderMap {
     let is_custom = |name: &str| {
         name.starts_with("x-") && !name.starts_with("x-forwarded-") || name == "content-encoding"
     };
@@ -234,7 +237,7 @@ fn printable(text: &str) -> HeaderValue {
 }
 
 /// The answer, or an error if there is none that can be delivered.
-fn delivered(id: CallId, attempt: &Attempt) -> Answer {
+fn delivered(id: CallId, attempt: &Attempt) -> CallResponse {
     let why = match &attempt.answer {
         Some(answer) => match answer.too_large() {
             Some(why) => why,
@@ -251,5 +254,5 @@ fn delivered(id: CallId, attempt: &Attempt) -> Answer {
     };
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON))]);
     let head = AnswerHead { status: NO_ANSWER, headers: Headers::from(&headers), is_cut: false };
-    Answer { head, body: serde_json::to_vec(&problem).expect("a problem is plain data").into() }
+    CallResponse { head, body: serde_json::to_vec(&problem).expect("a problem is plain data").into() }
 }

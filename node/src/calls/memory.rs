@@ -20,8 +20,8 @@ const ACCOUNT_KIB: u32 = NODE_KIB / 4;
 /// Smaller bodies need no reservation: the number of requests and calls is limited.
 const SMALL_BYTES: usize = 16 << 10;
 
-/// How long to wait for memory while a call has a place of a function, which others need.
-pub(super) const BRIEFLY: Duration = Duration::from_secs(2);
+/// How long to wait for memory while a call occupies a slot of a function, which other calls need.
+pub(super) const SHORT_WAIT: Duration = Duration::from_secs(2);
 /// How long to wait if only the account's own client waits.
 pub(super) const LONG_WAIT: Duration = Duration::from_secs(30);
 
@@ -54,7 +54,7 @@ impl PerAccount {
     pub(crate) async fn acquire(&self, account: &AccountName, permits: u32) -> OwnedSemaphorePermit {
         let own = {
             let mut accounts = self.accounts.lock();
-            // Those that nobody uses or waits for.
+            // Removes the semaphores that are neither used nor awaited.
             accounts.retain(|_, own| Arc::strong_count(own) > 1);
             let new = || Arc::new(Semaphore::new(self.permits));
             Arc::clone(accounts.entry(account.clone()).or_insert_with(new))
@@ -73,29 +73,29 @@ pub(crate) struct Memory {
 
 /// Memory that an account uses until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Reserved {
+pub(crate) struct MemoryReservation {
     account: OwnedSemaphorePermit,
     node: OwnedSemaphorePermit,
 }
 
 /// Bytes in reserved memory.
-struct Held {
+struct ReservedBytes {
     bytes: Bytes,
-    _reserved: Reserved,
+    _reserved: MemoryReservation,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Reserved {
+impl MemoryReservation {
     fn bytes(&self) -> usize {
         self.account.num_permits() * 1024
     }
 
-    fn merge(mut self, more: Reserved) -> Reserved {
+    fn merge(mut self, more: MemoryReservation) -> MemoryReservation {
         self.account.merge(more.account);
         self.node.merge(more.node);
         self
@@ -111,7 +111,7 @@ impl Reserved {
 
     /// Keeps the reservation until the last reference to the bytes is gone, for example when a client has read them.
     pub(crate) fn hold(self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(Held { bytes, _reserved: self })
+        Bytes::from_owner(ReservedBytes { bytes, _reserved: self })
     }
 }
 
@@ -126,19 +126,19 @@ impl Memory {
         &self,
         account: &AccountName,
         bytes: usize,
-    ) -> Result<Option<Reserved>, NoMemory> {
+    ) -> Result<Option<MemoryReservation>, NoMemory> {
         if bytes <= SMALL_BYTES {
             return Ok(None);
         }
         timeout(self.wait_max, self.acquire(account, bytes)).await.map(Some).map_err(|_elapsed| NoMemory)
     }
 
-    async fn acquire(&self, account: &AccountName, bytes: usize) -> Reserved {
+    async fn acquire(&self, account: &AccountName, bytes: usize) -> MemoryReservation {
         let kib = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX).min(ACCOUNT_KIB);
-        // In this order, so that what an account waits for is not taken from others.
+        // The account first, so that an account at its limit holds no memory of the node while it waits.
         let account = self.accounts.acquire(account, kib).await;
         let node = Arc::clone(&self.node).acquire_many_owned(kib).await;
-        Reserved { account, node: node.expect("the semaphore is never closed") }
+        MemoryReservation { account, node: node.expect("the semaphore is never closed") }
     }
 
     /// Moves bytes into this memory.
@@ -160,11 +160,11 @@ impl Memory {
     where
         B: HttpBody<Data = Bytes> + Unpin,
     {
-        let (mut read, mut reserved) = (BytesMut::new(), None::<Reserved>);
+        let (mut read, mut reserved) = (BytesMut::new(), None::<MemoryReservation>);
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(ReadError::Body)?.into_data() else { continue };
             let length = read.len() + data.len();
-            let present = reserved.as_ref().map_or(0, Reserved::bytes);
+            let present = reserved.as_ref().map_or(0, MemoryReservation::bytes);
             if let Some(account) = account.filter(|_| length > present.max(SMALL_BYTES)) {
                 let rest = body.size_hint().exact().and_then(|rest| usize::try_from(rest).ok());
                 // If the length is not known, the reservation doubles, because most bodies are far from the largest.
@@ -206,7 +206,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_account_waits_for_its_own_bodies_only() {
-        let memory = Memory::new(BRIEFLY);
+        let memory = Memory::new(SHORT_WAIT);
         let [alice, bob] = ["alice", "bob"].map(|name| AccountName::new(name).unwrap());
         let read = |account| {
             let memory = &memory;
@@ -221,7 +221,7 @@ mod tests {
         assert!(read(&alice).now_or_never().is_none());
         assert!(memory.reserve(&alice, 100).now_or_never().is_some(), "small bodies need no memory");
         tokio::time::pause();
-        assert_eq!(memory.reserve(&alice, BODY).await.unwrap_err(), NoMemory, "nobody waits for long");
+        assert_eq!(memory.reserve(&alice, BODY).await.unwrap_err(), NoMemory, "the wait is limited");
         assert!(read(&bob).now_or_never().is_some());
         let last = unread.pop().unwrap().0.slice(5..6);
         assert!(read(&alice).now_or_never().is_none(), "a part of the body is still in use");
@@ -231,7 +231,7 @@ mod tests {
 
     #[tokio::test]
     async fn many_slow_bodies_of_unknown_length_are_read_together() {
-        let (memory, account) = (Memory::new(BRIEFLY), AccountName::new("alice").unwrap());
+        let (memory, account) = (Memory::new(SHORT_WAIT), AccountName::new("alice").unwrap());
         let mut slow: Vec<_> = (0..50)
             .map(|_| {
                 let (memory, account) = (memory.clone(), account.clone());
@@ -247,7 +247,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_beginning_of_a_body_that_is_too_long_is_read() {
-        let (memory, account) = (Memory::new(BRIEFLY), AccountName::new("alice").unwrap());
+        let (memory, account) = (Memory::new(SHORT_WAIT), AccountName::new("alice").unwrap());
         let frames = (0..9).map(|_| Ok::<_, Infallible>(Frame::data(vec![7; 1000].into())));
         let mut body = StreamBody::new(stream::iter(frames));
         let (first, is_longer) = memory.read(Some(&account), &mut body, 5_500).await.unwrap();

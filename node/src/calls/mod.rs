@@ -33,7 +33,7 @@ use http::{HeaderMap, Method, Uri};
 use hyper::body::Body as HttpBody;
 use muster_consensus::Consensus;
 use muster_core::calls::{
-    Call, CallId, Command, Content, KeyDigest, Kind, NewCall, Outcome, WebhookSecret, Worker,
+    Call, CallId, CallKind, Command, Content, KeyDigest, NewCall, Outcome, WebhookSecret, Worker,
 };
 use muster_core::ids::{AccountName, FunctionName, Incarnation};
 use muster_core::{ClusterState, Command as Any, Rejection, Reply, mutant};
@@ -44,9 +44,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-pub(crate) use awaited::Awaited;
+pub(crate) use awaited::IdempotentAnswer;
 pub(crate) use contents::{KEEP_PATH, READ_PATH};
-pub(crate) use cron::Times;
+pub(crate) use cron::CronSchedule;
 pub(crate) use memory::NoMemory;
 pub(crate) use message::{AnswerHead, RequestHead};
 pub(crate) use webhook::reveal;
@@ -56,7 +56,7 @@ use crate::packages::Files;
 use crate::random;
 use attempts::Attempts;
 use contents::Contents;
-use memory::{BRIEFLY, LONG_WAIT, Memory, PerAccount, ReadError};
+use memory::{LONG_WAIT, Memory, PerAccount, ReadError, SHORT_WAIT};
 use message::{Headers, decode, encode};
 
 /// The largest body of a request and of an answer that is kept.
@@ -73,12 +73,12 @@ const KEY_CONTEXT: &str = "Muster 2026-12-22 idempotency keys";
 
 /// The answer to a call.
 #[derive(Clone, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct CallResponse {
     pub(crate) head: AnswerHead,
     pub(crate) body: Bytes,
 }
 
-impl Answer {
+impl CallResponse {
     pub(crate) fn headers(&self) -> HeaderMap {
         HeaderMap::from(&self.head.headers)
     }
@@ -93,7 +93,7 @@ impl Answer {
 }
 
 /// Why a call that has ended has no answer.
-pub(crate) fn not_kept(call: &Call) -> String {
+pub(crate) fn missing_answer_reason(call: &Call) -> String {
     match call.last.as_deref() {
         Some(Outcome { problem: Some(problem), .. }) => problem.clone(),
         Some(Outcome { status: Some(status), .. }) => {
@@ -104,7 +104,7 @@ pub(crate) fn not_kept(call: &Call) -> String {
 }
 
 /// An answer, and its body if that is too large to be kept.
-type Whole = (Answer, Option<Body>);
+type AnswerWithStream = (CallResponse, Option<Body>);
 
 /// A call that is to be accepted.
 #[derive(Clone, Debug)]
@@ -112,7 +112,7 @@ pub(crate) struct Draft {
     pub(crate) id: CallId,
     pub(crate) request: BackgroundRequest,
     pub(crate) body: Bytes,
-    pub(crate) kind: Kind,
+    pub(crate) kind: CallKind,
     pub(crate) key: Option<KeyDigest>,
     /// Calls with the same ordering key run one after the other.
     pub(crate) order: Option<KeyDigest>,
@@ -131,17 +131,17 @@ pub(crate) struct Calls {
     allow_private: bool,
     tls: WebTls,
     /// Requests that clients send.
-    arriving: Memory,
+    incoming: Memory,
     /// Requests of running calls.
     running: Memory,
     /// Answers of functions, until they are stored.
     answers: Memory,
-    /// What clients read.
-    leaving: Memory,
+    /// Requests and answers that clients read.
+    outgoing: Memory,
     /// Requests to receivers outside of the cluster.
     deliveries: PerAccount,
     /// Clients that wait for the answer to a call of this node.
-    waiting: Arc<Mutex<BTreeMap<CallId, oneshot::Sender<Whole>>>>,
+    waiting: Arc<Mutex<BTreeMap<CallId, oneshot::Sender<AnswerWithStream>>>>,
 }
 
 impl Calls {
@@ -161,10 +161,10 @@ impl Calls {
             gateway,
             allow_private: settings.allow_private,
             tls: WebTls::default(),
-            arriving: Memory::new(LONG_WAIT),
-            running: Memory::new(BRIEFLY),
-            answers: Memory::new(BRIEFLY),
-            leaving: Memory::new(LONG_WAIT),
+            incoming: Memory::new(LONG_WAIT),
+            running: Memory::new(SHORT_WAIT),
+            answers: Memory::new(SHORT_WAIT),
+            outgoing: Memory::new(LONG_WAIT),
             deliveries: PerAccount::new(DELIVERIES_PER_ACCOUNT),
             waiting: Arc::default(),
         }
@@ -190,7 +190,7 @@ impl Calls {
     where
         B: HttpBody<Data = Bytes> + Unpin,
     {
-        match timeout(RECEIVE_LIMIT, self.arriving.read(sender, &mut body, max_bytes)).await {
+        match timeout(RECEIVE_LIMIT, self.incoming.read(sender, &mut body, max_bytes)).await {
             Ok(Ok((body, false))) => Ok(body),
             Ok(Ok((_, true))) => Err(ApiError::TooLarge { max_bytes }),
             Ok(Err(ReadError::NoMemory(full))) => Err(ApiError::MemoryFull(full)),
@@ -217,11 +217,11 @@ impl Calls {
             Ok(first)
         });
         let first = first.map_err(refused)?;
-        let sent = matches!(draft.kind, Kind::Request | Kind::Awaited)
+        let sent = matches!(draft.kind, CallKind::Request | CallKind::Awaited)
             .then(|| (draft.request.method.clone(), draft.request.target.clone(), draft.body.clone()));
         if let Some(first) = first {
             if let Some(sent) = &sent {
-                self.must_be_repeated(first, sent).await?;
+                self.must_match_first_request(first, sent).await?;
             }
             return Ok(first);
         }
@@ -235,7 +235,7 @@ impl Calls {
         match self.consensus.propose(Any::Calls(Command::Accept(new))).await? {
             Ok(Reply::Accepted { call }) => {
                 if let Some(sent) = sent.filter(|_| call != own) {
-                    self.must_be_repeated(call, &sent).await?;
+                    self.must_match_first_request(call, &sent).await?;
                 }
                 Ok(call)
             }
@@ -264,12 +264,16 @@ impl Calls {
         timeout(REGISTRATION_LIMIT, known).await.map_err(|_elapsed| late())
     }
 
-    /// Refuses a request that has the idempotency key of another one.
-    async fn must_be_repeated(&self, first: CallId, sent: &(Method, Uri, Bytes)) -> Result<(), ApiError> {
+    /// Refuses a request that differs from the first one with the same idempotency key.
+    async fn must_match_first_request(
+        &self,
+        first: CallId,
+        sent: &(Method, Uri, Bytes),
+    ) -> Result<(), ApiError> {
         let Some(call) = self.consensus.with_state(|state| state.calls.get(first)) else {
             return Ok(());
         };
-        let (head, body) = self.sent(&call, &call.account).await.map_err(ApiError::Unavailable)?;
+        let (head, body) = self.read_request(&call, &call.account).await.map_err(ApiError::Unavailable)?;
         let (method, target, sent_body) = sent;
         let difference = if head.method != method.as_str() {
             "method"
@@ -287,7 +291,10 @@ impl Calls {
     }
 
     /// Stores the request.
-    async fn prepare(&self, draft: Draft) -> Result<(NewCall, Option<Arc<crate::packages::Held>>), ApiError> {
+    async fn prepare(
+        &self,
+        draft: Draft,
+    ) -> Result<(NewCall, Option<Arc<crate::packages::FileGuard>>), ApiError> {
         let Draft { id, request, body, kind, key, order, callback } = draft;
         let head = RequestHead {
             method: request.method.to_string(),
@@ -330,19 +337,23 @@ impl Calls {
     }
 
     /// The request of a call, for an account that asks for it.
-    pub(crate) async fn sent(
+    pub(crate) async fn read_request(
         &self,
         call: &Call,
         reader: &AccountName,
     ) -> Result<(RequestHead, Bytes), String> {
-        decode(&self.read(&call.request, reader, &self.leaving).await?)
+        decode(&self.read(&call.request, reader, &self.outgoing).await?)
     }
 
     /// The last answer of a call, for an account that asks for it. `None` if there was none, or it could not be kept.
-    pub(crate) async fn answer(&self, call: &Call, reader: &AccountName) -> Result<Option<Answer>, String> {
+    pub(crate) async fn answer(
+        &self,
+        call: &Call,
+        reader: &AccountName,
+    ) -> Result<Option<CallResponse>, String> {
         let Some(content) = call.last.as_ref().and_then(|last| last.answer.as_ref()) else { return Ok(None) };
-        let (head, body) = decode(&self.read(content, reader, &self.leaving).await?)?;
-        Ok(Some(Answer { head, body }))
+        let (head, body) = decode(&self.read(content, reader, &self.outgoing).await?)?;
+        Ok(Some(CallResponse { head, body }))
     }
 
     /// Reads a content into memory of an account.

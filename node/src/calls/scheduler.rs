@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, HeaderName, Method, Uri};
 use muster_core::calls::{
-    CatchUp, Command, Kind, MISSED_AFTER, Overlap, Rule, Schedule, ScheduleCommand, ScheduleKey,
+    CallKind, CatchUp, Command, MISSED_AFTER, Overlap, Rule, Schedule, ScheduleCommand, ScheduleKey,
     ScheduleState,
 };
 use muster_core::units::Timestamp;
@@ -16,9 +16,9 @@ use muster_core::{ClusterState, Command as Any, mutant};
 use muster_gateway::BackgroundRequest;
 use tokio::time::{sleep, timeout};
 
-use super::cron::Times;
+use super::cron::CronSchedule;
 use super::{Calls, Draft};
-use crate::packages::Held;
+use crate::packages::FileGuard;
 
 /// The longest pause between two checks.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -31,13 +31,13 @@ const BATCH_MAX: usize = 100;
 const EVENT_TYPE: &str = "dev.muster.schedule.fired.v1";
 
 /// A schedule as it is in a function's spec, and in the state.
-type Known<'a> = (ScheduleKey, &'a Schedule, Option<&'a ScheduleState>);
+type ScheduleEntry<'a> = (ScheduleKey, &'a Schedule, Option<&'a ScheduleState>);
 
 impl Calls {
     /// Never returns.
     pub(crate) async fn schedule(self) {
         let mut changes = self.consensus.changes();
-        let mut parsed: BTreeMap<ScheduleKey, (Rule, Times)> = BTreeMap::new();
+        let mut parsed: BTreeMap<ScheduleKey, (Rule, CronSchedule)> = BTreeMap::new();
         loop {
             changes.mark_unchanged();
             let mut pause = CHECK_EVERY;
@@ -71,10 +71,10 @@ impl Calls {
     async fn due(
         &self,
         state: &ClusterState,
-        known: &[Known<'_>],
-        parsed: &mut BTreeMap<ScheduleKey, (Rule, Times)>,
+        known: &[ScheduleEntry<'_>],
+        parsed: &mut BTreeMap<ScheduleKey, (Rule, CronSchedule)>,
         now: Timestamp,
-    ) -> (Vec<ScheduleCommand>, Vec<Arc<Held>>) {
+    ) -> (Vec<ScheduleCommand>, Vec<Arc<FileGuard>>) {
         let (mut commands, mut held) = (Vec::new(), Vec::new());
         let ended = state.ended_schedules().take(BATCH_MAX);
         commands.extend(ended.map(|key| ScheduleCommand::Remove { key: key.clone() }));
@@ -88,7 +88,7 @@ impl Calls {
                 continue;
             }
             if parsed.get(key).is_none_or(|(rule, _)| *rule != schedule.rule) {
-                match Times::parse(&schedule.rule) {
+                match CronSchedule::parse(&schedule.rule) {
                     Ok(times) => drop(parsed.insert(key.clone(), (schedule.rule.clone(), times))),
                     Err(error) => {
                         // Another release has accepted it.
@@ -128,7 +128,7 @@ impl Calls {
         key: &ScheduleKey,
         schedule: &Schedule,
         due: Timestamp,
-    ) -> Result<(muster_core::calls::NewCall, Option<Arc<Held>>), crate::http::ApiError> {
+    ) -> Result<(muster_core::calls::NewCall, Option<Arc<FileGuard>>), crate::http::ApiError> {
         let draft = self.scheduled(state, key, schedule, due, schedule.overlap != Overlap::Allow);
         self.prepare(draft).await
     }
@@ -177,7 +177,7 @@ impl Calls {
                 is_anonymous: false,
             },
             body: Bytes::from(schedule.body.clone()),
-            kind: Kind::Schedule { name: key.name.clone(), due },
+            kind: CallKind::Schedule { name: key.name.clone(), due },
             key: None,
             order,
             callback: None,
@@ -186,7 +186,7 @@ impl Calls {
 }
 
 /// All schedules of functions.
-fn all(state: &ClusterState) -> Vec<Known<'_>> {
+fn all(state: &ClusterState) -> Vec<ScheduleEntry<'_>> {
     let with_schedules = state
         .functions
         .iter()
@@ -203,14 +203,19 @@ fn all(state: &ClusterState) -> Vec<Known<'_>> {
 }
 
 /// The due time after `due`, and whether `due` has a run. Missed times are those that passed long before `now`.
-fn after(times: &Times, catch_up: CatchUp, due: Timestamp, now: Timestamp) -> (Option<Timestamp>, bool) {
+fn after(
+    times: &CronSchedule,
+    catch_up: CatchUp,
+    due: Timestamp,
+    now: Timestamp,
+) -> (Option<Timestamp>, bool) {
     let missed_before = Timestamp(now.0.saturating_sub(MISSED_AFTER.0));
     let just_before = Timestamp(missed_before.0.saturating_sub(1));
     match catch_up {
         _ if mutant!("late-times-skipped") => (times.next(now), true),
         _ if due >= missed_before => (times.next(due), true),
         CatchUp::All => (times.next(due), true),
-        // The newest time stands for all that have passed.
+        // One run, at the newest due time, replaces all missed runs.
         CatchUp::One => match times.last(now).filter(|newest| *newest > due) {
             Some(newest) => (Some(newest), false),
             None => (times.next(due), true),
@@ -235,7 +240,7 @@ mod tests {
             ("*/5 * * * *", CatchUp::One, 900, 1200, true),
             ("*/10 * * * * *", CatchUp::All, 100, 110, true),
         ] {
-            let times = Times::parse(&Rule { cron: cron.into(), time_zone: "UTC".into() }).unwrap();
+            let times = CronSchedule::parse(&Rule { cron: cron.into(), time_zone: "UTC".into() }).unwrap();
             let got = after(&times, catch_up, Timestamp(due_s * 1000), Timestamp(1_000_000));
             assert_eq!(got, (Some(Timestamp(next_s * 1000)), runs), "{catch_up:?} at {due_s} s");
         }

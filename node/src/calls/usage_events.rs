@@ -42,7 +42,7 @@ struct Batch {
 
 /// Failed attempts to send the same events to the same receiver.
 #[derive(Default)]
-struct Failures {
+struct ExportRetry {
     of: Option<(Receiver, u64)>,
     count: u32,
     again_at: Option<Instant>,
@@ -52,7 +52,7 @@ impl Calls {
     /// Never returns.
     pub(crate) async fn send_usage(self) {
         let mut changes = self.consensus.changes();
-        let mut failures = Failures::default();
+        let mut failures = ExportRetry::default();
         loop {
             changes.mark_unchanged();
             if self.consensus.is_leader()
@@ -70,13 +70,13 @@ impl Calls {
     }
 
     /// Sends the next events, and returns what is to be committed.
-    async fn next_export(&self, failures: &mut Failures) -> Option<Command> {
+    async fn next_export(&self, failures: &mut ExportRetry) -> Option<Command> {
         let published = self.consensus.state();
         let export = published.state.ledger.export();
         let receiver = export.receiver()?;
         let of = Some((receiver.clone(), export.next()));
         if failures.of != of {
-            *failures = Failures { of, ..Failures::default() };
+            *failures = ExportRetry { of, ..ExportRetry::default() };
         }
         if failures.again_at.is_some_and(|at| Instant::now() < at) {
             return None;
@@ -95,7 +95,7 @@ impl Calls {
         (export.problem() != Some(&problem)).then_some(Command::Fail { problem })
     }
 
-    /// An error has the pause that the receiver asks for.
+    /// An error includes the receiver's `Retry-After`.
     async fn send(&self, receiver: &Receiver, batch: &Batch) -> Result<(), (String, Option<Duration>)> {
         let secrets = std::iter::once(receiver.secret);
         let mut headers = signed(&batch.id, &batch.body, secrets);

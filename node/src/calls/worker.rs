@@ -11,7 +11,7 @@ use http_body_util::{BodyStream, StreamBody};
 use hyper::body::Frame;
 use muster_api::InvocationState;
 use muster_core::Command as Any;
-use muster_core::calls::{Call, CallId, Command, Kind, Next, Outcome, PROBLEM_MAX, Phase};
+use muster_core::calls::{Call, CallId, CallKind, Command, NextStep, Outcome, PROBLEM_MAX, Phase};
 use muster_core::functions::Callee;
 use muster_core::ids::AccountName;
 use muster_core::units::Millis;
@@ -25,12 +25,12 @@ use super::ending::{Attempt, next};
 use super::memory::{Memory, ReadError};
 use super::message::{AnswerHead, Headers, RequestHead, decode, encode};
 use super::webhook::{post, signed};
-use super::{Answer, BODY_MAX, Calls, Whole};
+use super::{AnswerWithStream, BODY_MAX, CallResponse, Calls};
 use crate::random;
 
 /// The pause before the end of an attempt is proposed again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// When a call is tried again whose account has no memory left for it.
+/// The pause before a call is retried if its account has no memory left for it.
 const FULL_PAUSE: Millis = Millis::from_secs(5);
 /// How long a node with a quorum tries to store an answer before it gives it up, for example because the disks are full.
 const STORE_LIMIT: Duration = Duration::from_secs(60);
@@ -79,12 +79,12 @@ impl Calls {
             let length = usize::try_from(call.request.bytes()).unwrap_or(usize::MAX);
             let reserved = match self.running.reserve(&call.account, length).await {
                 Ok(reserved) => reserved,
-                // Calls of other accounts get the place meanwhile.
+                // Calls of other accounts get the slot meanwhile.
                 Err(full) => {
                     let now = self.consensus.now();
                     let after = match call.kind {
-                        Kind::Awaited => Next::Remove,
-                        _ => Next::Postpone { due: now + FULL_PAUSE },
+                        CallKind::Awaited => NextStep::Remove,
+                        _ => NextStep::Postpone { due: now + FULL_PAUSE },
                     };
                     break (Attempt::failed(full.to_string()), None, now, after);
                 }
@@ -102,7 +102,7 @@ impl Calls {
             let now = self.consensus.now();
             let after = self.consensus.with_state(|state| next(state, call, &attempt, now, random::id()));
             let pause = attempt.retry_after.filter(|pause| {
-                matches!(after, Next::Postpone { .. })
+                matches!(after, NextStep::Postpone { .. })
                     && *pause <= LIMITED_PAUSE_MAX
                     && began.elapsed() < LIMITED_MAX
             });
@@ -114,17 +114,18 @@ impl Calls {
         self.attempts.count(after);
         let (mut answer, mut held) = (None, None);
         if let Some(made) = &attempt.answer {
-            let limit = if matches!(call.kind, Kind::Awaited) { AWAITED_STORE_LIMIT } else { STORE_LIMIT };
+            let limit =
+                if matches!(call.kind, CallKind::Awaited) { AWAITED_STORE_LIMIT } else { STORE_LIMIT };
             let store = || self.contents.keep(encode(&made.head, &made.body));
             match store_with_retries(store, || self.consensus.has_quorum(), limit).await {
                 Ok((content, file)) => (answer, held) = (Some(content), file),
                 Err(error) => tracing::warn!(call = %id, error, "the answer to a call could not be kept"),
             }
         }
-        let (follow_ups, promised) = loop {
+        let (follow_ups, follow_up_files) = loop {
             match self.follow_ups(id, call, request.as_ref(), &attempt, after).await {
                 Ok(made) => break made,
-                // The answer was promised to somebody, so this is tried until it works or the node stops.
+                // The answer must be delivered, so this is retried until it works or the node stops.
                 Err(error) => {
                     tracing::debug!(call = %id, error, "the delivery of an answer could not be prepared yet");
                     sleep(RETRY_PAUSE).await;
@@ -135,7 +136,7 @@ impl Calls {
         let status = attempt.answer.as_ref().map(|answer| answer.head.status);
         let outcome = Outcome { at: now, status, problem, answer };
         let command = Command::End { call: id, attempt: call.attempts, outcome, next: after, follow_ups };
-        let (consensus, kept) = (self.consensus.clone(), (held, promised));
+        let (consensus, kept) = (self.consensus.clone(), (held, follow_up_files));
         // In a task of its own, because this one is aborted when the end is applied, and the client must get the answer.
         let ending = tokio::spawn(async move {
             // After a refusal, the call was cancelled or belongs to another node.
@@ -155,12 +156,12 @@ impl Calls {
         if self.consensus.now() > self.consensus.with_state(|state| state.call_deadline(call)) {
             return Attempt::failed("its deadline passed before it could begin".to_owned());
         }
-        if !self.consensus.with_state(|state| state.is_for_present_names(call)) {
+        if !self.consensus.with_state(|state| state.has_original_function_and_account(call)) {
             let problem = "the function or the account was deleted, and its name belongs to another one now";
             return Attempt::failed(problem.to_owned());
         }
         match call.kind {
-            Kind::Callback => self.deliver(id, call, head, body).await,
+            CallKind::Callback => self.deliver(id, call, head, body).await,
             _ => self.invoke(id, call, head, body).await,
         }
     }
@@ -172,7 +173,7 @@ impl Calls {
         let mut headers = HeaderMap::from(&head.headers);
         let call_id = HeaderValue::try_from(id.to_string()).expect("an id is printable ASCII");
         // A function that gets the answer of another one sees the id of that call.
-        if call.kind == Kind::Destination {
+        if call.kind == CallKind::Destination {
             headers.entry("x-call-id").or_insert(call_id);
         } else {
             headers.insert("x-call-id", call_id);
@@ -185,7 +186,7 @@ impl Calls {
             headers,
             is_anonymous: head.is_anonymous,
         };
-        let may_send = (call.kind == Kind::Awaited).then(|| {
+        let may_send = (call.kind == CallKind::Awaited).then(|| {
             let (consensus, send) =
                 (self.consensus.clone(), Command::Send { call: id, attempt: call.attempts });
             let sending = async move { matches!(consensus.propose(Any::Calls(send)).await, Ok(Ok(_))) };
@@ -200,7 +201,7 @@ impl Calls {
                 answer: Some(answer),
                 not_started: failure == Some(InvocationState::NotStarted),
                 retry_after,
-                body: Mutex::new(body.filter(|_| call.kind == Kind::Awaited)),
+                body: Mutex::new(body.filter(|_| call.kind == CallKind::Awaited)),
             },
             Err(problem) => Attempt::failed(problem),
         }
@@ -228,7 +229,7 @@ impl Calls {
         // What receivers write is not kept.
         let head = AnswerHead { status: status.as_u16(), headers: Headers::default(), is_cut: false };
         Attempt {
-            answer: Some(Answer { head, body: Bytes::new() }),
+            answer: Some(CallResponse { head, body: Bytes::new() }),
             problem,
             not_started: false,
             retry_after,
@@ -238,13 +239,17 @@ impl Calls {
 }
 
 /// The detail of a problem document.
-fn problem_of(answer: &Answer) -> String {
+fn problem_of(answer: &CallResponse) -> String {
     let problem = serde_json::from_slice::<muster_api::Problem>(&answer.body);
     problem.map_or_else(|_| format!("status {}", answer.head.status), |problem| problem.detail)
 }
 
 /// Reads a whole response. A body that is too large to be kept is returned as a stream.
-async fn collect(response: Response<Body>, account: &AccountName, memory: &Memory) -> Result<Whole, String> {
+async fn collect(
+    response: Response<Body>,
+    account: &AccountName,
+    memory: &Memory,
+) -> Result<AnswerWithStream, String> {
     let (head, mut body) = response.into_parts();
     let (status, headers) = (head.status.as_u16(), Headers::from(&head.headers));
     let (read, is_cut) =
@@ -254,11 +259,11 @@ async fn collect(response: Response<Body>, account: &AccountName, memory: &Memor
         })?;
     let head = AnswerHead { status, headers, is_cut };
     if !is_cut {
-        return Ok((Answer { head, body: read }, None));
+        return Ok((CallResponse { head, body: read }, None));
     }
     let first = stream::iter([Ok(Frame::data(read))]);
     let body = Body::stream(StreamBody::new(first.chain(BodyStream::new(body))));
-    Ok((Answer { head, body: Bytes::new() }, Some(body)))
+    Ok((CallResponse { head, body: Bytes::new() }, Some(body)))
 }
 
 /// Repeats `store` until it works, or the pauses add up to `limit`. Time without a quorum does not count, because the call
@@ -290,7 +295,7 @@ mod tests {
     use http_body_util::BodyExt;
     use muster_net::BoxError;
 
-    use super::super::memory::BRIEFLY;
+    use super::super::memory::SHORT_WAIT;
     use super::*;
 
     #[tokio::test]
@@ -301,7 +306,7 @@ mod tests {
                 stream::iter((0..chunks).map(move |_| Ok::<_, BoxError>(Frame::data(chunk.clone()))));
             let response = Response::new(Body::stream(StreamBody::new(frames)));
             let account = AccountName::new("alice").unwrap();
-            let (answer, body) = collect(response, &account, &Memory::new(BRIEFLY)).await.unwrap();
+            let (answer, body) = collect(response, &account, &Memory::new(SHORT_WAIT)).await.unwrap();
             assert_eq!((answer.head.is_cut, answer.too_large().is_some()), (is_cut, is_cut));
             let whole = match body {
                 Some(body) => body.collect().await.unwrap().to_bytes(),

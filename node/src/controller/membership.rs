@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_consensus::{Consensus, Member};
 use muster_core::Command;
 use muster_core::ids::NodeId;
-use muster_core::membership::{self, Elapsed, Limits, Step};
+use muster_core::membership::{self, Limits, RemovalTimers, Step};
 use muster_core::units::Millis;
 use tokio::time::{Instant, timeout};
 
@@ -17,14 +17,14 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// What the leader remembers between checks, for one term.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct MembershipManager {
     /// The last log index at the previous check.
     round: Option<u64>,
     refused: BTreeMap<NodeId, Instant>,
     expelled: BTreeMap<NodeId, Instant>,
 }
 
-impl Changes {
+impl MembershipManager {
     /// Checks and changes the membership. Never returns.
     pub(super) async fn run(mut self, consensus: &Consensus, voters_max: usize) {
         let lease = consensus.lease_and_margin();
@@ -52,18 +52,19 @@ impl Changes {
         let members = &published.state.members;
         let now = Instant::now();
         let due = members.removing().filter(|(_, removal)| removal.is_due()).map(|(node, _)| node);
-        keep(&mut self.refused, due, now);
+        track_since(&mut self.refused, due, now);
         let expelled = view.members.keys().copied().filter(|node| members.is_removed(*node));
-        keep(&mut self.expelled, expelled, now);
-        let since = Elapsed { refused: spans(&self.refused, now), expelled: spans(&self.expelled, now) };
+        track_since(&mut self.expelled, expelled, now);
+        let since =
+            RemovalTimers { refused: spans(&self.refused, now), expelled: spans(&self.expelled, now) };
         membership::next(&published.state, &view, &since, limits)
     }
 }
 
-/// Records since when each node is in `there`, and forgets the others.
-fn keep(known: &mut BTreeMap<NodeId, Instant>, there: impl Iterator<Item = NodeId>, now: Instant) {
-    let there = there.map(|node| (node, known.get(&node).copied().unwrap_or(now))).collect();
-    *known = there;
+/// Records since when each node is in `nodes`, and forgets the others.
+fn track_since(known: &mut BTreeMap<NodeId, Instant>, nodes: impl Iterator<Item = NodeId>, now: Instant) {
+    let nodes = nodes.map(|node| (node, known.get(&node).copied().unwrap_or(now))).collect();
+    *known = nodes;
 }
 
 fn spans(known: &BTreeMap<NodeId, Instant>, now: Instant) -> BTreeMap<NodeId, Millis> {

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::random;
 use observe::Observations;
-pub(crate) use observe::{Load, View};
+pub(crate) use observe::{LeaderView, Load};
 use rpc::LeaderClient;
 pub(crate) use rpc::{REPORT_PREFIX, ReportError};
 
@@ -117,24 +117,24 @@ impl Controller {
         self.view().await.applied
     }
 
-    async fn view(&self) -> View {
+    async fn view(&self) -> LeaderView {
         match self.0.consensus.leader() {
             Some((leader, _)) if leader == self.0.consensus.node() => self.own_view(),
             Some((leader, member)) => {
                 self.0.leader.view(leader, &member.peer).await.unwrap_or_else(|error| {
                     tracing::debug!(%error, %leader, "the leader did not answer");
-                    View::default()
+                    LeaderView::default()
                 })
             }
-            None => View::default(),
+            None => LeaderView::default(),
         }
     }
 
-    fn own_view(&self) -> View {
+    fn own_view(&self) -> LeaderView {
         let status = self.0.consensus.status();
         let applied = status.members.iter().filter_map(|(id, member)| Some((*id, member.matched?))).collect();
         let published = self.0.consensus.state();
-        View { loads: self.0.observations.loads(&published.state), applied }
+        LeaderView { loads: self.0.observations.loads(&published.state), applied }
     }
 
     fn take(&self, report: NodeReport) {
@@ -177,7 +177,7 @@ impl Controller {
         self.0.observations.begin();
         tokio::select! {
             () = self.plan_for_a_term(term) => {}
-            () = membership::Changes::default().run(&self.0.consensus, self.0.voters_max) => {}
+            () = membership::MembershipManager::default().run(&self.0.consensus, self.0.voters_max) => {}
             () = version::run(&self.0.consensus) => {}
         }
         self.0.quotas.end();
@@ -191,7 +191,7 @@ impl Controller {
         }
         self.0.quotas.begin();
         let mut memory = Memory::new(self.0.limits);
-        let mut sweep = RollupScan::default();
+        let mut rollup_scan = RollupScan::default();
         let mut again = false;
         loop {
             if !again {
@@ -205,7 +205,7 @@ impl Controller {
                 return;
             }
             again = self.plan(&mut memory).await;
-            self.maintain_ledger(&mut sweep).await;
+            self.maintain_ledger(&mut rollup_scan).await;
         }
     }
 
@@ -216,10 +216,10 @@ impl Controller {
     }
 
     /// Proposes one step of rolling up old usage or of closing a month, if one is due.
-    async fn maintain_ledger(&self, sweep: &mut RollupScan) {
+    async fn maintain_ledger(&self, rollup_scan: &mut RollupScan) {
         let published = self.0.consensus.state();
         let now = self.0.consensus.now();
-        let due = sweep.next(&published.state.ledger, self.0.retention, now);
+        let due = rollup_scan.next(&published.state.ledger, self.0.retention, now);
         let Some(command) = due.or_else(|| next_closing(&published.state, now)) else { return };
         match self.0.consensus.propose(Command::Ledger(command)).await {
             Ok(Ok(_)) => {}

@@ -30,7 +30,7 @@ impl Load {
 
 /// What only the leader knows. Other nodes ask it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct View {
+pub(crate) struct LeaderView {
     pub(crate) loads: BTreeMap<InstanceId, Load>,
     pub(crate) applied: BTreeMap<NodeId, u64>,
 }

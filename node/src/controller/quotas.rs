@@ -10,10 +10,10 @@ use muster_core::units::{Millis, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long a computed balance is used. The calls since then are counted apart.
+/// How long a computed balance is used. The calls since then are counted separately.
 const BALANCE_AGE_MAX: Duration = Duration::from_millis(50);
-/// How long a new leader hears from the nodes, which have calls in flight, before it grants more.
-const HEAR_FOR: Duration = Duration::from_millis(250);
+/// How long a new leader collects the nodes' reports of calls in flight before it grants more calls.
+const FIRST_GRANT_DELAY: Duration = Duration::from_millis(250);
 /// Subjects that are remembered before idle ones are removed.
 const SUBJECTS_MAX: usize = 10_000;
 
@@ -22,11 +22,11 @@ pub(super) struct Quotas {
     began: Instant,
     /// `None` while this node does not lead, or does not know yet what earlier leaders have committed.
     grants_from: Mutex<Option<Instant>>,
-    by_subject: Mutex<BTreeMap<Subject, Known>>,
+    by_subject: Mutex<BTreeMap<Subject, SubjectQuota>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct SubjectQuota {
     quota: Quota,
     balance: Option<(Instant, Balance)>,
 }
@@ -38,9 +38,9 @@ impl Default for Quotas {
 }
 
 impl Quotas {
-    /// The state has everything from before this term.
+    /// Starts granting calls after a delay. All entries of earlier terms must have been applied.
     pub(super) fn begin(&self) {
-        *self.grants_from.lock() = Some(Instant::now() + HEAR_FOR);
+        *self.grants_from.lock() = Some(Instant::now() + FIRST_GRANT_DELAY);
     }
 
     /// Forgets everything at the end of a term.
@@ -85,7 +85,7 @@ impl Quotas {
     }
 }
 
-impl Known {
+impl SubjectQuota {
     fn balance(&mut self, state: &ClusterState, subject: &Subject, now: Timestamp) -> Option<Balance> {
         match &self.balance {
             Some((at, balance)) if at.elapsed() < BALANCE_AGE_MAX => Some(*balance),

@@ -11,7 +11,7 @@ use muster_storage::codec::{self, CodecError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Controller, View};
+use super::{Controller, LeaderView};
 
 pub(crate) const REPORT_PREFIX: &str = "/peer/controller/";
 /// Each call may take this long. After that the next report replaces a lost one.
@@ -97,7 +97,7 @@ impl LeaderClient {
         self.call(leader, peer, "calls", requests).await
     }
 
-    pub(super) async fn view(&self, leader: NodeId, peer: &str) -> Result<View, ReportError> {
+    pub(super) async fn view(&self, leader: NodeId, peer: &str) -> Result<LeaderView, ReportError> {
         self.call(leader, peer, "view", &()).await
     }
 

@@ -37,7 +37,7 @@ async fn get_limits(
 ) -> Result<Json<api::AccountLimits>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be(&name)?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     present(&app, &name)
 }
 

@@ -80,7 +80,7 @@ async fn list_accounts(
     caller: Caller,
     Params(params): Params<Read>,
 ) -> Result<Json<Vec<api::Account>>, ApiError> {
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let visible = published.state.accounts.iter().filter(|(name, _)| caller.must_be(name).is_ok());
     Ok(Json(
@@ -109,7 +109,7 @@ async fn get_account(
 ) -> Result<Json<api::Account>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be(&name)?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     show(&app, &name).map(Json)
 }
 

@@ -69,7 +69,7 @@ async fn list_aliases(
     Params(read): Params<Read>,
 ) -> Result<Json<Vec<api::Alias>>, ApiError> {
     let name = FunctionName::new(&name)?;
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let aliases = aliases(&published.state, &caller, &name)?;
     Ok(Json(aliases.iter().map(|(name, alias)| shown(name, alias)).collect()))
@@ -91,7 +91,7 @@ async fn get_alias(
     Params(read): Params<Read>,
 ) -> Result<Json<api::Alias>, ApiError> {
     let (name, alias) = (FunctionName::new(&name)?, AliasName::new(&alias)?);
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let found = aliases(&published.state, &caller, &name)?.get(&alias);
     let found = found

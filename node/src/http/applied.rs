@@ -1,5 +1,5 @@
 //! A header on every answer under `/v1`: how much of the log this node had applied. A client that reads from another
-//! node can tell from it whether that node is as far.
+//! node can tell from it whether that node has caught up.
 
 use axum::extract::State;
 use axum::response::Response;

@@ -11,12 +11,12 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
 use hyper::body::Body as HttpBody;
 use muster_api::headers;
-use muster_core::calls::{CallId, Kind};
-use muster_gateway::Page;
+use muster_core::calls::{CallId, CallKind};
+use muster_gateway::CorsRequest;
 use muster_net::Body;
 
 use super::problem::ApiError;
-use crate::calls::{Answer, Awaited, BODY_MAX, Calls, Draft};
+use crate::calls::{BODY_MAX, CallResponse, Calls, Draft, IdempotentAnswer};
 
 const PREFIX: &str = "/async-function/";
 const SYNC_PREFIX: &str = "/function/";
@@ -37,7 +37,7 @@ pub(crate) fn is_call<B>(request: &Request<B>) -> bool {
     path.starts_with(PREFIX)
         || path.starts_with(SYNC_PREFIX)
             && request.headers().contains_key(IDEMPOTENCY_KEY)
-            // The function itself may know what the keys of strangers mean.
+            // Without an API key, the header is left to the function.
             && !matches!(muster_gateway::api_key(request.headers()), Ok(None))
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn answer_call<B: HttpBody<Data = Bytes> + Unpin>(
 ) -> Response<Body> {
     let id = calls.new_id();
     let (head, body) = request.into_parts();
-    let page = Page::of(&head);
+    let page = CorsRequest::of(&head);
     let request = Request::from_parts(head, body);
     let mut response = match call(calls, id, request, remote).await {
         Ok(response) => response,
@@ -115,14 +115,14 @@ async fn call<B: HttpBody<Data = Bytes> + Unpin>(
     let request = calls.gateway.verify(admitted, &body, &id.to_string()).await.map_err(Refusal::Gateway)?;
     let digest = |key: &[u8]| calls.key_digest(&request.account, &request.callee.function, key);
     let (key, order) = (key.map(|key| digest(&key)), order.map(|key| digest(&key)));
-    let kind = if is_async { Kind::Request } else { Kind::Awaited };
+    let kind = if is_async { CallKind::Request } else { CallKind::Awaited };
     let (account, function) = (request.account.clone(), request.callee.function.clone());
     let draft = Draft { id, request, body, kind, key, order, callback };
     if is_async {
         let id = calls.accept(draft).await?;
         return Ok(accepted(id));
     }
-    if let Some(max) = calls.consensus.with_state(|state| state.full_of_calls(&function, &account)) {
+    if let Some(max) = calls.consensus.with_state(|state| state.reached_call_limit(&function, &account)) {
         return Err(ApiError::CallsFull { what: format!("running calls of `{function}`"), max }.into());
     }
     let limit = calls.consensus.with_state(|state| {
@@ -132,14 +132,14 @@ async fn call<B: HttpBody<Data = Bytes> + Unpin>(
             .map(|function| function.current().spec.time_limit().to_duration())
     });
     match calls.run_once(draft, limit.unwrap_or_default() + Duration::from_secs(1)).await? {
-        Awaited::First(answer, body) => {
+        IdempotentAnswer::First(answer, body) => {
             let response = response(answer);
             Ok(match body {
                 Some(body) => response.map(|_| body),
                 None => response,
             })
         }
-        Awaited::Repeated(answer) => {
+        IdempotentAnswer::Repeated(answer) => {
             let mut response = response(answer);
             response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
             Ok(response)
@@ -160,7 +160,7 @@ fn accepted(id: CallId) -> Response<Body> {
 }
 
 /// The function's answer as a response.
-pub(super) fn response(answer: Answer) -> Response<Body> {
+pub(super) fn response(answer: CallResponse) -> Response<Body> {
     let headers = answer.headers();
     let mut response = Response::new(Body::from(answer.body));
     *response.status_mut() = StatusCode::from_u16(answer.head.status).unwrap_or(StatusCode::OK);

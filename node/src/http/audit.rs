@@ -7,7 +7,7 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
 use muster_api as api;
 use muster_core::accounts::{Caller as By, Right};
-use muster_core::audit::Listed;
+use muster_core::audit::AuditEntry;
 use muster_core::units::Timestamp;
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
@@ -58,7 +58,7 @@ async fn read_audit(
     };
     let from = time("from", &params.from)?.unwrap_or(Timestamp(0));
     let to = time("to", &params.to)?.unwrap_or(Timestamp(u64::MAX));
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let as_lines = headers.get(ACCEPT).is_some_and(|accepted| accepted == api::NDJSON);
     // Up to 100,000 records, which would block a thread of the async runtime for too long.
@@ -79,7 +79,7 @@ async fn read_audit(
     Ok(response)
 }
 
-fn lines(records: &[Listed]) -> Vec<u8> {
+fn lines(records: &[AuditEntry]) -> Vec<u8> {
     let mut text = Vec::new();
     for listed in records {
         serde_json::to_writer(&mut text, &record(listed)).expect("a record of texts is valid JSON");
@@ -88,8 +88,8 @@ fn lines(records: &[Listed]) -> Vec<u8> {
     text
 }
 
-fn record(listed: &Listed) -> api::AuditRecord {
-    let Listed { chain, number, previous, record } = listed;
+fn record(listed: &AuditEntry) -> api::AuditRecord {
+    let AuditEntry { chain, number, previous, record } = listed;
     let (account, key) = match &record.by {
         Some(By { account, key }) => (Some(account.to_string()), Some(key.to_string())),
         None => (None, None),

@@ -10,7 +10,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use muster_api as api;
 use muster_core::accounts::Right;
-use muster_core::calls::{Call, CallId, Command, Kind, NOT_YET, Phase, WebhookSecret};
+use muster_core::calls::{Call, CallId, CallKind, Command, NOT_YET, Phase, WebhookSecret};
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::{ClusterState, Command as Any};
@@ -23,7 +23,7 @@ use super::async_function::{not_ended, response};
 use super::extract::{Caller, Consistency, NoParams, Params, Path, Read};
 use super::problem::ApiError;
 use super::time::time;
-use crate::calls::{not_kept, reveal};
+use crate::calls::{missing_answer_reason, reveal};
 use crate::random;
 
 const LISTED: usize = 100;
@@ -75,7 +75,7 @@ async fn list_invocations(
     let function = params.function.as_deref().map(FunctionName::new).transpose()?;
     let before = params.before.as_deref().map(str::parse::<CallId>).transpose()?;
     let limit = params.limit.unwrap_or(LISTED).min(LISTED_MAX);
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let state = Arc::clone(&app.consensus.state().state);
     let list = move || {
         let found = state
@@ -105,8 +105,8 @@ async fn get_invocation(
     Params(read): Params<Read>,
 ) -> Result<Json<api::InvocationStatus>, ApiError> {
     let (id, call) = find(&app, &caller, &id, read).await?;
-    // The rest is known even if the request cannot be read.
-    let request = app.calls.sent(&call, &caller.account).await.ok();
+    // The status is returned even if the request cannot be read.
+    let request = app.calls.read_request(&call, &caller.account).await.ok();
     let (method, path) = request.map(|(head, _)| (head.method, head.target)).unzip();
     Ok(Json(api::InvocationStatus { method, path, ..status(id, &call) }))
 }
@@ -125,7 +125,7 @@ async fn get_request(
     Params(read): Params<Read>,
 ) -> Result<Response<Body>, ApiError> {
     let (_, call) = find(&app, &caller, &id, read).await?;
-    let (head, body) = app.calls.sent(&call, &caller.account).await.map_err(ApiError::Unavailable)?;
+    let (head, body) = app.calls.read_request(&call, &caller.account).await.map_err(ApiError::Unavailable)?;
     let mut response = Response::new(Body::from(body));
     let kind = HeaderMap::from(&head.headers).remove(CONTENT_TYPE);
     let kind = kind.unwrap_or(HeaderValue::from_static("application/octet-stream"));
@@ -162,7 +162,10 @@ async fn get_result(
             Some(why) => Err(ApiError::NotFound(format!("the invocation {id} has no answer: {why}"))),
             None => Ok(response(answer).map(Body::new)),
         },
-        None => Err(ApiError::NotFound(format!("the invocation {id} has no answer: {}", not_kept(&call)))),
+        None => Err(ApiError::NotFound(format!(
+            "the invocation {id} has no answer: {}",
+            missing_answer_reason(&call)
+        ))),
     }
 }
 
@@ -218,7 +221,7 @@ async fn get_webhook_secret(
 ) -> Result<Json<api::WebhookSecret>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be_or_have(&name, Right::ManageAccounts)?;
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     let secret = app.calls.webhook_secret(&name).await?;
     Ok(Json(api::WebhookSecret { secret: reveal(secret) }))
 }
@@ -248,7 +251,7 @@ async fn new_webhook_secret(
 /// An invocation that the caller may see. Others do not exist for the caller.
 async fn find(app: &App, caller: &Caller, id: &str, read: Read) -> Result<(CallId, Arc<Call>), ApiError> {
     let id: CallId = id.parse()?;
-    read.consistency.settle(app).await?;
+    read.consistency.wait_for_state(app).await?;
     let call = app.consensus.with_state(|state: &ClusterState| {
         state.calls.get(id).filter(|call| state.may_see_call(&caller.account, call))
     });
@@ -279,11 +282,11 @@ pub(super) fn status(id: CallId, call: &Call) -> api::InvocationStatus {
         account: call.account.to_string(),
         state: state_of(call),
         cause: match call.kind {
-            Kind::Request | Kind::Awaited => "request",
-            Kind::Callback => "callback",
-            Kind::Destination => "destination",
-            Kind::Schedule { .. } => "schedule",
-            Kind::Event => "event",
+            CallKind::Request | CallKind::Awaited => "request",
+            CallKind::Callback => "callback",
+            CallKind::Destination => "destination",
+            CallKind::Schedule { .. } => "schedule",
+            CallKind::Event => "event",
         }
         .to_owned(),
         method: None,

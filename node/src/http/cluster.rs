@@ -52,7 +52,7 @@ async fn get_cluster(
 ) -> Result<Json<api::Cluster>, ApiError> {
     // Operators need this answer most when the cluster has no quorum, so it does not wait for one then.
     if app.consensus.has_quorum() {
-        let _may_be_stale = read.consistency.settle(&app).await;
+        let _may_be_stale = read.consistency.wait_for_state(&app).await;
     }
     let status = app.consensus.status();
     let published = app.consensus.state();

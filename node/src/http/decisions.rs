@@ -48,7 +48,7 @@ async fn list_decisions(
     Params(params): Params<ListParams>,
 ) -> Result<Json<Vec<api::Decision>>, ApiError> {
     let name = params.function.as_deref().map(FunctionName::new).transpose()?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
     let may_read =

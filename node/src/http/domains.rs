@@ -34,7 +34,7 @@ async fn list_domains(
     caller: Caller,
     Params(read): Params<Read>,
 ) -> Result<Json<Vec<api::Domain>>, ApiError> {
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
     let own = app.acme.iter().filter(|_| caller.has(Right::ReadFunctions)).flat_map(|acme| &acme.hosts);

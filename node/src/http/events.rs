@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use muster_api as api;
 use muster_core::accounts::Action;
-use muster_core::calls::{CallId, Kind};
+use muster_core::calls::{CallId, CallKind};
 use muster_core::ids::FunctionName;
 use muster_gateway::BackgroundRequest;
 use utoipa::openapi::path::Paths;
@@ -20,7 +20,7 @@ use super::extract::{Caller, NoParams, Params};
 use super::openapi::complete_keyed;
 use super::problem::ApiError;
 use crate::calls::{BODY_MAX, Draft};
-use crate::events::{Event, NoEvent, read};
+use crate::events::{Event, EventError, read};
 
 const REQUEST_ORIGIN: HeaderName = HeaderName::from_static("webhook-request-origin");
 const ALLOWED_ORIGIN: HeaderName = HeaderName::from_static("webhook-allowed-origin");
@@ -66,8 +66,8 @@ async fn post_events(
     let (head, body) = request.into_parts();
     let body = app.calls.receive(Some(&caller.account), body, BODY_MAX).await?;
     let events = read(&head.headers, body).map_err(|error| match error {
-        NoEvent::Malformed(problem) => ApiError::BadRequest(problem),
-        NoEvent::Format(_) => ApiError::UnsupportedMedia(error.to_string()),
+        EventError::Malformed(problem) => ApiError::BadRequest(problem),
+        EventError::Format(_) => ApiError::UnsupportedMedia(error.to_string()),
     })?;
     // A function may have been deployed through another node a moment ago.
     app.consensus.linearize().await?;
@@ -90,7 +90,7 @@ async fn post_events(
                     is_anonymous: false,
                 },
                 body: event.data.clone(),
-                kind: Kind::Event,
+                kind: CallKind::Event,
                 callback: None,
             });
         }

@@ -47,7 +47,7 @@ impl Caller {
     /// Commits a change on behalf of the caller. It is refused if the caller has lost the permission by then.
     pub(crate) async fn change(&self, app: &App, command: Command) -> Result<Reply, ApiError> {
         let by = muster_core::Caller { account: self.account.clone(), key: self.key };
-        if app.consensus.with_state(|state| state.counts(&command)) {
+        if app.consensus.with_state(|state| state.counts_as_change(&command)) {
             self.must_have_changes_left(app)?;
         }
         let takes_away = command.takes_rights_away();
@@ -149,9 +149,9 @@ impl FromRequestParts<App> for Caller {
             }
             decided => decided,
         }?;
-        if let Some(place) = parts.extensions.get::<Arc<muster_net::ClientConnection>>() {
+        if let Some(connection) = parts.extensions.get::<Arc<muster_net::ClientConnection>>() {
             // An account with too many connections is still served, but this connection may be closed to admit others.
-            let _above_share = place.set_account(&caller.account);
+            let _above_share = connection.set_account(&caller.account);
         }
         app.gateway.key_uses().note(key);
         caller.address = parts.extensions.get::<ClientAddress>().map(|client| client.0);
@@ -299,7 +299,7 @@ pub(crate) enum Consistency {
 
 impl Consistency {
     /// Waits until the state of this node is recent enough.
-    pub(crate) async fn settle(self, app: &App) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_state(self, app: &App) -> Result<(), ApiError> {
         match self {
             Consistency::Linearizable if mutant!("local-reads") => Ok(()),
             Consistency::Linearizable => Ok(app.consensus.linearize().await?),

@@ -95,7 +95,7 @@ async fn put_function(
     if app.consensus.with_state(|state| was_public(state, &name)) {
         app.consensus.wait_for_revocations().await;
     }
-    let warning = looked_up.warning.or(app.packages.try_out(&source).await);
+    let warning = looked_up.warning.or(app.packages.check_usable(&source).await);
     let published = app.consensus.state();
     let mut function = find(&published.state, &name).unwrap_or_else(|_deleted| {
         // The function was put, so the answer is not "not found" even if it was deleted since.
@@ -122,7 +122,7 @@ async fn get_function(
     Params(read): Params<Read>,
 ) -> Result<Json<api::Function>, ApiError> {
     let name = FunctionName::new(&name)?;
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let function = find(&published.state, &name)?;
     if !may_see(&published.state, &caller, &name) {
@@ -143,7 +143,7 @@ async fn list_functions(
     caller: Caller,
     Params(read): Params<Read>,
 ) -> Result<Json<Vec<api::Function>>, ApiError> {
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
     let visible = state.functions.iter().filter(|(name, _)| may_see(state, &caller, name));
@@ -219,7 +219,7 @@ pub(super) fn may_see(state: &ClusterState, caller: &Caller, name: &FunctionName
         || state.allows(&caller.account, Action::Manage, name)
 }
 
-/// The error for an account that has no grant for `action`, or that no grant helps.
+/// The error for an account that has no grant for `action`, or whose role excludes it.
 pub(super) fn forbidden(caller: &Caller, action: Action, name: &FunctionName) -> ApiError {
     let no_grant = || format!("`{}` has no grant for this on the function `{name}`", caller.account);
     ApiError::Forbidden(caller.role.excludes(action, &caller.account).unwrap_or_else(no_grant))

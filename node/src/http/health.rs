@@ -34,7 +34,7 @@ async fn readyz(State(app): State<App>) -> Response {
     let has_quorum = app.consensus.has_quorum() || mutant!("readyz-without-quorum");
     let problem = if !has_quorum {
         "no recent round trip to a quorum\n"
-    } else if !app.has_begun.load(Ordering::Relaxed) {
+    } else if !app.is_cluster_created.load(Ordering::Relaxed) {
         "the cluster was not created yet: see the node's log\n"
     } else {
         return "ok\n".into_response();

@@ -50,7 +50,7 @@ async fn list_instances(
     Params(params): Params<ListParams>,
 ) -> Result<Json<Vec<api::Instance>>, ApiError> {
     let name = params.function.as_deref().map(FunctionName::new).transpose()?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let loads = app.controller.loads().await;
     let published = app.consensus.state();
     let state = &published.state;

@@ -158,13 +158,13 @@ async fn list_keys(
 ) -> Result<Json<Vec<api::Key>>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be(&name)?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     Ok(Json(read(&app, &name, |_, account| keys(account))?))
 }
 
 /// Revokes an API key.
 ///
-/// For admins, auditors, and the account itself.
+/// For admins and the account itself.
 #[utoipa::path(
     delete,
     path = "/v1/accounts/{name}/keys/{id}",

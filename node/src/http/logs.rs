@@ -17,7 +17,7 @@ use utoipa_axum::routes;
 use super::App;
 use super::extract::{Caller, Consistency, Params, Path, caller_of};
 use super::functions::forbidden;
-use super::problem::{ApiError, full_of};
+use super::problem::{ApiError, limit_error};
 use super::time::{parse_time, time_ns};
 use crate::logs::{Query, body_of, line_of};
 
@@ -68,7 +68,7 @@ async fn read_logs(
     let since = params.since.as_deref().map(|text| parse_time("since", text));
     let since = since.transpose().map_err(ApiError::BadRequest)?;
     let instance = params.instance.as_deref().map(str::parse).transpose()?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let Some(function) = published.state.functions.get(name.as_str()) else {
         return Err(Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() }.into());
@@ -77,7 +77,8 @@ async fn read_logs(
         return Err(forbidden(&caller, Action::Manage, &name));
     }
     let created_at = function.created_at;
-    let permit = app.logs.readers.take(&caller.account).map_err(|full| full_of("readers of logs", full))?;
+    let permit =
+        app.logs.readers.take(&caller.account).map_err(|full| limit_error("readers of logs", full))?;
     let query = Query {
         function: name.clone(),
         created_at,

@@ -1,4 +1,4 @@
-//! What was charged against what the hosts cost.
+//! Compares the charges of accounts with the cost of the hosts.
 
 use axum::Json;
 use axum::extract::State;
@@ -49,7 +49,7 @@ async fn get_margin(
     let now = app.consensus.now();
     let period = parse_past_month("period", params.period.as_deref(), now);
     let period = period.map_err(ApiError::BadRequest)?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     // Reads all statements, which would block a thread of the async runtime for too long.
     let computing = tokio::task::spawn_blocking(move || published.state.margin(period, now));

@@ -57,7 +57,7 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
     let raft = app.consensus.log_metrics();
     let published = app.consensus.state();
     let state = &published.state;
-    let (packages, package_bytes) = app.packages.held();
+    let (packages, package_bytes) = app.packages.disk_usage();
     let (disk_free, disk_reserved) =
         app.disk.space().map_or((0, 0), |space| (space.free_bytes, space.reserved_bytes));
     let is_leader = app.consensus.is_leader();

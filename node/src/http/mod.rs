@@ -111,7 +111,7 @@ pub(crate) struct Handles {
     /// The disk with the node's own data.
     pub(crate) disk: Disk,
     /// False on a founding node until it knows that the cluster was created.
-    pub(crate) has_begun: Arc<AtomicBool>,
+    pub(crate) is_cluster_created: Arc<AtomicBool>,
     /// Ends answers that would otherwise never end, such as followed logs.
     pub(crate) stop: CancellationToken,
 }

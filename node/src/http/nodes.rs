@@ -38,7 +38,7 @@ async fn list_nodes(
     Params(read): Params<Read>,
 ) -> Result<Json<Vec<api::Node>>, ApiError> {
     caller.must_have(Right::ReadNodes)?;
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
     Ok(Json(state.nodes.iter().map(|(id, found)| node(state, id, found)).collect()))

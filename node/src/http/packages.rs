@@ -22,11 +22,11 @@ use utoipa_axum::routes;
 use super::App;
 use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::may_see;
-use super::problem::{ApiError, full_of};
+use super::problem::{ApiError, limit_error};
 use super::time::time;
-use crate::packages::{Files, Held, ReceiveError};
+use crate::packages::{FileGuard, Files, ReceiveError};
 
-/// How long an upload may take for each [`PROGRESS_BYTES`], so that a very slow client does not occupy a place for
+/// How long an upload may take for each [`PROGRESS_BYTES`], so that a very slow client does not occupy a slot for
 /// hours.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 const PROGRESS_BYTES: u64 = 1 << 20;
@@ -75,7 +75,7 @@ async fn put_package(
     }
     let sizes = Sizes::default();
     app.consensus.check(&Any::Packages(Command::Store { package, sizes, owner: owner.clone() }))?;
-    let _permit = packages.uploads.take(&owner).map_err(|full| full_of("uploads of packages", full))?;
+    let _permit = packages.uploads.take(&owner).map_err(|full| limit_error("uploads of packages", full))?;
     let announced = content_length(request.headers());
     if announced.is_some_and(|bytes| bytes > packages.bytes_max) {
         return Err(too_large(packages.bytes_max));
@@ -117,7 +117,7 @@ async fn get_package(
     Params(read): Params<Read>,
 ) -> Result<Json<api::Package>, ApiError> {
     let digest: PackageDigest = digest.parse()?;
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     must_deploy(&app, &caller).await?;
     let published = app.consensus.state();
     let state = &published.state;
@@ -148,7 +148,7 @@ async fn list_packages(
     caller: Caller,
     Params(read): Params<Read>,
 ) -> Result<Json<Vec<api::Package>>, ApiError> {
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     if !caller.has(Right::ReadFunctions) {
         must_deploy(&app, &caller).await?;
     }
@@ -210,7 +210,7 @@ fn too_large(bytes_max: u64) -> ApiError {
     ApiError::TooLarge { max_bytes: usize::try_from(bytes_max).unwrap_or(usize::MAX) }
 }
 
-/// What a stored package takes, packed and unpacked.
+/// The size of a stored package, packed and unpacked.
 async fn measure(files: &Files, package: PackageDigest, bytes: u64) -> Result<Sizes, ApiError> {
     let path = files.path(package);
     let measuring = tokio::task::spawn_blocking(move || muster_engine::package::measure(&path));
@@ -229,7 +229,7 @@ async fn receive(
     caller: &Caller,
     package: PackageDigest,
     body: Body,
-) -> Result<(Held, u64), ApiError> {
+) -> Result<(FileGuard, u64), ApiError> {
     let (files, bytes_max) = (app.packages.files().map_err(ApiError::Unavailable)?, app.packages.bytes_max);
     let cannot_write = |error: io::Error| {
         tracing::warn!(%package, %error, "a package could not be written");
@@ -238,12 +238,12 @@ async fn receive(
             Ok(()) => ApiError::Unavailable("this node cannot write the package: see its log".into()),
         }
     };
-    let mut arrival = files.begin(package).map_err(cannot_write)?;
+    let mut partial = files.begin(package).map_err(cannot_write)?;
     let mut chunks = body.into_data_stream();
     let (mut due, mut due_bytes) = (Instant::now() + STALL_LIMIT, PROGRESS_BYTES);
     loop {
-        if arrival.bytes() >= due_bytes {
-            (due, due_bytes) = (Instant::now() + STALL_LIMIT, arrival.bytes() + PROGRESS_BYTES);
+        if partial.bytes() >= due_bytes {
+            (due, due_bytes) = (Instant::now() + STALL_LIMIT, partial.bytes() + PROGRESS_BYTES);
         }
         let chunk = timeout_at(due, chunks.next()).await;
         caller.must_still_have_key(app)?;
@@ -251,13 +251,13 @@ async fn receive(
         let chunk = chunk.map_err(|_| {
             ApiError::BadRequest("the body ended too early: the connection was closed".into())
         })?;
-        if arrival.bytes() + chunk.len() as u64 > bytes_max {
+        if partial.bytes() + chunk.len() as u64 > bytes_max {
             return Err(too_large(bytes_max));
         }
-        arrival.write(&chunk).map_err(cannot_write)?;
+        partial.write(&chunk).map_err(cannot_write)?;
     }
-    let bytes = arrival.bytes();
-    let finished = tokio::task::spawn_blocking(move || arrival.finish()).await;
+    let bytes = partial.bytes();
+    let finished = tokio::task::spawn_blocking(move || partial.finish()).await;
     match finished
         .map_err(|_| ApiError::Unavailable("this node cannot check the package: see its log".into()))?
     {

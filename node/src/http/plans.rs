@@ -7,7 +7,7 @@ use muster_api as api;
 use muster_core::accounts::Right;
 use muster_core::ids::{AccountName, PlanName};
 use muster_core::plans::{
-    Command, Currency, Decimal, Graded, InvalidDecimal, MemorySize, Model, Plan, Prices, Tier,
+    Command, Currency, Decimal, InvalidDecimal, MemorySize, Model, Plan, Prices, Tier, TieredPrice,
 };
 use muster_core::rejection::ResourceKind;
 use muster_core::units::{Millis, Timestamp};
@@ -39,7 +39,7 @@ async fn list_plans(
     _: Caller,
     Params(params): Params<Read>,
 ) -> Result<Json<Vec<api::NamedPlan>>, ApiError> {
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let now = present(&app, &published.state);
     let plans = published.state.plans.iter();
@@ -62,7 +62,7 @@ async fn get_plan(
     Params(params): Params<Read>,
 ) -> Result<Json<api::NamedPlan>, ApiError> {
     let name = PlanName::new(&name)?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     read(&app, &name).map(Json)
 }
 
@@ -171,7 +171,7 @@ fn named(name: &PlanName, plan: &Plan, now: Timestamp) -> api::NamedPlan {
 }
 
 fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> api::Plan {
-    let tiers = |graded: &Graded| {
+    let tiers = |graded: &TieredPrice| {
         graded
             .tiers
             .iter()
@@ -220,7 +220,7 @@ fn from_api(plan: &api::Plan) -> Result<(Currency, Prices, Option<Timestamp>), S
             Ok(Tier { above: tier.above, price: decimal(&format!("tiers.{name}"), &tier.price)? })
         };
         let tiers = tiers.iter().map(tier).collect::<Result<_, String>>()?;
-        Ok::<_, String>(Graded { free, price: decimal(&format!("prices.{name}"), price)?, tiers })
+        Ok::<_, String>(TieredPrice { free, price: decimal(&format!("prices.{name}"), price)?, tiers })
     };
     let size = |size: &api::MemorySize| {
         let gib_second = decimal("memory_sizes.gib_second", &size.gib_second)?;
@@ -265,7 +265,7 @@ mod tests {
         "memory_sizes": [{"above_mb": 1024, "gib_second": "0.00002"}] }"#;
 
     #[test]
-    fn a_plan_is_read_and_shown_alike() {
+    fn a_converted_plan_converts_back() {
         let plan: api::Plan = serde_json::from_str(PLAN).unwrap();
         let (currency, prices, from) = from_api(&plan).unwrap();
         let shown = to_api(currency, from.unwrap(), &prices);

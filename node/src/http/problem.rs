@@ -13,7 +13,7 @@ use muster_core::ids::InvalidId;
 use muster_engine::disk::DiskFull;
 use muster_gateway::Refusal;
 
-use crate::shares::Full;
+use crate::shares::ShareLimit;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ pub(crate) enum ApiError {
     Share { what: &'static str, max: usize },
     #[error("{0}")]
     UnsupportedMedia(String),
-    /// An earlier request had the same idempotency key, but was another one.
+    /// An earlier request had the same idempotency key, but a different method, path or body.
     #[error("{0}")]
     KeyReused(String),
     /// The first invocation with the same idempotency key failed without an answer.
@@ -146,10 +146,10 @@ impl ApiError {
 }
 
 /// The error for a request beyond the limit of `what`.
-pub(super) fn full_of(what: &'static str, full: Full) -> ApiError {
-    match full {
-        Full::Account { max } => ApiError::Share { what, max },
-        Full::Node => ApiError::Overloaded(what),
+pub(super) fn limit_error(what: &'static str, limit: ShareLimit) -> ApiError {
+    match limit {
+        ShareLimit::Account { max } => ApiError::Share { what, max },
+        ShareLimit::Node => ApiError::Overloaded(what),
     }
 }
 

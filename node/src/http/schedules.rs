@@ -20,7 +20,7 @@ use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::forbidden;
 use super::problem::ApiError;
 use super::time::time;
-use crate::calls::Times;
+use crate::calls::CronSchedule;
 
 const SHOWN: usize = 5;
 
@@ -48,7 +48,7 @@ async fn list_schedules(
     Params(read): Params<Read>,
 ) -> Result<Json<Vec<api::ScheduleStatus>>, ApiError> {
     let name = FunctionName::new(&name)?;
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
     must_manage(state, &caller, &name)?;
@@ -159,7 +159,7 @@ fn shown(
     let key = ScheduleKey { function: function.clone(), name: schedule.name.clone() };
     let known = state.calls.schedules.get(&key);
     let paused = known.is_some_and(|known| known.is_paused);
-    let times = Times::parse(&schedule.rule).ok().filter(|_| !paused);
+    let times = CronSchedule::parse(&schedule.rule).ok().filter(|_| !paused);
     let run = |run: &Run| {
         let call = run.call.and_then(|id| state.calls.get(id));
         api::ScheduleRun {
@@ -186,7 +186,7 @@ fn shown(
 
 pub(super) fn from_api(schedule: api::Schedule) -> Result<Schedule, InvalidSpec> {
     let rule = Rule { cron: schedule.cron, time_zone: schedule.time_zone };
-    if Times::parse(&rule)?.next(Timestamp(0)).is_none() {
+    if CronSchedule::parse(&rule)?.next(Timestamp(0)).is_none() {
         let problem = format!("`{}` is never due: no date matches it", rule.cron);
         return Err(InvalidSpec { field: "schedules.cron".into(), problem });
     }

@@ -105,7 +105,7 @@ async fn list_secrets(
     caller: Caller,
     Params(read): Params<Read>,
 ) -> Result<Json<Vec<api::Secret>>, ApiError> {
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     Ok(Json(listed(&app.consensus.state().state, &caller.account)))
 }
 

@@ -13,7 +13,7 @@ use muster_core::ids::{AccountName, ChangeId, PlanName};
 use muster_core::ledger::{Command, REASON_MAX};
 use muster_core::plans::Amount;
 use muster_core::rejection::ResourceKind;
-use muster_core::state::Holder;
+use muster_core::state::AccountScope;
 use muster_core::statement::{Line, Statement};
 use muster_core::{Command as Any, Rejection};
 use serde::Deserialize;
@@ -86,14 +86,15 @@ async fn get_statement(
     let now = app.consensus.now();
     let period = parse_past_month("period", params.period.as_deref(), now);
     let period = period.map_err(ApiError::BadRequest)?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
     let known = state.accounts.get(account.as_str());
     if known.is_none() && state.ledger.billable().of(&account, period).next().is_none() {
         return Err(Rejection::NotFound { kind: ResourceKind::Account, name }.into());
     }
-    let holder = if params.deleted || known.is_none() { Holder::Deleted } else { Holder::Present };
+    let holder =
+        if params.deleted || known.is_none() { AccountScope::Deleted } else { AccountScope::Present };
     let statement = state.statement(&account, period, plan.as_ref(), holder, now).ok_or_else(|| {
         let name = plan.map(|plan| plan.to_string()).unwrap_or_default();
         Rejection::NotFound { kind: ResourceKind::Plan, name }
@@ -138,7 +139,7 @@ async fn correct_statement(
     let command = Command::Correct { account: account.clone(), change, amount, reason };
     caller.change(&app, Any::Ledger(command)).await?;
     let (published, now) = (app.consensus.state(), app.consensus.now());
-    let statement = published.state.statement(&account, now.month(), None, Holder::Present, now);
+    let statement = published.state.statement(&account, now.month(), None, AccountScope::Present, now);
     let missing = || Rejection::NotFound { kind: ResourceKind::Account, name };
     Ok((StatusCode::CREATED, Json(to_api(&statement.ok_or_else(missing)?))))
 }

@@ -80,7 +80,7 @@ async fn get_usage(
         from: time("from", &params.from)?.unwrap_or(Timestamp(0)),
         to: time("to", &params.to)?.unwrap_or(Timestamp(u64::MAX)),
     };
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     if !caller.has(Right::ReadBilling) {
         // Older usage belongs to a deleted account that had the same name.

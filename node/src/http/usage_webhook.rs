@@ -41,7 +41,7 @@ async fn get_usage_webhook(
     Params(params): Params<Read>,
 ) -> Result<Json<api::UsageWebhook>, ApiError> {
     caller.must_have(Right::ManageBilling)?;
-    params.consistency.settle(&app).await?;
+    params.consistency.wait_for_state(&app).await?;
     read(&app)
 }
 

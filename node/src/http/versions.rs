@@ -39,7 +39,7 @@ async fn list_versions(
     Params(read): Params<Read>,
 ) -> Result<Json<Vec<api::Version>>, ApiError> {
     let name = FunctionName::new(&name)?;
-    read.consistency.settle(&app).await?;
+    read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let function = published.state.functions.get(name.as_str());
     let function = function
@@ -90,7 +90,7 @@ async fn roll_back(
     Ok(Json(function))
 }
 
-/// What it means that a version without `webhook` replaces one with it.
+/// The warning for a rollback from a version with `webhook` to one without.
 fn unchecked(is_public: bool) -> &'static str {
     match is_public {
         true => {

@@ -75,7 +75,7 @@ impl Logs {
         &self,
         query: &Query,
         to: &mpsc::Sender<NodeRecord>,
-    ) -> BTreeMap<NodeId, Option<Seen>> {
+    ) -> BTreeMap<NodeId, Option<LastLineTimes>> {
         let opened = self
             .hosts()
             .into_iter()
@@ -84,7 +84,7 @@ impl Logs {
         let mut sources = Vec::new();
         for (node, opened) in future::join_all(opened).await {
             let (records, known) = match opened {
-                Ok(records) => (complete(node, records), Some(Seen::new())),
+                Ok(records) => (complete(node, records), Some(LastLineTimes::new())),
                 Err(why) => (stream::once(future::ready(missing(&why))).boxed(), None),
             };
             seen.insert(node, known);
@@ -106,7 +106,7 @@ impl Logs {
     async fn send_new(
         &self,
         query: &Query,
-        mut seen: BTreeMap<NodeId, Option<Seen>>,
+        mut seen: BTreeMap<NodeId, Option<LastLineTimes>>,
         to: &mpsc::Sender<NodeRecord>,
         may_read: impl Fn() -> bool,
     ) {
@@ -190,10 +190,10 @@ impl Logs {
 }
 
 /// The time of the last line of each instance.
-type Seen = BTreeMap<InstanceId, u64>;
+type LastLineTimes = BTreeMap<InstanceId, u64>;
 
 impl Query {
-    fn request(&self, seen: Seen, follow: bool) -> Request {
+    fn request(&self, seen: LastLineTimes, follow: bool) -> Request {
         Request {
             function: self.function.clone(),
             created_at: self.created_at,

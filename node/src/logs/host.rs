@@ -62,8 +62,14 @@ pub(super) fn follow(
 ) -> BoxStream<'static, Record> {
     let (to, mut from) = mpsc::channel(BUFFERED_RECORDS);
     tokio::spawn(async move {
-        let following =
-            Following { engines, consensus, node, request, known: BTreeSet::new(), failed: BTreeSet::new() };
+        let following = LogFollower {
+            engines,
+            consensus,
+            node,
+            request,
+            known: BTreeSet::new(),
+            failed: BTreeSet::new(),
+        };
         tokio::select! {
             () = to.closed() => {}
             () = following.run(&to) => {}
@@ -72,7 +78,7 @@ pub(super) fn follow(
     stream::poll_fn(move |cx| from.poll_recv(cx)).boxed()
 }
 
-struct Following {
+struct LogFollower {
     engines: Arc<Engines>,
     consensus: Consensus,
     node: NodeId,
@@ -83,7 +89,7 @@ struct Following {
     failed: BTreeSet<InstanceId>,
 }
 
-impl Following {
+impl LogFollower {
     async fn run(mut self, to: &mpsc::Sender<Record>) {
         let mut states = self.consensus.changes();
         let mut open = SelectAll::new();
@@ -96,7 +102,7 @@ impl Following {
             loop {
                 tokio::select! {
                     Some((instance, next)) = open.next() => {
-                        changed |= matches!(next, Next::Again);
+                        changed |= matches!(next, OutputEvent::Again);
                         if let Some(record) = self.take(instance, next, &mut open)
                             && to.send(record).await.is_err()
                         {
@@ -117,7 +123,7 @@ impl Following {
     }
 
     /// Opens the output that exists, including that of instances which are no longer in the state.
-    async fn open_existing(&mut self, open: &mut SelectAll<Tagged>, to: &mpsc::Sender<Record>) {
+    async fn open_existing(&mut self, open: &mut SelectAll<OutputEvents>, to: &mpsc::Sender<Record>) {
         let (engines, born) = (Arc::clone(&self.engines), self.request.created_at);
         for engine in engines.values() {
             match engine.logged(&self.request.function).await {
@@ -135,7 +141,7 @@ impl Following {
     }
 
     /// Opens the output of new instances. Returns whether there are instances that the engine does not know yet.
-    async fn open_new(&mut self, open: &mut SelectAll<Tagged>) -> bool {
+    async fn open_new(&mut self, open: &mut SelectAll<OutputEvents>) -> bool {
         let placed: Vec<_> = self.consensus.with_state(|state| {
             let here = state.instances.iter().filter(|(id, instance)| {
                 instance.node == self.node
@@ -165,16 +171,16 @@ impl Following {
         &mut self,
         engine: &Arc<dyn Engine>,
         instance: InstanceId,
-        open: &mut SelectAll<Tagged>,
+        open: &mut SelectAll<OutputEvents>,
     ) -> bool {
         if self.request.instance.is_some_and(|wanted| wanted != instance) {
             return self.known.insert(instance);
         }
         let read = LogRead { after: self.request.after(instance), follow: true };
         let lines = match engine.logs(&self.request.function, instance, read).await {
-            Ok(lines) => lines.map(|line| line.map_or_else(Next::Failed, Next::Line)).boxed(),
+            Ok(lines) => lines.map(|line| line.map_or_else(OutputEvent::Failed, OutputEvent::Line)).boxed(),
             Err(EngineError::NoSuchInstance { .. }) => return false,
-            Err(error) => stream::once(async move { Next::Failed(error) }).boxed(),
+            Err(error) => stream::once(async move { OutputEvent::Failed(error) }).boxed(),
         };
         self.known.insert(instance);
         open.push(lines.map(move |next| (instance, next)).boxed());
@@ -182,22 +188,27 @@ impl Following {
     }
 
     /// Converts a line to a record. After an error, the output is opened again later.
-    fn take(&mut self, instance: InstanceId, next: Next, open: &mut SelectAll<Tagged>) -> Option<Record> {
+    fn take(
+        &mut self,
+        instance: InstanceId,
+        next: OutputEvent,
+        open: &mut SelectAll<OutputEvents>,
+    ) -> Option<Record> {
         match next {
-            Next::Line(line) => {
+            OutputEvent::Line(line) => {
                 self.failed.remove(&instance);
                 self.request.seen.insert(instance, line.at.0);
                 Some(Record::of(instance, &line))
             }
-            Next::Failed(error) => {
+            OutputEvent::Failed(error) => {
                 let again = async move {
                     sleep(REOPEN_PAUSE).await;
-                    (instance, Next::Again)
+                    (instance, OutputEvent::Again)
                 };
                 open.push(stream::once(again).boxed());
                 self.failed.insert(instance).then(|| unreadable_record(instance, &error))
             }
-            Next::Again => {
+            OutputEvent::Again => {
                 self.known.remove(&instance);
                 None
             }
@@ -206,14 +217,14 @@ impl Following {
 }
 
 /// An event from the output of one instance.
-enum Next {
+enum OutputEvent {
     Line(Line),
     Failed(EngineError),
     /// The output should be opened again.
     Again,
 }
 
-type Tagged = BoxStream<'static, (InstanceId, Next)>;
+type OutputEvents = BoxStream<'static, (InstanceId, OutputEvent)>;
 
 fn records(instance: InstanceId, lines: LogStream) -> BoxStream<'static, Record> {
     lines

@@ -18,14 +18,14 @@ pub(crate) fn merged<T: Send + 'static>(
         // Concurrently, so that this takes only as long as the slowest stream.
         let first = future::join_all(sources.iter_mut().map(StreamExt::next)).await;
         let mut order = BinaryHeap::new();
-        for (place, head) in first.iter().enumerate() {
-            order.extend(head.as_ref().map(|head| Reverse((record(head).at_ns, place))));
+        for (index, head) in first.iter().enumerate() {
+            order.extend(head.as_ref().map(|head| Reverse((record(head).at_ns, index))));
         }
         stream::unfold((sources, first, order), move |(mut sources, mut heads, mut order)| async move {
-            let Reverse((_, place)) = order.pop()?;
-            let next = sources[place].next().await;
-            let head = std::mem::replace(&mut heads[place], next)?;
-            order.extend(heads[place].as_ref().map(|next| Reverse((record(next).at_ns, place))));
+            let Reverse((_, index)) = order.pop()?;
+            let next = sources[index].next().await;
+            let head = std::mem::replace(&mut heads[index], next)?;
+            order.extend(heads[index].as_ref().map(|next| Reverse((record(next).at_ns, index))));
             Some((head, (sources, heads, order)))
         })
     })

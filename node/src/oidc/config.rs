@@ -22,7 +22,7 @@ pub struct ProviderConfig {
     /// Audiences of services' tokens that are accepted, besides the client's id.
     #[serde(default)]
     pub audiences: Vec<String>,
-    /// What people are asked to share.
+    /// The OAuth scopes that are requested when people sign in.
     #[serde(default = "scopes")]
     pub scopes: Vec<String>,
     /// PEM file with the certificate authorities to trust for the provider, instead of the system's.
@@ -62,7 +62,7 @@ pub enum RoleName {
     Auditor,
 }
 
-/// What a rule makes of a token.
+/// The account and role that a rule assigns to a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) account: AccountName,
@@ -100,7 +100,7 @@ impl ProviderConfig {
         self.rules.iter().any(|rule| rule.account.as_deref() == Some(account.as_str()))
     }
 
-    /// What the rules make of verified claims. `None` if no rule fits.
+    /// The identity that the rules assign to verified claims. `None` if no rule fits.
     pub(crate) fn identity(&self, claims: &Map<String, Value>) -> Result<Option<Identity>, String> {
         let Some(rule) = self.rules.iter().find(|rule| rule.fits(claims)) else { return Ok(None) };
         let role = rule.role.map(RoleName::role);
@@ -119,7 +119,7 @@ impl ProviderConfig {
     }
 }
 
-/// Whether a URL is on this host, so that nobody can change what is sent.
+/// Whether a URL is on this host, so that requests cannot be changed in transit.
 pub(crate) fn is_on_this_host(url: &str) -> bool {
     let host = url.parse::<http::Uri>().ok().and_then(|url| Some(url.host()?.to_owned()));
     host.is_some_and(|host| matches!(host.as_str(), "localhost" | "127.0.0.1" | "[::1]"))

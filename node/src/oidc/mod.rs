@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 
 use self::config::{Identity, ProviderConfig};
 use self::provider::Provider;
-use self::tokens::{KnownTokens, unverified_issuer};
+use self::tokens::{TokenCache, unverified_issuer};
 
 pub(crate) use self::provider::{Code, Endpoints};
 
@@ -49,7 +49,7 @@ pub(crate) struct Identities(Arc<Inner>);
 struct Inner {
     providers: Vec<Provider>,
     consensus: Consensus,
-    known: RwLock<KnownTokens>,
+    known: RwLock<TokenCache>,
     sign_ins: Semaphore,
 }
 
@@ -130,7 +130,9 @@ impl Identities {
             // Otherwise people could choose the name of a service's account before the service signs in, and own it.
             let is_of_rule = |provider: &Provider| subject.is_some() && provider.config.has_rule_for(account);
             if self.0.providers.iter().any(is_of_rule) {
-                let why = format!("a rule in `[[oidc]]` has the account `{account}`, so no name leads to it");
+                let why = format!(
+                    "a rule in `[[oidc]]` reserves the account `{account}`: you cannot use this name"
+                );
                 return Err(IdentityError::Refused(why));
             }
             // Before anything is written to the log, because anyone with an account at the provider gets here.

@@ -26,7 +26,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 const ANSWER_MAX: usize = 1 << 20;
 /// The provider's keys are read again after this time.
 const KEYS_FRESH: Duration = Duration::from_secs(3600);
-/// If the provider does not answer, its keys are used for this long. A key that it has withdrawn must end some time.
+/// If the provider does not answer, its keys are used for this long. A withdrawn key must expire eventually.
 const KEYS_KEPT: Duration = Duration::from_secs(24 * 3600);
 /// Anyone can send a token with an unknown key, so the provider is not asked more often than this.
 const ASK_EVERY: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub(super) struct Provider {
     pub(super) config: ProviderConfig,
     client_secret: Option<String>,
     http: reqwest::Client,
-    known: Mutex<Option<Arc<Known>>>,
+    known: Mutex<Option<Arc<ProviderMetadata>>>,
     /// When the provider was asked last. Held while it is asked.
     asked_at: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -51,13 +51,13 @@ impl std::fmt::Debug for Provider {
 
 /// What the provider has published.
 #[derive(Debug)]
-struct Known {
+struct ProviderMetadata {
     document: Discovery,
     keys: Vec<Jwk>,
     read_at: Instant,
 }
 
-impl Known {
+impl ProviderMetadata {
     /// The key with this id that signs with this algorithm. A provider with one key may leave its id out.
     fn key(&self, id: Option<&str>, algorithm: Algorithm) -> Option<Jwk> {
         let fits = |key: &&Jwk| {
@@ -111,7 +111,7 @@ impl Provider {
         self.config.audiences.iter().chain(&self.config.client_id)
     }
 
-    /// Checks a token's signature, issuer, audience and times. Returns whom it stands for, and until when.
+    /// Checks a token's signature, issuer, audience and times. Returns its identity and when it expires.
     pub(super) async fn verify(&self, token: &str) -> Result<(Identity, Timestamp), IdentityError> {
         let refused = |why: &dyn std::fmt::Display| {
             IdentityError::Refused(format!("the token of {} is not valid: {why}", self.config.issuer))
@@ -192,10 +192,10 @@ impl Provider {
         Ok(tokens.id_token)
     }
 
-    /// What the provider has published, read at most `fresh` ago. If the provider does not answer, what it said before.
-    async fn known(&self, fresh: Duration) -> Result<Arc<Known>, IdentityError> {
+    /// The provider's metadata, read at most `fresh` ago. If the provider does not answer, the cached metadata.
+    async fn known(&self, fresh: Duration) -> Result<Arc<ProviderMetadata>, IdentityError> {
         let present = || self.known.lock().clone();
-        let is_fresh = |known: &Arc<Known>| known.read_at.elapsed() < fresh;
+        let is_fresh = |known: &Arc<ProviderMetadata>| known.read_at.elapsed() < fresh;
         if let Some(known) = present().filter(is_fresh) {
             return Ok(known);
         }
@@ -230,7 +230,7 @@ impl Provider {
         }
     }
 
-    async fn discover(&self) -> Result<Known, IdentityError> {
+    async fn discover(&self) -> Result<ProviderMetadata, IdentityError> {
         let issuer = &self.config.issuer;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let document: Discovery = self.read(self.http.get(url)).await?;
@@ -239,7 +239,7 @@ impl Provider {
             return Err(IdentityError::Unavailable(format!("{issuer} says that its issuer is `{other}`")));
         }
         let JwkSet { keys } = self.read(self.http.get(&document.jwks_uri)).await?;
-        Ok(Known { document, keys, read_at: Instant::now() })
+        Ok(ProviderMetadata { document, keys, read_at: Instant::now() })
     }
 
     async fn read<T: DeserializeOwned>(&self, request: reqwest::RequestBuilder) -> Result<T, IdentityError> {

@@ -1,4 +1,4 @@
-//! The signatures of tokens, checked by ring, which also does the cryptography of TLS. The crate for tokens has none of its
+//! The signatures of tokens, checked by ring, which also does the cryptography of TLS. `jsonwebtoken` has none of its
 //! own.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
@@ -20,7 +20,7 @@ static PROVIDER: CryptoProvider = CryptoProvider {
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-/// Makes the crate for tokens use ring.
+/// Makes `jsonwebtoken` use ring.
 pub(super) fn install() {
     let _installed_before = PROVIDER.install_default();
 }

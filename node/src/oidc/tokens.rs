@@ -8,28 +8,28 @@ use muster_core::units::Timestamp;
 use serde::Deserialize;
 
 /// Tokens that are remembered. Each takes about 2 KB.
-const KNOWN_MAX: usize = 10_000;
+const CACHED_MAX: usize = 10_000;
 /// Bytes at the end of a token by which it is found. They belong to the signature, so they are random.
 const TAIL: usize = 24;
 
 /// Checked tokens with the session keys that replace them.
 #[derive(Default)]
-pub(super) struct KnownTokens(HashMap<[u8; TAIL], Known>);
+pub(super) struct TokenCache(HashMap<[u8; TAIL], CachedToken>);
 
-impl std::fmt::Debug for KnownTokens {
+impl std::fmt::Debug for TokenCache {
     /// Without the tokens.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KnownTokens").field("count", &self.0.len()).finish_non_exhaustive()
+        f.debug_struct("TokenCache").field("count", &self.0.len()).finish_non_exhaustive()
     }
 }
 
-struct Known {
+struct CachedToken {
     token: Box<str>,
     session: HeaderValue,
     expires_at: Timestamp,
 }
 
-impl KnownTokens {
+impl TokenCache {
     pub(super) fn get(&self, token: &str, now: Timestamp) -> Option<HeaderValue> {
         let known = self.0.get(token.as_bytes().last_chunk::<TAIL>()?)?;
         (*known.token == *token && known.expires_at > now).then(|| known.session.clone())
@@ -43,14 +43,14 @@ impl KnownTokens {
         now: Timestamp,
     ) {
         let Some(tail) = token.as_bytes().last_chunk::<TAIL>() else { return };
-        if self.0.len() >= KNOWN_MAX {
+        if self.0.len() >= CACHED_MAX {
             self.0.retain(|_, known| known.expires_at > now);
         }
-        if self.0.len() >= KNOWN_MAX {
-            // Checking the tokens in use again costs less than to keep account of when each was used.
+        if self.0.len() >= CACHED_MAX {
+            // Checking the tokens in use again costs less than tracking when each was used.
             self.0.clear();
         }
-        self.0.insert(*tail, Known { token: token.into(), session, expires_at });
+        self.0.insert(*tail, CachedToken { token: token.into(), session, expires_at });
     }
 }
 
@@ -94,12 +94,12 @@ mod tests {
     fn a_known_token_is_found_until_it_expires() {
         let token = |number: usize| format!("eyJ.{}.{number:0>86}", "x".repeat(900));
         let session = HeaderValue::from_static("Bearer mk_session_x");
-        let mut known = KnownTokens::default();
-        for number in 0..=KNOWN_MAX {
+        let mut known = TokenCache::default();
+        for number in 0..=CACHED_MAX {
             known.insert(&token(number), session.clone(), Timestamp(10), Timestamp(0));
         }
-        assert!(known.0.len() <= KNOWN_MAX);
-        let last = token(KNOWN_MAX);
+        assert!(known.0.len() <= CACHED_MAX);
+        let last = token(CACHED_MAX);
         assert_eq!(known.get(&last, Timestamp(9)), Some(session));
         assert_eq!(known.get(&last, Timestamp(10)), None);
         assert_eq!(known.get(&last.replace('x', "y"), Timestamp(9)), None, "another payload");

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::time::{sleep, timeout};
 
-use super::{Arrival, Files, Held, Packages};
+use super::{FileGuard, Files, Packages, PartialFile};
 use crate::error_text::with_causes;
 
 /// The path at which another node reads a package. It contains the version of the format.
@@ -90,23 +90,23 @@ impl Packages {
         package: PackageDigest,
         bytes: u64,
         nodes: Vec<NodeId>,
-    ) -> Result<Held, String> {
+    ) -> Result<FileGuard, String> {
         self.files()?.room_for(bytes).map_err(|full| full.to_string())?;
-        let mut arrival = begin(self.files()?, package).await?;
+        let mut partial = begin(self.files()?, package).await?;
         let mut problem = "no other node has it".to_owned();
         for round in 0..ROUNDS {
             if round > 0 {
                 sleep(ROUND_PAUSE).await;
             }
             for node in &nodes {
-                if let Err(why) = self.fetch_from(*node, package, bytes, &mut arrival).await {
+                if let Err(why) = self.fetch_from(*node, package, bytes, &mut partial).await {
                     tracing::debug!(%package, %node, why, "a package could not be fetched from a node");
                     problem = format!("node {node}: {why}");
                 }
-                if arrival.bytes() < bytes {
+                if partial.bytes() < bytes {
                     continue;
                 }
-                let done = tokio::task::spawn_blocking(move || arrival.finish()).await;
+                let done = tokio::task::spawn_blocking(move || partial.finish()).await;
                 match done.map_err(|panicked| panicked.to_string())? {
                     Ok(held) => {
                         tracing::info!(%package, bytes, from = %node, "a package was fetched");
@@ -116,7 +116,7 @@ impl Packages {
                         // The file is damaged on that node. Start again with the next one.
                         problem = format!("node {node}: {}", with_causes(&unfit));
                         tracing::warn!(%package, %node, problem, "a fetched package was damaged");
-                        arrival = begin(self.files()?, package).await?;
+                        partial = begin(self.files()?, package).await?;
                     }
                 }
             }
@@ -129,20 +129,20 @@ impl Packages {
         node: NodeId,
         package: PackageDigest,
         bytes: u64,
-        arrival: &mut Arrival,
+        partial: &mut PartialFile,
     ) -> Result<(), String> {
-        let request = encode(package, arrival.bytes());
+        let request = encode(package, partial.bytes());
         let opened = self.peers.open(node, READ_PATH, request, OPEN_LIMIT).await;
         let mut opened = opened.map_err(|error| with_causes(&error))?;
-        while arrival.bytes() < bytes {
+        while partial.bytes() < bytes {
             let chunk = timeout(STALL, opened.chunk()).await.map_err(|_| "it stopped sending".to_owned())?;
             let Some(chunk) = chunk.map_err(|error| with_causes(&error))? else {
                 return Err("it sent only a part of the package".to_owned());
             };
-            let wanted = usize::try_from(bytes - arrival.bytes()).unwrap_or(usize::MAX);
+            let wanted = usize::try_from(bytes - partial.bytes()).unwrap_or(usize::MAX);
             // This blocks only briefly, because it writes to the page cache. The sync at the end runs on another
             // thread.
-            arrival.write(&chunk[..chunk.len().min(wanted)]).map_err(|error| with_causes(&error))?;
+            partial.write(&chunk[..chunk.len().min(wanted)]).map_err(|error| with_causes(&error))?;
         }
         Ok(())
     }
@@ -242,7 +242,7 @@ impl Packages {
     }
 }
 
-async fn begin(files: &Files, package: PackageDigest) -> Result<Arrival, String> {
+async fn begin(files: &Files, package: PackageDigest) -> Result<PartialFile, String> {
     files.begin(package).map_err(|error| format!("the package cannot be written: {error}"))
 }
 

@@ -80,9 +80,9 @@ impl Files {
     }
 
     /// Prevents the removal of a package until the returned value is dropped.
-    pub(crate) fn hold(&self, package: PackageDigest) -> Held {
+    pub(crate) fn hold(&self, package: PackageDigest) -> FileGuard {
         *self.0.held.lock().entry(package).or_default() += 1;
-        Held { files: self.clone(), package }
+        FileGuard { files: self.clone(), package }
     }
 
     /// Removes a package, unless it is held. Returns whether it is gone.
@@ -98,30 +98,30 @@ impl Files {
     }
 
     /// Creates the file for a new package.
-    pub(crate) fn begin(&self, package: PackageDigest) -> io::Result<Arrival> {
+    pub(crate) fn begin(&self, package: PackageDigest) -> io::Result<PartialFile> {
         self.room_for(0)?;
         let path = self.0.dir.join(format!("{}.{:016x}{PARTIAL}", package.hex(), random::id()));
         let file = File::create_new(&path)?;
         let held = self.hold(package);
-        Ok(Arrival { files: self.clone(), package, path, file, hash: Sha256::new(), bytes: 0, held })
+        Ok(PartialFile { files: self.clone(), package, path, file, hash: Sha256::new(), bytes: 0, held })
     }
 }
 
 /// Prevents the removal of a package.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct FileGuard {
     files: Files,
     package: PackageDigest,
 }
 
-impl Held {
+impl FileGuard {
     /// Where the file is, if this node has it.
     pub(crate) fn path(&self) -> PathBuf {
         self.files.path(self.package)
     }
 }
 
-impl Drop for Held {
+impl Drop for FileGuard {
     fn drop(&mut self) {
         let mut held = self.files.0.held.lock();
         if let Some(count) = held.get_mut(&self.package) {
@@ -142,19 +142,19 @@ pub(crate) enum ReceiveError {
     Io(#[from] io::Error),
 }
 
-/// The file of a package that is being received. It is removed if this is dropped before [`Arrival::finish`].
+/// The file of a package that is being received. It is removed if this is dropped before [`PartialFile::finish`].
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct PartialFile {
     files: Files,
     package: PackageDigest,
     path: PathBuf,
     file: File,
     hash: Sha256,
     bytes: u64,
-    held: Held,
+    held: FileGuard,
 }
 
-impl Arrival {
+impl PartialFile {
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -168,7 +168,7 @@ impl Arrival {
     }
 
     /// Checks the digest, syncs the file, and gives it its final name.
-    pub(crate) fn finish(self) -> Result<Held, ReceiveError> {
+    pub(crate) fn finish(self) -> Result<FileGuard, ReceiveError> {
         let found = PackageDigest(self.hash.clone().finalize().into());
         if found != self.package {
             return Err(ReceiveError::Digest { wanted: self.package, found });
@@ -180,7 +180,7 @@ impl Arrival {
     }
 }
 
-impl Drop for Arrival {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         // After a success the file has another name.
         let _may_not_exist = fs::remove_file(&self.path);
@@ -211,12 +211,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = open(dir.path());
         let package = digest_of(b"hello");
-        let mut arrival = files.begin(package).unwrap();
-        arrival.write(b"hel").unwrap();
+        let mut partial = files.begin(package).unwrap();
+        partial.write(b"hel").unwrap();
         assert!(!files.has(package) && files.list().unwrap().is_empty());
-        arrival.write(b"lo").unwrap();
-        assert_eq!(arrival.bytes(), 5);
-        let held = arrival.finish().unwrap();
+        partial.write(b"lo").unwrap();
+        assert_eq!(partial.bytes(), 5);
+        let held = partial.finish().unwrap();
         assert_eq!(files.list().unwrap(), [package]);
         assert_eq!(fs::read(files.path(package)).unwrap(), b"hello");
         assert!(!files.remove(package).unwrap(), "it is held");
@@ -231,9 +231,9 @@ mod tests {
         let files = open(dir.path());
         let package = digest_of(b"hello");
         for content in [&b"hell"[..], b"hello!", b""] {
-            let mut arrival = files.begin(package).unwrap();
-            arrival.write(content).unwrap();
-            let refused = arrival.finish().unwrap_err().to_string();
+            let mut partial = files.begin(package).unwrap();
+            partial.write(content).unwrap();
+            let refused = partial.finish().unwrap_err().to_string();
             let found = digest_of(content);
             assert!(
                 refused.contains(&package.to_string()) && refused.contains(&found.to_string()),
@@ -249,9 +249,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = open(dir.path());
         let package = digest_of(b"hello");
-        let mut arrival = files.begin(package).unwrap();
-        arrival.write(b"hello").unwrap();
-        drop(arrival.finish().unwrap());
+        let mut partial = files.begin(package).unwrap();
+        partial.write(b"hello").unwrap();
+        drop(partial.finish().unwrap());
         let mut incomplete = files.begin(digest_of(b"other")).unwrap();
         incomplete.write(b"oth").unwrap();
         // Like a crash, this does not remove the file.

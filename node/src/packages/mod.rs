@@ -22,11 +22,11 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::agent::Engines;
-use crate::images::Unready;
+use crate::images::ProvisionError;
 use crate::shares::Shares;
 
 pub(crate) use fetch::{COPY_PATH, READ_PATH, request_max};
-pub(crate) use files::{Arrival, Files, Held, ReceiveError};
+pub(crate) use files::{FileGuard, Files, PartialFile, ReceiveError};
 
 /// The folder in a node's data directory that has the files.
 pub(crate) const FOLDER: &str = "packages";
@@ -91,7 +91,7 @@ impl Packages {
     }
 
     /// The number of packages on this node's disk, and their bytes.
-    pub(crate) fn held(&self) -> (u64, u64) {
+    pub(crate) fn disk_usage(&self) -> (u64, u64) {
         let here = self.files.as_ref().and_then(|files| files.list().ok()).unwrap_or_default();
         let known = self.consensus.state();
         let bytes =
@@ -100,7 +100,7 @@ impl Packages {
     }
 
     /// Fetches the file of a package, unless this node has it.
-    pub(crate) async fn obtain(&self, package: PackageDigest) -> Result<Held, String> {
+    pub(crate) async fn obtain(&self, package: PackageDigest) -> Result<FileGuard, String> {
         let files = self.files()?;
         let lock = self.lock_of(package);
         let _alone = lock.lock().await;
@@ -117,8 +117,8 @@ impl Packages {
 
     /// Fetches a function's package and has the engine unpack or load it, unless that was done. Does nothing for a
     /// function without a package.
-    pub(crate) async fn provide(&self, source: &Source) -> Result<(), Unready> {
-        let later = |why| Unready { why, may_retry: true };
+    pub(crate) async fn provide(&self, source: &Source) -> Result<(), ProvisionError> {
+        let later = |why| ProvisionError { why, may_retry: true };
         let Some(package) = source.package else { return Ok(()) };
         let engine = self
             .engine_of(source)
@@ -136,12 +136,12 @@ impl Packages {
         let lock = self.lock_of(package);
         let _alone = lock.lock().await;
         let taken = engine.take_package(source, &files.path(package)).await;
-        taken.map_err(|error| Unready { why: error.reason(), may_retry: error.may_retry() })
+        taken.map_err(|error| ProvisionError { why: error.reason(), may_retry: error.may_retry() })
     }
 
     /// Why a function's package cannot be used, for the answer to its deployment. `None` if it can be used, if that is
     /// not known within [`CHECK_LIMIT`], or if this host does not have the function's engine.
-    pub(crate) async fn try_out(&self, source: &Source) -> Option<String> {
+    pub(crate) async fn check_usable(&self, source: &Source) -> Option<String> {
         source.package?;
         self.engine_of(source)?;
         let (packages, source) = (self.clone(), source.clone());

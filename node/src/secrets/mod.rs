@@ -49,10 +49,10 @@ struct Inner {
 
 /// No node that answers has a key for new secrets.
 #[derive(Debug, thiserror::Error)]
-#[error("this node has no key for secrets yet, and no other node gives it one: try again")]
+#[error("this node has no key for secrets yet, and could not get one from another node: try again")]
 pub(crate) struct NoKey;
 
-/// What the nodes encrypt a value of their own for. It cannot be decrypted for another purpose.
+/// The purpose of a value that the nodes encrypt for themselves. It cannot be decrypted for another purpose.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose<'a> {
     SigningKey(KeyId),
@@ -63,7 +63,7 @@ pub(crate) enum Purpose<'a> {
 
 impl Purpose<'_> {
     /// In place of the account and the name of a secret. No account has a space in its name.
-    fn place(self) -> (&'static str, String) {
+    fn associated_data(self) -> (&'static str, String) {
         match self {
             Purpose::SigningKey(id) => ("signing key", id.to_string()),
             Purpose::AcmeAccount => ("ACME account", String::new()),
@@ -126,7 +126,7 @@ impl Secrets {
     }
 
     pub(crate) async fn encrypt(&self, purpose: Purpose<'_>, text: &str) -> Result<Encrypted, NoKey> {
-        let (key, (kind, name)) = (self.current().await.ok_or(NoKey)?, purpose.place());
+        let (key, (kind, name)) = (self.current().await.ok_or(NoKey)?, purpose.associated_data());
         Ok(Encrypted { key: key.id(), value: Sealed(key.seal(&kind, &name, text.as_bytes()).into()) })
     }
 
@@ -135,7 +135,7 @@ impl Secrets {
         purpose: Purpose<'_>,
         encrypted: &Encrypted,
     ) -> anyhow::Result<String> {
-        let (key, (kind, name)) = (self.key(Some(encrypted.key)).await, purpose.place());
+        let (key, (kind, name)) = (self.key(Some(encrypted.key)).await, purpose.associated_data());
         let text = key.and_then(|key| String::from_utf8(key.open(&kind, &name, &encrypted.value.0)?).ok());
         text.ok_or_else(|| {
             anyhow::anyhow!(
@@ -188,7 +188,7 @@ impl Secrets {
         match latest {
             Some(latest) => match self.key(Some(latest)).await {
                 Some(key) => Some(key),
-                // After a restore on new machines. New secrets can be set all the same.
+                // After a restore on new machines. New secrets can still be set.
                 None => self.known(None),
             },
             None => self.key(None).await,
@@ -215,8 +215,8 @@ impl Secrets {
                     return Some(key);
                 }
                 Ok(Ok(_another)) => {}
-                Ok(Err(why)) => tracing::debug!(%node, why, "a node gives no key for secrets"),
-                Err(_elapsed) => tracing::debug!(%node, "a node gives no key for secrets in time"),
+                Ok(Err(why)) => tracing::debug!(%node, why, "a node did not send the key for secrets"),
+                Err(_elapsed) => tracing::debug!(%node, "a node did not send the key for secrets in time"),
             }
         }
         None

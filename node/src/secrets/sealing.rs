@@ -58,7 +58,7 @@ impl SealingKey {
         self.cipher()
             .seal_in_place_append_tag(
                 Nonce::assume_unique_for_key(nonce),
-                place(account, name),
+                associated_data(account, name),
                 &mut encrypted,
             )
             .expect("a secret is far smaller than the cipher's limit");
@@ -76,7 +76,8 @@ impl SealingKey {
         let (nonce, encrypted) = sealed.split_at_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
         let mut value = encrypted.to_vec();
-        let length = self.cipher().open_in_place(nonce, place(account, name), &mut value).ok()?.len();
+        let length =
+            self.cipher().open_in_place(nonce, associated_data(account, name), &mut value).ok()?.len();
         value.truncate(length);
         Some(value)
     }
@@ -86,8 +87,8 @@ impl SealingKey {
     }
 }
 
-/// Where a value belongs. Names contain no slash.
-fn place(account: &impl fmt::Display, name: &impl fmt::Display) -> Aad<Vec<u8>> {
+/// Binds a value to its account and name. Names contain no slash.
+fn associated_data(account: &impl fmt::Display, name: &impl fmt::Display) -> Aad<Vec<u8>> {
     Aad::from(format!("{account}/{name}").into_bytes())
 }
 
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_decrypted_only_where_it_belongs() {
+    fn a_value_is_decrypted_only_with_its_key_account_and_name() {
         let key = SealingKey::from_founders_secret("0123456789abcdef0123456789abcdef");
         let other = SealingKey::from_founders_secret("another secret of the founding nodes");
         let (alice, bob): (AccountName, AccountName) = ("alice".parse().unwrap(), "bob".parse().unwrap());

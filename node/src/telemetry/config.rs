@@ -52,7 +52,7 @@ pub enum LogFormat {
 }
 
 impl TelemetryConfig {
-    /// Takes what the file leaves open from the variables `OTEL_…`.
+    /// Takes the settings that the file omits from the variables `OTEL_…`.
     pub(crate) fn complete(&mut self, mut variables: BTreeMap<String, String>) -> anyhow::Result<()> {
         variables.retain(|name, value| name.starts_with("OTEL_") && !value.is_empty());
         let get = |name: &str| variables.get(&format!("OTEL_{name}")).map(String::as_str);

@@ -110,7 +110,7 @@ impl Receiver {
         }
     }
 
-    /// Logs only the beginning and the end of a time of failures.
+    /// Logs only the beginning and the end of a series of failures.
     async fn deliver(&mut self, messages: &[Bytes], is_failing: &mut bool) -> bool {
         let receiver = self.address();
         for attempt in 1..=ATTEMPTS {

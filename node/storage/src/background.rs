@@ -16,12 +16,12 @@ pub(crate) type Work<T> = Box<dyn FnOnce() -> T + Send>;
 ///
 /// # Errors
 /// If no thread can be started.
-pub fn begin_gently<T: Send + 'static>(
+pub fn spawn_low_priority<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<oneshot::Receiver<T>> {
     let (done, result) = oneshot::channel();
     let run = move || {
-        // Linux has a `nice` value for each thread. If it cannot be changed, the work is done all the same.
+        // Linux has a `nice` value for each thread. If it cannot be changed, the work is done anyway.
         if let Err(error) = rustix::process::nice(NICE) {
             tracing::debug!(%error, "the priority of a background thread could not be lowered");
         }

@@ -151,7 +151,7 @@ pub fn decode_from<T: DeserializeOwned>(reader: &mut impl BufRead) -> Result<T, 
     const { assert!(LIMIT as u64 == STREAM_MAX, "the length of a stream must fit a usize") };
     let of = name::<T>();
     let configuration = config::standard().with_limit::<LIMIT>();
-    let value = bincode::serde::decode_from_reader(Buffered(reader), configuration)
+    let value = bincode::serde::decode_from_reader(BufferedSource(reader), configuration)
         .map_err(|source| CodecError::Decode { of, source })?;
     match next_byte::<T>(reader)? {
         None => Ok(value),
@@ -160,9 +160,9 @@ pub fn decode_from<T: DeserializeOwned>(reader: &mut impl BufRead) -> Result<T, 
 }
 
 /// Lets bincode read numbers directly from a reader's buffer.
-struct Buffered<'a, R>(&'a mut R);
+struct BufferedSource<'a, R>(&'a mut R);
 
-impl<R: BufRead> Reader for Buffered<'_, R> {
+impl<R: BufRead> Reader for BufferedSource<'_, R> {
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), DecodeError> {
         self.0.read_exact(bytes).map_err(|inner| DecodeError::Io { inner, additional: bytes.len() })
     }

@@ -59,12 +59,12 @@ pub(crate) struct MarkerFile {
     file: File,
     path: PathBuf,
     marker: Marker,
-    changed: Changed,
+    changed: ChangedFields,
 }
 
 /// The fields of the marker that the current round changes.
 #[derive(Clone, Copy, Default)]
-struct Changed {
+struct ChangedFields {
     metadata: bool,
     log: bool,
     journal: bool,
@@ -124,7 +124,7 @@ impl MarkerFile {
         if found.round == expected.round && expected.round > 0 {
             compare(&found, &expected, db, dir).map_err(corrupt)?;
         }
-        Ok(MarkerFile { file, path, marker: found, changed: Changed::default() })
+        Ok(MarkerFile { file, path, marker: found, changed: ChangedFields::default() })
     }
 
     /// Puts the number of the next round into the round's first batch.

@@ -45,7 +45,7 @@ pub enum StoreError {
     #[error("the usage journal is full: {records} records with {bytes} bytes are not shipped yet")]
     JournalFull { records: usize, bytes: usize },
     #[error(
-        "the snapshot {id} was damaged on its way: {bytes} bytes arrived and {sent_bytes} were sent, or their hash \
+        "the snapshot {id} was damaged in transit: {bytes} bytes arrived and {sent_bytes} were sent, or their hash \
          differs"
     )]
     Mismatch { id: String, bytes: u64, sent_bytes: u64 },

@@ -46,11 +46,11 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 
-pub use background::begin_gently;
+pub use background::spawn_low_priority;
 pub use error::{StoreError, is_disk_full};
 pub use identity::Identity;
 pub use journal::Journal;
-pub use log::{Durable, LogStore};
+pub use log::{DurabilityWatch, LogStore};
 pub use memory::Memory;
 pub use records::RECORD_MAX;
 pub use snapshot::{Arrivals, Draft, Pace, Snapshot, SnapshotReader, SnapshotStore, Transfer};

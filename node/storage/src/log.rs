@@ -23,13 +23,13 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::cache::{Cache, Stored};
-pub use self::durable::Durable;
+use self::cache::{Cache, RecordInfo};
+pub use self::durable::DurabilityWatch;
 use self::state::State;
 use crate::backend::Backend;
 use crate::codec;
 use crate::database::{Change, Database};
-use crate::durability::Done;
+use crate::durability::DurableCallback;
 use crate::error::StoreError;
 use crate::keys::{Key, RecordKind};
 use crate::records::{self, RECORD_MAX};
@@ -103,8 +103,8 @@ where
     }
 
     /// To wait until entries are durable.
-    pub fn durable(&self) -> Durable<C> {
-        Durable::new(Arc::clone(&self.state), self.backend.writer.reached())
+    pub fn durable(&self) -> DurabilityWatch<C> {
+        DurabilityWatch::new(Arc::clone(&self.state), self.backend.writer.reached())
     }
 
     /// The checksum of an entry's record, if the entry exists.
@@ -253,14 +253,14 @@ where
 
         let mut state = self.state.lock();
         let called_back = move || callback.log_io_completed(Ok(()));
-        let (at_once, done): (_, Done) =
+        let (at_once, done): (_, DurableCallback) =
             if state.ahead { (Some(called_back), Box::new(|| ())) } else { (None, Box::new(called_back)) };
         let number = writer.submit(changes, Some(room), done).map_err(StoreError::writing_logs)?;
         state.written = number;
         for (entry, bytes, crc) in fresh {
             state.last = Some(entry.log_id.clone());
             state.last_crc = Some(crc);
-            state.cache.insert(entry.log_id.index, entry, Stored { bytes, crc, write: number });
+            state.cache.insert(entry.log_id.index, entry, RecordInfo { bytes, crc, write: number });
         }
         state.cache.evict(writer.durable());
         drop(state);
@@ -270,8 +270,8 @@ where
         Ok(())
     }
 
-    /// Durable with the next append. A crash before that brings the removed entries back, which is harmless: nobody was
-    /// told that they are removed.
+    /// Durable with the next append. A crash before that brings the removed entries back, which is harmless: their
+    /// removal was not acknowledged.
     async fn truncate(&mut self, log_id: LogId<C::NodeId>) -> Result<(), StorageError<C::NodeId>> {
         let previous = match log_id.index.checked_sub(1) {
             Some(index) => {

@@ -30,7 +30,7 @@ pub(crate) const FORMAT: u32 = 2;
 pub(crate) const RECORD_FORMAT: u8 = 1;
 
 /// Exists while a restore fills the directory.
-const FILLING: &str = "restoring";
+const RESTORING: &str = "restoring";
 
 const FORMAT_PREFIX: &str = "muster-storage ";
 
@@ -42,7 +42,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const REWRITE_BYTES: usize = 1 << 20;
 
 /// An opened directory.
-pub(crate) struct Opened {
+pub(crate) struct OpenedDirectory {
     pub(crate) db: Database,
     pub(crate) marker: MarkerFile,
     pub(crate) lock: DirectoryLock,
@@ -63,15 +63,19 @@ impl Drop for DirectoryLock {
 
 /// Opens the directory and creates it if necessary. When it returns, the directory's entries and sled's files are
 /// durable.
-pub(crate) fn open(dir: &Path, cache_bytes: u64, sync_policy: SyncPolicy) -> Result<Opened, StoreError> {
-    if dir.join(FILLING).exists() {
+pub(crate) fn open(
+    dir: &Path,
+    cache_bytes: u64,
+    sync_policy: SyncPolicy,
+) -> Result<OpenedDirectory, StoreError> {
+    if dir.join(RESTORING).exists() {
         return Err(StoreError::Incomplete { dir: dir.to_owned() });
     }
     open_marked(dir, cache_bytes, sync_policy)
 }
 
 /// Marks an empty directory as one that a restore fills. Creates it if necessary.
-pub(crate) fn mark_as_filling(dir: &Path) -> Result<(), StoreError> {
+pub(crate) fn mark_as_restoring(dir: &Path) -> Result<(), StoreError> {
     create_dir(dir)?;
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let name = entry.map_err(io_error("list", dir))?.file_name();
@@ -81,13 +85,13 @@ pub(crate) fn mark_as_filling(dir: &Path) -> Result<(), StoreError> {
             return Err(StoreError::NotEmpty { dir: dir.to_owned(), found });
         }
     }
-    let mark = dir.join(FILLING);
+    let mark = dir.join(RESTORING);
     File::create_new(&mark).map_err(io_error("create", &mark))?;
     sync(dir)
 }
 
-pub(crate) fn unmark_as_filling(dir: &Path) -> Result<(), StoreError> {
-    remove(&dir.join(FILLING))?;
+pub(crate) fn unmark_as_restoring(dir: &Path) -> Result<(), StoreError> {
+    remove(&dir.join(RESTORING))?;
     sync(dir)
 }
 
@@ -96,7 +100,7 @@ pub(crate) fn open_marked(
     dir: &Path,
     cache_bytes: u64,
     sync_policy: SyncPolicy,
-) -> Result<Opened, StoreError> {
+) -> Result<OpenedDirectory, StoreError> {
     let created = create_dir(dir)?;
     let lock = lock(dir)?;
     let format = read_format(dir)?;
@@ -128,7 +132,7 @@ pub(crate) fn open_marked(
             sync(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })?;
         }
     }
-    Ok(Opened { db: database, marker, lock })
+    Ok(OpenedDirectory { db: database, marker, lock })
 }
 
 /// Creates the directory and its missing parents with mode 0700. Returns what it created, the directory first.

@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 
 use crate::backend::Backend;
 use crate::database::{Database, SyncPolicy};
-use crate::durability::{Fatal, Progress, Target, Writer};
+use crate::durability::{FatalHandler, Progress, Target, Writer};
 use crate::durability_marker::MarkerFile;
 use crate::error::StoreError;
 use crate::identity::Identity;
 use crate::journal::{self, Journal};
 use crate::log::LogStore;
 use crate::memory::Memory;
-use crate::open::{self, DirectoryLock, Opened};
+use crate::open::{self, DirectoryLock, OpenedDirectory};
 use crate::snapshot::{self, SnapshotStore};
 
 /// sled's default is 1 GiB. The last log entries are cached outside of sled, so its cache serves rare reads.
@@ -31,12 +31,12 @@ pub struct Options {
     /// The size of sled's page cache.
     pub(crate) cache_bytes: u64,
     pub(crate) sync: SyncPolicy,
-    pub(crate) fatal: Fatal,
+    pub(crate) fatal: FatalHandler,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { cache_bytes: CACHE_BYTES, sync: SyncPolicy::FlushAndSync, fatal: Fatal::abort() }
+        Options { cache_bytes: CACHE_BYTES, sync: SyncPolicy::FlushAndSync, fatal: FatalHandler::abort() }
     }
 }
 
@@ -90,13 +90,13 @@ impl Store {
         Store::load_opened(opened, dir, options.fatal)
     }
 
-    /// Opens a store in a new or empty directory, to restore data into it. Until [`end_filling`](Self::end_filling) is
-    /// called, [`open`](Self::open) refuses the directory.
+    /// Opens a store in a new or empty directory, to restore data into it. Until
+    /// [`finish_restore`](Self::finish_restore) is called, [`open`](Self::open) refuses the directory.
     ///
     /// # Errors
     /// [`StoreError::NotEmpty`], and those of [`open`](Self::open).
-    pub fn begin_filling(dir: &Path, options: Options) -> Result<Store, StoreError> {
-        open::mark_as_filling(dir)?;
+    pub fn begin_restore(dir: &Path, options: Options) -> Result<Store, StoreError> {
+        open::mark_as_restoring(dir)?;
         let opened = open::open_marked(dir, options.cache_bytes, options.sync)?;
         Store::load_opened(opened, dir, options.fatal)
     }
@@ -105,8 +105,8 @@ impl Store {
     ///
     /// # Errors
     /// Errors of the file system.
-    pub fn end_filling(dir: &Path) -> Result<(), StoreError> {
-        open::unmark_as_filling(dir)
+    pub fn finish_restore(dir: &Path) -> Result<(), StoreError> {
+        open::unmark_as_restoring(dir)
     }
 
     /// Opens the store on a simulated disk. A task on the current runtime makes its writes, in the runtime's time.
@@ -117,23 +117,23 @@ impl Store {
     pub fn in_memory(memory: &Memory) -> Result<Store, StoreError> {
         memory.write_again();
         let owned = memory.clone();
-        let fatal = Fatal(Arc::new(move |message| owned.give_up(message)));
+        let fatal = FatalHandler(Arc::new(move |message| owned.give_up(message)));
         Store::load(Database::Memory(memory.clone()), Path::new("memory"), fatal, None)
     }
 
-    fn load_opened(opened: Opened, dir: &Path, fatal: Fatal) -> Result<Store, StoreError> {
+    fn load_opened(opened: OpenedDirectory, dir: &Path, fatal: FatalHandler) -> Result<Store, StoreError> {
         Store::load(opened.db, dir, fatal, Some((opened.lock, opened.marker)))
     }
 
     fn load(
         db: Database,
         dir: &Path,
-        fatal: Fatal,
+        fatal: FatalHandler,
         files: Option<(DirectoryLock, MarkerFile)>,
     ) -> Result<Store, StoreError> {
         let (lock, marker) = files.unzip();
         // Everything is read before the thread starts, so that a corrupt store is never written to.
-        let snapshots = snapshot::InUse::load(&db, dir)?;
+        let snapshots = snapshot::LiveGenerations::load(&db, dir)?;
         let journal = journal::Contents::load(&db, dir)?;
         let identity = Identity::load(&db, dir)?;
         let writer = Writer::start(Target { db: db.clone(), dir: dir.to_owned(), fatal, marker })?;

@@ -1,7 +1,8 @@
 //! The cluster's certificate authority.
 //!
-//! It is derived from a seed of 32 bytes: the seed is its key, and its certificate has constant content and a deterministic
-//! signature. So nodes with the same seed trust each other's certificates without exchanging the authority's.
+//! It is derived from a seed of 32 bytes: the seed is its key, and its certificate has constant content and a
+//! deterministic signature. So nodes with the same seed trust each other's certificates without exchanging the
+//! authority's.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};

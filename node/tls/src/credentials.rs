@@ -102,8 +102,8 @@ impl Credentials {
         now < self.leaf.not_before || left <= lasts / 3
     }
 
-    /// Writes them to a file in `dir`, which is created if needed. Only the owner can read them. They are durable when this
-    /// returns.
+    /// Writes them to a file in `dir`, which is created if needed. Only the owner can read them. They are durable when
+    /// this returns.
     ///
     /// # Errors
     /// If the file system fails. The previous file is then unchanged.

@@ -24,7 +24,7 @@ impl JoinTls {
     /// # Errors
     /// If TLS cannot be set up.
     pub fn new(authority: Fingerprint) -> Result<Self, Error> {
-        let verifier = Arc::new(AnyNode { authority, provider: crate::provider() });
+        let verifier = Arc::new(AnyNodeVerifier { authority, provider: crate::provider() });
         let config = ClientConfig::builder_with_provider(crate::provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(Error::Tls)?
@@ -48,12 +48,12 @@ impl JoinTls {
 
 /// Accepts the certificate of any node whose authority has the right fingerprint.
 #[derive(Debug)]
-struct AnyNode {
+struct AnyNodeVerifier {
     authority: Fingerprint,
     provider: Arc<CryptoProvider>,
 }
 
-impl AnyNode {
+impl AnyNodeVerifier {
     fn verifier(&self, chain: &[CertificateDer<'_>]) -> Result<Arc<WebPkiServerVerifier>, rustls::Error> {
         let known = |shown: &&CertificateDer<'_>| fingerprint(shown).is_ok_and(|f| f == self.authority);
         let authority = chain.iter().find(known).ok_or(CertificateError::UnknownIssuer)?;
@@ -65,7 +65,7 @@ impl AnyNode {
     }
 }
 
-impl ServerCertVerifier for AnyNode {
+impl ServerCertVerifier for AnyNodeVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -1,15 +1,15 @@
 //! Certificates of nodes, and TLS.
 //!
-//! * [`Authority`] is the cluster's certificate authority. It is derived from the secret that the founding nodes share, so
-//!   each of them creates the same one.
+//! * [`Authority`] is the cluster's certificate authority. It is derived from the secret that the founding nodes share,
+//!   so each of them creates the same one.
 //! * [`Credentials`] are one node's certificate and key, stored in its data directory.
 //! * [`PeerTls`] makes and accepts connections between nodes, and identifies the node at the other end.
 //! * [`JoinTls`] connects a node that has no certificate yet, but knows the authority's [`Fingerprint`].
 //! * [`PublicTls`] accepts connections of clients, with a certificate from files that are reloaded when they change.
 //! * [`WebTls`] connects to servers on the internet.
 //!
-//! Nothing here opens a socket or starts a task. Nodes use TLS 1.3 without session resumption, because a resumed session
-//! would skip the check of the certificate.
+//! Nothing here opens a socket or starts a task. Nodes use TLS 1.3 without session resumption, because a resumed
+//! session would skip the check of the certificate.
 //!
 //! **Invariant.** Neither `Debug` output nor errors contain a secret.
 
@@ -41,7 +41,7 @@ pub use tokio_rustls::client::TlsStream as ClientTlsStream;
 pub use tokio_rustls::server::TlsStream;
 pub use web::WebTls;
 
-/// Passed to each configuration. A provider for the whole process would be for its `main` to install.
+/// Passed to each configuration. Only `main` should install a provider for the whole process.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

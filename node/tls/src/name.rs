@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_say_node_and_authority_and_have_one_spelling() {
+    fn names_identify_node_and_authority_and_have_one_spelling() {
         let (one, other) = (Fingerprint::of(b"one"), Fingerprint::of(b"other"));
         assert_eq!(one.node(&one.node_name(NodeId(12))), Some(NodeId(12)));
         assert_eq!(one.node(&other.node_name(NodeId(12))), None);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fingerprint_is_read_as_it_is_written() {
+    fn a_fingerprint_round_trips_through_text() {
         let fingerprint = Fingerprint::of(b"key");
         let text = fingerprint.to_string();
         assert_eq!(text.len(), 52);

@@ -22,8 +22,8 @@ use crate::name::Fingerprint;
 /// Makes and accepts connections between the nodes of one cluster. Clones share the same state.
 ///
 /// **Invariant.** [`connect`](Self::connect) returns a connection to the given node and no other, and
-/// [`accept`](Self::accept) returns the node at the other end. Each node has proved that it has the key of a certificate
-/// of the cluster's authority.
+/// [`accept`](Self::accept) returns the node at the other end. Each node has proved that it has the key of a
+/// certificate of the cluster's authority.
 #[derive(Clone, Debug)]
 pub struct PeerTls(Arc<Inner>);
 
@@ -31,14 +31,14 @@ pub struct PeerTls(Arc<Inner>);
 struct Inner {
     node: NodeId,
     authority: Fingerprint,
-    held: Arc<Held>,
+    current: Arc<CurrentCredentials>,
     connector: Arc<ClientConfig>,
     acceptor: Arc<ServerConfig>,
 }
 
 /// This node's current certificate. Both configurations read it at each handshake.
 #[derive(Debug)]
-struct Held(ArcSwap<(Credentials, Arc<CertifiedKey>)>);
+struct CurrentCredentials(ArcSwap<(Credentials, Arc<CertifiedKey>)>);
 
 impl PeerTls {
     /// Trusts only the authority of these credentials.
@@ -50,13 +50,13 @@ impl PeerTls {
         roots.add(credentials.chain().authority().clone()).map_err(Error::Tls)?;
         let roots = Arc::new(roots);
         let (node, authority) = (credentials.node(), credentials.authority());
-        let held = Arc::new(Held(ArcSwap::from_pointee(shown(credentials)?)));
+        let current = Arc::new(CurrentCredentials(ArcSwap::from_pointee(with_certified_key(credentials)?)));
 
         let mut connector = ClientConfig::builder_with_provider(crate::provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(Error::Tls)?
             .with_root_certificates(Arc::clone(&roots))
-            .with_client_cert_resolver(Arc::clone(&held) as _);
+            .with_client_cert_resolver(Arc::clone(&current) as _);
         connector.resumption = Resumption::disabled();
         // SNI would send the name of the node unencrypted.
         connector.enable_sni = false;
@@ -70,12 +70,12 @@ impl PeerTls {
             .with_protocol_versions(&[&TLS13])
             .map_err(Error::Tls)?
             .with_client_cert_verifier(clients)
-            .with_cert_resolver(Arc::clone(&held) as _);
+            .with_cert_resolver(Arc::clone(&current) as _);
         acceptor.session_storage = Arc::new(NoServerSessionStorage {});
         acceptor.send_tls13_tickets = 0;
 
         let (connector, acceptor) = (Arc::new(connector), Arc::new(acceptor));
-        Ok(PeerTls(Arc::new(Inner { node, authority, held, connector, acceptor })))
+        Ok(PeerTls(Arc::new(Inner { node, authority, current, connector, acceptor })))
     }
 
     /// The node that this certificate is for.
@@ -89,7 +89,7 @@ impl PeerTls {
 
     /// The credentials for new connections.
     pub fn credentials(&self) -> Credentials {
-        self.0.held.0.load().0.clone()
+        self.0.current.0.load().0.clone()
     }
 
     /// Uses other credentials for new connections. Open connections are not affected.
@@ -103,14 +103,14 @@ impl PeerTls {
         if credentials.authority() != self.0.authority {
             return Err(Error::Authority(self.0.authority.to_string()));
         }
-        self.0.held.0.store(Arc::new(shown(credentials)?));
+        self.0.current.0.store(Arc::new(with_certified_key(credentials)?));
         Ok(())
     }
 
     /// Makes `stream` a connection to `node`.
     ///
-    /// When it returns, the other end may not have checked *this* node's certificate yet: in TLS 1.3 the client finishes
-    /// first, and learns of a refusal when it reads.
+    /// When it returns, the other end may not have checked *this* node's certificate yet: in TLS 1.3 the client
+    /// finishes first, and learns of a refusal when it reads.
     ///
     /// # Errors
     /// If the other end is another node, or the connection breaks.
@@ -138,12 +138,12 @@ impl PeerTls {
     }
 }
 
-fn shown(credentials: Credentials) -> Result<(Credentials, Arc<CertifiedKey>), Error> {
+fn with_certified_key(credentials: Credentials) -> Result<(Credentials, Arc<CertifiedKey>), Error> {
     let certified = Arc::new(credentials.certified()?);
     Ok((credentials, certified))
 }
 
-impl ResolvesClientCert for Held {
+impl ResolvesClientCert for CurrentCredentials {
     fn resolve(&self, _authorities: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0.load().1))
     }
@@ -153,7 +153,7 @@ impl ResolvesClientCert for Held {
     }
 }
 
-impl ResolvesServerCert for Held {
+impl ResolvesServerCert for CurrentCredentials {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0.load().1))
     }

@@ -29,14 +29,14 @@ pub struct PublicTls(Arc<Inner>);
 struct Inner {
     /// The files with the certificate and its key.
     files: Option<(PathBuf, PathBuf)>,
-    shown: Arc<Shown>,
+    certificates: Arc<PublicCertificates>,
     /// The metadata of the files when they were read.
-    seen: Mutex<Seen>,
+    versions: Mutex<FileVersions>,
     acceptor: Arc<ServerConfig>,
 }
 
 #[derive(Debug, Default)]
-struct Shown {
+struct PublicCertificates {
     from_files: ArcSwapOption<CertifiedKey>,
     by_host: ArcSwap<BTreeMap<String, HostCertificate>>,
 }
@@ -68,7 +68,7 @@ impl HostCertificate {
 }
 
 /// Metadata that changes when a file is written or replaced.
-type Seen = [Option<(u64, u64, i64, i64)>; 2];
+type FileVersions = [Option<(u64, u64, i64, i64)>; 2];
 
 impl PublicTls {
     /// Reads a certificate chain and its key, both PEM.
@@ -77,8 +77,8 @@ impl PublicTls {
     /// If they cannot be read or do not belong together.
     pub fn load(certificate_file: &Path, key_file: &Path) -> Result<Self, Error> {
         let tls = PublicTls::new(Some((certificate_file.to_owned(), key_file.to_owned())))?;
-        *tls.0.seen.lock() = look(certificate_file, key_file);
-        tls.0.shown.from_files.store(Some(Arc::new(read(certificate_file, key_file)?)));
+        *tls.0.versions.lock() = file_versions(certificate_file, key_file);
+        tls.0.certificates.from_files.store(Some(Arc::new(read(certificate_file, key_file)?)));
         Ok(tls)
     }
 
@@ -92,36 +92,41 @@ impl PublicTls {
 
     /// Replaces the certificates for single host names. They take precedence over the files.
     pub fn set_hosts(&self, hosts: BTreeMap<String, HostCertificate>) {
-        self.0.shown.by_host.store(Arc::new(hosts));
+        self.0.certificates.by_host.store(Arc::new(hosts));
     }
 
     fn new(files: Option<(PathBuf, PathBuf)>) -> Result<Self, Error> {
-        let shown = Arc::<Shown>::default();
+        let certificates = Arc::<PublicCertificates>::default();
         let mut acceptor = ServerConfig::builder_with_provider(crate::provider())
             .with_safe_default_protocol_versions()
             .map_err(Error::Tls)?
             .with_no_client_auth()
-            .with_cert_resolver(Arc::clone(&shown) as _);
+            .with_cert_resolver(Arc::clone(&certificates) as _);
         acceptor.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(PublicTls(Arc::new(Inner { files, shown, seen: Mutex::default(), acceptor: Arc::new(acceptor) })))
+        Ok(PublicTls(Arc::new(Inner {
+            files,
+            certificates,
+            versions: Mutex::default(),
+            acceptor: Arc::new(acceptor),
+        })))
     }
 
-    /// Reloads the files if they have changed. Returns whether they had. After an error the old certificate stays in use,
-    /// and the files are read again when they change again.
+    /// Reloads the files if they have changed. Returns whether they had. After an error the old certificate stays in
+    /// use, and the files are read again when they change again.
     ///
     /// # Errors
     /// As for [`load`](Self::load). Also if only one of the two files has been replaced yet.
     pub fn reload(&self) -> Result<bool, Error> {
-        let Inner { files: Some((certificate_file, key_file)), shown, seen, .. } = &*self.0 else {
+        let Inner { files: Some((certificate_file, key_file)), certificates, versions, .. } = &*self.0 else {
             return Ok(false);
         };
-        let mut seen = seen.lock();
-        let now = look(certificate_file, key_file);
-        if *seen == now {
+        let mut versions = versions.lock();
+        let now = file_versions(certificate_file, key_file);
+        if *versions == now {
             return Ok(false);
         }
-        *seen = now;
-        shown.from_files.store(Some(Arc::new(read(certificate_file, key_file)?)));
+        *versions = now;
+        certificates.from_files.store(Some(Arc::new(read(certificate_file, key_file)?)));
         Ok(true)
     }
 
@@ -135,7 +140,7 @@ impl PublicTls {
     }
 }
 
-fn look(certificate_file: &Path, key_file: &Path) -> Seen {
+fn file_versions(certificate_file: &Path, key_file: &Path) -> FileVersions {
     [certificate_file, key_file].map(|path| {
         let found = fs::metadata(path).ok()?;
         Some((found.ino(), found.size(), found.mtime(), found.mtime_nsec()))
@@ -159,7 +164,7 @@ fn read(certificate_file: &Path, key_file: &Path) -> Result<CertifiedKey, Error>
     })
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for PublicCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let own = hello.server_name().and_then(|host| Some(Arc::clone(&self.by_host.load().get(host)?.key)));
         own.or_else(|| self.from_files.load_full())

@@ -29,7 +29,7 @@ fn node(number: u64) -> PeerTls {
 }
 
 /// Whether the client can use the connection, and which node the server has identified.
-async fn meet<F>(
+async fn handshake<F>(
     server: &PeerTls,
     connecting: impl FnOnce(DuplexStream) -> F,
 ) -> (io::Result<()>, io::Result<Option<NodeId>>)
@@ -56,7 +56,7 @@ where
 #[tokio::test]
 async fn nodes_of_one_cluster_identify_each_other() {
     let (one, two) = (node(1), node(2));
-    let (client, server) = meet(&two, |io| one.connect(NodeId(2), io)).await;
+    let (client, server) = handshake(&two, |io| one.connect(NodeId(2), io)).await;
     client.unwrap();
     assert_eq!(server.unwrap(), Some(NodeId(1)));
 }
@@ -74,11 +74,11 @@ async fn a_connection_to_another_node_or_cluster_fails() {
         ("one that is not valid yet", issued(SECRET, 1, ahead), 2),
     ] {
         let client = PeerTls::new(client).unwrap();
-        let (connected, served) = meet(&server, |io| client.connect(NodeId(target), io)).await;
+        let (connected, served) = handshake(&server, |io| client.connect(NodeId(target), io)).await;
         assert!(connected.is_err() && served.is_err(), "{what}: {connected:?} {served:?}");
     }
     let stale = PeerTls::new(issued(SECRET, 2, long_ago)).unwrap();
-    let (connected, served) = meet(&stale, |io| node(1).connect_owned(io)).await;
+    let (connected, served) = handshake(&stale, |io| node(1).connect_owned(io)).await;
     assert!(connected.is_err() && served.is_err(), "an expired one at the server");
 }
 
@@ -92,11 +92,11 @@ impl PeerTls {
 async fn a_client_without_certificate_has_no_node() {
     let server = node(2);
     let joining = JoinTls::new(authority(SECRET).fingerprint()).unwrap();
-    let (client, served) = meet(&server, |io| joining.connect(io)).await;
+    let (client, served) = handshake(&server, |io| joining.connect(io)).await;
     client.unwrap();
     assert_eq!(served.unwrap(), None);
     let other = JoinTls::new(authority("another cluster's secret, 32 chars").fingerprint()).unwrap();
-    let (client, _) = meet(&server, |io| other.connect(io)).await;
+    let (client, _) = handshake(&server, |io| other.connect(io)).await;
     assert!(client.is_err(), "the fingerprint of the token is another authority's");
 }
 
@@ -126,7 +126,7 @@ async fn older_tls_is_refused() {
         .with_no_client_auth();
     let old = TlsConnector::from(Arc::new(old));
     let name = authority(SECRET).fingerprint().node_name(NodeId(2)).try_into().unwrap();
-    let (client, served) = meet(&node(2), |io| old.connect(name, io)).await;
+    let (client, served) = handshake(&node(2), |io| old.connect(name, io)).await;
     assert!(client.is_err() && served.is_err(), "{client:?} {served:?}");
 }
 
@@ -177,7 +177,7 @@ fn an_authority_is_derived_from_its_secret() {
 const FINGERPRINT: &str = "nkxplb5nog6jqky3aicvv5s5gtyrt7uky6paccrq2tvdma7g33pa";
 
 #[test]
-fn when_credentials_are_renewed() {
+fn credentials_are_renewed_after_two_thirds_of_their_validity() {
     let issued_at = SystemTime::UNIX_EPOCH + 20_000 * DAY;
     let credentials = issued(SECRET, 1, issued_at);
     let hours = |hours: i64| {

@@ -25,6 +25,6 @@ pub(crate) fn with_source(mut command: Vec<String>) -> Vec<String> {
 }
 
 /// Whether a command has a source from [`with_source`]. Then the program says when it has loaded.
-pub(crate) fn is_ours(command: &[String]) -> bool {
+pub(crate) fn has_builtin_handler(command: &[String]) -> bool {
     command.iter().any(|word| word == PYTHON || word == NODE)
 }

@@ -16,18 +16,18 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::message::{self, Answer, WithId};
+use crate::message::{self, MessageId, ProgramMessage};
 use crate::process::{Group, Process};
-use crate::{Settings, Stop, describe, handlers};
+use crate::{Settings, StartupFailure, describe, handlers};
 
 /// The node has a limit of its own, which is usually lower.
 const BODY_MAX_BYTES: usize = 32 << 20;
 /// JSON needs up to six bytes for one, but such texts are rare.
 const LINE_MAX_BYTES: u64 = 64 << 20;
-/// Requests that wait until the program reads.
+/// How many requests may be queued for the program's stdin.
 const UNREAD_MAX: usize = 16;
-/// Most programs that cannot work end sooner, for example because a module is missing.
-const START_MOMENT: Duration = Duration::from_millis(200);
+/// A broken program, for example with a missing module, usually exits within this time.
+const STARTUP_WAIT: Duration = Duration::from_millis(200);
 /// How long a program may take to end after its stdin was closed, and again after SIGTERM.
 const END_DEADLINE: Duration = Duration::from_secs(2);
 /// How long the output of an ended program is read.
@@ -43,17 +43,17 @@ pub(crate) struct Lines {
 /// A running program. When this is dropped, its stdin is closed, and it ends.
 struct Program {
     input: mpsc::Sender<Vec<u8>>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<PendingReplies>,
     end: Mutex<Option<JoinHandle<u8>>>,
 }
 
 /// The requests without an answer, by their ids. `None` once the program has ended.
-type Waiting = Mutex<Option<HashMap<u64, oneshot::Sender<Result<Answer, String>>>>>;
+type PendingReplies = Mutex<Option<HashMap<u64, oneshot::Sender<Result<ProgramMessage, String>>>>>;
 
-/// Forgets a request that is not waited for any more.
-struct Pending<'w>(&'w Waiting, u64);
+/// Removes a request from the pending ones when dropped.
+struct PendingReplyGuard<'w>(&'w PendingReplies, u64);
 
-impl Drop for Pending<'_> {
+impl Drop for PendingReplyGuard<'_> {
     fn drop(&mut self) {
         lock(self.0).as_mut().map(|waiting| waiting.remove(&self.1));
     }
@@ -62,11 +62,11 @@ impl Drop for Pending<'_> {
 impl Lines {
     /// Starts the program, and returns when it says that it has loaded. One without a handler of ours need not say so: it is
     /// ready after a moment. If it ends before, the adapter ends with its status, so that the launch fails.
-    pub(crate) async fn start(settings: Settings) -> Result<Lines, Stop> {
+    pub(crate) async fn start(settings: Settings) -> Result<Lines, StartupFailure> {
         let (program, loaded) = Program::start(&settings).map_err(|error| settings.cannot_start(&error))?;
-        let has_ended = match handlers::is_ours(&settings.command) {
+        let has_ended = match handlers::has_builtin_handler(&settings.command) {
             true => loaded.await.is_err(),
-            false => matches!(timeout(START_MOMENT, loaded).await, Ok(Err(_))),
+            false => matches!(timeout(STARTUP_WAIT, loaded).await, Ok(Err(_))),
         };
         if has_ended {
             let end = lock(&program.end).take();
@@ -74,7 +74,7 @@ impl Lines {
                 Some(end) => end.await.unwrap_or(1),
                 None => 1,
             };
-            return Err(Stop { message: String::new(), status: status.max(1) });
+            return Err(StartupFailure { message: String::new(), status: status.max(1) });
         }
         Ok(Lines { settings, program: Mutex::new(Some(Arc::new(program))), next_id: AtomicU64::new(1) })
     }
@@ -98,7 +98,7 @@ impl Lines {
 
         let (answered, answer) = oneshot::channel();
         let program = self.register(id, answered)?;
-        let _pending = Pending(&program.waiting, id);
+        let _pending = PendingReplyGuard(&program.waiting, id);
         let exchange = async {
             // If the program has ended, `answer` fails too.
             let _sent = program.input.send(line).await;
@@ -125,7 +125,7 @@ impl Lines {
     fn register(
         &self,
         id: u64,
-        answered: oneshot::Sender<Result<Answer, String>>,
+        answered: oneshot::Sender<Result<ProgramMessage, String>>,
     ) -> io::Result<Arc<Program>> {
         let mut current = lock(&self.program);
         if let Some(program) = &*current
@@ -163,18 +163,18 @@ impl Program {
         let (input, lines) = mpsc::channel(UNREAD_MAX);
         let (loaded, loading) = oneshot::channel();
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
-        let end = tokio::spawn(follow(process, write(stdin, lines), stdout, loaded, Arc::clone(&waiting)));
+        let end = tokio::spawn(supervise(process, write(stdin, lines), stdout, loaded, Arc::clone(&waiting)));
         Ok((Program { input, waiting, end: Mutex::new(Some(end)) }, loading))
     }
 }
 
 /// Exchanges lines with a program until it has ended. Returns its exit status.
-async fn follow(
+async fn supervise(
     mut process: Process,
     writing: impl Future<Output = bool>,
     stdout: ChildStdout,
     loaded: oneshot::Sender<()>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<PendingReplies>,
 ) -> u8 {
     let is_asked_to_end = AtomicBool::new(false);
     let mut reading = std::pin::pin!(read(stdout, loaded, &waiting));
@@ -212,7 +212,7 @@ async fn write(mut stdin: ChildStdin, mut lines: mpsc::Receiver<Vec<u8>>) -> boo
 }
 
 /// Reads answers until the program closes its stdout. Lines that are no answers go to the log.
-async fn read(stdout: ChildStdout, loaded: oneshot::Sender<()>, waiting: &Waiting) {
+async fn read(stdout: ChildStdout, loaded: oneshot::Sender<()>, waiting: &PendingReplies) {
     let (mut stdout, mut loaded) = (BufReader::new(stdout), Some(loaded));
     loop {
         let mut line = Vec::new();
@@ -224,15 +224,15 @@ async fn read(stdout: ChildStdout, loaded: oneshot::Sender<()>, waiting: &Waitin
             eprintln!("the program has written a line of more than {LINE_MAX_BYTES} bytes");
             return;
         }
-        let (id, answer) = match serde_json::from_slice::<Answer>(&line) {
-            Ok(Answer { ready: true, .. }) => {
+        let (id, answer) = match serde_json::from_slice::<ProgramMessage>(&line) {
+            Ok(ProgramMessage { ready: true, .. }) => {
                 let _loading = loaded.take().map(|loaded| loaded.send(()));
                 continue;
             }
             Ok(answer) => (answer.id, Ok(answer)),
             // If it has an id, it should have been an answer.
             Err(problem) => {
-                let id = serde_json::from_slice::<WithId>(&line).ok().map(|with| with.id);
+                let id = serde_json::from_slice::<MessageId>(&line).ok().map(|with| with.id);
                 (id, Err(problem.to_string()))
             }
         };
@@ -240,7 +240,7 @@ async fn read(stdout: ChildStdout, loaded: oneshot::Sender<()>, waiting: &Waitin
             eprint!("{}", String::from_utf8_lossy(&line));
             continue;
         };
-        // Nobody waits any more for an answer that comes too late.
+        // A late answer has no waiter and is dropped.
         let waiter = lock(waiting).as_mut().and_then(|waiting| waiting.remove(&id));
         let _sent = waiter.map(|waiter| waiter.send(answer));
     }

@@ -1,4 +1,4 @@
-//! `muster-adapter stdio|lines|lambda PROGRAM [ARGUMENT…]`: an HTTP server for a program that is none.
+//! `muster-adapter stdio|lines|lambda PROGRAM [ARGUMENT…]`: wraps a program in an HTTP server.
 //!
 //! * [`stdio`] starts a process for each request.
 //! * [`lines`] keeps one process, and exchanges a line of JSON with it for each request and answer; [`message`] has
@@ -40,7 +40,7 @@ const USAGE: &str = "usage: muster-adapter stdio|lines|lambda PROGRAM [ARGUMENT�
 const BAD_USAGE: u8 = 2;
 const CANNOT_START: u8 = 127;
 
-/// What the protocols need to know.
+/// The settings that all protocols share.
 struct Settings {
     /// The program and its arguments.
     command: Vec<String>,
@@ -74,20 +74,20 @@ async fn main() -> ExitCode {
 }
 
 /// Why the adapter cannot serve.
-struct Stop {
+struct StartupFailure {
     message: String,
     status: u8,
 }
 
-impl<E: std::error::Error> From<E> for Stop {
+impl<E: std::error::Error> From<E> for StartupFailure {
     fn from(error: E) -> Self {
         let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        Stop { message: format!("{error}{cause}"), status: 1 }
+        StartupFailure { message: format!("{error}{cause}"), status: 1 }
     }
 }
 
 impl Settings {
-    fn new(command: Vec<String>) -> Result<Settings, Stop> {
+    fn new(command: Vec<String>) -> Result<Settings, StartupFailure> {
         let concurrency = muster_runtime::number("MUSTER_CONCURRENCY", 1)?;
         let concurrency = usize::try_from(concurrency).unwrap_or(usize::MAX);
         Ok(Settings {
@@ -97,12 +97,15 @@ impl Settings {
         })
     }
 
-    fn cannot_start(&self, error: &std::io::Error) -> Stop {
-        Stop { message: format!("cannot start `{}`: {error}", self.command[0]), status: CANNOT_START }
+    fn cannot_start(&self, error: &std::io::Error) -> StartupFailure {
+        StartupFailure {
+            message: format!("cannot start `{}`: {error}", self.command[0]),
+            status: CANNOT_START,
+        }
     }
 }
 
-async fn serve_stdio(command: Vec<String>) -> Result<ExitCode, Stop> {
+async fn serve_stdio(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
     let settings = Settings::new(command)?;
     // Otherwise a wrong name would only be noticed by the first request.
     process::find(&settings.command[0]).map_err(|error| settings.cannot_start(&error))?;
@@ -115,7 +118,7 @@ async fn serve_stdio(command: Vec<String>) -> Result<ExitCode, Stop> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn serve_lines(command: Vec<String>) -> Result<ExitCode, Stop> {
+async fn serve_lines(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
     let settings = Settings::new(handlers::with_source(command))?;
     let lines = Lines::start(settings).await?;
     let lines = Arc::new(lines);
@@ -129,14 +132,14 @@ async fn serve_lines(command: Vec<String>) -> Result<ExitCode, Stop> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn serve_lambda(command: Vec<String>) -> Result<ExitCode, Stop> {
+async fn serve_lambda(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
     let lambda = Arc::new(lambda::Lambda::start(Settings::new(handlers::with_source(command))?).await?);
     serve(move |request| Arc::clone(&lambda).answer(request)).await?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Serves until SIGTERM or SIGINT, and finishes the requests in flight.
-async fn serve<H, F>(handler: H) -> Result<(), Stop>
+async fn serve<H, F>(handler: H) -> Result<(), StartupFailure>
 where
     H: Fn(muster_runtime::Request) -> F + Send + Sync + 'static,
     F: Future<Output = Result<muster_runtime::Response, Failure>> + Send + 'static,
@@ -161,9 +164,10 @@ where
         }
     };
     let address = server.address();
-    let listener = TcpListener::bind(address)
-        .await
-        .map_err(|error| Stop { message: format!("cannot listen on {address}: {error}"), status: 1 })?;
+    let listener = TcpListener::bind(address).await.map_err(|error| StartupFailure {
+        message: format!("cannot listen on {address}: {error}"),
+        status: 1,
+    })?;
     server.serve_until(stop, listener, handler).await;
     Ok(())
 }

@@ -32,7 +32,7 @@ enum CallBody<'a> {
 /// What the program writes: an answer, or that it has loaded.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Answer {
+pub(crate) struct ProgramMessage {
     pub(crate) id: Option<u64>,
     #[serde(default)]
     pub(crate) ready: bool,
@@ -46,9 +46,9 @@ pub(crate) struct Answer {
     error: Option<String>,
 }
 
-/// An answer that may be invalid otherwise.
+/// Only the id of a message, whose other fields may be invalid.
 #[derive(Debug, Deserialize)]
-pub(crate) struct WithId {
+pub(crate) struct MessageId {
     pub(crate) id: u64,
 }
 
@@ -84,18 +84,18 @@ fn joined(headers: &HeaderMap, name: &HeaderName) -> String {
 }
 
 /// The response for an answer. If the answer is invalid or the function has failed, the reason goes to the log alone.
-pub(crate) fn response(answer: Result<Answer, String>) -> Result<Response, Failure> {
-    if let Ok(Answer { error: Some(error), .. }) = &answer {
+pub(crate) fn response(answer: Result<ProgramMessage, String>) -> Result<Response, Failure> {
+    if let Ok(ProgramMessage { error: Some(error), .. }) = &answer {
         eprintln!("{error}");
         return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the function failed; its log says why"));
     }
-    answer.and_then(Answer::checked).map_err(|problem| {
+    answer.and_then(ProgramMessage::checked).map_err(|problem| {
         eprintln!("the program's answer is invalid: {problem}");
         Failure::new(StatusCode::BAD_GATEWAY, "the function's answer is invalid; its log says why")
     })
 }
 
-impl Answer {
+impl ProgramMessage {
     fn checked(self) -> Result<Response, String> {
         let body = self.body.as_deref().map(RawValue::get);
         let (body, kind) = match (body, self.body_base64) {

@@ -24,7 +24,7 @@ const OWN_VARIABLES: [&str; 4] =
 /// A variable that marks a program and everything that it starts, so that processes which have left its group are found.
 const MARK: &str = "MUSTER_PROCESS";
 
-/// How often processes are looked for that a killed program has started.
+/// How many times to scan for descendants of a killed program.
 const KILL_ROUNDS: usize = 10;
 
 /// Which processes a signal reaches.
@@ -145,7 +145,7 @@ fn kill_marked(mark: &str) {
         let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         environment.split(|byte| *byte == 0).any(|found| found == variable.as_bytes())
     };
-    // Again, since they may start others meanwhile.
+    // Repeat, because they may start new processes meanwhile.
     for _ in 0..KILL_ROUNDS {
         let Ok(processes) = std::fs::read_dir("/proc") else { return };
         let pids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
@@ -160,7 +160,7 @@ fn kill_marked(mark: &str) {
     }
 }
 
-/// Makes the child end with the adapter, and leaves it the pipe.
+/// Makes the child end with the adapter, and lets it inherit the pipe.
 #[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it makes three system calls")]
 fn prepare(command: &mut Command, inherited: Option<PipeWriter>) {
     let parent = Pid::this();

@@ -22,7 +22,7 @@ use crate::{Settings, describe};
 
 /// An answer of up to this size is sent when the process has ended, so that a failure can still become a 500. A longer one
 /// is sent while it is written, and breaks off if the process fails.
-const HELD_MAX_BYTES: usize = 1 << 20;
+const BUFFERED_MAX_BYTES: usize = 1 << 20;
 const PIECE_BYTES: usize = 64 << 10;
 /// How much of the answer of a program that fails goes to the log.
 const LOGGED_MAX_BYTES: usize = 4 << 10;
@@ -41,7 +41,7 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
     command.args(&settings.command[1..]).envs(environment(&head)).env("MUSTER_HEADERS", &headers.path);
     let (process, stdin, stdout) = Process::start(command, Group::Own, Some(writer))?;
     let upload = Some(Box::pin(upload(body, stdin)) as Upload);
-    let mut call = Call {
+    let mut call = RequestProcess {
         process: Some(process),
         stdout: Some(stdout),
         upload,
@@ -51,28 +51,28 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
         _permit: permit,
     };
 
-    let mut held = BytesMut::new();
+    let mut buffered = BytesMut::new();
     let is_complete = loop {
         match call.next_in_time().await {
             Ok(None) => break true,
-            Ok(Some(piece)) => held.extend_from_slice(&piece),
+            Ok(Some(piece)) => buffered.extend_from_slice(&piece),
             Err(failure) => {
-                log_end(&held);
+                log_end(&buffered);
                 return Err(failure);
             }
         }
-        if held.len() > HELD_MAX_BYTES {
+        if buffered.len() > BUFFERED_MAX_BYTES {
             break false;
         }
     };
-    let held = held.freeze();
+    let buffered = buffered.freeze();
     let mut response = match is_complete {
-        true => Response::new(held.clone().into()),
-        false => Response::new(stream(held.clone(), call)),
+        true => Response::new(buffered.clone().into()),
+        false => Response::new(stream(buffered.clone(), call)),
     };
     set_head(&mut response, &headers.read())?;
-    if !response.headers().contains_key(header::CONTENT_TYPE) && !held.is_empty() {
-        let is_text = std::str::from_utf8(&held).is_ok_and(|text| !text.contains('\0'));
+    if !response.headers().contains_key(header::CONTENT_TYPE) && !buffered.is_empty() {
+        let is_text = std::str::from_utf8(&buffered).is_ok_and(|text| !text.contains('\0'));
         let kind = if is_text { "text/plain; charset=utf-8" } else { "application/octet-stream" };
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     }
@@ -91,35 +91,35 @@ fn log_end(answer: &[u8]) {
 type Upload = Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>>;
 
 /// Why there is no complete answer.
-enum Broken {
+enum ExecutionFailure {
     Exited(ExitStatus),
     TooLate,
     Request(BoxError),
     Io(std::io::Error),
 }
 
-impl Broken {
+impl ExecutionFailure {
     /// The details are for the log alone.
     fn into_failure(self, timeout: Duration) -> Failure {
         match self {
-            Broken::Exited(status) => {
+            ExecutionFailure::Exited(status) => {
                 eprintln!("the program {}", describe(status));
                 Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the function failed; its log says why")
             }
-            Broken::TooLate => {
+            ExecutionFailure::TooLate => {
                 eprintln!("the program was ended: it took longer than {} ms", timeout.as_millis());
                 Failure::new(StatusCode::GATEWAY_TIMEOUT, "the function took too long")
             }
-            Broken::Request(error) => {
+            ExecutionFailure::Request(error) => {
                 Failure::new(StatusCode::BAD_REQUEST, format!("the body is incomplete: {error}"))
             }
-            Broken::Io(error) => error.into(),
+            ExecutionFailure::Io(error) => error.into(),
         }
     }
 }
 
 /// A process that works on a request. If this is dropped, for example because the client has left, the process is killed.
-struct Call {
+struct RequestProcess {
     /// `None` once it was reaped.
     process: Option<Process>,
     /// `None` after its end.
@@ -133,7 +133,7 @@ struct Call {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for Call {
+impl Drop for RequestProcess {
     /// Reads the rest of the request. If the connection was closed before, the client could lose the answer.
     fn drop(&mut self) {
         if let Some(upload) = self.upload.take() {
@@ -142,32 +142,32 @@ impl Drop for Call {
     }
 }
 
-impl Call {
-    /// As [`Call::next`]. The reason of a failure is in the log.
+impl RequestProcess {
+    /// As [`RequestProcess::next`]. The reason of a failure is in the log.
     async fn next_in_time(&mut self) -> Result<Option<Bytes>, Failure> {
-        let next = timeout_at(self.deadline, self.next()).await.unwrap_or(Err(Broken::TooLate));
+        let next = timeout_at(self.deadline, self.next()).await.unwrap_or(Err(ExecutionFailure::TooLate));
         next.map_err(|broken| broken.into_failure(self.timeout))
     }
 
     /// The next piece of the answer. `None`: it is complete, and the process has ended with success.
-    async fn next(&mut self) -> Result<Option<Bytes>, Broken> {
+    async fn next(&mut self) -> Result<Option<Bytes>, ExecutionFailure> {
         loop {
             if self.stdout.is_none() && self.drained_at.is_some() {
                 let Some(process) = self.process.take() else { return Ok(None) };
-                let status = process.reap().map_err(Broken::Io)?;
-                return if status.success() { Ok(None) } else { Err(Broken::Exited(status)) };
+                let status = process.reap().map_err(ExecutionFailure::Io)?;
+                return if status.success() { Ok(None) } else { Err(ExecutionFailure::Exited(status)) };
             }
             let mut piece = BytesMut::with_capacity(PIECE_BYTES);
             let has_ended = self.drained_at.is_some();
             tokio::select! {
                 uploaded = async { self.upload.as_mut().expect("checked").await }, if self.upload.is_some() => {
                     self.upload = None;
-                    uploaded.map_err(Broken::Request)?;
+                    uploaded.map_err(ExecutionFailure::Request)?;
                 }
                 read = async { self.stdout.as_mut().expect("checked").read_buf(&mut piece).await },
                     if self.stdout.is_some() =>
                 {
-                    match read.map_err(Broken::Io)? {
+                    match read.map_err(ExecutionFailure::Io)? {
                         0 => self.stdout = None,
                         _ => return Ok(Some(piece.freeze())),
                     }
@@ -198,10 +198,10 @@ async fn upload(
 }
 
 /// Sends the rest of a long answer while the program writes it.
-fn stream(held: Bytes, mut call: Call) -> Body {
+fn stream(buffered: Bytes, mut call: RequestProcess) -> Body {
     let (sender, body) = Body::channel();
     tokio::spawn(async move {
-        let mut piece = held;
+        let mut piece = buffered;
         while sender.send(piece).await {
             piece = match call.next_in_time().await {
                 Ok(Some(piece)) => piece,

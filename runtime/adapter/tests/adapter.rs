@@ -1,6 +1,6 @@
 //! The adapter with real programs, over real connections.
 
-#![expect(clippy::unwrap_used, reason = "a test ends where what it relies on does not hold")]
+#![expect(clippy::unwrap_used, reason = "test code may panic")]
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -23,7 +23,7 @@ struct Adapter {
 }
 
 /// The status, the head and the body of an answer.
-type Answer = (u16, String, Vec<u8>);
+type ParsedResponse = (u16, String, Vec<u8>);
 
 impl Adapter {
     fn start(protocol: &str, command: &[&str], env: &[(&str, &str)]) -> Self {
@@ -52,7 +52,7 @@ impl Adapter {
         connection
     }
 
-    fn ask(&self, line: &str, headers: &str, body: &[u8]) -> Answer {
+    fn ask(&self, line: &str, headers: &str, body: &[u8]) -> ParsedResponse {
         read(self.send(line, &format!("Connection: close\r\n{headers}"), body))
     }
 
@@ -94,7 +94,7 @@ impl Drop for Adapter {
 }
 
 /// Reads an answer until the connection is closed.
-fn read(mut connection: TcpStream) -> Answer {
+fn read(mut connection: TcpStream) -> ParsedResponse {
     connection.set_read_timeout(Some(DEADLINE)).unwrap();
     let mut answer = Vec::new();
     connection.read_to_end(&mut answer).unwrap();
@@ -171,11 +171,11 @@ fn stdio_passes_requests_and_answers() {
 
     let (_, _, background) = adapter.ask("GET /background", "", b"");
     let background = String::from_utf8(background).unwrap();
-    until("what it has started has ended", || !runs(&background));
+    until("its background process has ended", || !runs(&background));
 }
 
 #[test]
-fn a_process_ends_with_its_caller_or_its_time() {
+fn a_process_is_killed_on_disconnect_or_timeout() {
     let dir = std::env::temp_dir().join(format!("muster-adapter-{}", std::process::id()));
     fs::create_dir_all(&dir).unwrap();
     // The other process has a session of its own.

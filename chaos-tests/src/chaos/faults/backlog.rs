@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
 
-use super::{Fault, FaultInfo, Layer, Needs, Target, log_growth};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target, log_growth};
 use crate::Cluster;
-use crate::cluster::network::{Impairment, Imposed, Link};
+use crate::cluster::network::{Impairment, ImpairmentGuard, Link};
 
 /// Almost the maximum size of a spec.
 const TEXT_BYTES: usize = 23_000;
@@ -24,17 +24,17 @@ const STUCK_AFTER: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(50);
 
 const INFO: FaultInfo = FaultInfo::new("backlog", Layer::Process, (50, 500))
-    .needing(Needs::Network)
+    .needing(Prerequisite::Network)
     .sparing_a_majority()
     .restarting();
 
 #[derive(Default)]
 pub(super) struct Backlog {
-    narrow: Mutex<Option<Imposed>>,
+    narrow: Mutex<Option<ImpairmentGuard>>,
 }
 
 impl Backlog {
-    fn keep(&self, narrow: Option<Imposed>) {
+    fn keep(&self, narrow: Option<ImpairmentGuard>) {
         *self.narrow.lock().unwrap_or_else(PoisonError::into_inner) = narrow;
     }
 }

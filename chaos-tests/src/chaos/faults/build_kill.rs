@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use async_trait::async_trait;
 
-use super::{Fault, FaultInfo, Layer, Needs, Target, log_growth};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target, log_growth};
 use crate::Cluster;
 
 /// What openraft logs when it starts to build a snapshot, and when it is complete.
@@ -22,7 +22,7 @@ const POLL: Duration = Duration::from_millis(1);
 const KILLS: u64 = 4;
 
 const INFO: FaultInfo = FaultInfo::new("build-kill", Layer::Process, (50, 2_000))
-    .needing(Needs::Log(log_growth::LOG))
+    .needing(Prerequisite::Log(log_growth::LOG))
     .restarting();
 
 pub(super) struct BuildKill;

@@ -4,7 +4,7 @@
 use anyhow::Result;
 use async_trait::async_trait;
 
-use super::{Fault, FaultInfo, Layer, Needs, Target, node_exit};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target, node_exit};
 use crate::Cluster;
 
 /// In parts per million. Two nodes differ by at most 4 %, and leases have a margin of 5 %. Real clocks are a hundred
@@ -13,7 +13,7 @@ const RATES_PPM: [i64; 6] = [20_000, -20_000, 10_000, -10_000, 2_000, -2_000];
 pub(in crate::chaos) const MOST_PPM: i64 = 20_000;
 
 pub(in crate::chaos) const NAME: &str = "clock-drift";
-const INFO: FaultInfo = FaultInfo::new(NAME, Layer::Clock, (1_000, 15_000)).needing(Needs::Clocks);
+const INFO: FaultInfo = FaultInfo::new(NAME, Layer::Clock, (1_000, 15_000)).needing(Prerequisite::Clocks);
 
 pub(super) struct ClockDrift;
 
@@ -36,6 +36,6 @@ impl Fault for ClockDrift {
     }
 
     async fn heal(&self, cluster: &Cluster, target: &Target) -> Result<()> {
-        target.nodes.iter().try_for_each(|node| cluster.clock(*node).come_back_ppm(MOST_PPM))
+        target.nodes.iter().try_for_each(|node| cluster.clock(*node).correct_drift_ppm(MOST_PPM))
     }
 }

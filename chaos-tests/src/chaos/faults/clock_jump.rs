@@ -4,14 +4,15 @@
 use anyhow::Result;
 use async_trait::async_trait;
 
-use super::{Fault, FaultInfo, Layer, Needs, Target, node_exit};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target, node_exit};
 use crate::Cluster;
 
 /// The possible jumps.
 const JUMPS_MS: [i64; 10] =
     [100, -100, 1_500, -1_500, 10_000, -10_000, 300_000, -300_000, 7_200_000, -7_200_000];
 
-const INFO: FaultInfo = FaultInfo::new("clock-jump", Layer::Clock, (200, 10_000)).needing(Needs::Clocks);
+const INFO: FaultInfo =
+    FaultInfo::new("clock-jump", Layer::Clock, (200, 10_000)).needing(Prerequisite::Clocks);
 
 pub(super) struct ClockJump;
 

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use super::links::{OnLinks, around};
+use super::links::{LinkFaultSpec, around};
 use crate::cluster::network::Impairment;
 
-pub(super) const DELAY: OnLinks = OnLinks::new("delay", (1_000, 8_000), impairment, around);
+pub(super) const DELAY: LinkFaultSpec = LinkFaultSpec::new("delay", (1_000, 8_000), impairment, around);
 
 fn impairment(choice: u64) -> Impairment {
     let most_ms = 40 + (choice >> 8) % 261;

@@ -7,15 +7,16 @@ use anyhow::Result;
 use async_trait::async_trait;
 use muster_faultdisk::Command;
 
-use super::{Fault, FaultInfo, Layer, Needs, Target, node_exit};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target, node_exit};
 use crate::Cluster;
 
-const LAST_WORDS: &[&str] = &["No space left on device"];
+const EXIT_MESSAGES: &[&str] = &["No space left on device"];
 /// A store that reuses its files may need no new space for a long time.
 const GROWS_WITHIN: Duration = Duration::from_secs(2);
 
-const INFO: FaultInfo =
-    FaultInfo::new("disk-full", Layer::Disk, (200, 5_000)).needing(Needs::Disks).with_last_words(LAST_WORDS);
+const INFO: FaultInfo = FaultInfo::new("disk-full", Layer::Disk, (200, 5_000))
+    .needing(Prerequisite::Disks)
+    .with_exit_messages(EXIT_MESSAGES);
 
 pub(super) struct DiskFull;
 
@@ -28,7 +29,7 @@ impl Fault for DiskFull {
     async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>> {
         let mut before = Vec::new();
         for node in &target.nodes {
-            cluster.let_end(*node, true);
+            cluster.allow_exit(*node, true);
             let counters = cluster.disk(*node).tell(&Command::Full { overwrites: false })?;
             before.push((*node, counters.refused_full));
         }
@@ -47,10 +48,10 @@ impl Fault for DiskFull {
     }
 
     async fn heal(&self, cluster: &Cluster, target: &Target) -> Result<()> {
-        node_exit::heal(cluster, target, LAST_WORDS)
+        node_exit::heal(cluster, target, EXIT_MESSAGES)
     }
 
     async fn recover(&self, cluster: &Cluster, target: &Target) -> Result<()> {
-        node_exit::recover(cluster, target, LAST_WORDS).await
+        node_exit::recover(cluster, target, EXIT_MESSAGES).await
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
 
-use super::{Fault, FaultInfo, Layer, Needs, Target};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target};
 use crate::Cluster;
 use crate::cluster::Impairment;
 use crate::wait::until;
@@ -16,25 +16,25 @@ use crate::wait::until;
 const EFFECT_WITHIN: Duration = Duration::from_secs(45);
 
 /// A fault that affects requests to Docker.
-pub(super) struct OnDocker {
+pub(super) struct DockerFault {
     info: FaultInfo,
     /// Chosen by the plan's random number.
     impairment: fn(u64) -> Impairment,
 }
 
-impl OnDocker {
+impl DockerFault {
     pub(super) const fn new(
         name: &'static str,
         span_ms: (u64, u64),
         impairment: fn(u64) -> Impairment,
     ) -> Self {
-        let info = FaultInfo::new(name, Layer::Engine, span_ms).needing(Needs::DockerProxy);
-        OnDocker { info, impairment }
+        let info = FaultInfo::new(name, Layer::Engine, span_ms).needing(Prerequisite::DockerProxy);
+        DockerFault { info, impairment }
     }
 }
 
 #[async_trait]
-impl Fault for OnDocker {
+impl Fault for DockerFault {
     fn info(&self) -> &FaultInfo {
         &self.info
     }
@@ -43,7 +43,7 @@ impl Fault for OnDocker {
         for node in &target.nodes {
             cluster.docker_link(*node).set((self.impairment)(target.choice));
         }
-        let affected = |node: &u64| cluster.docker_link(*node).felt() > 0;
+        let affected = |node: &u64| cluster.docker_link(*node).affected_requests() > 0;
         let all = until("all nodes are affected", EFFECT_WITHIN, || async {
             ensure!(target.nodes.iter().all(affected), "a node has sent no request to Docker");
             Ok(())

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::links::{OnLinks, around};
+use super::links::{LinkFaultSpec, around};
 use crate::cluster::network::Impairment;
 
-pub(super) const FLAP: OnLinks = OnLinks::new("flap", (1_500, 8_000), impairment, around);
+pub(super) const FLAP: LinkFaultSpec = LinkFaultSpec::new("flap", (1_500, 8_000), impairment, around);
 
 /// Close to the election timeout.
 fn impairment(choice: u64) -> Impairment {

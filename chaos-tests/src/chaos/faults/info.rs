@@ -17,18 +17,18 @@ pub struct FaultInfo {
     pub layer: Layer,
     /// The shortest and the longest duration, in milliseconds.
     pub span_ms: (u64, u64),
-    pub needs: Needs,
+    pub needs: Prerequisite,
     /// Whether a majority of the nodes may have this fault at the same time.
     pub takes_majority: bool,
     /// Whether healing restarts the nodes.
     pub restarts: bool,
     /// Messages with which a node may end because of this fault. Any other end is a violation.
-    pub last_words: &'static [&'static str],
+    pub exit_messages: &'static [&'static str],
 }
 
 /// The features that a cluster needs for a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub enum Prerequisite {
     Nothing,
     /// Disks with injected errors.
     Disks,
@@ -51,14 +51,14 @@ impl FaultInfo {
             name,
             layer,
             span_ms,
-            needs: Needs::Nothing,
+            needs: Prerequisite::Nothing,
             takes_majority: true,
             restarts: false,
-            last_words: &[],
+            exit_messages: &[],
         }
     }
 
-    pub const fn needing(self, needs: Needs) -> Self {
+    pub const fn needing(self, needs: Prerequisite) -> Self {
         FaultInfo { needs, ..self }
     }
 
@@ -72,39 +72,45 @@ impl FaultInfo {
         FaultInfo { restarts: true, ..self }
     }
 
-    pub const fn with_last_words(self, last_words: &'static [&'static str]) -> Self {
-        FaultInfo { last_words, ..self }
+    pub const fn with_exit_messages(self, exit_messages: &'static [&'static str]) -> Self {
+        FaultInfo { exit_messages, ..self }
     }
 }
 
-impl Needs {
+impl Prerequisite {
     /// Adds them to the settings of a cluster.
     pub fn fit(self, settings: Settings) -> Settings {
         match self {
-            Needs::Nothing | Needs::MemoryLimits => settings,
-            Needs::Disks => settings.faulty_disks(),
-            Needs::Clocks => settings.faulty_clocks(),
-            Needs::Network => settings.networked(),
-            Needs::DockerProxy => settings.docker_proxied(),
-            Needs::Log(filter) => settings.log(filter),
+            Prerequisite::Nothing | Prerequisite::MemoryLimits => settings,
+            Prerequisite::Disks => settings.faulty_disks(),
+            Prerequisite::Clocks => settings.faulty_clocks(),
+            Prerequisite::Network => settings.networked(),
+            Prerequisite::DockerProxy => settings.docker_proxied(),
+            Prerequisite::Log(filter) => settings.log(filter),
         }
     }
 
     /// Why they are not available on this machine or with this engine; `None` if they are.
     pub fn unmet(self, engine: Engine) -> Option<String> {
         match (self, engine) {
-            (Needs::Nothing | Needs::Log(_), _) => None,
-            (Needs::Disks, Engine::Sandbox) => Some("the failing disk has no pipes and sockets".into()),
-            (Needs::Disks, _) => no_disk(),
-            (Needs::Clocks, _) => (!cfg!(target_os = "linux")).then(|| "changing clocks needs Linux".into()),
-            (Needs::Network, Engine::Process | Engine::Sandbox) => network::unsupported(),
-            (Needs::Network, Engine::Docker) => {
+            (Prerequisite::Nothing | Prerequisite::Log(_), _) => None,
+            (Prerequisite::Disks, Engine::Sandbox) => {
+                Some("the failing disk has no pipes and sockets".into())
+            }
+            (Prerequisite::Disks, _) => no_disk(),
+            (Prerequisite::Clocks, _) => {
+                (!cfg!(target_os = "linux")).then(|| "changing clocks needs Linux".into())
+            }
+            (Prerequisite::Network, Engine::Process | Engine::Sandbox) => network::unsupported(),
+            (Prerequisite::Network, Engine::Docker) => {
                 Some("a node in a network namespace cannot reach Docker's networks".into())
             }
-            (Needs::DockerProxy | Needs::MemoryLimits, Engine::Docker) => None,
-            (Needs::MemoryLimits, Engine::Sandbox) => Some("only Docker reports the effect".into()),
-            (Needs::DockerProxy, _) => Some("the nodes do not use Docker".into()),
-            (Needs::MemoryLimits, Engine::Process) => Some("child processes have no memory limit".into()),
+            (Prerequisite::DockerProxy | Prerequisite::MemoryLimits, Engine::Docker) => None,
+            (Prerequisite::MemoryLimits, Engine::Sandbox) => Some("only Docker reports the effect".into()),
+            (Prerequisite::DockerProxy, _) => Some("the nodes do not use Docker".into()),
+            (Prerequisite::MemoryLimits, Engine::Process) => {
+                Some("child processes have no memory limit".into())
+            }
         }
     }
 }

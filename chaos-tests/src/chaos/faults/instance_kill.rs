@@ -22,10 +22,10 @@ const INFO: FaultInfo = FaultInfo::new("instance-kill", Layer::Engine, (100, 5_0
 
 #[derive(Default)]
 pub(super) struct InstanceKill {
-    killing: Mutex<Option<Killing>>,
+    killing: Mutex<Option<KillTask>>,
 }
 
-struct Killing {
+struct KillTask {
     stop: CancellationToken,
     task: AbortOnDropHandle<Result<()>>,
 }
@@ -46,13 +46,13 @@ impl Fault for InstanceKill {
             (Arc::clone(&target.context().cluster), target.nodes.clone(), stop.clone());
         let rng = Rng::new(target.choice, STREAM);
         let task = AbortOnDropHandle::new(tokio::spawn(kill_repeatedly(cluster, nodes, rng, token)));
-        *self.killing.lock().unwrap_or_else(PoisonError::into_inner) = Some(Killing { stop, task });
+        *self.killing.lock().unwrap_or_else(PoisonError::into_inner) = Some(KillTask { stop, task });
         Ok(affected.into_iter().collect())
     }
 
     async fn heal(&self, _cluster: &Cluster, _target: &Target) -> Result<()> {
         let killing = self.killing.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(Killing { stop, task }) = killing else { return Ok(()) };
+        let Some(KillTask { stop, task }) = killing else { return Ok(()) };
         stop.cancel();
         task.await.context("the killing panicked")?
     }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
 
-use super::{Fault, FaultInfo, Impact, Layer, Needs, Target, await_readyz};
+use super::{Fault, FaultInfo, Impact, Layer, Prerequisite, Target, await_readyz};
 use crate::Cluster;
-use crate::cluster::network::{CLIENTS, Impairment, Imposed, Link};
+use crate::cluster::network::{CLIENTS, Impairment, ImpairmentGuard, Link};
 use crate::wait::until;
 
 /// How much longer than planned a fault may last, so that a packet is affected. Even idle nodes send reports and usage.
@@ -18,7 +18,7 @@ const EFFECT_WITHIN: Duration = Duration::from_secs(5);
 
 /// A fault that affects some links.
 #[derive(Clone, Copy)]
-pub(super) struct OnLinks {
+pub(super) struct LinkFaultSpec {
     pub(super) info: FaultInfo,
     /// Chosen by the plan's random number.
     pub(super) impairment: fn(u64) -> Impairment,
@@ -28,7 +28,7 @@ pub(super) struct OnLinks {
     pub(super) isolates_guests: bool,
 }
 
-impl OnLinks {
+impl LinkFaultSpec {
     /// A fault that affects the targeted nodes.
     pub(super) const fn new(
         name: &'static str,
@@ -36,8 +36,8 @@ impl OnLinks {
         impairment: fn(u64) -> Impairment,
         links: fn(&Target, &[u64]) -> Vec<Link>,
     ) -> Self {
-        let info = FaultInfo::new(name, Layer::Network, span_ms).needing(Needs::Network);
-        OnLinks {
+        let info = FaultInfo::new(name, Layer::Network, span_ms).needing(Prerequisite::Network);
+        LinkFaultSpec {
             info,
             impairment,
             links,
@@ -47,8 +47,8 @@ impl OnLinks {
     }
 }
 
-pub(super) fn fault(of: OnLinks) -> Box<dyn Fault> {
-    Box::new(Network { of, imposed: Mutex::default() })
+pub(super) fn fault(of: LinkFaultSpec) -> Box<dyn Fault> {
+    Box::new(LinkFault { of, imposed: Mutex::default() })
 }
 
 /// The links in both directions between the targeted nodes and the others. If all are targeted, the links between all.
@@ -66,31 +66,31 @@ pub(super) fn pairs(target: &Target, all: &[u64]) -> Vec<(u64, u64)> {
     target.nodes.iter().flat_map(|node| with(*node).into_iter().map(|other| (*node, other))).collect()
 }
 
-struct Network {
-    of: OnLinks,
-    imposed: Mutex<Option<Imposed>>,
+struct LinkFault {
+    of: LinkFaultSpec,
+    imposed: Mutex<Option<ImpairmentGuard>>,
 }
 
-impl Network {
-    fn keep(&self, imposed: Option<Imposed>) {
+impl LinkFault {
+    fn keep(&self, imposed: Option<ImpairmentGuard>) {
         *self.imposed() = imposed;
     }
 
     /// The nodes with a lost or delayed packet.
     fn affected_of(&self, nodes: &[u64]) -> Vec<u64> {
-        let touched = self.imposed().as_ref().map(Imposed::touched).unwrap_or_default();
+        let touched = self.imposed().as_ref().map(ImpairmentGuard::touched).unwrap_or_default();
         let affected =
             |node: &u64| touched.iter().any(|(link, n)| *n > 0 && [link.from, link.to].contains(node));
         nodes.iter().copied().filter(affected).collect()
     }
 
-    fn imposed(&self) -> MutexGuard<'_, Option<Imposed>> {
+    fn imposed(&self) -> MutexGuard<'_, Option<ImpairmentGuard>> {
         self.imposed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[async_trait]
-impl Fault for Network {
+impl Fault for LinkFault {
     fn info(&self) -> &FaultInfo {
         &self.of.info
     }

@@ -55,6 +55,6 @@ impl Fault for Membership {
 
     async fn heal(&self, cluster: &Cluster, _target: &Target) -> Result<()> {
         let Some(guest) = self.guest() else { return Ok(()) };
-        cluster.delete_admin(guest, LEAVES_WITHIN).await
+        cluster.remove_guest(guest, LEAVES_WITHIN).await
     }
 }

@@ -51,7 +51,7 @@ use crate::Cluster;
 use crate::cluster::READY_WITHIN;
 use crate::wait::until;
 
-pub use info::{ENDS_BY_ITSELF_MS, FaultInfo, Needs};
+pub use info::{ENDS_BY_ITSELF_MS, FaultInfo, Prerequisite};
 
 /// A fault that can be injected and healed. It must report which nodes were affected, because a fault without an effect
 /// tests nothing.

@@ -67,23 +67,23 @@ pub(super) async fn ends(cluster: &Cluster, node: u64) -> Result<()> {
 }
 
 /// Heals the disks and starts the nodes that have ended because of them.
-pub(super) fn heal(cluster: &Cluster, target: &Target, last_words: &[&str]) -> Result<()> {
+pub(super) fn heal(cluster: &Cluster, target: &Target, exit_messages: &[&str]) -> Result<()> {
     for node in &target.nodes {
         cluster.disk(*node).tell(&Command::Heal)?;
-        cluster.revive(*node, last_words)?;
+        cluster.revive(*node, exit_messages)?;
     }
     Ok(())
 }
 
 /// Waits until all nodes are ready. Restarts a node that ended after its disk was healed.
-pub(super) async fn recover(cluster: &Cluster, target: &Target, last_words: &[&str]) -> Result<()> {
+pub(super) async fn recover(cluster: &Cluster, target: &Target, exit_messages: &[&str]) -> Result<()> {
     for node in &target.nodes {
         until(&format!("node {node} has recovered"), READY_WITHIN, || async {
-            cluster.revive(*node, last_words)?;
+            cluster.revive(*node, exit_messages)?;
             super::readyz(cluster, *node).await
         })
         .await?;
-        cluster.let_end(*node, false);
+        cluster.allow_exit(*node, false);
         cluster.await_ready(*node).await?;
     }
     Ok(())

@@ -2,10 +2,11 @@
 //! opposite, depending on the plan. TCP connections break in both directions, but some data may have arrived before.
 
 use super::Target;
-use super::links::{OnLinks, pairs};
+use super::links::{LinkFaultSpec, pairs};
 use crate::cluster::network::{Impairment, Link};
 
-pub(super) const ONE_WAY: OnLinks = OnLinks::new("one-way", (300, 8_000), |_| Impairment::Cut, links);
+pub(super) const ONE_WAY: LinkFaultSpec =
+    LinkFaultSpec::new("one-way", (300, 8_000), |_| Impairment::Cut, links);
 
 fn links(target: &Target, all: &[u64]) -> Vec<Link> {
     let outwards = (target.choice >> 8).is_multiple_of(2);

@@ -8,13 +8,14 @@ use async_trait::async_trait;
 use tokio::time::{Instant, sleep};
 
 use super::crowd::{EFFECT_WITHIN, ROUND_PAUSE};
-use super::{ENDS_BY_ITSELF_MS, Fault, FaultInfo, Layer, Needs, Target};
+use super::{ENDS_BY_ITSELF_MS, Fault, FaultInfo, Layer, Prerequisite, Target};
 use crate::Cluster;
 use crate::chaos::catalog::{ACCOUNTS, HUNGRY};
 use crate::chaos::clients::WORKER;
 use crate::chaos::op::{Mode, Op, Verdict};
 
-const INFO: FaultInfo = FaultInfo::new("oom", Layer::Engine, ENDS_BY_ITSELF_MS).needing(Needs::MemoryLimits);
+const INFO: FaultInfo =
+    FaultInfo::new("oom", Layer::Engine, ENDS_BY_ITSELF_MS).needing(Prerequisite::MemoryLimits);
 
 pub(super) struct Oom;
 

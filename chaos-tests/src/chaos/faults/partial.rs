@@ -2,13 +2,13 @@
 //! still works.
 
 use super::Target;
-use super::links::OnLinks;
+use super::links::LinkFaultSpec;
 use crate::cluster::network::{Impairment, Link};
 
-pub(super) const PARTIAL: OnLinks = OnLinks {
+pub(super) const PARTIAL: LinkFaultSpec = LinkFaultSpec {
     affected_nodes,
     isolates_guests: false,
-    ..OnLinks::new("partial", (300, 8_000), |_| Impairment::Cut, links)
+    ..LinkFaultSpec::new("partial", (300, 8_000), |_| Impairment::Cut, links)
 };
 
 fn links(target: &Target, all: &[u64]) -> Vec<Link> {

@@ -7,18 +7,18 @@ use anyhow::Result;
 use async_trait::async_trait;
 use muster_faultdisk::{Command, Survivors};
 
-use super::{Fault, FaultInfo, Layer, Needs, Target, node_exit};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target, node_exit};
 use crate::Cluster;
 
 /// The node may see an error of its disk just before it is killed.
-const LAST_WORDS: &[&str] = &["Input/output error"];
+const EXIT_MESSAGES: &[&str] = &["Input/output error"];
 /// Under load, a node writes all the time. Without a write in this time, the power is cut anyway.
 const WRITES_WITHIN: Duration = Duration::from_secs(1);
 
 const INFO: FaultInfo = FaultInfo::new("power-cut", Layer::Process, (100, 5_000))
-    .needing(Needs::Disks)
+    .needing(Prerequisite::Disks)
     .restarting()
-    .with_last_words(LAST_WORDS);
+    .with_exit_messages(EXIT_MESSAGES);
 
 pub(super) struct PowerCut;
 

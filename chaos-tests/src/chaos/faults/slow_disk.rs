@@ -4,13 +4,13 @@ use anyhow::Result;
 use async_trait::async_trait;
 use muster_faultdisk::Command;
 
-use super::{Fault, FaultInfo, Layer, Needs, Target, node_exit};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target, node_exit};
 use crate::Cluster;
 
 /// From a busy disk to a failing one. The longest exceeds the election timeout.
 const SYNC_MS: [u64; 4] = [20, 80, 250, 800];
 
-const INFO: FaultInfo = FaultInfo::new("slow-disk", Layer::Disk, (500, 10_000)).needing(Needs::Disks);
+const INFO: FaultInfo = FaultInfo::new("slow-disk", Layer::Disk, (500, 10_000)).needing(Prerequisite::Disks);
 
 pub(super) struct SlowDisk;
 

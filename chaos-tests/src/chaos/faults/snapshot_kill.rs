@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 
-use super::{Fault, FaultInfo, Layer, Needs, Target, log_growth};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target, log_growth};
 use crate::Cluster;
 use crate::wait::until;
 
@@ -25,7 +25,7 @@ const INSTALLS: &str = "install_full_snapshot";
 const INSTALLS_WITHIN: Duration = Duration::from_secs(15);
 
 const INFO: FaultInfo = FaultInfo::new("snapshot-kill", Layer::Process, (50, 500))
-    .needing(Needs::Log(log_growth::LOG))
+    .needing(Prerequisite::Log(log_growth::LOG))
     .sparing_a_majority()
     .restarting();
 

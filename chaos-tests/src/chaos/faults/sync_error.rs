@@ -5,13 +5,14 @@ use anyhow::Result;
 use async_trait::async_trait;
 use muster_faultdisk::Command;
 
-use super::{Fault, FaultInfo, Layer, Needs, Target, node_exit};
+use super::{Fault, FaultInfo, Layer, Prerequisite, Target, node_exit};
 use crate::Cluster;
 
-const LAST_WORDS: &[&str] = &["Input/output error"];
+const EXIT_MESSAGES: &[&str] = &["Input/output error"];
 
-const INFO: FaultInfo =
-    FaultInfo::new("sync-error", Layer::Disk, (100, 3_000)).needing(Needs::Disks).with_last_words(LAST_WORDS);
+const INFO: FaultInfo = FaultInfo::new("sync-error", Layer::Disk, (100, 3_000))
+    .needing(Prerequisite::Disks)
+    .with_exit_messages(EXIT_MESSAGES);
 
 pub(super) struct SyncError;
 
@@ -24,7 +25,7 @@ impl Fault for SyncError {
     async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>> {
         let mut before = Vec::new();
         for node in &target.nodes {
-            cluster.let_end(*node, true);
+            cluster.allow_exit(*node, true);
             let counters = cluster.disk(*node).tell(&Command::SyncError { syncs: 1 })?;
             before.push((*node, counters.failed_syncs));
         }
@@ -39,10 +40,10 @@ impl Fault for SyncError {
     }
 
     async fn heal(&self, cluster: &Cluster, target: &Target) -> Result<()> {
-        node_exit::heal(cluster, target, LAST_WORDS)
+        node_exit::heal(cluster, target, EXIT_MESSAGES)
     }
 
     async fn recover(&self, cluster: &Cluster, target: &Target) -> Result<()> {
-        node_exit::recover(cluster, target, LAST_WORDS).await
+        node_exit::recover(cluster, target, EXIT_MESSAGES).await
     }
 }

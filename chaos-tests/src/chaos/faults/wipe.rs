@@ -18,7 +18,7 @@ const REASON: &str = "was lost or replaced";
 const INFO: FaultInfo = FaultInfo::new("wipe", Layer::Process, (100, 3_000))
     .sparing_a_majority()
     .restarting()
-    .with_last_words(&[REASON]);
+    .with_exit_messages(&[REASON]);
 
 pub(super) struct Wipe;
 

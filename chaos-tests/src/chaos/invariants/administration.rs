@@ -42,7 +42,7 @@ impl Invariant for Administration {
             finding.examined += 1;
             let until_us = entry.end_us().unwrap_or(entry.begin_us);
             disturbed += u64::from(disturbances.on(entry.node, ended_us, until_us, 0));
-            if let Some(what) = ruled(run, entry) {
+            if let Some(what) = effect(run, entry) {
                 let later = Duration::from_micros(entry.begin_us - ended_us).as_secs_f64();
                 finding.violate(format!(
                     "request {} with {caller} through node {} {what}, {later:.3} s after the revocation was acknowledged",
@@ -57,7 +57,7 @@ impl Invariant for Administration {
 
 /// The end of a key's validity.
 #[derive(Clone, Copy, Debug, Default)]
-struct End {
+struct RevocationTimes {
     /// When the revocation was first requested.
     begun_us: Option<u64>,
     /// When the revocation was first acknowledged.
@@ -65,14 +65,14 @@ struct End {
 }
 
 /// By label. These keys and accounts are never created again.
-fn ends(run: &Evidence) -> BTreeMap<&str, End> {
+fn ends(run: &Evidence) -> BTreeMap<&str, RevocationTimes> {
     let mut labels: BTreeMap<&str, &str> = BTreeMap::new();
     for entry in &run.entries {
         if let Op::CreateKey { account, label } = &entry.op {
             labels.insert(account, label);
         }
     }
-    let mut ends: BTreeMap<&str, End> = BTreeMap::new();
+    let mut ends: BTreeMap<&str, RevocationTimes> = BTreeMap::new();
     let sooner = |known: Option<u64>, at: u64| Some(known.map_or(at, |known| known.min(at)));
     for entry in &run.entries {
         let label = match &entry.op {
@@ -93,7 +93,7 @@ fn ends(run: &Evidence) -> BTreeMap<&str, End> {
 }
 
 /// The effect of a request, if it had one.
-fn ruled(run: &Evidence, entry: &Entry) -> Option<String> {
+fn effect(run: &Evidence, entry: &Entry) -> Option<String> {
     let outcome = entry.outcome();
     match outcome.map_or(Verdict::Unknown, |outcome| outcome.verdict) {
         Verdict::Done | Verdict::Failed => {
@@ -123,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn what_an_admin_may_after_its_end() {
+    fn an_admin_key_must_work_until_its_revocation_and_not_after() {
         let refused = || Outcome::new(Verdict::Refused).status(401);
         let revoke = || Op::RevokeKey { account: "deputy".into(), label: "admin-key".into() };
         let delete_admin = || Op::DeleteAdmin { account: "deputy".into() };
         for (name, end, acknowledged, at_ms, op, outcome, good) in [
             ("refused", revoke(), done(), 5_000, rule(None), refused(), true),
             ("refused while it is valid", revoke(), done(), 4, rule(None), refused(), false),
-            ("refused while it is deprived", revoke(), done(), 8, rule(None), refused(), true),
+            ("refused during its revocation", revoke(), done(), 8, rule(None), refused(), true),
             ("sent before the acknowledgement", revoke(), done(), 11, rule(None), done(), true),
             ("a read", revoke(), done(), 12, rule(None), done(), false),
             ("a change", revoke(), done(), 12, rule(Some(7)), done(), false),

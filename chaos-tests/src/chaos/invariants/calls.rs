@@ -81,7 +81,7 @@ pub(super) mod tests {
     use muster_api::InvocationStatus;
     use serde_json::json;
 
-    use super::super::super::background::Seen;
+    use super::super::super::background::EchoedRequest;
     use super::super::super::catalog::BACKGROUND;
     use super::super::super::evidence::tests::*;
     use super::super::super::op::Outcome;
@@ -96,7 +96,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_may_become_of_a_call() {
+    fn an_acknowledged_call_must_be_answered_or_become_a_dead_letter() {
         use CallState::{Dead, Queued, Succeeded};
         let acknowledged = || Outcome { invocation_id: Some("c0".into()), ..done() };
         let refused = || Outcome::new(Verdict::Refused).status(429);
@@ -122,7 +122,7 @@ pub(super) mod tests {
             let (function, caller) = (function.to_owned(), "user-a".to_owned());
             push(&mut run, 0, Some((1, outcome)), Op::Call { function, caller, work_ms: 0, bytes: 5 });
             let call = |(number, (state, seen)): (usize, (CallState, Option<(u64, u64)>))| {
-                let seen = seen.map(|(operation, body_bytes)| Seen {
+                let seen = seen.map(|(operation, body_bytes)| EchoedRequest {
                     operation: Some(operation),
                     body_bytes,
                     due: None,

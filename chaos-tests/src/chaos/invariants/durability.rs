@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_register_may_end_with() {
+    fn the_final_value_must_come_from_a_write_that_was_not_replaced() {
         let delete = || Op::DeleteFunction { name: "f".into() };
         let two = [(0, Some(1), put("f", 1), done()), (2, Some(3), put("f", 2), done())];
         let racing = [(0, Some(5), put("f", 1), done()), (2, Some(3), put("f", 2), done())];
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stay_and_go() {
+    fn a_key_must_exist_unless_it_was_revoked() {
         let create = Op::CreateKey { account: "a".into(), label: "k".into() };
         let revoke = Op::RevokeKey { account: "a".into(), label: "k".into() };
         for (revocation, there, good) in [

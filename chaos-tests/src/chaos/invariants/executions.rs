@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_by_outcome() {
+    fn the_number_of_executions_must_match_the_outcome() {
         let refused = || Outcome::new(Verdict::Refused).status(503);
         for (function, outcome, times, good) in [
             ("interval", done(), 1, true),

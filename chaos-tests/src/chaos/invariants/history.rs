@@ -78,11 +78,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_part_are_seen_though_they_meet_again() {
-        type Look = (u64, u64, u64, &'static str);
-        let cases: [(&str, &[Look], bool); 6] = [
+    fn diverged_logs_are_detected_even_if_they_converge_later() {
+        type DigestSample = (u64, u64, u64, &'static str);
+        let cases: [(&str, &[DigestSample], bool); 6] = [
             ("the same", &[(1, 1, 7, "aa"), (2, 1, 7, "aa"), (1, 1, 8, "bb")], true),
-            ("parted", &[(1, 1, 7, "aa"), (2, 1, 7, "ab"), (1, 1, 8, "bb"), (2, 1, 8, "bb")], false),
+            ("diverged", &[(1, 1, 7, "aa"), (2, 1, 7, "ab"), (1, 1, 8, "bb"), (2, 1, 8, "bb")], false),
             ("a node against itself", &[(1, 1, 7, "aa"), (1, 2, 7, "ab")], false),
             ("back without a restart", &[(1, 1, 7, "aa"), (1, 1, 6, "99")], false),
             ("back after one", &[(1, 1, 7, "aa"), (1, 2, 6, "99")], true),
@@ -105,7 +105,7 @@ mod tests {
             }
             let finding = History.check(&run);
             assert_eq!(finding.holds(), good, "{name}");
-            assert!(!finding.saw_enough(), "a few looks prove nothing");
+            assert!(!finding.saw_enough(), "a few samples prove nothing");
         }
     }
 }

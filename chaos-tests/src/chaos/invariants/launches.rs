@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_many_and_doubled_instances_are_told() {
+    fn too_many_or_duplicate_instances_are_violations() {
         let mut run = evidence();
         run.instance_counts.asked = 100;
         run.instance_counts.looked = 100;
@@ -105,11 +105,11 @@ mod tests {
         run.instance_counts.doubles.clear();
         run.instance_counts.most.insert("herd v1".into(), (4, 9));
         assert!(!Launches.check(&run).holds());
-        assert!(!Launches.check(&evidence()).saw_enough(), "without a look nothing is known");
+        assert!(!Launches.check(&evidence()).saw_enough(), "a run without counts proves nothing");
     }
 
     #[test]
-    fn launches_in_vain_become_rarer() {
+    fn failed_launches_must_back_off() {
         for (span_ms, most) in [(0, 3), (499, 3), (500, 4), (1_500, 5), (60_000, 9), (180_000, 11)] {
             assert_eq!(launches_within(span_ms), most, "{span_ms} ms");
         }

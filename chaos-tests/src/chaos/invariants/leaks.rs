@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn listed_and_running_are_the_same() {
+    fn listed_instances_must_match_running_ones() {
         for (listed, running, good) in [
             (vec![("i-1", "ready"), ("i-2", "lost")], vec![("i-1", 1)], true),
             (vec![("i-1", "ready")], vec![], false),

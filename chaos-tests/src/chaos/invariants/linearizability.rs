@@ -149,8 +149,9 @@ fn call(entry: &Entry) -> Option<Call> {
 /// Removes uncertain writes whose value was never read. An order with such a write is also valid without it, as long as no
 /// operation depends on whether the register was empty. This halves the search.
 fn forget_unseen(calls: &mut Vec<Call>) {
-    let described = |call: &Call| matches!(call.effect, Effect::Create | Effect::Remove | Effect::SawSome);
-    if calls.iter().any(described) {
+    let depends_on_emptiness =
+        |call: &Call| matches!(call.effect, Effect::Create | Effect::Remove | Effect::SawSome);
+    if calls.iter().any(depends_on_emptiness) {
         return;
     }
     let seen: BTreeSet<Option<u64>> = calls
@@ -429,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_counts_as_a_read_by_each_node() {
+    fn the_final_state_counts_as_a_read_by_each_node() {
         let mut run = evidence();
         push(&mut run, 0, Some((1, done())), put("f", 1));
         end_with(&mut run, &[("function:f", 1)]);
@@ -439,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn local_reads_promise_less() {
+    fn local_reads_may_be_stale() {
         let mut run = evidence();
         push(&mut run, 0, Some((1, done())), put("f", 1));
         push(&mut run, 2, Some((3, saw(None))), Op::ReadFunction { name: "f".into(), local: true });
@@ -447,14 +448,14 @@ mod tests {
     }
 
     #[test]
-    fn long_histories_with_many_doubts_are_decided() {
+    fn long_histories_with_many_unknown_outcomes_are_decided() {
         let mut run = evidence();
         let mut value = None;
         for turn in 0..300 {
             let rev = turn + 1;
             if turn % 7 == 3 {
                 push(&mut run, 10 * turn, Some((10 * turn + 3, unknown())), put("f", rev));
-                // Every other doubtful write has happened.
+                // Every second write with an unknown outcome took effect.
                 value = if turn % 2 == 0 { Some(rev) } else { value };
             } else {
                 push(&mut run, 10 * turn, Some((10 * turn + 3, done())), put("f", rev));

@@ -42,11 +42,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_never_succeeds_is_told() {
+    fn a_request_that_succeeds_late_or_never_is_a_violation() {
         let mut run = evidence();
         assert!(!Liveness.check(&run).saw_enough());
-        let tried =
-            |after_ms| evidence::Liveness { node: 1, what: "write".into(), after_ms, detail: String::new() };
+        let tried = |after_ms| evidence::LivenessCheck {
+            node: 1,
+            what: "write".into(),
+            after_ms,
+            detail: String::new(),
+        };
         run.liveness = (0..6).map(|_| tried(Some(20))).collect();
         let good = Liveness.check(&run);
         assert!(good.holds() && good.saw_enough());

@@ -24,7 +24,7 @@ mod usage;
 
 use serde::Serialize;
 
-pub use usage::{Reconciled, reconcile};
+pub use usage::{UsageComparison, reconcile};
 
 use super::evidence::Evidence;
 

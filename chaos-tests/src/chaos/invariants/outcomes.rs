@@ -86,8 +86,8 @@ fn problems(
         // an error any more.
         let truncated = function == super::super::catalog::TRUNCATE && !outcome.hung;
         // Even the connection of a slow client must be closed in time.
-        let own_doing = outcome.abandoned && !outcome.hung;
-        if !disturbed && !truncated && !own_doing {
+        let client_left = outcome.abandoned && !outcome.hung;
+        if !disturbed && !truncated && !client_left {
             problems.push(if outcome.hung { "got no response" } else { "lost its connection" });
         }
         return problems;
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_by_kind() {
+    fn late_missing_or_wrong_responses_are_violations() {
         let ok = || invoke("interval", "user-a");
         let truncate = || invoke("truncate", "user-a");
         let hang =

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_local_read_may_see() {
+    fn a_local_read_must_include_the_writes_of_its_node() {
         let saw = |value| done().value(value);
         let two = [(0, 1, put("f", 1), done()), (2, 3, put("f", 2), done())];
         let racing = [(0, 5, put("f", 1), done()), (2, 3, put("f", 2), done())];

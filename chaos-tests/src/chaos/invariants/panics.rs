@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn panics_and_ends_are_told() {
+    fn panics_and_unexpected_exits_are_violations() {
         let mut run = evidence();
         assert!(Panics.check(&run).holds());
         run.final_state.panics.push((2, "thread 'main' panicked at src/x.rs".into()));

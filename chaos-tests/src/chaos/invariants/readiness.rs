@@ -57,7 +57,7 @@ impl Invariant for Readiness {
             let away: BTreeSet<u64> =
                 away.iter().flat_map(|window| window.affected.iter().copied()).collect();
             let apart: BTreeSet<(u64, u64)> = apart.iter().flat_map(|w| w.severed.iter().copied()).collect();
-            let left = in_touch_with(sample.node, run.plan.nodes, &away, &apart);
+            let left = reachable_from(sample.node, run.plan.nodes, &away, &apart);
             if away.contains(&sample.node) || 2 * left.len() as u64 > run.plan.nodes {
                 continue;
             }
@@ -77,7 +77,12 @@ impl Invariant for Readiness {
 }
 
 /// The nodes that this one can reach, directly or through others, including itself.
-fn in_touch_with(node: u64, nodes: u64, away: &BTreeSet<u64>, apart: &BTreeSet<(u64, u64)>) -> BTreeSet<u64> {
+fn reachable_from(
+    node: u64,
+    nodes: u64,
+    away: &BTreeSet<u64>,
+    apart: &BTreeSet<(u64, u64)>,
+) -> BTreeSet<u64> {
     let mut reached = BTreeSet::from([node]);
     let mut asking = vec![node];
     while let Some(from) = asking.pop() {
@@ -104,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_without_a_quorum() {
+    fn a_node_without_a_quorum_must_not_be_ready() {
         for (name, windows, at_ms, ready, good) in [
             ("one is gone", vec![window(&[2], 0, 20_000)], 10_000, true, true),
             ("two are gone", vec![window(&[2, 3], 0, 20_000)], 10_000, true, false),

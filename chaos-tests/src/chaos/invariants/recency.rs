@@ -28,20 +28,20 @@ impl Invariant for Recency {
         for entry in &run.entries {
             let Some((end_us, outcome)) = &entry.end else { continue };
             let Some(index) = outcome.applied else { continue };
-            known.push((*end_us, index, Who::Operation(entry.id)));
+            known.push((*end_us, index, IndexSource::Operation(entry.id)));
             if outcome.verdict == Verdict::Done && !entry.op.is_local() {
                 asked.push((entry.begin_us, index, entry));
             }
         }
         for sample in &run.samples {
             if let Some((index, _)) = &sample.digest {
-                known.push((sample.at_us, *index, Who::Node(sample.node)));
+                known.push((sample.at_us, *index, IndexSource::Node(sample.node)));
             }
         }
         known.sort_unstable_by_key(|(at, ..)| *at);
         asked.sort_unstable_by_key(|(at, ..)| *at);
         let mut known = known.into_iter().peekable();
-        let mut newest = (0, 0, Who::Operation(0));
+        let mut newest = (0, 0, IndexSource::Operation(0));
         for (begin_us, index, entry) in asked {
             while let Some(next) = known.next_if(|(at, ..)| *at < begin_us) {
                 if next.1 > newest.1 {
@@ -68,16 +68,16 @@ impl Invariant for Recency {
 
 /// The origin of a log index.
 #[derive(Clone, Copy)]
-enum Who {
+enum IndexSource {
     Operation(u64),
     Node(u64),
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for IndexSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Who::Operation(id) => write!(f, "operation {id}"),
-            Who::Node(node) => write!(f, "a sample of node {node}"),
+            IndexSource::Operation(id) => write!(f, "operation {id}"),
+            IndexSource::Node(node) => write!(f, "a sample of node {node}"),
         }
     }
 }
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_later_sees_as_much() {
+    fn a_later_request_must_not_see_an_older_index() {
         let local = || Op::ReadFunction { name: "f".into(), local: true };
         let doubt = |index| Outcome { applied: Some(index), ..unknown() };
         for (name, ops, good) in [
@@ -112,6 +112,6 @@ mod tests {
             }
             assert_eq!(Recency.check(&run).holds(), good, "{name}");
         }
-        assert!(!Recency.check(&evidence()).saw_enough(), "nodes that tell no index prove nothing");
+        assert!(!Recency.check(&evidence()).saw_enough(), "nodes that report no index prove nothing");
     }
 }

@@ -1,5 +1,5 @@
 //! While a majority of the nodes has no fault, writes are acknowledged with at most the allowed interruption. Times in which
-//! the machine was too slow or nobody wrote are subtracted.
+//! the machine was too slow or no client wrote are subtracted.
 
 use super::super::disturbance::Spans;
 use super::super::evidence::Evidence;
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_count_while_a_majority_is_there() {
+    fn write_gaps_are_violations_only_with_a_healthy_majority() {
         for (name, windows, good) in [
             ("no fault at all", vec![], false),
             ("a minority", vec![window(&[1], 1_000, 9_000)], false),

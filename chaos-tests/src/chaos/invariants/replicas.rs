@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_differs_is_named() {
+    fn a_violation_names_the_replica_that_differs() {
         let mut run = evidence();
         assert!(!Replicas.check(&run).holds(), "nothing to compare is no agreement");
         for node in 1..=3 {

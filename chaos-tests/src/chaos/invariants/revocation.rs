@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn admissions_after_a_revocation() {
+    fn an_invocation_admitted_after_a_revocation_is_a_violation() {
         let refused = || Outcome::new(Verdict::Refused).status(403);
         type Change = (u64, u64, Op, Outcome);
         let revoked: Vec<Change> = vec![(0, 1, grant(1), done()), (10, 11, revoke(), done())];

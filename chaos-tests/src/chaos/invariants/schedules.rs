@@ -10,7 +10,7 @@ use super::super::catalog::{SCHEDULE_PERIOD_MS, SCHEDULED};
 use super::super::evidence::Evidence;
 use super::{Finding, Invariant};
 
-/// A due time that passed longer ago was missed, as documented. One that passed less long ago is only late.
+/// A due time older than this was missed, as documented. A more recent one is only late.
 const MISSED_AFTER_MS: i64 = 60_000;
 
 pub(super) struct Schedules;
@@ -74,7 +74,7 @@ fn time(millis: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::background::Seen;
+    use super::super::super::background::EchoedRequest;
     use super::super::super::evidence::tests::*;
     use super::super::calls::tests::status;
     use super::*;
@@ -95,7 +95,10 @@ mod tests {
                 let accepted = time(accepted * 1_000);
                 let mut status = status(&number.to_string(), CallState::Succeeded, &accepted);
                 status.function = SCHEDULED.into();
-                Call { status, seen: Some(Seen { due: Some(time(due * 1_000)), ..Seen::default() }) }
+                Call {
+                    status,
+                    seen: Some(EchoedRequest { due: Some(time(due * 1_000)), ..EchoedRequest::default() }),
+                }
             };
             run.final_state.calls = runs.iter().enumerate().map(call).collect();
             let finding = Schedules.check(&run);
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_an_answer_is_told() {
+    fn a_run_without_an_answer_is_a_violation() {
         let mut run = evidence();
         let mut status = status("1", CallState::Retrying, "2026-12-22T10:00:00Z");
         status.function = SCHEDULED.into();

@@ -32,13 +32,15 @@ impl Invariant for Service {
     fn check(&self, run: &Evidence) -> Finding {
         let mut finding = Finding::needing(if run.plan.faults.is_empty() { 50 } else { 0 });
         let stops_launches = |window: &Window| matches!(window.layer, Layer::Disk | Layer::Engine);
-        let (troubles, long_ago) =
-            (troubles(run, |_| true, GRACE_US), troubles(run, stops_launches, GRACE_US + LAUNCH_PAUSE_US));
+        let (fault_spans, long_ago) = (
+            fault_spans(run, |_| true, GRACE_US),
+            fault_spans(run, stops_launches, GRACE_US + LAUNCH_PAUSE_US),
+        );
         for entry in &run.entries {
             let Op::Invoke { function, caller, mode: Mode::Answer, .. } = &entry.op else { continue };
             let Some((end_us, outcome)) = &entry.end else { continue };
             let sound = SOUND.contains(&function.as_str()) && ACCOUNTS.contains(&caller.as_str());
-            if !sound || troubles.touch(entry.begin_us, *end_us) {
+            if !sound || fault_spans.touch(entry.begin_us, *end_us) {
                 continue;
             }
             if outcome.detail.starts_with(FAILS_TO_START) && long_ago.touch(entry.begin_us, *end_us) {
@@ -57,7 +59,7 @@ impl Invariant for Service {
 }
 
 /// The times of faults, each with `grace_us` added.
-fn troubles(run: &Evidence, counts: impl Fn(&Window) -> bool, grace_us: u64) -> Spans {
+fn fault_spans(run: &Evidence, counts: impl Fn(&Window) -> bool, grace_us: u64) -> Spans {
     let windows = run.windows.iter().filter(|window| counts(window));
     let windows = windows.map(|window| (window.begin_us, window.end_us));
     let all = windows.chain(run.stalls.iter().copied());
@@ -71,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_by_circumstance() {
+    fn failed_invocations_are_violations_only_without_a_recent_fault() {
         let broken = || Outcome::new(Verdict::Failed).status(502);
         let refused = || Outcome::new(Verdict::Refused).status(503);
         for (name, function, caller, outcome, good) in [
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_launched_waits_for_its_next_launch() {
+    fn failures_are_allowed_during_a_launch_back_off_caused_by_a_fault() {
         let broken = |detail: &str| Outcome::new(Verdict::Refused).status(502).detail(detail);
         let fails = "Function fails to start: disk full; next attempt in 1.6 s";
         for (detail, layer, mended_ms, good) in [

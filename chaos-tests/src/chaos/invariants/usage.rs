@@ -22,7 +22,7 @@ const ENDED_LISTED_MAX: usize = 512;
 pub(super) struct Usage;
 
 #[derive(Default)]
-struct Expected {
+struct ExpectedUsage {
     acknowledged: u64,
     least: u64,
     most: u64,
@@ -48,9 +48,9 @@ impl Invariant for Usage {
 }
 
 /// The results of the clients, by account and function.
-fn expected(run: &Evidence) -> BTreeMap<(&str, &str), Expected> {
+fn expected(run: &Evidence) -> BTreeMap<(&str, &str), ExpectedUsage> {
     let (accounts, crashes, drifts) = (accounts(run), Crashes::of(run), Drifts::of(run));
-    let mut expected: BTreeMap<(&str, &str), Expected> = BTreeMap::new();
+    let mut expected: BTreeMap<(&str, &str), ExpectedUsage> = BTreeMap::new();
     for entry in &run.entries {
         let (
             Op::Invoke { function, caller, work_ms, .. } | Op::Call { function, caller, work_ms, .. },
@@ -86,13 +86,12 @@ fn counts(run: &Evidence, finding: &mut Finding) {
     for row in &run.final_state.usage {
         let key = (row.account.as_str(), row.function.as_str());
         if row.invocations > 0 && !expected.contains_key(&key) && row.function != catalog::SCHEDULED {
-            finding
-                .violate(format!("{key:?} is charged for {} invocations that nobody made", row.invocations));
+            finding.violate(format!("{key:?} is charged for {} invocations, but made none", row.invocations));
         }
     }
     for row in reconcile(run) {
         finding.examined += 1;
-        let Reconciled { account, function, least, most, counted, busy_ms, .. } = &row;
+        let UsageComparison { account, function, least, most, counted, busy_ms, .. } = &row;
         if !row.counts() {
             let most = most.map_or_else(|| "any number".to_owned(), |most| most.to_string());
             finding.violate(format!(
@@ -110,7 +109,7 @@ fn counts(run: &Evidence, finding: &mut Finding) {
 
 /// The invocations of one function by one account, in the ledger and according to clients.
 #[derive(Clone, Debug)]
-pub struct Reconciled {
+pub struct UsageComparison {
     pub account: String,
     pub function: String,
     pub acknowledged: u64,
@@ -123,7 +122,7 @@ pub struct Reconciled {
     pub busy_least_ms: u64,
 }
 
-impl Reconciled {
+impl UsageComparison {
     pub fn holds(&self) -> bool {
         self.counts() && self.busy()
     }
@@ -139,19 +138,19 @@ impl Reconciled {
 }
 
 /// By account and function.
-pub fn reconcile(run: &Evidence) -> Vec<Reconciled> {
+pub fn reconcile(run: &Evidence) -> Vec<UsageComparison> {
     let mut ledger: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     for row in &run.final_state.usage {
         ledger.insert((&row.account, &row.function), (row.invocations, row.busy_ms));
     }
-    let row = |((account, function), expected): ((&str, &str), Expected)| {
+    let row = |((account, function), expected): ((&str, &str), ExpectedUsage)| {
         let (counted, busy_ms) = ledger.get(&(account, function)).copied().unwrap_or((0, 0));
         let (account, function) = (account.to_owned(), function.to_owned());
         // Every attempt is counted, if there can be several.
         let is_repeated = [catalog::IDEMPOTENT, catalog::BACKGROUND, catalog::DOOMED];
         let most = (!is_repeated.contains(&function.as_str())).then_some(expected.most);
-        let Expected { acknowledged, least, busy_least_ms, .. } = expected;
-        Reconciled { account, function, acknowledged, least, most, counted, busy_ms, busy_least_ms }
+        let ExpectedUsage { acknowledged, least, busy_least_ms, .. } = expected;
+        UsageComparison { account, function, acknowledged, least, most, counted, busy_ms, busy_least_ms }
     };
     expected(run).into_iter().map(row).collect()
 }
@@ -300,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_by_outcome() {
+    fn the_ledger_count_must_match_the_outcomes() {
         let refused = || Outcome::new(Verdict::Refused).status(503);
         for (name, function, outcomes, counted, good) in [
             ("each once", "acknowledged", vec![on(1), on(1)], 2, true),
@@ -325,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_stands_still_makes_nothing_durable() {
+    fn machine_stalls_extend_the_time_in_which_usage_may_be_lost() {
         for (name, stalls, good) in [
             ("it did not", vec![], false),
             ("until the end", vec![(0, 1_000)], false),
@@ -344,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn work_that_was_done_was_busy() {
+    fn busy_time_must_cover_acknowledged_work() {
         let drift = |nodes: &[u64], begin_ms, end_ms| Window {
             fault: clock_drift::NAME.into(),
             ..window(nodes, begin_ms, end_ms)

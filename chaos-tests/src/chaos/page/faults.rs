@@ -7,7 +7,7 @@ use super::super::evidence::Evidence;
 use super::super::figures;
 use super::super::report::Report;
 use super::svg::{Plot, Scale, layer_class};
-use super::{Escaped, count, span, span_us};
+use super::{EscapedHtml, count, span, span_us};
 
 /// Height of the bars of one layer on one node.
 const BAR: f64 = 9.0;
@@ -32,7 +32,7 @@ pub(super) fn timeline(to: &mut String, run: &Evidence, _: &Report) -> Result {
         let kinds: BTreeSet<&str> =
             run.windows.iter().map(|w| w.fault.as_str()).filter(|f| layer_class(f) == *layer).collect();
         let kinds = kinds.into_iter().collect::<Vec<_>>().join(", ");
-        write!(to, "<span><i class={layer}></i>{layer}: {}</span>", Escaped(&kinds))?;
+        write!(to, "<span><i class={layer}></i>{layer}: {}</span>", EscapedHtml(&kinds))?;
     }
     writeln!(to, "</div>{}</div>", bars(run, &layers))
 }
@@ -148,7 +148,7 @@ pub(super) fn table(to: &mut String, run: &Evidence, _: &Report) -> Result {
         writeln!(
             to,
             "<tr><td>{}<td>{}<td class=num>{}<td class=num>{}<td class=num>{}<td class='num {class}'>{}<td class=num>{}",
-            Escaped(fault),
+            EscapedHtml(fault),
             layer_class(fault),
             of.planned,
             of.injections,
@@ -161,7 +161,7 @@ pub(super) fn table(to: &mut String, run: &Evidence, _: &Report) -> Result {
     if !run.missed.is_empty() {
         write!(to, "<details><summary>{} planned faults found no free node</summary><ul>", run.missed.len())?;
         for text in run.missed.iter().take(MISSED_MAX) {
-            write!(to, "<li>{}", Escaped(text))?;
+            write!(to, "<li>{}", EscapedHtml(text))?;
         }
         write!(to, "</ul></details>")?;
     }

@@ -7,7 +7,7 @@ use super::super::evidence::Evidence;
 use super::super::figures;
 use super::super::op::Verdict;
 use super::super::report::Report;
-use super::{Escaped, count, span};
+use super::{EscapedHtml, count, span};
 
 pub(super) fn section(to: &mut String, run: &Evidence, report: &Report) -> Result {
     let plan = &run.plan;
@@ -21,8 +21,8 @@ pub(super) fn section(to: &mut String, run: &Evidence, report: &Report) -> Resul
         plan.seed,
         plan.nodes,
         span(plan.seconds * 1_000_000),
-        Escaped(&faults),
-        Escaped(&plan.command())
+        EscapedHtml(&faults),
+        EscapedHtml(&plan.command())
     )?;
     tiles(to, run, report)?;
     let engine = plan.engine.instances();
@@ -37,14 +37,14 @@ pub(super) fn section(to: &mut String, run: &Evidence, report: &Report) -> Resul
         ("Bounds", &collect::describe(&run.bounds)),
     ] {
         if !text.is_empty() {
-            write!(to, "<dt>{name}<dd>{}", Escaped(text))?;
+            write!(to, "<dt>{name}<dd>{}", EscapedHtml(text))?;
         }
     }
     writeln!(to, "</dl></div>")?;
     if !report.too_little.is_empty() {
         write!(to, "<div class='card caution'><b>Inconclusive, because</b><ul>")?;
         for text in &report.too_little {
-            write!(to, "<li>{}", Escaped(text))?;
+            write!(to, "<li>{}", EscapedHtml(text))?;
         }
         writeln!(to, "</ul></div>")?;
     }
@@ -69,7 +69,12 @@ fn tiles(to: &mut String, run: &Evidence, report: &Report) -> Result {
         (gap.map_or("–".to_owned(), span), "longest failover of writes".to_owned()),
         (span(took.1), format!("latency of acknowledged operations (p99); p50 {}", span(took.0))),
     ] {
-        write!(to, "<div class=tile><b>{}</b><span>{}</span></div>", Escaped(&figure), Escaped(&what))?;
+        write!(
+            to,
+            "<div class=tile><b>{}</b><span>{}</span></div>",
+            EscapedHtml(&figure),
+            EscapedHtml(&what)
+        )?;
     }
     writeln!(to, "</div>")
 }

@@ -5,7 +5,7 @@ use std::fmt::{Result, Write};
 use super::super::soak::folder_name;
 use super::super::summary::{FAILED, Summary, Total};
 use super::svg::layer_class;
-use super::{Escaped, count, document, span};
+use super::{EscapedHtml, count, document, span};
 
 /// How many runs that did not pass are listed.
 const SHOWN_MAX: usize = 200;
@@ -44,7 +44,12 @@ fn write_all(to: &mut String, runs: &[Summary]) -> Result {
         (count(total.facts), "facts checked".to_owned()),
         (longest.map_or("–".to_owned(), |ms| span(ms * 1_000)), "longest failover of writes".to_owned()),
     ] {
-        write!(to, "<div class=tile><b>{}</b><span>{}</span></div>", Escaped(&figure), Escaped(&what))?;
+        write!(
+            to,
+            "<div class=tile><b>{}</b><span>{}</span></div>",
+            EscapedHtml(&figure),
+            EscapedHtml(&what)
+        )?;
     }
     writeln!(to, "</div>")?;
     problems(to, runs)?;
@@ -71,13 +76,13 @@ fn problems(to: &mut String, runs: &[Summary]) -> Result {
         write!(
             to,
             "<div class='card {class}'><b class={mark}>{}</b> <a href='{}/{page}'>seed {}</a><pre>{}</pre><ul>",
-            Escaped(&run.verdict),
+            EscapedHtml(&run.verdict),
             folder_name(run.seed),
             run.seed,
-            Escaped(&run.command)
+            EscapedHtml(&run.command)
         )?;
         for problem in &run.problems {
-            write!(to, "<li>{}", Escaped(problem))?;
+            write!(to, "<li>{}", EscapedHtml(problem))?;
         }
         writeln!(to, "</ul></div>")?;
     }
@@ -97,7 +102,7 @@ fn faults(to: &mut String, total: &Total) -> Result {
         writeln!(
             to,
             "<tr><td>{}<td>{}<td class=num>{}<td class=num>{}<td class=num>{}<td class=num>{}<td class=num>{}",
-            Escaped(fault),
+            EscapedHtml(fault),
             layer_class(fault),
             count(*runs),
             count(of.injections),

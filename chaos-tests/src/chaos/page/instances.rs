@@ -6,7 +6,7 @@ use std::fmt::{Result, Write};
 use super::super::evidence::{Evidence, Population};
 use super::super::report::Report;
 use super::svg::{Plot, Scale, nice};
-use super::{Escaped, SLICES_MAX, span_us};
+use super::{EscapedHtml, SLICES_MAX, span_us};
 
 const HEIGHT: f64 = 150.0;
 /// The number of colours. Further functions share the last one.
@@ -49,7 +49,7 @@ pub(super) fn section(to: &mut String, run: &Evidence, _: &Report) -> Result {
     plot.line("runs", &running);
     write!(to, "<div class=card><h3>Instances by function</h3><div class=legend>")?;
     for (place, function) in functions.iter().enumerate() {
-        write!(to, "<span><i class=c{}></i>{}</span>", place.min(COLORS - 1), Escaped(function))?;
+        write!(to, "<span><i class=c{}></i>{}</span>", place.min(COLORS - 1), EscapedHtml(function))?;
     }
     let what = run.plan.engine.instances();
     writeln!(

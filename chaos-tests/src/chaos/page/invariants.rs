@@ -5,7 +5,7 @@ use std::fmt::{Result, Write};
 use super::super::evidence::Evidence;
 use super::super::invariants::Finding;
 use super::super::report::Report;
-use super::{Escaped, count};
+use super::{EscapedHtml, count};
 
 /// How many notes are shown; if there are more, all are folded.
 const NOTES_SHOWN: usize = 3;
@@ -28,7 +28,7 @@ pub(super) fn section(to: &mut String, _: &Evidence, report: &Report) -> Result 
             to,
             "<tr><td class='mark {class}'>{mark}<td><b>{}</b><td>{}",
             checked.name,
-            Escaped(checked.statement)
+            EscapedHtml(checked.statement)
         )?;
         details(to, finding)?;
         writeln!(to, "<td class=num>{}", count(finding.examined))?;
@@ -40,7 +40,7 @@ fn details(to: &mut String, finding: &Finding) -> Result {
     if !finding.violations.is_empty() {
         write!(to, "<ul class=bad>")?;
         for violation in &finding.violations {
-            write!(to, "<li>{}", Escaped(violation))?;
+            write!(to, "<li>{}", EscapedHtml(violation))?;
         }
         if finding.more > 0 {
             write!(to, "<li>and {} more", count(finding.more as u64))?;
@@ -50,7 +50,7 @@ fn details(to: &mut String, finding: &Finding) -> Result {
     let list = |to: &mut String, notes: &[String]| -> Result {
         write!(to, "<ul class=soft>")?;
         for note in notes {
-            write!(to, "<li>{}", Escaped(note))?;
+            write!(to, "<li>{}", EscapedHtml(note))?;
         }
         write!(to, "</ul>")
     };
@@ -68,7 +68,7 @@ fn details(to: &mut String, finding: &Finding) -> Result {
 pub(super) fn untested(to: &mut String, _: &Evidence, report: &Report) -> Result {
     writeln!(to, "<h2>Not tested</h2><div class='card caution'><ul>")?;
     for text in &report.untested {
-        write!(to, "<li>{}", Escaped(text))?;
+        write!(to, "<li>{}", EscapedHtml(text))?;
     }
     writeln!(to, "</ul></div>")
 }

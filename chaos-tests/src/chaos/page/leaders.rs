@@ -13,7 +13,7 @@ const TERM_HEIGHT: f64 = 70.0;
 /// A gap between samples that is this long means that the node did not respond.
 const SILENCE_US: u64 = 1_200_000;
 /// The most bars per node; more would be too narrow to see.
-const STRETCHES_MAX: usize = 2_000;
+const LEADER_BARS_MAX: usize = 2_000;
 /// A bar has a label if it takes at least one part in this many of the chart's width.
 const ROOM: u64 = 40;
 
@@ -30,22 +30,23 @@ pub(super) fn section(to: &mut String, run: &Evidence, _: &Report) -> Result {
         let top = rows.y((node - 1) as f64);
         rows.row_name(top + ROW / 2.0 + 4.0, &format!("node {node}"));
         let samples: Vec<&Sample> = run.samples.iter().filter(|sample| sample.node == node).collect();
-        for stretch in stretches(&samples).into_iter().take(STRETCHES_MAX) {
-            let (class, what) = match stretch.leader {
+        for interval in intervals(&samples).into_iter().take(LEADER_BARS_MAX) {
+            let (class, what) = match interval.leader {
                 Some(leader) if leader == node => ("leads", "leads".to_owned()),
                 Some(leader) => ("follows", format!("follows node {leader}")),
                 None => ("lost", "knows no leader".to_owned()),
             };
-            let title = format!("node {node} {what} in term {} from {}", stretch.term, span(stretch.from_us));
+            let title =
+                format!("node {node} {what} in term {} from {}", interval.term, span(interval.from_us));
             let place = (top + 3.0, ROW - 6.0);
-            rows.bar(class, (stretch.from_us, stretch.to_us), place, &title);
-            if class == "leads" && (stretch.to_us - stretch.from_us) * ROOM > span_us {
-                let middle = (rows.x(stretch.from_us) + rows.x(stretch.to_us)) / 2.0;
+            rows.bar(class, (interval.from_us, interval.to_us), place, &title);
+            if class == "leads" && (interval.to_us - interval.from_us) * ROOM > span_us {
+                let middle = (rows.x(interval.from_us) + rows.x(interval.to_us)) / 2.0;
                 rows.text(
                     "inside middle",
                     middle,
                     top + ROW / 2.0 + 4.0,
-                    &format_args!("term {}", stretch.term),
+                    &format_args!("term {}", interval.term),
                 );
             }
         }
@@ -69,15 +70,15 @@ pub(super) fn section(to: &mut String, run: &Evidence, _: &Report) -> Result {
 }
 
 /// A time during which a node knew the same leader and term.
-struct Stretch {
+struct LeaderInterval {
     from_us: u64,
     to_us: u64,
     leader: Option<u64>,
     term: u64,
 }
 
-fn stretches(samples: &[&Sample]) -> Vec<Stretch> {
-    let mut all: Vec<Stretch> = Vec::new();
+fn intervals(samples: &[&Sample]) -> Vec<LeaderInterval> {
+    let mut all: Vec<LeaderInterval> = Vec::new();
     for sample in samples {
         let (at_us, leader, term) = (sample.at_us, sample.leader, sample.term);
         if let Some(last) = all.last_mut().filter(|last| at_us - last.to_us < SILENCE_US) {
@@ -87,7 +88,7 @@ fn stretches(samples: &[&Sample]) -> Vec<Stretch> {
                 continue;
             }
         }
-        all.push(Stretch { from_us: at_us, to_us: at_us, leader, term });
+        all.push(LeaderInterval { from_us: at_us, to_us: at_us, leader, term });
     }
     all
 }
@@ -95,15 +96,15 @@ fn stretches(samples: &[&Sample]) -> Vec<Stretch> {
 /// The term over time, with gaps where a node did not respond.
 fn term_steps(samples: &[&Sample]) -> Vec<(u64, Option<f64>)> {
     let mut points: Vec<(u64, Option<f64>)> = Vec::new();
-    let stretches = stretches(samples);
+    let intervals = intervals(samples);
     let mut last_us = 0;
-    for stretch in stretches.iter().take(STRETCHES_MAX) {
-        if stretch.from_us > last_us {
+    for interval in intervals.iter().take(LEADER_BARS_MAX) {
+        if interval.from_us > last_us {
             points.push((last_us, None));
         }
-        points.push((stretch.from_us, Some(stretch.term as f64)));
-        points.push((stretch.to_us, Some(stretch.term as f64)));
-        last_us = stretch.to_us;
+        points.push((interval.from_us, Some(interval.term as f64)));
+        points.push((interval.to_us, Some(interval.term as f64)));
+        last_us = interval.to_us;
     }
     points
 }
@@ -113,15 +114,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beliefs_last_until_something_else_is_seen() {
+    fn an_interval_ends_at_a_different_sample_or_a_gap() {
         let sample = |at_ms: u64, leader, term| {
             let (at_us, node) = (at_ms * 1_000, 1);
             Sample { at_us, node, leader, term, start: 1, ready: None, digest: None }
         };
         let all =
             [sample(0, Some(1), 1), sample(500, Some(1), 1), sample(900, None, 2), sample(5_000, Some(2), 2)];
-        let stretches = stretches(&all.iter().collect::<Vec<_>>());
-        let seen: Vec<_> = stretches.iter().map(|s| (s.from_us / 1_000, s.to_us / 1_000, s.leader)).collect();
+        let intervals = intervals(&all.iter().collect::<Vec<_>>());
+        let seen: Vec<_> = intervals.iter().map(|s| (s.from_us / 1_000, s.to_us / 1_000, s.leader)).collect();
         assert_eq!(seen, [(0, 900, Some(1)), (900, 900, None), (5_000, 5_000, Some(2))]);
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::{Result, Write};
 
 use super::super::evidence::Evidence;
-use super::super::invariants::{Reconciled, reconcile};
+use super::super::invariants::{UsageComparison, reconcile};
 use super::super::report::Report;
-use super::{Escaped, count, span};
+use super::{EscapedHtml, count, span};
 
 /// The most rows of the table by account. Rows with errors come first.
 const ROWS_MAX: usize = 500;
@@ -23,13 +23,13 @@ pub(super) fn section(to: &mut String, run: &Evidence, _: &Report) -> Result {
          {right} of {} rows are correct.</p><div class=card>{HEAD}",
         rows.len()
     )?;
-    let mut sums: BTreeMap<&str, Vec<&Reconciled>> = BTreeMap::new();
+    let mut sums: BTreeMap<&str, Vec<&UsageComparison>> = BTreeMap::new();
     for row in &rows {
         sums.entry(&row.function).or_default().push(row);
     }
     for (function, parts) in sums {
-        let sum = |pick: fn(&Reconciled) -> u64| parts.iter().map(|row| pick(row)).sum();
-        let all = Reconciled {
+        let sum = |pick: fn(&UsageComparison) -> u64| parts.iter().map(|row| pick(row)).sum();
+        let all = UsageComparison {
             account: format!("all {}", parts.len()),
             function: function.to_owned(),
             acknowledged: sum(|row| row.acknowledged),
@@ -42,24 +42,24 @@ pub(super) fn section(to: &mut String, run: &Evidence, _: &Report) -> Result {
         line(to, &all, parts.iter().all(|row| row.holds()))?;
     }
     write!(to, "</table>")?;
-    rows.sort_by_key(Reconciled::holds);
-    let described = |row: &&Reconciled| !row.holds() || row.counted + row.most.unwrap_or(0) > 0;
+    rows.sort_by_key(UsageComparison::holds);
+    let is_shown = |row: &&UsageComparison| !row.holds() || row.counted + row.most.unwrap_or(0) > 0;
     let open = if right < rows.len() { " open" } else { "" };
     write!(to, "<details{open}><summary>by account</summary>{HEAD}")?;
-    for row in rows.iter().filter(described).take(ROWS_MAX) {
+    for row in rows.iter().filter(is_shown).take(ROWS_MAX) {
         line(to, row, row.holds())?;
     }
     writeln!(to, "</table></details></div>")
 }
 
-fn line(to: &mut String, row: &Reconciled, holds: bool) -> Result {
+fn line(to: &mut String, row: &UsageComparison, holds: bool) -> Result {
     let (class, mark) = if holds { ("good", "✓") } else { ("bad", "✗") };
     writeln!(
         to,
         "<tr><td class='mark {class}'>{mark}<td>{}<td>{}<td class=num>{}<td class=num>{}<td class='num {class}'>{}\
          <td class=num>{}<td class=num>{}",
-        Escaped(&row.function),
-        Escaped(&row.account),
+        EscapedHtml(&row.function),
+        EscapedHtml(&row.account),
         count(row.acknowledged),
         count(row.least),
         count(row.counted),

@@ -4,7 +4,7 @@ use std::fmt::{Display, Write};
 
 use super::super::evidence::Window;
 use super::super::faults;
-use super::Escaped;
+use super::EscapedHtml;
 
 const WIDTH: f64 = 1_080.0;
 const LEFT: f64 = 64.0;
@@ -123,7 +123,7 @@ impl Plot {
             let (x, y) = (self.x(at_us), self.y(value));
             write!(places, "{x:.1},{y:.1} ").expect("writing to a String cannot fail");
         }
-        let title = Escaped(title);
+        let title = EscapedHtml(title);
         let places = places.trim_end();
         self.put(format_args!("<polygon class='{class}' points='{places}'><title>{title}</title></polygon>"));
     }
@@ -136,7 +136,7 @@ impl Plot {
         (y, height): (f64, f64),
         title: &str,
     ) {
-        let (from, to, title) = (self.x(from_us), self.x(to_us), Escaped(title));
+        let (from, to, title) = (self.x(from_us), self.x(to_us), EscapedHtml(title));
         let width = (to - from).max(1.5);
         self.put(format_args!(
             "<rect class='{class}' x='{from:.1}' y='{y:.1}' width='{width:.1}' height='{height:.1}' rx='1.5'>\
@@ -146,7 +146,7 @@ impl Plot {
 
     pub(super) fn text(&mut self, class: &str, x: f64, y: f64, text: &dyn Display) {
         let text = text.to_string();
-        self.put(format_args!("<text class='{class}' x='{x:.1}' y='{y:.1}'>{}</text>", Escaped(&text)));
+        self.put(format_args!("<text class='{class}' x='{x:.1}' y='{y:.1}'>{}</text>", EscapedHtml(&text)));
     }
 
     /// A row's label in the margin.
@@ -158,7 +158,7 @@ impl Plot {
         let height = TOP + self.height + BOTTOM;
         format!(
             "<svg viewBox='0 0 {WIDTH} {height}' role='img' aria-label='{}'>{}</svg>",
-            Escaped(label),
+            EscapedHtml(label),
             self.body
         )
     }

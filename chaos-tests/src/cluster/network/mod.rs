@@ -55,7 +55,7 @@ impl Network {
     /// Makes a network in a range of addresses that is free on this machine.
     ///
     /// # Errors
-    /// Where [`unsupported`] has a reason, or no range is left.
+    /// If [`unsupported`] has a reason, or no range is left.
     pub fn start(nodes: u64) -> Result<Self> {
         let (clients, network) = namespace::claim(CLIENTS_BYTE)?;
         let mut stations = BTreeMap::from([(CLIENTS_BYTE, (CLIENTS, clients))]);
@@ -96,10 +96,10 @@ impl Network {
         self.namespace(n).wrapper()
     }
 
-    /// Does something in the namespace of node `n`. Sockets that are made there stay in it.
+    /// Runs `work` in the namespace of node `n`. Sockets that are made there stay in it.
     ///
     /// # Errors
-    /// Where its namespace cannot be entered.
+    /// If its namespace cannot be entered.
     ///
     /// # Panics
     /// For a number that no node has.
@@ -114,18 +114,18 @@ impl Network {
         impairment: Impairment,
         links: impl IntoIterator<Item = Link>,
         seed: u64,
-    ) -> Imposed {
+    ) -> ImpairmentGuard {
         let id = locked(&self.rules).impose(impairment, links, seed, Instant::now());
-        Imposed { id, rules: Arc::clone(&self.rules) }
+        ImpairmentGuard { id, rules: Arc::clone(&self.rules) }
     }
 
     /// No packet passes between two stations, either way.
-    pub fn cut(&self, a: u64, b: u64) -> Imposed {
+    pub fn cut(&self, a: u64, b: u64) -> ImpairmentGuard {
         self.impose(Impairment::Cut, Link::between(a, b), 0)
     }
 
     /// No packet passes between a node and the others; clients still reach it.
-    pub fn isolate(&self, n: u64) -> Imposed {
+    pub fn isolate(&self, n: u64) -> ImpairmentGuard {
         let others = self.namespaces.keys().filter(|other| **other != n);
         self.impose(Impairment::Cut, others.flat_map(|other| Link::between(n, *other)), 0)
     }
@@ -142,20 +142,20 @@ impl Network {
 
 /// A fault that lasts until this is dropped.
 #[derive(Debug)]
-#[must_use = "the trouble ends when this is dropped"]
-pub struct Imposed {
+#[must_use = "the fault ends when this is dropped"]
+pub struct ImpairmentGuard {
     id: u64,
     rules: Arc<Mutex<Rules>>,
 }
 
-impl Imposed {
+impl ImpairmentGuard {
     /// How many packets it has lost or delayed, by link.
     pub fn touched(&self) -> BTreeMap<Link, u64> {
         locked(&self.rules).touched(self.id)
     }
 }
 
-impl Drop for Imposed {
+impl Drop for ImpairmentGuard {
     fn drop(&mut self) {
         locked(&self.rules).lift(self.id);
     }

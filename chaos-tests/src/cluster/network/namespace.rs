@@ -54,21 +54,21 @@ impl Namespace {
         thread::spawn(make).join().map_err(|_| anyhow!("the thread that makes a namespace panicked"))?
     }
 
-    /// A command that runs a program inside, while this process lives. It replaces itself by the program, which so has the
-    /// pid that was started.
+    /// A command that runs a program inside, while this process lives. It execs the program, so the
+    /// program has the pid that was started.
     pub(super) fn wrapper(&self) -> Vec<String> {
         let file = format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd());
         vec!["nsenter".into(), format!("--net={file}"), "--".into()]
     }
 
-    /// Does something inside: sockets made there stay there.
+    /// Runs `work` in the namespace. Sockets that it creates stay in the namespace.
     pub(super) fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         let enter = || {
             setns(&self.file, CloneFlags::CLONE_NEWNET).context("cannot enter the namespace")?;
             Ok(work())
         };
         thread::scope(|scope| scope.spawn(enter).join())
-            .map_err(|_| anyhow!("what was done inside a namespace panicked"))?
+            .map_err(|_| anyhow!("a thread inside a namespace panicked"))?
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) enum Delivery {
 
 /// A fault on some links.
 #[derive(Debug)]
-struct Imposed {
+struct ActiveImpairment {
     impairment: Impairment,
     since: Instant,
     rng: Rng,
@@ -62,7 +62,7 @@ struct State {
 /// All present faults. Those on the same link add up.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
-    imposed: BTreeMap<u64, Imposed>,
+    imposed: BTreeMap<u64, ActiveImpairment>,
     next: u64,
     delivered: BTreeMap<Link, u64>,
 }
@@ -80,7 +80,7 @@ impl Rules {
         self.next += 1;
         let links = links.into_iter().map(|link| (link, State::default())).collect();
         let rng = Rng::new(seed, 0);
-        self.imposed.insert(id, Imposed { impairment, since: now, rng, links });
+        self.imposed.insert(id, ActiveImpairment { impairment, since: now, rng, links });
         id
     }
 
@@ -118,7 +118,7 @@ impl Rules {
     }
 }
 
-impl Imposed {
+impl ActiveImpairment {
     /// `sent` is when the packet would be forwarded without this fault.
     fn delivery(&mut self, link: Link, bytes: usize, sent: Instant, now: Instant) -> Delivery {
         let Some(state) = self.links.get_mut(&link) else { return Delivery::Delivered };
@@ -152,7 +152,7 @@ fn is_down(for_now: Duration, span: Duration) -> bool {
 }
 
 fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).expect("a delay of less than a lifetime")
+    u64::try_from(span.as_micros()).expect("a delay fits into 64 bits")
 }
 
 #[cfg(test)]
@@ -164,7 +164,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_cut_touches_its_links_alone_until_it_is_lifted() {
+    fn a_cut_affects_only_its_links_until_it_is_lifted() {
         let (mut rules, now) = (Rules::default(), Instant::now());
         let both = rules.impose(Impairment::Cut, Link::between(1, 2), 0, now);
         let one = rules.impose(Impairment::Cut, [AB], 0, now);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn losses_are_as_frequent_as_told_and_follow_from_the_seed() {
+    fn packet_loss_has_the_configured_rate_and_depends_on_the_seed() {
         let draw = |seed| {
             let (mut rules, now) = (Rules::default(), Instant::now());
             rules.impose(Impairment::Lose { percent: 30 }, [AB], seed, now);

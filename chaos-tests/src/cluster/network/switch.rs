@@ -26,7 +26,7 @@ const LATE_MAX: usize = 20_000;
 /// Runs until it is dropped.
 #[derive(Debug)]
 pub(super) struct Switch {
-    /// Its end stops the thread.
+    /// Closing it stops the thread.
     stop: Option<PipeWriter>,
     thread: Option<JoinHandle<Result<()>>>,
 }
@@ -40,7 +40,7 @@ impl Switch {
     ) -> Result<Self> {
         let (stopped, stop) = std::io::pipe().context("cannot make a pipe")?;
         let late = BinaryHeap::new();
-        let exchange = Exchange { network, stations, rules, late, received: 0 };
+        let exchange = PacketForwarder { network, stations, rules, late, received: 0 };
         let thread = thread::Builder::new().name("switch".into()).spawn(move || exchange.run(&stopped));
         Ok(Switch { stop: Some(stop), thread: Some(thread.context("cannot start the switch")?) })
     }
@@ -57,25 +57,25 @@ impl Drop for Switch {
     }
 }
 
-struct Exchange {
+struct PacketForwarder {
     network: [u8; 3],
     /// By the last byte of their address.
     stations: BTreeMap<u8, (u64, File)>,
     rules: Arc<Mutex<Rules>>,
-    late: BinaryHeap<Reverse<Late>>,
+    late: BinaryHeap<Reverse<DelayedPacket>>,
     received: u64,
 }
 
-/// Ordered by when it is due, and of those due together by when it came.
+/// Ordered by due time, then by arrival.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Late {
+struct DelayedPacket {
     due: Instant,
     number: u64,
     to: u8,
     packet: Vec<u8>,
 }
 
-impl Exchange {
+impl PacketForwarder {
     fn run(mut self, stopped: &PipeReader) -> Result<()> {
         let mut buffer = vec![0; PACKET_MAX];
         loop {
@@ -90,8 +90,8 @@ impl Exchange {
         }
     }
 
-    /// Waits for packets, for the time of a late one, or for the end. Answers the stations that have
-    /// sent something, and whether it is over.
+    /// Waits for packets, for the time of a late one, or for the stop signal. Returns the stations that have
+    /// sent something, and whether to stop.
     fn wait(&self, stopped: &PipeReader) -> Result<(Vec<u8>, bool)> {
         let mut asked: Vec<PollFd<'_>> =
             self.stations.values().map(|(_, tun)| PollFd::new(tun.as_fd(), PollFlags::POLLIN)).collect();
@@ -141,7 +141,7 @@ impl Exchange {
             Delivery::Late(due) => {
                 self.received += 1;
                 if self.late.len() < LATE_MAX {
-                    let late = Late { due, number: self.received, to: at, packet: packet.to_vec() };
+                    let late = DelayedPacket { due, number: self.received, to: at, packet: packet.to_vec() };
                     self.late.push(Reverse(late));
                 }
                 Ok(())
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn destinations() {
+    fn only_ipv4_packets_for_this_network_have_a_destination() {
         let to = |version: u8, address: [u8; 4]| {
             let mut packet = vec![0; 40];
             packet[0] = version << 4 | 5;

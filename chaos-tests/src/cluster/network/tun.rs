@@ -11,7 +11,7 @@ use nix::libc;
 const PATH: &str = "/dev/net/tun";
 
 /// Makes the device `name` in the calling thread's network namespace. Reads of the file do not block.
-/// A name that is taken is refused with `ResourceBusy`, so that the maker of two is one alone.
+/// A name that is taken is refused with `ResourceBusy`, so only one process can own a name.
 pub(super) fn open(name: &str) -> io::Result<File> {
     let file = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(PATH)?;
     attach(&file, name)?;
@@ -31,14 +31,14 @@ pub(super) fn unsupported() -> Option<String> {
 #[expect(unsafe_code, reason = "the device is made by an ioctl, for which there is no checked call")]
 fn attach(file: &File, name: &str) -> io::Result<()> {
     let mut ifr_name = [0; libc::IFNAMSIZ];
-    // The last byte stays: it ends the name.
+    // The last byte stays zero and terminates the name.
     if !name.is_ascii() || name.len() >= ifr_name.len() {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "no name of a device"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid device name"));
     }
     for (to, from) in ifr_name.iter_mut().zip(name.bytes()) {
         *to = libc::c_char::from_ne_bytes([from]);
     }
-    // Packets alone, without a header that tells their protocol: they begin with their version.
+    // Raw IP packets without a protocol header: the first byte has the IP version.
     let flags = i16::try_from(libc::IFF_TUN | libc::IFF_NO_PI).expect("two low bits");
     let request = libc::ifreq { ifr_name, ifr_ifru: libc::__c_anonymous_ifr_ifru { ifru_flags: flags } };
     // SAFETY: the kernel reads one `ifreq` from the pointer during the call and keeps none of it; the

@@ -11,7 +11,7 @@ const ROWS_MAX: usize = 16;
 /// used.
 const DIVISIONS: [&[u64]; 4] =
     [&[10, 12, 15, 18, 22, 27, 33, 39, 47, 56, 68, 82], &[10, 15, 20, 30, 50, 70], &[10, 20, 50], &[10]];
-/// Bars are not longer on a wide terminal.
+/// The maximum length of a bar, even on a wide terminal.
 const BAR_MAX: usize = 60;
 
 /// The requests with a latency above the bound of the bucket before, up to this one.

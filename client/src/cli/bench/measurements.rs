@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use muster_client::{Client, Error};
 
-use super::{Failure, Template};
+use super::{Failure, RequestTemplate};
 
 /// The longest latency that can be recorded, in microseconds. Longer ones count as this long.
 const LATENCY_MAX_US: u64 = 3_600_000_000;
@@ -31,7 +31,7 @@ pub(super) struct Exchange {
 
 impl Exchange {
     /// Sends one request and reads the whole response. The latency counts from `start`.
-    pub(super) async fn run(client: &Client, template: &Template, start: Instant) -> Self {
+    pub(super) async fn run(client: &Client, template: &RequestTemplate, start: Instant) -> Self {
         let result = exchange(client, template).await;
         Exchange { latency: start.elapsed(), result }
     }
@@ -41,7 +41,7 @@ impl Exchange {
     }
 }
 
-async fn exchange(client: &Client, template: &Template) -> Result<(u16, bool), Error> {
+async fn exchange(client: &Client, template: &RequestTemplate) -> Result<(u16, bool), Error> {
     let mut answer = client.invoke(&template.function, template.request()).await?;
     while answer.body.chunk().await?.is_some() {}
     Ok((answer.status.as_u16(), answer.cold_start))

@@ -19,7 +19,7 @@ use muster_client::{Client, Options, Request};
 use self::measurements::Measurements;
 use self::report::Report;
 use super::Context;
-use super::failure::{Doing, Failure};
+use super::failure::{ErrorContext, Failure};
 use super::human::parse_duration;
 use super::output::note;
 
@@ -61,7 +61,7 @@ pub(super) struct Arguments {
 
 /// What to send, and when.
 struct Load {
-    template: Template,
+    template: RequestTemplate,
     began: Instant,
     /// Earlier requests are not counted.
     measured_from: Instant,
@@ -71,7 +71,7 @@ struct Load {
     interrupted: AtomicBool,
 }
 
-struct Template {
+struct RequestTemplate {
     function: String,
     path: String,
     data: Option<Bytes>,
@@ -136,7 +136,7 @@ impl Load {
         let measured_from = began + arguments.warm_up.unwrap_or_default();
         let span = arguments.duration.or(arguments.requests.is_none().then_some(DEFAULT_DURATION));
         Arc::new(Load {
-            template: Template {
+            template: RequestTemplate {
                 function: arguments.name.clone(),
                 path: arguments.path.clone(),
                 data: arguments.data.clone().map(Bytes::from),
@@ -164,7 +164,7 @@ impl Load {
     }
 }
 
-impl Template {
+impl RequestTemplate {
     fn request(&self) -> Request {
         let method = if self.data.is_some() { Method::POST } else { Method::GET };
         Request::new(method, self.data.clone().unwrap_or_default().into()).path(&self.path)

@@ -20,7 +20,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 
 struct Run {
     load: Arc<Load>,
-    /// One for each node, which it prefers. Requests take turns.
+    /// One client per node, which it tries first. Requests use them round-robin.
     clients: Vec<Client>,
     rate: u64,
     /// A permit for each request that may still be sent now.
@@ -90,7 +90,7 @@ impl Run {
     }
 }
 
-/// When a request is due, without errors that add up.
+/// When a request is due, computed so that rounding errors do not accumulate.
 fn since_start(number: u64, rate: u64) -> Duration {
     Duration::from_secs(number / rate) + Duration::from_nanos(number % rate * 1_000_000_000 / rate)
 }

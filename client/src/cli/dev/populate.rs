@@ -9,7 +9,7 @@ use muster_client::api::{Action, CreateKey, FunctionSpec, Role};
 use muster_client::{Client, Consistency, Error, Key, Options};
 use muster_local::{Cluster, Engine};
 
-use super::super::failure::Doing;
+use super::super::failure::ErrorContext;
 use super::super::function_file;
 use super::Failure;
 

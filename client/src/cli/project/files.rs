@@ -17,7 +17,7 @@ use super::BUILD_DIR;
 /// Lists what is not packed, as a `.gitignore` does.
 const IGNORE_FILE: &str = ".musterignore";
 
-/// What belongs into a package: the files of a folder, and the folders that tools have made.
+/// The contents of a package: the files of a folder, and the output folders of build tools.
 #[derive(Debug)]
 pub(in super::super) struct Files {
     dir: PathBuf,
@@ -100,7 +100,7 @@ impl Files {
     }
 }
 
-/// The path, size and time of change of each file.
+/// The path, size and modification time of each file.
 pub(in super::super) type State = Vec<(PathBuf, u64, Option<SystemTime>)>;
 
 /// Differs whenever a file of the folder has changed.
@@ -145,7 +145,7 @@ fn is_left_out(entry: &DirEntry, filtered: bool) -> bool {
         && (name == IGNORE_FILE
             || is_lock()
             || is_dir
-                // What Python has compiled is for other times of change, and so of no use.
+                // Python's bytecode depends on modification times, which a package does not keep.
                 && (name == "__pycache__" || name == ".git" || name == BUILD_DIR || marks("CACHEDIR.TAG") || marks("pyvenv.cfg")))
 }
 
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_package_has_the_folder_without_what_is_ignored() {
+    fn a_package_contains_all_files_except_ignored_ones() {
         let (dir, made) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let write = |path: &str, text: &str| {
             let path = dir.path().join(path);

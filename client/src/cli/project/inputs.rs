@@ -73,7 +73,7 @@ pub(super) fn of_python(dir: &Path) -> BTreeSet<PathBuf> {
 
 /// What npm needs to install the dependencies of a function in another folder.
 #[derive(Debug, Default)]
-pub(super) struct Npm {
+pub(super) struct NpmInputs {
     /// The names and contents of the files to write there.
     files: Vec<(&'static str, Vec<u8>)>,
     pub(super) inputs: BTreeSet<PathBuf>,
@@ -82,10 +82,10 @@ pub(super) struct Npm {
     pub(super) has_local: bool,
 }
 
-impl Npm {
+impl NpmInputs {
     /// Reads the files in `dir`. Paths of local dependencies become absolute.
-    pub(super) fn read(dir: &Path) -> Result<Npm, Failure> {
-        let mut npm = Npm::default();
+    pub(super) fn read(dir: &Path) -> Result<NpmInputs, Failure> {
+        let mut npm = NpmInputs::default();
         for name in [PACKAGE, LOCK, NPMRC] {
             let path = dir.join(name);
             match fs::read(&path) {
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_named_file_counts() {
+    fn the_hash_covers_every_referenced_file() {
         let parent = tempfile::tempdir().unwrap();
         let (dir, lib) = (parent.path().join("f"), parent.path().join("lib"));
         let write = |path: &str, text: &str| {
@@ -185,8 +185,9 @@ mod tests {
             write(path, text);
         }
         let python = || hash(&of_python(&dir)).unwrap_or_else(|_| panic!("the files exist"));
-        let npm =
-            || Npm::read(&dir).and_then(|npm| hash(&npm.inputs)).unwrap_or_else(|_| panic!("they exist"));
+        let npm = || {
+            NpmInputs::read(&dir).and_then(|npm| hash(&npm.inputs)).unwrap_or_else(|_| panic!("they exist"))
+        };
         for (path, counts, counts_for_npm) in [
             ("f/requirements.txt", true, false),
             ("f/more/base.txt", true, true),
@@ -204,7 +205,7 @@ mod tests {
         }
 
         let to = tempfile::tempdir().unwrap();
-        let npm = Npm::read(&dir).unwrap_or_else(|_| panic!("the files exist"));
+        let npm = NpmInputs::read(&dir).unwrap_or_else(|_| panic!("the files exist"));
         npm.write(to.path()).unwrap();
         let read = |name: &str| -> Value {
             serde_json::from_slice(&fs::read(to.path().join(name)).unwrap()).unwrap()

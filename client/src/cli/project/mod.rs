@@ -1,4 +1,4 @@
-//! A function's folder: its `function.toml`, its files, and what the tools of its language make of them.
+//! A function's folder: its `function.toml`, its files, and its build output.
 //!
 //! [`tools`] installs dependencies, if their [`inputs`] have changed, and compiles. [`files`] lists what belongs into the
 //! package, and packs it.
@@ -18,7 +18,7 @@ use super::failure::Failure;
 use super::function_file;
 
 const FUNCTION_FILE: &str = "function.toml";
-/// The folder for what the tools make. It is never packed itself.
+/// The folder for build output. It is never packed itself.
 pub(super) const BUILD_DIR: &str = ".muster";
 
 /// A function's folder, with everything that it needs to run.

@@ -13,12 +13,12 @@ use tokio::process::Command;
 use super::super::failure::Failure;
 use super::super::output::note;
 use super::BUILD_DIR;
-use super::inputs::{self, Npm};
+use super::inputs::{self, NpmInputs};
 
 /// Remembers for which input dependencies were installed.
 const STAMP: &str = "installed";
 
-/// Waits until no other command uses what the tools have made. `None` if the function needs no tools.
+/// Waits until no other command uses the build output. `None` if the function needs no tools.
 pub(super) async fn lock(dir: &Path) -> Result<Option<File>, Failure> {
     let files = ["requirements.txt", "package.json", "Cargo.toml", "go.mod"];
     if !files.iter().any(|name| dir.join(name).is_file()) {
@@ -70,7 +70,7 @@ pub(super) async fn run(
     }
     if has("package.json") {
         let to = build.join("node");
-        let files = Npm::read(dir)?;
+        let files = NpmInputs::read(dir)?;
         let wanted = inputs::hash(&files.inputs)?;
         if !is_installed(&to, &wanted) {
             begin(&to, "package.json")?;
@@ -123,7 +123,7 @@ fn finish(to: &Path, name: &str, wanted: &[u8]) -> Result<(), Failure> {
 }
 
 /// Compiles the installed packages, because instances cannot write to their package and would compile them at each start. The
-/// compiled files are valid for any time of change of their source.
+/// compiled files are valid for any modification time of their source.
 async fn compile_python(to: &Path) {
     let mut python = Command::new("python3");
     python.args([
@@ -182,7 +182,7 @@ pub(super) async fn build_image(dir: &Path, image: &str) -> Result<(), Failure> 
     check(docker, "Dockerfile").await
 }
 
-/// Creates a folder for what a tool makes. Version control ignores the folder above it.
+/// Creates the output folder of a tool. Version control ignores the folder above it.
 pub(in super::super) fn prepare(to: &Path) -> io::Result<()> {
     std::fs::create_dir_all(to)?;
     match to.parent() {

@@ -52,7 +52,7 @@ impl Instance {
         })?;
         let (wanted, unwanted) = oneshot::channel();
         let has_ended = Arc::new(AtomicBool::new(false));
-        tokio::spawn(follow(child, folder, unwanted, Arc::clone(&has_ended), running));
+        tokio::spawn(supervise(child, folder, unwanted, Arc::clone(&has_ended), running));
         let is_h2c = project.spec.protocol == Protocol::H2c;
         let instance = Instance { address, is_h2c, has_ended, _wanted: wanted };
         instance.ready(Duration::from_millis(project.spec.startup_timeout_ms)).await?;
@@ -155,7 +155,7 @@ fn in_container(spec: &FunctionSpec, image: &str, port: u16) -> Command {
 }
 
 /// Waits for the end of a program, or ends it when it is not wanted any more. Then its folder is removed.
-async fn follow(
+async fn supervise(
     mut child: Child,
     _folder: TempDir,
     unwanted: oneshot::Receiver<()>,
@@ -179,6 +179,6 @@ async fn follow(
             }
         }
     }
-    // What the program has started and left behind. This fails if there is nothing.
+    // Kill the program's remaining child processes. This fails if there are none.
     let _sent = signal(Signal::SIGKILL);
 }

@@ -22,7 +22,7 @@ use super::output::note;
 use super::project::{self, Project};
 use instance::Instance;
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause before a program that has ended is started again.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
@@ -42,7 +42,7 @@ pub(super) struct Arguments {
 }
 
 /// The instance that gets requests. `None` while there is none.
-type Current = Arc<Mutex<Option<Arc<Instance>>>>;
+type CurrentInstance = Arc<Mutex<Option<Arc<Instance>>>>;
 
 pub(super) fn main(arguments: &Arguments) -> ExitCode {
     let result = match tokio::runtime::Runtime::new() {
@@ -66,9 +66,9 @@ async fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     let (mut interrupt, mut terminate, mut hangup) =
         signals().map_err(|why| Failure::failed(format!("cannot watch for signals: {why}")))?;
-    // Each instance has a sender. So the receiver tells when all of them have ended.
+    // Each instance has a sender. So the channel closes when all of them have ended.
     let (running, mut all_ended) = mpsc::channel::<()>(1);
-    let current = Current::default();
+    let current = CurrentInstance::default();
     let served = tokio::select! {
         served = serve(&dir, &listener, &current, running) => served,
         _ = interrupt.recv() => Ok(()),
@@ -88,7 +88,7 @@ async fn run(arguments: &Arguments) -> Result<(), Failure> {
 async fn serve(
     dir: &Path,
     listener: &TcpListener,
-    current: &Current,
+    current: &CurrentInstance,
     running: mpsc::Sender<()>,
 ) -> Result<(), Failure> {
     let state = project::state(dir);
@@ -107,9 +107,9 @@ async fn start(dir: &Path, running: mpsc::Sender<()>) -> Result<(String, Instanc
 }
 
 /// Replaces the instance whenever a file changes or its program has ended.
-async fn reload(dir: &Path, mut state: project::State, current: &Current, running: mpsc::Sender<()>) {
+async fn reload(dir: &Path, mut state: project::State, current: &CurrentInstance, running: mpsc::Sender<()>) {
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let mut now = project::state(dir);
         let has_ended = current.lock().as_ref().is_some_and(|instance| instance.has_ended());
         if now == state && !has_ended {
@@ -121,7 +121,7 @@ async fn reload(dir: &Path, mut state: project::State, current: &Current, runnin
         // An editor or a checkout may still be writing.
         while now != state {
             state = now;
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             now = project::state(dir);
         }
         match start(dir, running.clone()).await {

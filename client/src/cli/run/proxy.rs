@@ -16,20 +16,20 @@ use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::Current;
+use super::CurrentInstance;
 use super::instance::Instance;
 
 /// How a connection with HTTP/2 begins. No method of HTTP/1 does.
-const HTTP2_BEGINNING: &[u8] = b"PRI ";
+const HTTP2_PREFACE_START: &[u8] = b"PRI ";
 
-type Answer = Response<Either<Incoming, Full<Bytes>>>;
+type ProxyResponse = Response<Either<Incoming, Full<Bytes>>>;
 
 /// Never returns.
-pub(super) async fn serve(listener: &TcpListener, current: &Current) {
+pub(super) async fn serve(listener: &TcpListener, current: &CurrentInstance) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // For example, too many files are open.
-            tokio::time::sleep(super::LOOK_EVERY).await;
+            tokio::time::sleep(super::POLL_INTERVAL).await;
             continue;
         };
         tokio::spawn(connection(stream, Arc::clone(current)));
@@ -37,13 +37,13 @@ pub(super) async fn serve(listener: &TcpListener, current: &Current) {
 }
 
 /// A broken connection concerns only its client.
-async fn connection(stream: TcpStream, current: Current) {
+async fn connection(stream: TcpStream, current: CurrentInstance) {
     let service = service_fn(move |request| {
         let instance = current.lock().clone();
         async move { Ok::<_, std::convert::Infallible>(answer(instance, request).await) }
     });
-    let mut beginning = [0; HTTP2_BEGINNING.len()];
-    let is_http2 = stream.peek(&mut beginning).await.is_ok() && beginning == HTTP2_BEGINNING;
+    let mut beginning = [0; HTTP2_PREFACE_START.len()];
+    let is_http2 = stream.peek(&mut beginning).await.is_ok() && beginning == HTTP2_PREFACE_START;
     let stream = TokioIo::new(stream);
     let _ended = match is_http2 {
         true => {
@@ -56,7 +56,7 @@ async fn connection(stream: TcpStream, current: Current) {
     };
 }
 
-async fn answer(instance: Option<Arc<Instance>>, request: http::Request<Incoming>) -> Answer {
+async fn answer(instance: Option<Arc<Instance>>, request: http::Request<Incoming>) -> ProxyResponse {
     let answered = match instance {
         Some(instance) => forward(instance, request).await,
         None => Err("the function is not running".into()),
@@ -71,7 +71,7 @@ async fn answer(instance: Option<Arc<Instance>>, request: http::Request<Incoming
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Over a connection of its own, which ends with the answer. Until then, the instance is kept.
+/// Forwards over a new connection, and keeps the instance alive until the response is complete.
 async fn forward(
     instance: Arc<Instance>,
     mut request: http::Request<Incoming>,

@@ -16,15 +16,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Context;
 use super::failure::Failure;
 use super::output::Terminal;
-use super::terminal::{SilentKeys, is_quit};
-use report::{Reading, Report};
+use super::terminal::{RawModeGuard, is_quit};
+use report::{ClusterSample, Report};
 use screen::Screen;
 
-/// Between two pictures.
+/// The refresh interval.
 const EVERY: Duration = Duration::from_secs(2);
 /// The time that `--once` measures.
 const ONCE: Duration = Duration::from_secs(1);
-/// How long one node may take to answer. A node that is down must not stop the picture.
+/// How long one node may take to answer. A node that is down must not block the refresh.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Show what functions, instances, queues and nodes do now, until q is pressed
@@ -47,8 +47,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         let report = Report::between(&last, read(context, &client).await?);
         return context.output.show(&report, || screen::text(&report, Terminal::of_stdout().width));
     }
-    // Without a terminal for keys, only a signal ends it.
-    let _keys = SilentKeys::begin().ok();
+    // If standard input is not a terminal, raw mode is skipped.
+    let _keys = RawModeGuard::begin().ok();
     let mut screen = Screen::begin()?;
     let mut stdin = tokio::io::stdin();
     let mut next = Instant::now() + ONCE;
@@ -72,8 +72,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
 }
 
-async fn read(context: &Context, client: &Client) -> Result<Reading, Failure> {
-    Reading::take(client, |address| {
+async fn read(context: &Context, client: &Client) -> Result<ClusterSample, Failure> {
+    ClusterSample::take(client, |address| {
         let is_secured = context.urls.iter().any(|url| url.starts_with("https://"));
         let url = if is_secured { format!("https://{address}") } else { address.to_owned() };
         let options = Options {

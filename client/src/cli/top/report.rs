@@ -8,7 +8,7 @@ use muster_client::{Client, Error};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::super::failure::{Doing, Failure};
+use super::super::failure::{ErrorContext, Failure};
 use super::metrics::{self, Counters};
 
 /// The most decisions in a report.
@@ -16,7 +16,7 @@ const DECISIONS_MAX: usize = 20;
 
 /// The state of the cluster and its counters at one time.
 #[derive(Clone)]
-pub(super) struct Reading {
+pub(super) struct ClusterSample {
     at: Instant,
     cluster: Option<Cluster>,
     functions: Vec<Function>,
@@ -61,7 +61,7 @@ pub(super) struct NodeRow {
     pub(super) node: Node,
 }
 
-impl Reading {
+impl ClusterSample {
     /// Reads everything at once. `connect` makes a client for one node. What the account may not read is left out.
     pub(super) async fn take(
         client: &Client,
@@ -82,8 +82,8 @@ impl Reading {
             Some((node.address.clone(), text))
         }));
         let texts: Vec<(String, String)> = counters.await.into_iter().flatten().collect();
-        Ok(Reading {
-            // Where no node's metrics can be read, the answer of one to the other questions has to do.
+        Ok(ClusterSample {
+            // If no node's metrics can be read, assume a quorum: a node has answered the other requests.
             has_quorum: texts.is_empty() || texts.iter().any(|(_, text)| metrics::has_quorum(text)),
             counters: texts.into_iter().map(|(address, text)| (address, metrics::parse(&text))).collect(),
             at: Instant::now(),
@@ -105,7 +105,7 @@ fn permitted<T>(read: Result<Vec<T>, Error>) -> Result<Vec<T>, Error> {
 
 impl Report {
     /// The functions with problems come first, then those with the most calls.
-    pub(super) fn between(before: &Reading, now: Reading) -> Self {
+    pub(super) fn between(before: &ClusterSample, now: ClusterSample) -> Self {
         let seconds = (now.at - before.at).as_secs_f64().max(0.001);
         let mut by_function: BTreeMap<&str, Counters> = BTreeMap::new();
         let mut by_node: BTreeMap<&str, u64> = BTreeMap::new();

@@ -13,7 +13,7 @@ const RED: &str = "\x1b[31m";
 const PLAIN: &str = "\x1b[0m";
 /// Lines of a terminal whose size is unknown.
 const HEIGHT_DEFAULT: usize = 24;
-/// What each section may fill of the lines, in percent, if there is not enough room for all: functions, instances,
+/// Each section's share of the lines, in percent, if there is not enough room for all: functions, instances,
 /// nodes, decisions.
 const SHARES: [usize; 4] = [35, 25, 20, 20];
 
@@ -37,9 +37,9 @@ impl Screen {
         let mut out = String::from("\x1b[H");
         for (number, line) in lines(report, Terminal::of_stdout().width, Some(height)).iter().enumerate() {
             let style = match line.kind {
-                Kind::Heading => BOLD,
-                Kind::Problem if with_colour => RED,
-                Kind::Problem | Kind::Row => "",
+                LineStyle::Heading => BOLD,
+                LineStyle::Problem if with_colour => RED,
+                LineStyle::Problem | LineStyle::Row => "",
             };
             let end = if number > 0 { "\r\n" } else { "" };
             out.push_str(&format!("{end}{style}{}{PLAIN}\x1b[K", line.text));
@@ -68,11 +68,11 @@ impl Drop for Screen {
 
 struct Line {
     text: String,
-    kind: Kind,
+    kind: LineStyle,
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum LineStyle {
     Heading,
     Row,
     Problem,
@@ -105,9 +105,9 @@ fn lines(report: &Report, width: usize, height: Option<usize>) -> Vec<Line> {
     ];
     let sections = sections.map(|(table, problems)| {
         let kind = |row: usize| match row.checked_sub(1) {
-            None => Kind::Heading,
-            Some(row) if problems.get(row) == Some(&true) => Kind::Problem,
-            Some(_) => Kind::Row,
+            None => LineStyle::Heading,
+            Some(row) if problems.get(row) == Some(&true) => LineStyle::Problem,
+            Some(_) => LineStyle::Row,
         };
         let table = table.fitted(usize::MAX);
         let lines = table.lines().enumerate();
@@ -115,13 +115,13 @@ fn lines(report: &Report, width: usize, height: Option<usize>) -> Vec<Line> {
     });
     let wanted = sections.each_ref().map(Vec::len);
     let given = height.map_or(wanted, |height| share(height.saturating_sub(1), wanted));
-    let kind = if report.leader.is_some() { Kind::Row } else { Kind::Problem };
+    let kind = if report.leader.is_some() { LineStyle::Row } else { LineStyle::Problem };
     let mut shown = vec![Line { text: cut(&head, width), kind }];
     for (mut lines, given) in sections.into_iter().zip(given) {
         if lines.len() > given && given > 0 {
             let left_out = lines.len() - given + 1;
             lines.truncate(given - 1);
-            lines.push(Line { text: format!("… {left_out} more"), kind: Kind::Row });
+            lines.push(Line { text: format!("… {left_out} more"), kind: LineStyle::Row });
         }
         shown.extend(lines.into_iter().take(given));
     }

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
-use crate::measure::Measures;
+use crate::measure::ReplayMetrics;
 use crate::policies::Policy;
 use crate::trace::Trace;
 
@@ -96,7 +96,7 @@ pub struct Fleet<'t> {
     pub waiting: usize,
     pub nodes: u64,
     changes: Vec<Change>,
-    measures: Measures,
+    measures: ReplayMetrics,
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     sequence: u64,
 }
@@ -111,7 +111,7 @@ impl<'t> Fleet<'t> {
             waiting: 0,
             nodes,
             changes: Vec::new(),
-            measures: Measures::new(trace),
+            measures: ReplayMetrics::new(trace),
             events: BinaryHeap::new(),
             sequence: 0,
         }
@@ -158,7 +158,7 @@ impl<'t> Fleet<'t> {
     }
 
     /// The numbers of starting and of ready instances of a function.
-    pub fn wanted(&self, function: usize) -> (u32, u32) {
+    pub fn instance_counts(&self, function: usize) -> (u32, u32) {
         let mut count = (0, 0);
         for id in &self.demand[function].instances {
             match &self.instances[id] {
@@ -265,7 +265,7 @@ impl<'t> Fleet<'t> {
 ///
 /// # Panics
 /// If invocations are still queued a day after the trace, because the policy does not work.
-pub fn replay(trace: &Trace, policy: &mut dyn Policy, nodes: u64) -> Measures {
+pub fn replay(trace: &Trace, policy: &mut dyn Policy, nodes: u64) -> ReplayMetrics {
     let mut fleet = Fleet::new(trace, nodes);
     let mut next = 0;
     let mut deciding = false;

@@ -9,8 +9,8 @@ use clap::{Parser, Subcommand};
 use muster_core::functions::KeepAlive;
 use muster_core::nodes::Resources;
 use muster_scaling::machine::replay;
-use muster_scaling::measure::Measures;
-use muster_scaling::policies::{self, Cluster, Fixed, Knative, Muster, Policy, TEN_MINUTES};
+use muster_scaling::measure::ReplayMetrics;
+use muster_scaling::policies::{self, Cluster, FixedKeepAlive, Knative, Muster, Policy, TEN_MINUTES};
 use muster_scaling::report::{Results, Row};
 use muster_scaling::trace::{Function, Invocation, Trace};
 use muster_scaling::{picture, workloads};
@@ -28,11 +28,11 @@ struct Options {
     #[arg(long)]
     only: Option<String>,
     #[command(subcommand)]
-    what: What,
+    what: SimulatorCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum SimulatorCommand {
     /// A synthetic workload: mixed, rare, timers, bursts, daily, load
     Workload {
         name: String,
@@ -59,7 +59,7 @@ fn main() -> Result<()> {
     let cluster = Cluster { nodes: options.nodes, each };
     let only = options.only.as_deref();
     match options.what {
-        What::Workload { name, seed, hours } => {
+        SimulatorCommand::Workload { name, seed, hours } => {
             ensure!(
                 hours.is_none_or(|hours| hours > 0.0 && hours <= 24.0 * 60.0),
                 "--hours: more than 0, at most 1440"
@@ -69,19 +69,19 @@ fn main() -> Result<()> {
             })?;
             print!("{}", compare(&trace, cluster, only).markdown());
         }
-        What::Trace { file } => {
+        SimulatorCommand::Trace { file } => {
             let text =
                 fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
             let trace = Trace::parse(&file.display().to_string(), &text)?;
             print!("{}", compare(&trace, cluster, only).markdown());
         }
-        What::Docs { folder, seed } => document(&folder, seed, cluster)?,
+        SimulatorCommand::Docs { folder, seed } => document(&folder, seed, cluster)?,
     }
     Ok(())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "shown with few digits")]
-fn timed(trace: &Trace, policy: &mut dyn Policy, cluster: Cluster) -> (Measures, f64) {
+fn timed(trace: &Trace, policy: &mut dyn Policy, cluster: Cluster) -> (ReplayMetrics, f64) {
     let began = Instant::now();
     let measures = replay(trace, policy, cluster.nodes);
     (measures, trace.end_ms as f64 / 1000.0 / began.elapsed().as_secs_f64())
@@ -93,7 +93,7 @@ fn compare(trace: &Trace, cluster: Cluster, only: Option<&str>) -> Results {
     wanted.retain(|policy| policy.name() == first || only.is_none_or(|part| policy.name().contains(part)));
     let rows = wanted.into_iter().map(|mut policy| {
         let (measures, speed) = timed(trace, policy.as_mut(), cluster);
-        eprintln!("{}, {}: {speed:.0} times as fast as life", trace.name, policy.name());
+        eprintln!("{}, {}: {speed:.0} times as fast as real time", trace.name, policy.name());
         Row::new(policy.name(), &measures, speed)
     });
     let rows = rows.collect();
@@ -128,7 +128,7 @@ fn document(folder: &std::path::Path, seed: u64, cluster: Cluster) -> Result<()>
 /// A function that is invoked every twenty minutes, for eight hours.
 fn twenty_minutes(cluster: Cluster) -> String {
     let trace = one_function(1, 1000, 8 * 3_600_000, (0..24).map(|call| (5_000 + call * 1_200_000, 500)));
-    let (fixed, _) = timed(&trace, &mut Fixed::new("", TEN_MINUTES.0), cluster);
+    let (fixed, _) = timed(&trace, &mut FixedKeepAlive::new("", TEN_MINUTES.0), cluster);
     let (adaptive, _) = timed(&trace, &mut Muster::new("", &trace, KeepAlive::Adaptive, cluster), cluster);
     let replays = [("fixed, 10 minutes", &fixed), ("Muster, adaptive", &adaptive)];
     picture::warmth("A function that is called every 20 minutes", &trace, &replays, &[0, 5])
@@ -143,7 +143,7 @@ fn burst(cluster: Cluster) -> String {
         at_ms += if (180_000..300_000).contains(&at_ms) { 1000 / 60 } else { 500 };
     }
     let trace = one_function(1, 1500, 20 * 60_000, calls.into_iter());
-    let (fixed, _) = timed(&trace, &mut Fixed::new("", TEN_MINUTES.0), cluster);
+    let (fixed, _) = timed(&trace, &mut FixedKeepAlive::new("", TEN_MINUTES.0), cluster);
     let (knative, _) = timed(&trace, &mut Knative::new(&trace), cluster);
     let policy = KeepAlive::Fixed(TEN_MINUTES);
     let (muster, _) = timed(&trace, &mut Muster::new("", &trace, policy, cluster), cluster);

@@ -7,7 +7,7 @@ use crate::trace::Trace;
 pub type Step = (u64, usize, i32);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Measures {
+pub struct ReplayMetrics {
     /// By invocation: how long it was queued, and whether it waited for a launch. `None`: not started yet.
     pub served: Vec<Option<(u64, bool)>>,
     left: usize,
@@ -20,9 +20,9 @@ pub struct Measures {
     memory_mb: Vec<u32>,
 }
 
-impl Measures {
+impl ReplayMetrics {
     pub(crate) fn new(trace: &Trace) -> Self {
-        Measures {
+        ReplayMetrics {
             served: vec![None; trace.invocations.len()],
             left: trace.invocations.len(),
             launches: 0,

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::measure::Measures;
+use crate::measure::ReplayMetrics;
 use crate::trace::Trace;
 
 /// The results of one policy for one trace.
@@ -32,7 +32,7 @@ pub struct Results {
 }
 
 impl Row {
-    pub fn new(policy: &str, measures: &Measures, speed: f64) -> Row {
+    pub fn new(policy: &str, measures: &ReplayMetrics, speed: f64) -> Row {
         Row {
             policy: policy.to_owned(),
             invocations: measures.served.len() as u64,

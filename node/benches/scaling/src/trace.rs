@@ -1,6 +1,6 @@
 //! The functions and their invocations.
 //!
-//! A trace is a CSV file with a head. One row is one invocation:
+//! A trace is a CSV file with a header row. One row is one invocation:
 //!
 //! ```csv
 //! function,at_ms,duration_ms,memory_mb,startup_ms,concurrency
@@ -42,7 +42,7 @@ pub struct Trace {
     pub end_ms: u64,
 }
 
-/// Names a function may have in a trace: those that Muster takes.
+/// The columns of the header row.
 const HEAD: [&str; 6] = ["function", "at_ms", "duration_ms", "memory_mb", "startup_ms", "concurrency"];
 
 impl Trace {

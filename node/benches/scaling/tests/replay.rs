@@ -5,8 +5,10 @@ use muster_core::functions::KeepAlive;
 use muster_core::nodes::Resources;
 use muster_core::units::Millis;
 use muster_scaling::machine::replay;
-use muster_scaling::measure::Measures;
-use muster_scaling::policies::{self, Cluster, Fixed, Knative, Muster, Seed, Wild};
+use muster_scaling::measure::ReplayMetrics;
+use muster_scaling::policies::{
+    self, Cluster, FixedKeepAlive, HybridHistogram, Knative, LifetimeRatio, Muster,
+};
 use muster_scaling::trace::Trace;
 use muster_scaling::workloads;
 
@@ -21,16 +23,16 @@ fn calls(calls: impl IntoIterator<Item = (u64, u64)>, end_ms: u64) -> Trace {
 }
 
 /// Cold starts, instance time and waits.
-fn results(measures: &Measures) -> (u64, u64, Vec<u64>) {
+fn results(measures: &ReplayMetrics) -> (u64, u64, Vec<u64>) {
     let waits = measures.served.iter().map(|served| served.unwrap().0).collect();
     (measures.cold_starts(), measures.instance_ms, waits)
 }
 
 /// Every launch begins 5 ms after its request, and a start takes 1000 ms.
 #[test]
-fn a_fixed_keep_alive_by_hand() {
+fn a_fixed_keep_alive_removes_idle_instances() {
     let trace = calls([(0, 100), (10_000, 100), (700_000, 100)], 750_000);
-    let measures = replay(&trace, &mut Fixed::new("fixed", 600_000), 1);
+    let measures = replay(&trace, &mut FixedKeepAlive::new("fixed", 600_000), 1);
     // From 5 ms to the first full second that is 600 s after 10,100 ms; and from 700,005 ms to the end.
     let there = (611_000 - 5) + (750_000 - 700_005);
     assert_eq!(results(&measures), (2, there, vec![1005, 0, 1005]));
@@ -39,33 +41,33 @@ fn a_fixed_keep_alive_by_hand() {
 }
 
 #[test]
-fn requests_at_once_by_hand() {
+fn simultaneous_requests_launch_instances_by_policy() {
     // The fixed rule launches one instance per request. So does Muster, as long as it does not know how long requests take.
     let trace = calls([(0, 400), (0, 400), (2_000, 10)], 3_000);
-    let measures = replay(&trace, &mut Fixed::new("fixed", 600_000), 1);
+    let measures = replay(&trace, &mut FixedKeepAlive::new("fixed", 600_000), 1);
     assert_eq!(results(&measures), (2, 2 * 2_995, vec![1005, 1005, 0]));
     let measures = replay(&trace, &mut Muster::new("muster", &trace, TEN_MINUTES, ROOMY), 3);
     assert_eq!(results(&measures), (2, 2 * 2_995, vec![1005, 1005, 0]));
     // The simple rule launches one instance, and the second request waits for the end of the first.
-    let measures = replay(&trace, &mut Seed::default(), 1);
+    let measures = replay(&trace, &mut LifetimeRatio::default(), 1);
     assert_eq!(results(&measures), (2, 2_995, vec![1005, 1405, 0]));
 }
 
 #[test]
-fn the_seed_keeps_one_for_ever_by_hand() {
+fn the_lifetime_ratio_policy_never_scales_to_zero() {
     let trace = calls([(0, 100), (700_000, 100)], 750_000);
-    assert_eq!(results(&replay(&trace, &mut Seed::default(), 1)), (1, 750_000 - 5, vec![1005, 0]));
+    assert_eq!(results(&replay(&trace, &mut LifetimeRatio::default(), 1)), (1, 750_000 - 5, vec![1005, 0]));
 }
 
 #[test]
-fn knative_goes_to_zero_by_hand() {
+fn knative_scales_to_zero_after_its_grace_period() {
     // The last second with load is sampled at 2 s and leaves the stable window at 62 s. Then the grace period begins.
     let trace = calls([(0, 100)], 200_000);
     assert_eq!(results(&replay(&trace, &mut Knative::new(&trace), 1)), (1, 92_000 - 5, vec![1005]));
 }
 
 #[test]
-fn muster_goes_to_zero_by_hand() {
+fn muster_scales_to_zero_after_the_keep_alive() {
     // It launches at 5 ms and plans every 250 ms while the request is queued, until the instance is ready at 1,005 ms. The next plan,
     // 2 s later at 3,005 ms, is the last one that sees the request. From then on it plans every 2 s, and the plan after 600 s removes the
     // instance.
@@ -75,11 +77,11 @@ fn muster_goes_to_zero_by_hand() {
 }
 
 #[test]
-fn every_20_minutes_is_warm_at_the_20th() {
+fn calls_every_20_minutes_are_warm_after_the_fifth() {
     let end_ms = 24 * 1_200_000;
     let trace = calls((0..24).map(|call| (1_000 + call * 1_200_000, 500)), end_ms);
     let adaptive = replay(&trace, &mut Muster::new("adaptive", &trace, KeepAlive::Adaptive, ROOMY), 3);
-    let fixed = replay(&trace, &mut Fixed::new("fixed", 600_000), 1);
+    let fixed = replay(&trace, &mut FixedKeepAlive::new("fixed", 600_000), 1);
     let cold: Vec<usize> =
         (0..24).filter(|call| adaptive.served[*call].is_some_and(|(_, cold)| cold)).collect();
     assert_eq!(cold, [0, 1, 2, 3, 4], "four idle times are enough");
@@ -88,7 +90,7 @@ fn every_20_minutes_is_warm_at_the_20th() {
 }
 
 #[test]
-fn replays_repeat_and_lose_nothing() {
+fn replays_are_deterministic_and_serve_every_invocation() {
     for name in workloads::NAMES {
         let hours = if name == "load" { 0.02 } else { 0.3 };
         let trace = workloads::make(name, 7, Some(hours)).unwrap();
@@ -132,25 +134,25 @@ fn hosts_are_never_overbooked() {
 
 /// For timers, half of the cold starts of a fixed keep-alive of ten minutes, without more instance time.
 #[test]
-fn timers_meet_the_aim() {
+fn adaptive_keep_alive_halves_the_cold_starts_of_timers() {
     let trace = workloads::make("timers", 3, Some(10.0)).unwrap();
-    let fixed = replay(&trace, &mut Fixed::new("fixed", 600_000), 1);
+    let fixed = replay(&trace, &mut FixedKeepAlive::new("fixed", 600_000), 1);
     let adaptive = replay(&trace, &mut Muster::new("adaptive", &trace, KeepAlive::Adaptive, ROOMY), 3);
     assert!(adaptive.cold_starts() * 2 <= fixed.cold_starts(), "{}", adaptive.cold_starts());
     assert!(adaptive.instance_ms <= fixed.instance_ms, "{} {}", adaptive.instance_ms, fixed.instance_ms);
 }
 
 #[test]
-fn the_paper_s_policy_learns_a_timer() {
+fn the_hybrid_histogram_policy_learns_a_timer() {
     let trace = calls((0..40).map(|call| (1_000 + call * 1_200_000, 500)), 40 * 1_200_000);
-    let wild = replay(&trace, &mut Wild::new(&trace), 1);
-    assert_eq!(wild.cold_starts(), 1, "it is kept for four hours until the bins tell");
-    let fixed = replay(&trace, &mut Fixed::new("fixed", 600_000), 1);
+    let wild = replay(&trace, &mut HybridHistogram::new(&trace), 1);
+    assert_eq!(wild.cold_starts(), 1, "it is kept for four hours until the histogram is representative");
+    let fixed = replay(&trace, &mut FixedKeepAlive::new("fixed", 600_000), 1);
     assert!(wild.instance_ms < fixed.instance_ms);
 }
 
 #[test]
-fn what_is_wrong_with_a_trace_is_named() {
+fn trace_errors_name_the_line_and_the_problem() {
     for (text, problem) in [
         ("", "the trace is empty"),
         ("at,function\n", "line 1 must be"),

@@ -17,7 +17,7 @@ const WEIGHTS: u32 = 10_000;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Fields {
+struct AliasFields {
     name: Option<String>,
     function_version: Option<String>,
     routing_config: Option<Routing>,
@@ -48,7 +48,7 @@ pub(super) async fn get(call: &Call, function: &str, name: &str) -> Result<Value
 }
 
 pub(super) async fn create(call: &Call, function: &str) -> Result<Value, Refusal> {
-    let fields: Fields = parse(&call.body)?;
+    let fields: AliasFields = parse(&call.body)?;
     let name = fields.name.clone().ok_or_else(|| Refusal::invalid("`Name` is missing"))?;
     match get(call, function, &name).await {
         Ok(_) => Err(Refusal::new(StatusCode::CONFLICT, format!("the alias `{name}` already exists"))),
@@ -66,13 +66,14 @@ pub(super) async fn create(call: &Call, function: &str) -> Result<Value, Refusal
 }
 
 pub(super) async fn update(call: &Call, function: &str, name: &str) -> Result<Value, Refusal> {
-    let (fields, before): (Fields, _) = (parse(&call.body)?, call.client.get(&path(function, name)).await?);
+    let (fields, before): (AliasFields, _) =
+        (parse(&call.body)?, call.client.get(&path(function, name)).await?);
     check_revision(fields.revision_id.as_deref(), &revision(&before))?;
     put(call, function, before, fields).await
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "shares are checked to be between 0 and 1")]
-async fn put(call: &Call, function: &str, before: Alias, fields: Fields) -> Result<Value, Refusal> {
+async fn put(call: &Call, function: &str, before: Alias, fields: AliasFields) -> Result<Value, Refusal> {
     let main = fields.function_version.unwrap_or_else(|| main_version(&before));
     if main.parse::<u64>().is_err() {
         return Err(Refusal::invalid("`FunctionVersion` must be a number: an alias cannot follow $LATEST"));

@@ -20,10 +20,10 @@ use crate::client::Refusal;
 pub(super) const ZIP_MAX_BYTES: usize = 50 << 20;
 pub(super) const UNZIPPED_MAX_BYTES: u64 = 250 << 20;
 const LINK_MAX_BYTES: u64 = 4096;
-/// What an entry takes in a tar file besides its content.
+/// The overhead of an entry in a tar file.
 const ENTRY_BYTES: u64 = 512;
 
-/// Where a request has the code.
+/// The fields of a request that specify the code.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Source {

@@ -13,7 +13,7 @@ use super::code::{Code, Source};
 use super::{Call, LATEST};
 use crate::client::Refusal;
 
-/// What Muster has no field for is kept in annotations with this prefix.
+/// Settings for which Muster has no field are kept in annotations with this prefix.
 const PREFIX: &str = "com.muster.lambda.";
 /// The variable in which runtimes find the handler.
 const HANDLER: &str = "_HANDLER";
@@ -21,7 +21,7 @@ const HANDLER: &str = "_HANDLER";
 /// The fields of all requests that create or change a function. An absent field changes nothing.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(super) struct Fields {
+pub(super) struct FunctionFields {
     pub(super) function_name: String,
     pub(super) code: Source,
     pub(super) publish: bool,
@@ -65,11 +65,11 @@ pub(super) fn defaults() -> FunctionSpec {
     spec
 }
 
-pub(super) fn note<'s>(spec: &'s FunctionSpec, name: &str) -> Option<&'s str> {
+pub(super) fn annotation<'s>(spec: &'s FunctionSpec, name: &str) -> Option<&'s str> {
     spec.annotations.get(&format!("{PREFIX}{name}")).map(String::as_str)
 }
 
-pub(super) fn set_note(spec: &mut FunctionSpec, name: &str, value: Option<&str>) {
+pub(super) fn set_annotation(spec: &mut FunctionSpec, name: &str, value: Option<&str>) {
     let name = format!("{PREFIX}{name}");
     spec.annotations.remove(&name);
     spec.annotations.extend(value.map(|value| (name, value.to_owned())));
@@ -82,8 +82,8 @@ pub(super) fn set_code(spec: &mut FunctionSpec, code: &Code) -> Result<(), Refus
         }
         Code::Zip { package, sha256, bytes } if spec.image.is_none() => {
             spec.package = Some(package.clone());
-            set_note(spec, "code-sha256", Some(sha256));
-            set_note(spec, "code-size", Some(&bytes.to_string()));
+            set_annotation(spec, "code-sha256", Some(sha256));
+            set_annotation(spec, "code-size", Some(&bytes.to_string()));
         }
         _ => {
             return Err(Refusal::invalid(
@@ -94,7 +94,7 @@ pub(super) fn set_code(spec: &mut FunctionSpec, code: &Code) -> Result<(), Refus
     Ok(())
 }
 
-impl Fields {
+impl FunctionFields {
     pub(super) fn check_revision(&self, function: &Function) -> Result<(), Refusal> {
         check_revision(self.revision_id.as_deref(), &function.version.to_string())
     }
@@ -121,7 +121,7 @@ impl Fields {
             [("runtime", &self.runtime), ("role", &self.role), ("description", &self.description)]
         {
             if value.is_some() {
-                set_note(spec, name, value.as_deref());
+                set_annotation(spec, name, value.as_deref());
             }
         }
         spec.timeout_ms = self.timeout.map_or(spec.timeout_ms, |seconds| u64::from(seconds) * 1000);
@@ -139,7 +139,8 @@ impl Fields {
         if spec.image.is_none()
             && (spec.command.is_none() || self.runtime.is_some() || self.handler.is_some())
         {
-            spec.command = Some(command(note(spec, "runtime").unwrap_or_default(), handler.as_deref())?);
+            spec.command =
+                Some(command(annotation(spec, "runtime").unwrap_or_default(), handler.as_deref())?);
         }
         spec.env.extend(handler.map(|handler| (HANDLER.to_owned(), handler)));
         Ok(())
@@ -191,13 +192,14 @@ pub(super) fn describe(call: &Call, function: &Function, qualifier: Option<&str>
         "Version": qualifier.map_or_else(|| LATEST.to_owned(), |_| version.to_string()),
         "RevisionId": version.to_string(),
         "LastModified": time(&function.changed_at),
-        "Runtime": note(spec, "runtime"),
-        "Role": note(spec, "role").unwrap_or_default(),
-        "Description": note(spec, "description").unwrap_or_default(),
+        "Runtime": annotation(spec, "runtime"),
+        "Role": annotation(spec, "role").unwrap_or_default(),
+        "Description": annotation(spec, "description").unwrap_or_default(),
         "Handler": env.remove(HANDLER),
         "Environment": (!env.is_empty()).then(|| json!({ "Variables": env })),
-        "CodeSize": note(spec, "code-size").and_then(|size| size.parse::<u64>().ok()).unwrap_or(0),
-        "CodeSha256": note(spec, "code-sha256").map_or_else(|| BASE64.encode(&of_package.unwrap_or_default()), str::to_owned),
+        "CodeSize": annotation(spec, "code-size").and_then(|size| size.parse::<u64>().ok()).unwrap_or(0),
+        "CodeSha256": annotation(spec, "code-sha256")
+            .map_or_else(|| BASE64.encode(&of_package.unwrap_or_default()), str::to_owned),
         "Timeout": spec.timeout_ms.div_ceil(1000),
         "MemorySize": spec.memory_mb,
         "PackageType": if spec.image.is_some() { "Image" } else { "Zip" },

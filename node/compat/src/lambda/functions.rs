@@ -7,7 +7,7 @@ use muster_api::{Function, Instance, Version};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::configuration::{Fields, defaults, describe, set_code};
+use super::configuration::{FunctionFields, defaults, describe, set_code};
 use super::invoke::init_error;
 use super::{Call, Target, aliases, code};
 use crate::client::{Refusal, function_path, parse};
@@ -41,9 +41,9 @@ pub(super) async fn get(call: &Call, target: &Target) -> Result<Value, Refusal> 
     let function =
         qualified(call, &current, target).await.map_err(|refusal| call.not_found(target, refusal))?;
     let progress = if function.version == current.version {
-        Progress::of(call, &current).await?
+        UpdateStatus::of(call, &current).await?
     } else {
-        Progress::Done
+        UpdateStatus::Done
     };
     Ok(json!({
         "Configuration": progress.describe(call, &function, target.qualifier.as_deref()),
@@ -95,10 +95,13 @@ pub(super) async fn versions(call: &Call, name: &str) -> Result<Vec<Value>, Refu
 
 /// Each change has made a version already, so this only returns its number.
 pub(super) async fn publish(call: &Call, name: &str) -> Result<Value, Refusal> {
-    let (fields, function): (Fields, _) = (parse(&call.body)?, call.client.function(name).await?);
+    let (fields, function): (FunctionFields, _) = (parse(&call.body)?, call.client.function(name).await?);
     fields.check_revision(&function)?;
-    let published =
-        Progress::of(call, &function).await?.describe(call, &function, Some(&function.version.to_string()));
+    let published = UpdateStatus::of(call, &function).await?.describe(
+        call,
+        &function,
+        Some(&function.version.to_string()),
+    );
     match fields.code_sha256 {
         Some(expected) if published["CodeSha256"] != expected => {
             Err(Refusal::invalid("`CodeSha256` is not that of the code"))
@@ -108,28 +111,28 @@ pub(super) async fn publish(call: &Call, name: &str) -> Result<Value, Refusal> {
 }
 
 pub(super) async fn create(call: &Call) -> Result<Value, Refusal> {
-    let mut fields: Fields = code::parse_around_zip(&call.body)?;
+    let mut fields: FunctionFields = code::parse_around_zip(&call.body)?;
     let target = Target::parse(&fields.function_name, None)?;
     let mut spec = defaults();
     (spec.image, spec.labels) = (fields.code.image_uri.clone(), fields.tags.clone());
     fields.apply(&mut spec)?;
     set_code(&mut spec, &code::store(call, std::mem::take(&mut fields.code)).await?)?;
     let function = call.client.create(target.unqualified()?, &spec).await?;
-    let mut created = settle(call, &function, fields.publish).await;
+    let mut created = await_rollout(call, &function, fields.publish).await;
     created["FunctionArn"] = call.arn(&function.name).into();
     Ok(created)
 }
 
 pub(super) async fn update_configuration(call: &Call, name: &str) -> Result<Value, Refusal> {
-    let fields: Fields = parse(&call.body)?;
+    let fields: FunctionFields = parse(&call.body)?;
     let edit = |function: &mut Function| {
         fields.check_revision(function).and_then(|()| fields.apply(&mut function.spec))
     };
-    Ok(settle(call, &call.client.change(name, edit).await?, false).await)
+    Ok(await_rollout(call, &call.client.change(name, edit).await?, false).await)
 }
 
 pub(super) async fn update_code(call: &Call, name: &str) -> Result<Value, Refusal> {
-    let (fields, mut function): (Fields, _) =
+    let (fields, mut function): (FunctionFields, _) =
         (code::parse_around_zip(&call.body)?, call.client.function(name).await?);
     let code = code::store(call, parse(&call.body)?).await?;
     let edit = |function: &mut Function| {
@@ -138,7 +141,7 @@ pub(super) async fn update_code(call: &Call, name: &str) -> Result<Value, Refusa
     if fields.dry_run {
         return edit(&mut function).map(|()| describe(call, &function, None));
     }
-    Ok(settle(call, &call.client.change(name, edit).await?, fields.publish).await)
+    Ok(await_rollout(call, &call.client.change(name, edit).await?, fields.publish).await)
 }
 
 pub(super) async fn delete(call: &Call, target: &Target) -> Result<(), Refusal> {
@@ -157,36 +160,36 @@ pub(super) async fn delete(call: &Call, target: &Target) -> Result<(), Refusal> 
 }
 
 /// Starts a new version, and describes it when it serves or after [`SETTLE_LIMIT`]. The change is made, so nothing fails here.
-async fn settle(call: &Call, changed: &Function, publish: bool) -> Value {
+async fn await_rollout(call: &Call, changed: &Function, publish: bool) -> Value {
     let end = Instant::now() + SETTLE_LIMIT;
     let watch = async {
         call.client.start(&changed.name).await?;
         loop {
             let function = call.client.function(&changed.name).await?;
-            let progress = Progress::of(call, &function).await?;
-            let has_started = matches!(progress, Progress::Done) && function.instances.ready > 0;
-            if has_started || matches!(progress, Progress::Failed(_)) || Instant::now() > end {
+            let progress = UpdateStatus::of(call, &function).await?;
+            let has_started = matches!(progress, UpdateStatus::Done) && function.instances.ready > 0;
+            if has_started || matches!(progress, UpdateStatus::Failed(_)) || Instant::now() > end {
                 return Ok(progress);
             }
             sleep(SETTLE_PAUSE).await;
         }
     };
     let progress = watch.await.unwrap_or_else(|refusal: Refusal| match refusal.status {
-        StatusCode::CONFLICT => Progress::Failed(refusal.detail),
-        _ => Progress::Starting,
+        StatusCode::CONFLICT => UpdateStatus::Failed(refusal.detail),
+        _ => UpdateStatus::Starting,
     });
     progress.describe(call, changed, publish.then(|| changed.version.to_string()).as_deref())
 }
 
 /// How far the current version has replaced earlier ones.
-enum Progress {
+enum UpdateStatus {
     Starting,
     Done,
     Failed(String),
 }
 
-impl Progress {
-    async fn of(call: &Call, function: &Function) -> Result<Progress, Refusal> {
+impl UpdateStatus {
+    async fn of(call: &Call, function: &Function) -> Result<UpdateStatus, Refusal> {
         let instances: Vec<Instance> =
             call.client.get(&format!("/v1/instances?function={}", function.name)).await?;
         let ready = || instances.iter().filter(|instance| instance.phase == "ready" && !instance.by_version);
@@ -195,9 +198,9 @@ impl Progress {
         let is_launching =
             |instance: &Instance| instance.cause == "deployment" && instance.ready_at.is_none();
         Ok(match function.last_failure.as_ref().filter(|_| !serves) {
-            Some(reason) => Progress::Failed(reason.clone()),
-            None if old_serves || !serves && instances.iter().any(is_launching) => Progress::Starting,
-            None => Progress::Done,
+            Some(reason) => UpdateStatus::Failed(reason.clone()),
+            None if old_serves || !serves && instances.iter().any(is_launching) => UpdateStatus::Starting,
+            None => UpdateStatus::Done,
         })
     }
 
@@ -205,10 +208,10 @@ impl Progress {
     fn describe(self, call: &Call, function: &Function, qualifier: Option<&str>) -> Value {
         let is_new = function.version == 1;
         let (state, update, reason) = match self {
-            Progress::Done => ("Active", "Successful", None),
-            Progress::Starting => (if is_new { "Pending" } else { "Active" }, "InProgress", None),
+            UpdateStatus::Done => ("Active", "Successful", None),
+            UpdateStatus::Starting => (if is_new { "Pending" } else { "Active" }, "InProgress", None),
             // As at AWS, code that cannot be loaded fails its invocations, and the function is active.
-            Progress::Failed(why) => {
+            UpdateStatus::Failed(why) => {
                 (if is_new && init_error(&why).is_none() { "Failed" } else { "Active" }, "Failed", Some(why))
             }
         };

@@ -60,11 +60,11 @@ pub(super) async fn invoke(call: &Call, target: &Target) -> Result<Response, Err
         _ => return Err(Refusal::invalid("`InvocationType` must be RequestResponse, Event or DryRun").into()),
     }
     let began = Timestamp::now();
-    let answer = call.client.forward(once(call, request(call, "function", target)?)).await;
+    let answer = call.client.forward(with_idempotency_key(call, request(call, "function", target)?)).await;
     let Outcome { headers, result } =
         outcome(answer).await.map_err(|refusal| call.not_found(target, refusal))?;
     let result = match result {
-        Ok(body) => whole(body).await,
+        Ok(body) => collect_body(body).await,
         Err(error) => Err(error),
     };
     let mut response = result.map_err(|error| ([(FUNCTION_ERROR, "Unhandled")], error)).into_response();
@@ -80,7 +80,8 @@ pub(super) async fn event(call: &Call, target: &Target) -> Result<Response, Erro
         let detail = format!("an event must have at most {EVENT_MAX_BYTES} bytes");
         return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, detail).into());
     }
-    let answer = call.client.forward(once(call, request(call, "async-function", target)?)).await;
+    let answer =
+        call.client.forward(with_idempotency_key(call, request(call, "async-function", target)?)).await;
     without_payload(call, target, answer).await
 }
 
@@ -181,7 +182,7 @@ fn request(call: &Call, prefix: &str, target: &Target) -> Result<Request, Error>
 }
 
 /// Gives all tries of one call of an SDK the same idempotency key.
-fn once(call: &Call, mut request: Request) -> Request {
+fn with_idempotency_key(call: &Call, mut request: Request) -> Request {
     if let Some(id) = call.head.headers.get("amz-sdk-invocation-id") {
         request.headers_mut().insert("idempotency-key", id.clone());
     }
@@ -216,7 +217,7 @@ fn failure(refusal: Refusal) -> Result<Bytes, Refusal> {
     let kind = match (refusal.status.as_u16(), has_begun) {
         // 409: an earlier try still runs after its deadline.
         (504, true) | (409, _) => "Sandbox.Timedout",
-        // Without a beginning: the function fails to start, or the answer to an earlier try is lost.
+        // If the call has not begun: the function fails to start, or the answer to an earlier try is lost.
         (_, true) | (502, _) => init_error(&refusal.detail).unwrap_or("Runtime.ExitError"),
         (504, false) => return Err(Refusal { status: StatusCode::SERVICE_UNAVAILABLE, ..refusal }),
         _ => return Err(refusal),
@@ -229,7 +230,7 @@ pub(super) fn init_error(reason: &str) -> Option<&str> {
     Some(reason.rsplit_once("init failed: ")?.1.split_once(": ")?.0)
 }
 
-async fn whole(body: Body) -> Result<Bytes, Bytes> {
+async fn collect_body(body: Body) -> Result<Bytes, Bytes> {
     let too_large = || {
         error(
             "Function.ResponseSizeTooLarge",

@@ -45,7 +45,7 @@ impl Sender {
 pub(super) struct Memory(Mutex<HashMap<Sender, usize>>);
 
 /// A body that counts for its sender until it is dropped.
-struct Counted {
+struct TrackedBody {
     memory: Arc<Memory>,
     sender: Sender,
     body: Vec<u8>,
@@ -59,7 +59,7 @@ impl Memory {
         body: Body,
         max_bytes: usize,
     ) -> Result<Bytes, Refusal> {
-        let mut read = Counted { memory: Arc::clone(self), sender, body: Vec::new(), counted: 0 };
+        let mut read = TrackedBody { memory: Arc::clone(self), sender, body: Vec::new(), counted: 0 };
         let (mut chunks, began) = (body.into_data_stream(), Instant::now());
         loop {
             let end = began + READ_LIMIT + Duration::from_secs((read.body.len() / RATE_MIN_BYTES) as u64);
@@ -77,7 +77,7 @@ impl Memory {
     }
 }
 
-impl Counted {
+impl TrackedBody {
     fn append(&mut self, chunk: &[u8]) -> Result<(), Refusal> {
         if self.body.len() + chunk.len() > SMALL_BYTES {
             let mut used = self.memory.0.lock();
@@ -94,13 +94,13 @@ impl Counted {
     }
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for TrackedBody {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }
 }
 
-impl Drop for Counted {
+impl Drop for TrackedBody {
     fn drop(&mut self) {
         let mut used = self.memory.0.lock();
         if let Some(own) = used.remove(&self.sender).filter(|own| *own > self.counted) {

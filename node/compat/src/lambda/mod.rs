@@ -191,7 +191,7 @@ impl Call {
         format!("arn:aws:lambda:{}:000000000000:function:{function}", self.region)
     }
 
-    /// Gives a 404 the words of AWS, for which some tools look.
+    /// Uses AWS's wording for a 404, because some tools match on it.
     fn not_found(&self, target: &Target, refusal: Refusal) -> Refusal {
         match refusal.status {
             StatusCode::NOT_FOUND => Refusal::missing(format!(
@@ -246,7 +246,7 @@ impl Target {
         }
     }
 
-    /// As it follows `/function/`.
+    /// The path segment after `/function/`: the name, with the qualifier if there is one.
     fn called(&self) -> String {
         self.qualifier
             .as_ref()

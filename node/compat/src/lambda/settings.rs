@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::code::{UNZIPPED_MAX_BYTES, ZIP_MAX_BYTES};
-use super::configuration::{defaults, note, set_note, time};
+use super::configuration::{annotation, defaults, set_annotation, time};
 use super::{Call, Error, Target, created, functions, no_content, ok, signature};
 use crate::client::{Refusal, parameters, parse};
 
@@ -33,7 +33,7 @@ async fn access<T: DeserializeOwned>(
 pub(super) async fn account(call: &Call) -> Result<Value, Refusal> {
     let functions: Vec<Function> = call.client.get("/v1/functions").await?;
     let sizes =
-        functions.iter().filter_map(|function| note(&function.spec, "code-size")?.parse::<u32>().ok());
+        functions.iter().filter_map(|function| annotation(&function.spec, "code-size")?.parse::<u32>().ok());
     Ok(json!({
         "AccountLimit": { "CodeSizeZipped": ZIP_MAX_BYTES, "CodeSizeUnzipped": UNZIPPED_MAX_BYTES },
         "AccountUsage": { "FunctionCount": functions.len(), "TotalCodeSize": sizes.map(u64::from).sum::<u64>() },
@@ -60,13 +60,13 @@ pub(super) async fn tags(call: &Call, name: &str) -> Result<Response, Refusal> {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Reserved {
+struct ReservedConcurrency {
     reserved_concurrent_executions: u32,
 }
 
 pub(super) async fn concurrency(call: &Call, name: &str) -> Result<Response, Refusal> {
     const INSTANCES_MAX: u32 = 1_000;
-    let edit = |spec: &mut FunctionSpec, fields: Option<Reserved>| {
+    let edit = |spec: &mut FunctionSpec, fields: Option<ReservedConcurrency>| {
         let reserved = fields.map(|fields| fields.reserved_concurrent_executions);
         spec.rate.in_flight = reserved.map(u64::from);
         spec.scaling.max =
@@ -83,13 +83,13 @@ pub(super) async fn concurrency(call: &Call, name: &str) -> Result<Response, Ref
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Provisioned {
+struct ProvisionedConcurrency {
     provisioned_concurrent_executions: u32,
 }
 
 pub(super) async fn provisioned(call: &Call, target: &Target) -> Result<Response, Error> {
     functions::qualified(call, &call.client.function(&target.name).await?, target).await?;
-    let edit = |spec: &mut FunctionSpec, fields: Option<Provisioned>| {
+    let edit = |spec: &mut FunctionSpec, fields: Option<ProvisionedConcurrency>| {
         spec.scaling.min =
             fields.map_or(0, |fields| fields.provisioned_concurrent_executions.div_ceil(spec.concurrency));
         spec.scaling.max = spec.scaling.max.max(spec.scaling.min);
@@ -118,7 +118,7 @@ pub(super) async fn provisioned(call: &Call, target: &Target) -> Result<Response
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct EventInvoke {
+struct EventInvokeSettings {
     maximum_retry_attempts: Option<u8>,
     maximum_event_age_in_seconds: Option<u32>,
     #[serde(default)]
@@ -127,14 +127,14 @@ struct EventInvoke {
 
 /// PUT replaces all settings for events, and POST changes the given ones.
 pub(super) async fn background(call: &Call, name: &str) -> Result<Response, Refusal> {
-    const NOTE: &str = "event-invoke-config";
-    let edit = |spec: &mut FunctionSpec, fields: Option<EventInvoke>| {
+    const ANNOTATION: &str = "event-invoke-config";
+    let edit = |spec: &mut FunctionSpec, fields: Option<EventInvokeSettings>| {
         if call.head.method != Method::POST {
             let FunctionSpec { retry, background, .. } = defaults();
             (spec.retry.attempts, spec.background.max_age_ms) = (retry.attempts, background.max_age_ms);
             (spec.on_success, spec.on_failure) = (None, None);
         }
-        set_note(spec, NOTE, fields.as_ref().map(|_| "true"));
+        set_annotation(spec, ANNOTATION, fields.as_ref().map(|_| "true"));
         let Some(fields) = fields else { return Ok(()) };
         spec.retry.attempts =
             fields.maximum_retry_attempts.map_or(spec.retry.attempts, |retries| u32::from(retries) + 1);
@@ -155,7 +155,8 @@ pub(super) async fn background(call: &Call, name: &str) -> Result<Response, Refu
     if call.head.method == Method::DELETE {
         return Ok(no_content(()));
     }
-    note(&spec, NOTE).ok_or_else(|| Refusal::missing("the function has no configuration for events"))?;
+    annotation(&spec, ANNOTATION)
+        .ok_or_else(|| Refusal::missing("the function has no configuration for events"))?;
     let shown = |to: Option<String>| json!({ "Destination": to.map(|to| if to.contains("://") { to } else { call.arn(&to) }) });
     Ok(ok(json!({
         "FunctionArn": call.arn(&format!("{name}:$LATEST")),
@@ -175,7 +176,7 @@ fn destination(arn: &str) -> Result<String, Refusal> {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Url {
+struct UrlSettings {
     auth_type: Option<String>,
     invoke_mode: Option<String>,
     cors: Option<UrlCors>,
@@ -196,8 +197,8 @@ pub(super) async fn url(call: &Call, name: &str) -> Result<Response, Refusal> {
     const MODE: &str = "url-invoke-mode";
     let is_new = call.head.method == Method::POST;
     let missing = || Refusal::missing("the function has no URL configuration");
-    let edit = |spec: &mut FunctionSpec, fields: Option<Url>| {
-        let mode = match (note(spec, MODE), is_new) {
+    let edit = |spec: &mut FunctionSpec, fields: Option<UrlSettings>| {
+        let mode = match (annotation(spec, MODE), is_new) {
             (Some(_), true) => {
                 return Err(Refusal::new(
                     StatusCode::CONFLICT,
@@ -207,7 +208,11 @@ pub(super) async fn url(call: &Call, name: &str) -> Result<Response, Refusal> {
             (None, false) => return Err(missing()),
             (mode, _) => mode.unwrap_or("BUFFERED").to_owned(),
         };
-        set_note(spec, MODE, fields.as_ref().map(|fields| fields.invoke_mode.as_deref().unwrap_or(&mode)));
+        set_annotation(
+            spec,
+            MODE,
+            fields.as_ref().map(|fields| fields.invoke_mode.as_deref().unwrap_or(&mode)),
+        );
         let Some(fields) = fields else {
             (spec.public, spec.cors) = (false, Cors::default());
             return Ok(());
@@ -246,7 +251,7 @@ pub(super) async fn url(call: &Call, name: &str) -> Result<Response, Refusal> {
         "FunctionUrl": format!("{scheme}://{host}/function/{name}/"),
         "FunctionArn": call.arn(name),
         "AuthType": if spec.public { "NONE" } else { "AWS_IAM" },
-        "InvokeMode": note(&spec, MODE).ok_or_else(missing)?,
+        "InvokeMode": annotation(&spec, MODE).ok_or_else(missing)?,
         "Cors": (!spec.cors.origins.is_empty()).then_some(cors),
         "CreationTime": created_at,
         "LastModifiedTime": changed_at,

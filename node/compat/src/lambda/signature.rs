@@ -1,4 +1,4 @@
-//! Checks AWS Signature Version 4. AWS' own crate only signs, and brings much of its SDK.
+//! Checks AWS Signature Version 4. AWS' own crate only signs, and depends on much of its SDK.
 
 use data_encoding::HEXLOWER;
 use http::request::Parts;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::NAMESPACE;
 use crate::client::Refusal;
 
-/// The annotation that keeps [`Verbatim`].
+/// The annotation that keeps [`VerbatimFields`].
 const VERBATIM: &str = "com.muster.openfaas";
 /// The label or annotation that lets anyone call a function.
 const PUBLIC: &str = "com.muster.public";
@@ -22,7 +22,7 @@ const PROCESS: &str = "fprocess";
 /// OpenFaaS has no limit by default, and Muster needs one.
 const MEMORY_MB: u32 = 256;
 
-type Texts = BTreeMap<String, String>;
+type StringMap = BTreeMap<String, String>;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -30,21 +30,21 @@ pub(super) struct Deployment {
     pub(super) service: String,
     image: String,
     env_process: Option<String>,
-    env_vars: Option<Texts>,
+    env_vars: Option<StringMap>,
     secrets: Option<Vec<String>>,
-    labels: Option<Texts>,
-    annotations: Option<Texts>,
+    labels: Option<StringMap>,
+    annotations: Option<StringMap>,
     #[serde(flatten)]
-    verbatim: Verbatim,
+    verbatim: VerbatimFields,
 }
 
 /// Fields that the status repeats as the client wrote them.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Verbatim {
+struct VerbatimFields {
     constraints: Option<Vec<String>>,
-    limits: Option<Texts>,
-    requests: Option<Texts>,
+    limits: Option<StringMap>,
+    requests: Option<StringMap>,
 }
 
 impl Deployment {
@@ -62,7 +62,7 @@ impl Deployment {
         self.apply(&mut spec).map(|()| spec)
     }
 
-    /// Sets what OpenFaaS knows of, with its defaults. Other settings, such as routes, stay.
+    /// Sets the fields that OpenFaaS has, with its defaults. Other settings, such as routes, stay.
     pub(super) fn apply(&self, spec: &mut FunctionSpec) -> Result<(), Refusal> {
         let [mut env, labels, mut annotations] =
             [&self.env_vars, &self.labels, &self.annotations].map(|texts| texts.clone().unwrap_or_default());
@@ -114,7 +114,7 @@ impl Deployment {
     }
 }
 
-fn scaling(labels: &Texts, before: &Scaling) -> Result<Scaling, Refusal> {
+fn scaling(labels: &StringMap, before: &Scaling) -> Result<Scaling, Refusal> {
     let min = setting(labels, "com.openfaas.scale.min", number)?.unwrap_or(1);
     let to_zero = setting(labels, "com.openfaas.scale.zero", switch)?.unwrap_or(false);
     Ok(Scaling {
@@ -126,7 +126,7 @@ fn scaling(labels: &Texts, before: &Scaling) -> Result<Scaling, Refusal> {
     })
 }
 
-fn retry(annotations: &Texts) -> Result<Retry, Refusal> {
+fn retry(annotations: &StringMap) -> Result<Retry, Refusal> {
     let default = Retry::default();
     let min_wait_ms =
         setting(annotations, "com.openfaas.retry.min_wait", millis)?.unwrap_or(default.min_wait_ms);
@@ -140,7 +140,7 @@ fn retry(annotations: &Texts) -> Result<Retry, Refusal> {
     })
 }
 
-fn schedule(annotations: &Texts) -> Result<Option<Schedule>, Refusal> {
+fn schedule(annotations: &StringMap) -> Result<Option<Schedule>, Refusal> {
     let is_cron =
         annotations.get("topic").is_some_and(|topics| topics.split(',').any(|topic| topic.trim() == CRON));
     let Some(text) = annotations.get("schedule").filter(|_| is_cron) else { return Ok(None) };
@@ -171,7 +171,7 @@ fn every(period_ms: u64) -> Option<String> {
     .map(|(unit, _, pattern)| pattern.replace('N', &(period_ms / unit).to_string()))
 }
 
-fn setting<T>(texts: &Texts, name: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Refusal> {
+fn setting<T>(texts: &StringMap, name: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Refusal> {
     let text = texts.get(name).map(|text| text.trim()).filter(|text| !text.is_empty());
     let invalid = |text| Refusal::invalid(format!("`{text}` is not a valid value for `{name}`"));
     text.map(|text| parse(text).ok_or_else(|| invalid(text))).transpose()
@@ -213,7 +213,7 @@ pub(super) fn status(function: &Function, counts: &BTreeMap<String, u64>) -> Val
     let Function { name, spec, instances, .. } = function;
     let (mut env, mut annotations) = (spec.env.clone(), spec.annotations.clone());
     let verbatim = annotations.remove(VERBATIM).and_then(|text| serde_json::from_str(&text).ok());
-    let Verbatim { constraints, limits, requests } = verbatim.unwrap_or_default();
+    let VerbatimFields { constraints, limits, requests } = verbatim.unwrap_or_default();
     let enforced =
         [("memory".into(), format!("{}Mi", spec.memory_mb)), ("cpu".into(), format!("{}m", spec.cpu_millis))];
     json!({

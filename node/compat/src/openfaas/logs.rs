@@ -13,19 +13,19 @@ use jiff::Timestamp;
 use muster_api::{LogLine, NDJSON};
 use serde_json::json;
 
-use super::{NAMESPACE, plain};
+use super::{NAMESPACE, strip_namespace};
 use crate::client::{Client, Refusal, parameters};
 
 /// The most memory for the last lines. If `tail` asks for more, the oldest are left out.
 const TAIL_MAX_BYTES: usize = 4 << 20;
-/// What a line takes besides its text.
+/// The memory overhead of a line.
 const LINE_BYTES: usize = 200;
 
 pub(super) async fn read(client: &Client, uri: &Uri) -> Result<Response, Refusal> {
     let get = |name| parameters(uri, name).next();
     let invalid =
         |name| Refusal::new(StatusCode::UNPROCESSABLE_ENTITY, format!("`{name}` is missing or invalid"));
-    let name = plain(&get("name").ok_or_else(|| invalid("name"))?)?.to_owned();
+    let name = strip_namespace(&get("name").ok_or_else(|| invalid("name"))?)?.to_owned();
     let tail = get("tail").map_or(Ok(0), |tail| tail.parse::<i64>()).map_err(|_| invalid("tail"))?;
     let since =
         get("since").map(|since| since.parse::<Timestamp>()).transpose().map_err(|_| invalid("since"))?;

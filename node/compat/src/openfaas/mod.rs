@@ -65,7 +65,7 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
     let body = timeout(BODY_LIMIT, to_bytes(body, BODY_MAX_BYTES)).await;
     let body = body.map_err(|_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body arrived too slowly"))?;
     let body = body.map_err(|_| Refusal::invalid("the body is incomplete, or larger than 256 KiB"))?;
-    let fields: Fields = parse(&body)?;
+    let fields: RequestFields = parse(&body)?;
     parameters(&head.uri, "namespace")
         .chain(fields.namespace.clone())
         .try_for_each(|name| check_namespace(&name))?;
@@ -81,7 +81,7 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
                 .into_response()
         }
         ("GET", ["function", name]) => {
-            let function = client.function(plain(name)?).await?;
+            let function = client.function(strip_namespace(name)?).await?;
             Json(deployment::status(&function, &counts(client, &function.name).await?)).into_response()
         }
         ("POST", ["functions"]) => {
@@ -103,7 +103,10 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
         }
         ("DELETE", ["functions"]) => {
             client
-                .delete(&function_path(plain(&required(fields.function_name, "functionName")?)?, "?force"))
+                .delete(&function_path(
+                    strip_namespace(&required(fields.function_name, "functionName")?)?,
+                    "?force",
+                ))
                 .await?;
             StatusCode::ACCEPTED.into_response()
         }
@@ -114,7 +117,7 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
                 (scaling.min, scaling.max) = (replicas, scaling.max.max(replicas));
                 Ok(())
             };
-            client.change(plain(name)?, edit).await?;
+            client.change(strip_namespace(name)?, edit).await?;
             StatusCode::ACCEPTED.into_response()
         }
         // The listener sends `DELETE /async-function/{id}` here.
@@ -150,7 +153,7 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
 /// The fields of all small request bodies.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Fields {
+struct RequestFields {
     namespace: Option<String>,
     function_name: Option<String>,
     replicas: Option<u32>,
@@ -176,7 +179,7 @@ fn check_namespace(name: &str) -> Result<(), Refusal> {
 }
 
 /// The name of a function without its namespace.
-fn plain(name: &str) -> Result<&str, Refusal> {
+fn strip_namespace(name: &str) -> Result<&str, Refusal> {
     let (name, namespace) = name.rsplit_once('.').unwrap_or((name, ""));
     check_namespace(namespace).map(|()| name)
 }
@@ -199,7 +202,7 @@ async fn counts(client: &Client, function: &str) -> Result<BTreeMap<String, u64>
 async fn change_secret(
     client: &Client,
     method: &Method,
-    fields: Fields,
+    fields: RequestFields,
     exists: impl Fn(&str) -> bool,
 ) -> Result<StatusCode, Refusal> {
     let name = required(fields.name, "name")?;

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use muster_core::mutant;
-use muster_storage::{Durable, StoreError};
+use muster_storage::{DurabilityWatch, StoreError};
 use tokio::time::{Instant, timeout};
 
 use crate::types::{LogId, TypeConfig};
@@ -26,7 +26,7 @@ pub(crate) enum DurabilityError {
 /// Limits the commit index for one follower.
 #[derive(Debug)]
 pub(crate) struct LeaderDurability {
-    durable: Durable<TypeConfig>,
+    durable: DurabilityWatch<TypeConfig>,
     stalled_limit: Duration,
     /// The last durable entry when the disk was last too slow, and since when it is the same.
     stalled: Option<(Option<LogId>, Instant)>,
@@ -34,7 +34,7 @@ pub(crate) struct LeaderDurability {
 
 impl LeaderDurability {
     /// After `stalled_limit` without progress on the disk the leader stops sending, so that another node is elected.
-    pub(crate) fn new(durable: Durable<TypeConfig>, stalled_limit: Duration) -> Self {
+    pub(crate) fn new(durable: DurabilityWatch<TypeConfig>, stalled_limit: Duration) -> Self {
         LeaderDurability { durable, stalled_limit, stalled: None }
     }
 

@@ -11,7 +11,7 @@ pub(crate) mod lost_entries;
 use std::time::Duration;
 
 use muster_core::ids::NodeId;
-use muster_storage::Durable;
+use muster_storage::DurabilityWatch;
 use openraft::Snapshot;
 use openraft::error::{Fatal, NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -36,7 +36,7 @@ const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct NetworkFactory {
     pub(crate) peers: Peers,
-    pub(crate) durable: Durable<TypeConfig>,
+    pub(crate) durable: DurabilityWatch<TypeConfig>,
     /// A leader stops sending if its disk makes no progress for this long.
     pub(crate) stalled_limit: Duration,
     pub(crate) lost_entries: LostEntriesDetector,

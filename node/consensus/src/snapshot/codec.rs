@@ -36,7 +36,7 @@ impl Contents {
 
     /// Not generic, so that the encoder of the whole state is compiled once.
     fn encode_dyn(&self, sink: &mut dyn FnMut(Vec<u8>) -> io::Result<()>) -> Result<(), CodecError> {
-        let mut slices = Slices { slice: Vec::with_capacity(SLICE_BYTES), sink };
+        let mut slices = SliceWriter { slice: Vec::with_capacity(SLICE_BYTES), sink };
         slices.write_all(&[DATA_FORMAT]).map_err(CodecError::Sink)?;
         let mut frame = zstd::Encoder::new(&mut slices, LEVEL).map_err(CodecError::Sink)?;
         frame.include_checksum(true).map_err(CodecError::Sink)?;
@@ -96,12 +96,12 @@ impl<R: BufRead> Read for Frame<R> {
 }
 
 /// Divides the written data into slices of [`SLICE_BYTES`].
-struct Slices<F> {
+struct SliceWriter<F> {
     slice: Vec<u8>,
     sink: F,
 }
 
-impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for Slices<F> {
+impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for SliceWriter<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = bytes.len().min(SLICE_BYTES - self.slice.len());
         self.slice.extend_from_slice(&bytes[..count]);
@@ -173,7 +173,7 @@ pub(crate) mod tests {
         );
         assert_eq!(zstd::decode_all(&bytes[1..]).expect("a frame"), plain);
         for piece in [1, 5_116, usize::MAX] {
-            let decoded = Contents::decode(Pieces(&bytes, piece)).expect("decoded");
+            let decoded = Contents::decode(ShortReader(&bytes, piece)).expect("decoded");
             assert_eq!((&decoded.state, decoded.digest), (&contents.state, contents.digest), "{piece}");
         }
     }
@@ -206,9 +206,9 @@ pub(crate) mod tests {
     }
 
     /// A reader that returns at most so many bytes at once.
-    struct Pieces<'a>(&'a [u8], usize);
+    struct ShortReader<'a>(&'a [u8], usize);
 
-    impl Read for Pieces<'_> {
+    impl Read for ShortReader<'_> {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             let count = into.len().min(self.1);
             self.0.read(&mut into[..count])
@@ -276,7 +276,7 @@ pub(crate) mod tests {
     #[test]
     fn slices_have_the_same_size_and_an_error_of_the_sink_is_returned() {
         let mut sizes = Vec::new();
-        let mut slices = Slices {
+        let mut slices = SliceWriter {
             slice: Vec::new(),
             sink: |slice: Vec<u8>| {
                 sizes.push(slice.len());

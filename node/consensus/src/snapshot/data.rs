@@ -34,7 +34,7 @@ impl EarlyDecoder {
             let decoded = Contents::decode(&mut stream);
             decoded.inspect_err(|error| tracing::debug!(%error, "cannot decode an arriving snapshot")).ok()
         };
-        let started = muster_storage::begin_gently(decode);
+        let started = muster_storage::spawn_low_priority(decode);
         started
             .inspect_err(
                 |error| tracing::debug!(%error, "cannot start a thread to decode an arriving snapshot"),

@@ -19,10 +19,10 @@ use crate::types::{SnapshotMeta, snapshot_write_error};
 /// Receives one snapshot at a time. Clones share their state, and keep the store open until one of them is
 /// [closed](SnapshotReceiver::close).
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotReceiver(Arc<Mutex<Option<Open>>>);
+pub(crate) struct SnapshotReceiver(Arc<Mutex<Option<ReceiverState>>>);
 
 #[derive(Debug)]
-struct Open {
+struct ReceiverState {
     store: SnapshotStore,
     arriving: Option<ArrivingSnapshot>,
 }
@@ -38,13 +38,13 @@ pub(crate) type Refusal = RaftError<NodeId, InstallSnapshotError>;
 
 impl SnapshotReceiver {
     pub(crate) fn new(store: SnapshotStore) -> Self {
-        SnapshotReceiver(Arc::new(Mutex::new(Some(Open { store, arriving: None }))))
+        SnapshotReceiver(Arc::new(Mutex::new(Some(ReceiverState { store, arriving: None }))))
     }
 
     /// Prepares for a transfer, and returns how many of its bytes this node has.
     pub(crate) async fn prepare(&self, transfer: Transfer) -> Result<u64, Fatal<NodeId>> {
         let mut open = self.0.lock().await;
-        let Open { store, arriving } = open.as_mut().ok_or(Fatal::Stopped)?;
+        let ReceiverState { store, arriving } = open.as_mut().ok_or(Fatal::Stopped)?;
         if let Some(same) = arriving.as_ref().filter(|known| known.draft.transfer() == Some(&transfer)) {
             return Ok(same.draft.held());
         }
@@ -67,7 +67,7 @@ impl SnapshotReceiver {
         done: bool,
     ) -> Result<Option<(Draft, Option<EarlyDecoder>)>, Refusal> {
         let mut open = self.0.lock().await;
-        let Open { store, arriving } = open.as_mut().ok_or(RaftError::Fatal(Fatal::Stopped))?;
+        let ReceiverState { store, arriving } = open.as_mut().ok_or(RaftError::Fatal(Fatal::Stopped))?;
         let known = arriving.take().filter(|known| known.id == meta.snapshot_id);
         let mut snapshot = match known {
             Some(known) => known,

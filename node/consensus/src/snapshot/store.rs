@@ -51,7 +51,7 @@ impl StateSnapshots {
     pub(crate) fn drop_in_background(&self, value: impl Send + 'static) {
         if self.store.has_threads() {
             // If no thread can be started, the value is dropped here.
-            drop(muster_storage::begin_gently(move || drop(value)));
+            drop(muster_storage::spawn_low_priority(move || drop(value)));
         }
     }
 
@@ -142,7 +142,7 @@ impl StateSnapshots {
                 }
                 Ok::<_, StoreError>(())
             };
-            let encoding = self.store.offload_gently(move || contents.encode(send));
+            let encoding = self.store.offload_low_priority(move || contents.encode(send));
             let (encoded, stored) = tokio::join!(encoding, storing);
             stored.map_err(|e| snapshot_write_error(meta, &e))?;
             encoded.map_err(|e| snapshot_write_error(meta, &e))?;
@@ -194,7 +194,7 @@ impl StateSnapshots {
             Contents::decode(&mut stream)
                 .map_err(|error| stream.failure().map_or(DecodeError::Codec(error), DecodeError::Store))
         };
-        self.store.offload_gently(decode).await.map_err(|e| snapshot_read_error(Some(meta), &e))
+        self.store.offload_low_priority(decode).await.map_err(|e| snapshot_read_error(Some(meta), &e))
     }
 }
 

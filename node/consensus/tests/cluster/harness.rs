@@ -28,13 +28,13 @@ pub(crate) struct Cluster {
     releases: BTreeMap<u64, Range>,
     members: BTreeMap<NodeId, Member>,
     dirs: BTreeMap<u64, TempDir>,
-    running: BTreeMap<u64, Running>,
+    running: BTreeMap<u64, RunningMember>,
     /// Running nodes whose data directory was copied for another process.
-    originals: Vec<(TempDir, Running)>,
+    originals: Vec<(TempDir, RunningMember)>,
     network: Network,
 }
 
-struct Running {
+struct RunningMember {
     consensus: Consensus,
     store: Store,
 }
@@ -137,7 +137,7 @@ impl Cluster {
             }
         };
         self.network.nodes().insert(self.members[&NodeId(id)].peer.clone(), consensus.clone());
-        self.running.insert(id, Running { consensus, store });
+        self.running.insert(id, RunningMember { consensus, store });
         Ok(())
     }
 
@@ -200,7 +200,7 @@ impl Cluster {
     }
 
     pub(crate) async fn take_down(&mut self, id: u64) {
-        let Running { consensus, store } = self.running.remove(&id).unwrap();
+        let RunningMember { consensus, store } = self.running.remove(&id).unwrap();
         self.network.nodes().remove(&self.members[&NodeId(id)].peer);
         consensus.shutdown().await;
         drop(consensus);

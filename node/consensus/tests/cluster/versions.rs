@@ -160,19 +160,19 @@ async fn the_leader_collects_the_supported_versions_and_distributes_them() {
 /// Log entries of a later release, with commands that this one does not know.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
-enum Later {
+enum NewerEntry {
     Known(Entry),
     Unknown(Timestamp, ProposalId, Vec<u32>),
 }
 
-impl<'de> Deserialize<'de> for Later {
+impl<'de> Deserialize<'de> for NewerEntry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Entry::deserialize(deserializer).map(Later::Known)
+        Entry::deserialize(deserializer).map(NewerEntry::Known)
     }
 }
 
 openraft::declare_raft_types!(
-    LaterRelease: D = Later, R = (), NodeId = NodeId, Node = Member, SnapshotData = Cursor<Vec<u8>>
+    LaterRelease: D = NewerEntry, R = (), NodeId = NodeId, Node = Member, SnapshotData = Cursor<Vec<u8>>
 );
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,8 +189,8 @@ async fn a_log_of_a_later_release_is_distinguished_from_a_damaged_one() {
         let raises = vec![raise(), Command::Version(version::Command::Raise { to: later })];
         let commands = if raised { raises } else { vec![create("a")] };
         let known = Entry { at: Timestamp(1), proposal: proposal(1), commands };
-        let unknown = Later::Unknown(Timestamp(2), proposal(2), vec![99]);
-        let entries = [(1, Later::Known(known)), (2, unknown)].map(|(behind, entry)| openraft::Entry {
+        let unknown = NewerEntry::Unknown(Timestamp(2), proposal(2), vec![99]);
+        let entries = [(1, NewerEntry::Known(known)), (2, unknown)].map(|(behind, entry)| openraft::Entry {
             log_id: LogId::new(last.leader_id, last.index + behind),
             payload: EntryPayload::Normal(entry),
         });

@@ -57,7 +57,7 @@ impl From<Actions> for BTreeSet<Action> {
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern {
     /// Whether there is no `*`, and the beginning of the text, filled up with zeros. Nearly always this decides a comparison.
-    /// So a search among a thousand grants does not read a thousand texts' memory.
+    /// So a search among a thousand grants rarely reads the heap.
     head: [u8; HEAD_BYTES],
     text: Arc<str>,
 }

@@ -60,7 +60,7 @@ impl KeyHash {
         KeyHash(blake3::hash(secret.as_bytes()).into())
     }
 
-    /// Compares in constant time: `blake3::Hash` is defined to.
+    /// Compares in constant time, which `blake3::Hash` guarantees.
     pub fn matches(&self, secret: &str) -> bool {
         blake3::hash(secret.as_bytes()) == blake3::Hash::from_bytes(self.0)
     }

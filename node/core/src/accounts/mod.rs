@@ -129,7 +129,7 @@ pub enum Unauthenticated {
          `muster keys create ACCOUNT`"
     )]
     Unknown,
-    /// Only who has the key's secret gets this.
+    /// Returned only if the key's secret is correct.
     #[error(
         "the API key expired at {since}. If another one replaced it, use that one. Otherwise sign in again, or ask an \
          admin for a new one: `muster keys create ACCOUNT`"
@@ -306,8 +306,7 @@ impl Accounts {
             account.role = role;
             Ok(())
         })?;
-        // Also if it was no admin before: this may be the repetition of a change of which the sender did not get the
-        // result.
+        // Also if it was not an admin before: this may be a retry by a sender that missed the result.
         Ok(role != Role::Admin)
     }
 
@@ -422,7 +421,7 @@ impl Accounts {
         now: Timestamp,
     ) -> Result<(), Rejection> {
         if self.key_owners.contains_key(&id) {
-            // The same request again. Its first time has set the end of the old key.
+            // A retry. The first request has already set the expiry of the old key.
             return self.create_key(owner, id, Key::new(hash, now, None));
         }
         let account =

@@ -98,7 +98,7 @@ impl Role {
         }
     }
 
-    /// Why no grant helps an account with this role to do an action. `None`: a grant does.
+    /// Why an account with this role may not do an action even with a grant. `None`: a grant is enough.
     pub fn excludes(self, action: Action, account: &AccountName) -> Option<String> {
         let needs = || needs_role(account, self, |role| role.may_be_granted(action));
         (!self.may_be_granted(action)).then(|| format!("{}. A grant is not enough", needs()))

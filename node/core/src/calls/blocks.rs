@@ -1,5 +1,5 @@
-//! All calls. A long queue, and many calls that are kept after their end, are compressed in blocks, and then take a few dozen
-//! bytes of memory each.
+//! Stores all calls. Long queues and long lists of ended calls are compressed in blocks, where a call takes a few dozen
+//! bytes of memory.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -13,13 +13,13 @@ use crate::units::Timestamp;
 
 /// Calls in a new block.
 pub(super) const BLOCK_LENGTH: usize = 256;
-/// The next calls of a timeline, which are in no block.
+/// The number of calls at the front of a timeline that stay uncompressed.
 pub(super) const NEXT_LENGTH: usize = 128;
-/// With so many calls outside of blocks, the end of a timeline becomes a block.
+/// When a timeline has this many uncompressed calls, the last ones are packed into a block.
 pub(super) const PLAIN_MAX: usize = 512;
 const COMPRESSION_LEVEL: i32 = 1;
 
-/// Blocks have the order of their newest calls, so new calls are not looked for in old blocks.
+/// Blocks are ordered by their newest call, so a search for a new call skips old blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct BlockId {
     newest: CallId,
@@ -30,10 +30,10 @@ pub(super) struct BlockId {
 /// Calls of one account that are in the same timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Block {
-    /// The first time of its calls.
+    /// The earliest time of its calls in the timeline.
     time: Timestamp,
     oldest: CallId,
-    /// The last 32 bits of each id, sorted. They tell without decompression that a call is not here.
+    /// The last 32 bits of each id, sorted. They rule out a call without decompressing the block.
     marks: Arc<[u32]>,
     /// Calls that were taken out again.
     taken: Vec<CallId>,
@@ -84,7 +84,7 @@ fn mark(id: CallId) -> u32 {
 /// Calls with their ids.
 pub(super) type Calls = Vec<(CallId, Arc<Call>)>;
 /// Where a block is in a timeline.
-pub(super) type Place = (Timestamp, BlockId);
+pub(super) type BlockPosition = (Timestamp, BlockId);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Store {
@@ -194,7 +194,7 @@ impl Store {
     }
 
     /// Moves one call out of its block, if it is in one. Returns it, and the block if that is empty now.
-    pub(super) fn take_out(&mut self, id: CallId) -> Option<(Arc<Call>, Option<Place>)> {
+    pub(super) fn take_out(&mut self, id: CallId) -> Option<(Arc<Call>, Option<BlockPosition>)> {
         if self.packed == 0 || self.plain.contains_key(&id) {
             return None;
         }
@@ -228,9 +228,9 @@ pub(super) struct Timeline {
     blocks: OrdSet<(Timestamp, BlockId)>,
 }
 
-/// How a timeline gets back into its order.
+/// The next block to pack or unpack, so that only the front of a timeline is uncompressed.
 #[derive(Debug)]
-pub(super) enum Move {
+pub(super) enum BlockMove {
     Pack(Vec<(Timestamp, CallId)>),
     Unpack(BlockId),
 }
@@ -256,18 +256,18 @@ impl Timeline {
         }
     }
 
-    pub(super) fn next_move(&self) -> Option<Move> {
+    pub(super) fn next_move(&self) -> Option<BlockMove> {
         if let Some((time, name)) = self.blocks.get_min() {
             let last = self.plain.iter().nth(NEXT_LENGTH - 1);
             if last.is_none_or(|(last, _)| last > time) {
-                return Some(Move::Unpack(*name));
+                return Some(BlockMove::Unpack(*name));
             }
         }
         // Not at each length, because some calls cannot be packed and would be looked at again and again.
         let length = self.plain.len();
         (length >= PLAIN_MAX && length.is_multiple_of(BLOCK_LENGTH)).then(|| {
             let packable = self.plain.range(..(NOT_YET, CallId(0)));
-            Move::Pack(packable.rev().take(BLOCK_LENGTH).copied().collect())
+            BlockMove::Pack(packable.rev().take(BLOCK_LENGTH).copied().collect())
         })
     }
 }

@@ -1,4 +1,4 @@
-//! One call: who sent it, what it sends, and how far it is.
+//! One call: its sender, its request and its progress.
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl fmt::Debug for Content {
 
 /// Why a call was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum CallKind {
     /// A request to `/async-function/`.
     Request,
     /// A request to `/function/` with an idempotency key. The client waits for the answer, so it starts at once and is
@@ -63,13 +63,13 @@ pub struct NewCall {
     pub account: AccountName,
     /// The called function. For a callback, the function whose answer is sent.
     pub function: FunctionName,
-    pub kind: Kind,
+    pub kind: CallKind,
     pub request: Content,
     /// A second call with the same key is not accepted: its sender gets the id of the first.
     pub key: Option<KeyDigest>,
     /// The node that runs the call at once if the function has a free slot for it.
     pub worker: Option<Worker>,
-    /// The number of calls that led to this one, each with its answer.
+    /// The length of the chain of calls whose answers led to this one.
     pub depth: u8,
     /// Calls with the same ordering key run one after the other.
     pub order: Option<KeyDigest>,
@@ -130,11 +130,11 @@ pub struct Outcome {
 pub struct Call {
     pub account: AccountName,
     pub function: FunctionName,
-    pub kind: Kind,
+    pub kind: CallKind,
     pub request: Content,
     pub key: Option<KeyDigest>,
     pub depth: u8,
-    /// Whether the function may have got the request. Only known of [`Kind::Awaited`].
+    /// Whether the function may have got the request. Only known of [`CallKind::Awaited`].
     pub is_sent: bool,
     pub order: Option<Box<Order>>,
     pub accepted_at: Timestamp,
@@ -153,7 +153,7 @@ pub struct Call {
     pub last: Option<Box<Outcome>>,
     /// Calls that deliver the answer.
     pub follow_ups: Vec<CallId>,
-    /// When the call ended; the time of acceptance before.
+    /// When the call or its last attempt ended. Before that, the time of acceptance.
     pub ended_at: Timestamp,
 }
 
@@ -182,12 +182,12 @@ impl Call {
     }
 
     pub fn is_callback(&self) -> bool {
-        self.kind == Kind::Callback
+        self.kind == CallKind::Callback
     }
 
     /// Whether it failed, is kept, and can be sent again. A client that waited for the answer decides itself what to do.
     pub fn is_dead_letter(&self) -> bool {
-        self.phase == Phase::Dead && self.kind != Kind::Awaited
+        self.phase == Phase::Dead && self.kind != CallKind::Awaited
     }
 
     /// When it may begin, or when it is removed. `None` while it runs.
@@ -200,9 +200,9 @@ impl Call {
         }
     }
 
-    /// Whether the call can wait in a block. Those that are needed before their time cannot.
+    /// Whether the call can wait in a block. Calls that are looked up before they are due cannot.
     pub(super) fn is_packable(&self) -> bool {
-        self.phase.is_ended() || self.order.is_none() && !matches!(self.kind, Kind::Schedule { .. })
+        self.phase.is_ended() || self.order.is_none() && !matches!(self.kind, CallKind::Schedule { .. })
     }
 
     /// Attempts that count for `retry`.

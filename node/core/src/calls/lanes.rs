@@ -48,7 +48,7 @@ impl Lane {
         self.accounts.values().filter_map(|queue| queue.waiting.first()).map(|(due, _)| due).min()
     }
 
-    /// The calls that may begin now. The account with the fewest running ones is next. If several have as few, `now` decides,
+    /// The calls that may begin now. The account with the fewest running ones is next. `now` breaks ties,
     /// so that none of them is always the first.
     pub(super) fn startable(&self, now: Timestamp, slots: u32) -> impl Iterator<Item = CallId> {
         let count = self.accounts.len().max(1) as u64;

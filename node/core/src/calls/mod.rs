@@ -26,7 +26,7 @@ pub use retry::*;
 pub use schedules::*;
 pub use webhook_secret::*;
 
-use blocks::{BLOCK_LENGTH, BlockId, Entry, Move, Store, Timeline};
+use blocks::{BLOCK_LENGTH, BlockId, BlockMove, Entry, Store, Timeline};
 use lanes::Lane;
 
 use crate::ids::{AccountName, NodeId, PackageDigest};
@@ -41,7 +41,8 @@ pub const CALLS_MAX: usize = 1_000_000;
 pub const CALLS_PER_FUNCTION_MAX: u32 = 200_000;
 /// Unfinished calls of one account that is not an admin.
 pub const CALLS_PER_ACCOUNT_MAX: u32 = 100_000;
-/// Ended calls that are kept for one account that is not an admin. Others would be removed earlier for them.
+/// Ended calls that are kept for one account that is not an admin. Without a limit they would evict the calls of
+/// others.
 pub const ENDED_PER_ACCOUNT_MAX: u32 = 100_000;
 /// Bytes of all requests and answers of such an account. They are on the disks of a majority.
 pub const BYTES_PER_ACCOUNT_MAX: u64 = 10 << 30;
@@ -59,7 +60,7 @@ pub const KEEP_DEAD: Millis = Millis::from_secs(14 * 24 * 3600);
 pub const BATCH_MAX: usize = 500;
 /// Callbacks with the answers of one function that are sent for one account at the same time.
 pub const CALLBACKS_RUNNING_MAX: u32 = 16;
-/// The longest chain of functions that get each other's answers. It ends chains that are circles.
+/// The longest chain of functions that get each other's answers. It stops cycles.
 pub const DEPTH_MAX: u8 = 16;
 /// Characters of [`Outcome::problem`].
 pub const PROBLEM_MAX: usize = 500;
@@ -78,14 +79,14 @@ pub enum Command {
         call: CallId,
         attempt: u32,
         outcome: Outcome,
-        next: Next,
+        next: NextStep,
         /// Calls that deliver the answer.
         follow_ups: Vec<NewCall>,
     },
     Cancel {
         call: CallId,
     },
-    /// Starts a call that has ended from the beginning. Has no effect on others.
+    /// Restarts an ended call. Has no effect on a call that has not ended.
     Redrive {
         call: CallId,
     },
@@ -108,7 +109,7 @@ pub enum Command {
 
 /// What happens to a call after an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Next {
+pub enum NextStep {
     Succeeded,
     Retry {
         due: Timestamp,
@@ -122,7 +123,7 @@ pub enum Next {
     },
 }
 
-/// What the calls of one account take.
+/// The number and size of one account's calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Share {
     /// Unfinished calls.
@@ -342,7 +343,7 @@ impl Calls {
         self.make_room(&new.account, new.request.bytes(), is_admin);
         self.queue(&mut call, now);
         let is_next = call.phase == Phase::Waiting { due: now } && !has_due && running < slots;
-        if let Some(worker) = new.worker.filter(|_| is_next || new.kind == Kind::Awaited) {
+        if let Some(worker) = new.worker.filter(|_| is_next || new.kind == CallKind::Awaited) {
             call.begin(worker, now);
         }
         self.replace(new.id, Some(call));
@@ -388,7 +389,7 @@ impl Calls {
         id: CallId,
         attempt: u32,
         outcome: &Outcome,
-        next: Next,
+        next: NextStep,
         follow_ups: &[NewCall],
         now: Timestamp,
     ) -> Result<(), Rejection> {
@@ -398,15 +399,15 @@ impl Calls {
         call.ended_at = now;
         call.follow_ups = follow_ups.iter().map(|new| new.id).collect();
         call.phase = match next {
-            Next::Succeeded => Phase::Succeeded,
-            Next::Retry { due } if !mutant!("failed-call-forgotten") => Phase::Waiting { due },
-            Next::Postpone { due } => {
+            NextStep::Succeeded => Phase::Succeeded,
+            NextStep::Retry { due } if !mutant!("failed-call-forgotten") => Phase::Waiting { due },
+            NextStep::Postpone { due } => {
                 call.attempts_before += 1;
                 call.refused += 1;
                 Phase::Waiting { due }
             }
-            Next::Dead => Phase::Dead,
-            Next::Retry { .. } | Next::Remove => {
+            NextStep::Dead => Phase::Dead,
+            NextStep::Retry { .. } | NextStep::Remove => {
                 self.replace(id, None);
                 return Ok(());
             }
@@ -442,11 +443,11 @@ impl Calls {
         let is_queued_run = |(_, id)| {
             let call = self.all.plain(id).filter(|call| {
                 call.attempts == call.refused
-                    && matches!(&call.kind, Kind::Schedule { name, .. } if *name == key.name)
+                    && matches!(&call.kind, CallKind::Schedule { name, .. } if *name == key.name)
             });
             Some((id, Arc::clone(call?)))
         };
-        // The last first, so that none becomes the next one of its order.
+        // In reverse order, so that cancelling one does not make the next call with its ordering key due.
         let waiting = lane.accounts.values().flat_map(|queue| queue.waiting.next_calls().rev());
         let runs: Vec<_> = waiting.filter_map(is_queued_run).collect();
         for (id, call) in runs {
@@ -457,7 +458,7 @@ impl Calls {
 
     pub(crate) fn redrive(&mut self, id: CallId, now: Timestamp) -> Result<(), Rejection> {
         let call = self.get(id).ok_or_else(|| Rejection::missing(ResourceKind::Invocation, id))?;
-        if call.kind == Kind::Awaited {
+        if call.kind == CallKind::Awaited {
             let why = format!("a client waited for the answer of the invocation {id}: send a new request");
             return Err(Rejection::Conflict(why));
         }
@@ -585,10 +586,10 @@ impl Calls {
     }
 
     /// Moves calls into a block or out of it. Returns whether anything has changed.
-    fn shift(&mut self, next: Move) -> bool {
+    fn shift(&mut self, next: BlockMove) -> bool {
         match next {
-            Move::Pack(entries) => self.pack(entries),
-            Move::Unpack(block) => self.unpack(block),
+            BlockMove::Pack(entries) => self.pack(entries),
+            BlockMove::Unpack(block) => self.unpack(block),
         }
     }
 

@@ -12,7 +12,7 @@ const WAIT_MAX: Millis = Millis::from_secs(12 * 3600);
 /// How often the calls of a function are tried, and the pauses in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retry {
-    /// With the first one.
+    /// Including the first attempt.
     pub attempts: u32,
     /// The pause after the first attempt. It doubles with each further one.
     pub min_wait: Millis,
@@ -29,7 +29,8 @@ impl Default for Retry {
 pub const CALLBACK_RETRY: Retry =
     Retry { attempts: 12, min_wait: Millis::from_secs(5), max_wait: Millis::from_secs(4 * 3600) };
 
-/// The longest pause after an attempt that Muster refused. Somebody may raise the limit.
+/// The longest pause after an attempt that Muster refused. It is short because an admin may raise the limit that was
+/// hit.
 pub const REFUSED_WAIT_MAX: Millis = Millis::from_secs(300);
 
 impl Retry {

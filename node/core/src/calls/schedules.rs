@@ -14,7 +14,7 @@ const UNPLANNED: Rule = Rule { cron: String::new(), time_zone: String::new() };
 pub const SCHEDULES_PER_FUNCTION_MAX: usize = 20;
 /// A due time that passed longer ago was missed. A change of the leader takes only seconds, so it misses none.
 pub const MISSED_AFTER: Millis = Millis::from_secs(60);
-/// Runs that are remembered of each schedule.
+/// The number of runs that are kept for each schedule.
 const RUNS_MAX: usize = 10;
 
 /// One schedule in the spec of a function.

@@ -11,7 +11,7 @@ fn new(id: u128, function: &str) -> NewCall {
         id: CallId(id),
         account: "alice".parse().unwrap(),
         function: function.parse().unwrap(),
-        kind: Kind::Request,
+        kind: CallKind::Request,
         request: Content::Inline(Arc::from([1, 2, 3].as_slice())),
         key: None,
         worker: None,
@@ -28,7 +28,7 @@ fn outcome(status: u16) -> Outcome {
     Outcome { at: Timestamp(200), status: Some(status), problem: None, answer: None }
 }
 
-fn end(calls: &mut Calls, id: u128, attempt: u32, next: Next) -> bool {
+fn end(calls: &mut Calls, id: u128, attempt: u32, next: NextStep) -> bool {
     calls.end(CallId(id), attempt, &outcome(200), next, &[], Timestamp(200)).is_ok()
 }
 
@@ -86,9 +86,9 @@ fn long_queues_behave_like_short_ones() {
                     for id in found {
                         let attempt = calls.get(id).unwrap().attempts;
                         let next = match rng() % 4 {
-                            0 => Next::Dead,
-                            1 => Next::Retry { due: Timestamp(now.0 + rng() % 5_000) },
-                            _ => Next::Succeeded,
+                            0 => NextStep::Dead,
+                            1 => NextStep::Retry { due: Timestamp(now.0 + rng() % 5_000) },
+                            _ => NextStep::Succeeded,
                         };
                         calls.end(id, attempt, &outcome(200), next, &[], now).unwrap();
                     }
@@ -149,7 +149,7 @@ fn a_call_is_tried_until_it_ends() {
     assert_eq!(calls.running_on(NodeId(1)).count(), 1);
     calls.assign(TWO, &[CallId(1)], |_| 9, Timestamp(100));
     assert_eq!(phase(&calls), Phase::Running { on: ONE, since: Timestamp(100) }, "it is taken");
-    assert!(end(&mut calls, 1, 1, Next::Retry { due: Timestamp(300) }));
+    assert!(end(&mut calls, 1, 1, NextStep::Retry { due: Timestamp(300) }));
     assert_eq!(
         (calls.startable(Timestamp(299), 9, |_| 1).len(), calls.next_due()),
         (0, Some(Timestamp(300)))
@@ -157,8 +157,8 @@ fn a_call_is_tried_until_it_ends() {
     calls.assign(TWO, &[CallId(1)], |_| 1, Timestamp(299));
     assert_eq!(phase(&calls), Phase::Waiting { due: Timestamp(300) }, "it is not due");
     calls.assign(TWO, &[CallId(1)], |_| 1, Timestamp(300));
-    assert!(!end(&mut calls, 1, 1, Next::Succeeded), "the report is about the first attempt");
-    assert!(end(&mut calls, 1, 2, Next::Succeeded) && !end(&mut calls, 1, 2, Next::Dead));
+    assert!(!end(&mut calls, 1, 1, NextStep::Succeeded), "the report is about the first attempt");
+    assert!(end(&mut calls, 1, 2, NextStep::Succeeded) && !end(&mut calls, 1, 2, NextStep::Dead));
     assert_eq!((phase(&calls), calls.get(CallId(1)).unwrap().tries()), (Phase::Succeeded, 2));
     check_indexes(&calls);
     let kept = Timestamp(200) + KEEP_ENDED;
@@ -174,8 +174,8 @@ fn refused_attempts_do_not_count() {
     let mut calls = Calls::default();
     accept(&mut calls, &NewCall { worker: Some(ONE), ..new(1, "f") }, 1);
     for attempt in 1..=3 {
-        assert!(end(&mut calls, 1, attempt, Next::Postpone { due: Timestamp(200) }));
-        assert!(!end(&mut calls, 1, attempt, Next::Dead), "the report is repeated");
+        assert!(end(&mut calls, 1, attempt, NextStep::Postpone { due: Timestamp(200) }));
+        assert!(!end(&mut calls, 1, attempt, NextStep::Dead), "the report is repeated");
         calls.assign(ONE, &[CallId(1)], |_| 1, Timestamp(200));
     }
     let call = calls.get(CallId(1)).unwrap();
@@ -203,7 +203,7 @@ fn lanes_take_turns_within_their_slots() {
     accept(&mut calls, &at_once(6, "f"), 9);
     accept(&mut calls, &at_once(7, "g"), 2);
     accept(&mut calls, &at_once(8, "g"), 2);
-    accept(&mut calls, &NewCall { kind: Kind::Awaited, ..at_once(9, "f") }, 2);
+    accept(&mut calls, &NewCall { kind: CallKind::Awaited, ..at_once(9, "f") }, 2);
     assert_eq!(calls.running().map(|(id, _)| id.0).collect::<Vec<_>>(), [1, 2, 5, 7, 9]);
     check_indexes(&calls);
 }
@@ -225,23 +225,23 @@ fn accounts_take_turns_in_a_lane() {
     assert_eq!(next(100, 5).len(), 3);
     let firsts = (100..110).map(|now| next(now, 5)[2]);
     assert!(firsts.clone().all(|id| id == 3), "bob has no third call: {:?}", firsts.collect::<Vec<_>>());
-    assert!(end(&mut calls, 1, 1, Next::Succeeded) && end(&mut calls, 2, 1, Next::Succeeded));
+    assert!(end(&mut calls, 1, 1, NextStep::Succeeded) && end(&mut calls, 2, 1, NextStep::Succeeded));
     let firsts: Vec<u128> = (200..210).map(|now| calls.startable(Timestamp(now), 1, |_| 1)[0].0).collect();
     assert!(firsts.contains(&3) && firsts.contains(&50), "neither is always the first: {firsts:?}");
     check_indexes(&calls);
 }
 
 #[test]
-fn a_key_names_the_first_call_until_that_is_removed() {
+fn an_idempotency_key_returns_the_first_call_until_it_is_removed() {
     let mut calls = Calls::default();
     let with_key = |id| NewCall { key: Some(KeyDigest(7)), worker: Some(ONE), ..new(id, "f") };
     assert_eq!(accept(&mut calls, &with_key(1), 1), CallId(1));
     assert_eq!(accept(&mut calls, &with_key(2), 1), CallId(1));
-    assert!(end(&mut calls, 1, 1, Next::Succeeded));
+    assert!(end(&mut calls, 1, 1, NextStep::Succeeded));
     assert_eq!(accept(&mut calls, &with_key(3), 1), CallId(1));
     calls.redrive(CallId(1), Timestamp(300)).unwrap();
     calls.assign(ONE, &[CallId(1)], |_| 1, Timestamp(300));
-    assert!(end(&mut calls, 1, 2, Next::Remove));
+    assert!(end(&mut calls, 1, 2, NextStep::Remove));
     assert_eq!((calls.len(), accept(&mut calls, &with_key(4), 1)), (0, CallId(4)));
 }
 
@@ -249,7 +249,7 @@ fn a_key_names_the_first_call_until_that_is_removed() {
 fn dead_calls_can_be_sent_again_and_others_cancelled() {
     let mut calls = Calls::default();
     accept(&mut calls, &NewCall { worker: Some(ONE), ..new(1, "f") }, 1);
-    assert!(end(&mut calls, 1, 1, Next::Dead));
+    assert!(end(&mut calls, 1, 1, NextStep::Dead));
     assert!(calls.cancel(CallId(1), Timestamp(300)).is_err());
     calls.redrive(CallId(1), Timestamp(300)).unwrap();
     let call = calls.get(CallId(1)).unwrap();
@@ -266,11 +266,11 @@ fn dead_calls_can_be_sent_again_and_others_cancelled() {
 #[test]
 fn a_failed_call_is_no_dead_letter_if_its_client_has_the_answer() {
     let mut calls = Calls::default();
-    accept(&mut calls, &NewCall { kind: Kind::Awaited, worker: Some(ONE), ..new(1, "f") }, 1);
+    accept(&mut calls, &NewCall { kind: CallKind::Awaited, worker: Some(ONE), ..new(1, "f") }, 1);
     assert!(calls.send(CallId(1), 2).is_err() && !calls.get(CallId(1)).unwrap().is_sent);
     calls.send(CallId(1), 1).unwrap();
     assert!(calls.get(CallId(1)).unwrap().is_sent);
-    assert!(end(&mut calls, 1, 1, Next::Dead));
+    assert!(end(&mut calls, 1, 1, NextStep::Dead));
     assert_eq!(calls.counts().dead, 0);
     assert!(calls.redrive(CallId(1), Timestamp(300)).is_err());
     check_indexes(&calls);
@@ -292,16 +292,16 @@ fn calls_with_an_ordering_key_run_in_the_order_of_acceptance() {
         running(calls)
     };
     assert_eq!(next(&mut calls, 100), [5, 9]);
-    assert!(end(&mut calls, 5, 1, Next::Retry { due: Timestamp(300) }));
+    assert!(end(&mut calls, 5, 1, NextStep::Retry { due: Timestamp(300) }));
     assert_eq!(next(&mut calls, 299), [9], "the others wait for the first one's next attempt");
     assert_eq!(next(&mut calls, 300), [5, 9]);
     calls.cancel(CallId(3), Timestamp(300)).unwrap();
     assert_eq!(next(&mut calls, 300), [5, 9]);
-    assert!(end(&mut calls, 5, 2, Next::Dead));
+    assert!(end(&mut calls, 5, 2, NextStep::Dead));
     assert_eq!(next(&mut calls, 300), [4, 9]);
     calls.redrive(CallId(5), Timestamp(300)).unwrap();
     for (ended, then) in [(4, [1, 9]), (1, [5, 9])] {
-        assert!(end(&mut calls, ended, 1, Next::Succeeded));
+        assert!(end(&mut calls, ended, 1, NextStep::Succeeded));
         assert_eq!(next(&mut calls, 300), then, "what is sent again comes last");
     }
 }
@@ -309,14 +309,14 @@ fn calls_with_an_ordering_key_run_in_the_order_of_acceptance() {
 #[test]
 fn answers_are_delivered_and_slow_receivers_hold_back_only_their_account() {
     let mut calls = Calls::default();
-    let callback = |id| NewCall { kind: Kind::Callback, ..new(id, "f") };
+    let callback = |id| NewCall { kind: CallKind::Callback, ..new(id, "f") };
     for of in 1..=2 {
         accept(&mut calls, &NewCall { worker: Some(ONE), ..new(of, "f") }, 9);
     }
     let both = [callback(3), callback(4)];
-    calls.end(CallId(1), 1, &outcome(200), Next::Succeeded, &both, Timestamp(200)).unwrap();
+    calls.end(CallId(1), 1, &outcome(200), NextStep::Succeeded, &both, Timestamp(200)).unwrap();
     let of_bob = [NewCall { account: "bob".parse().unwrap(), ..callback(5) }];
-    calls.end(CallId(2), 1, &outcome(200), Next::Succeeded, &of_bob, Timestamp(200)).unwrap();
+    calls.end(CallId(2), 1, &outcome(200), NextStep::Succeeded, &of_bob, Timestamp(200)).unwrap();
     assert_eq!(calls.get(CallId(1)).unwrap().follow_ups, [CallId(3), CallId(4)]);
     assert_eq!(calls.startable(Timestamp(200), 9, |_| 1), [CallId(3), CallId(5)]);
     check_indexes(&calls);
@@ -349,7 +349,7 @@ fn the_requests_and_answers_of_an_account_have_a_limit() {
     assert!(calls.accept(&large(3, "alice"), 9, false, Timestamp(100)).is_err());
     assert_eq!(calls, before);
     accept(&mut calls, &large(4, "bob"), 9);
-    assert!(end(&mut calls, 2, 1, Next::Dead) && end(&mut calls, 1, 1, Next::Succeeded));
+    assert!(end(&mut calls, 2, 1, NextStep::Dead) && end(&mut calls, 1, 1, NextStep::Succeeded));
     accept(&mut calls, &large(3, "alice"), 9);
     assert!(calls.get(CallId(1)).is_none(), "what would be kept the shortest makes room");
     assert_eq!(calls.counts(), Counts { waiting: 0, running: 2, dead: 1 });

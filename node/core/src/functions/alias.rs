@@ -40,8 +40,8 @@ impl Alias {
     /// gets exactly its weight, spread evenly.
     pub fn version_of_call(&self, number: u64) -> u64 {
         let total = self.total();
-        // Multiples of a number without a common divisor visit every place once. Near the golden ratio of the total, any
-        // few of them in a row are far apart.
+        // A step that is coprime to the total visits every position once. A step near the golden ratio of the total
+        // keeps consecutive positions far apart.
         let near = (total * 618_034 / 1_000_000).max(1);
         let step = (near..).find(|step| gcd(*step, total) == 1).expect("some number has no common divisor");
         self.version_at(number % total * step % total)
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_stay_when_the_weights_change() {
+    fn sticky_callers_keep_their_version_when_the_weights_change() {
         let (before, after) = (alias(&[(7, 90), (8, 10)]), alias(&[(7, 80), (8, 20)]));
         let hashes = (0..1000_u64).map(|n| n * (u64::MAX / 1000));
         let of = |alias: &Alias| counts(hashes.clone().map(|hash| alias.version_of_caller(hash)));

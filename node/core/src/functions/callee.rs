@@ -33,7 +33,7 @@ impl fmt::Display for Callee {
 
 /// What the state knows about a callee.
 #[derive(Clone, Copy, Debug)]
-pub struct Called<'a> {
+pub struct ResolvedCallee<'a> {
     pub function: &'a Function,
     /// The version that new instances run.
     pub version: &'a Version,
@@ -42,7 +42,7 @@ pub struct Called<'a> {
     pub by_version: bool,
 }
 
-impl Called<'_> {
+impl ResolvedCallee<'_> {
     /// The policy of the version. If it is called by its number or an alias, there are two differences: it keeps its
     /// minimum of instances only while an alias gives it calls, because otherwise each old version would; and its
     /// keep-alive is not adaptive, because idle times are recorded only for whole functions.
@@ -62,20 +62,23 @@ impl Called<'_> {
 
 impl Functions {
     /// `None` if the function does not exist or has no such version any more.
-    pub fn called(&self, callee: &Callee) -> Option<Called<'_>> {
+    pub fn called(&self, callee: &Callee) -> Option<ResolvedCallee<'_>> {
         self.get(callee.function.as_str())?.called(callee.version)
     }
 }
 
 impl Function {
     /// `version`: `None` for the current one, as in [`Callee::version`].
-    pub fn called(&self, version: Option<u64>) -> Option<Called<'_>> {
+    pub fn called(&self, version: Option<u64>) -> Option<ResolvedCallee<'_>> {
         const HEALTHY: &LaunchHealth = &LaunchHealth::HEALTHY;
         Some(match version {
-            None => {
-                Called { function: self, version: self.current(), health: &self.health, by_version: false }
-            }
-            Some(number) => Called {
+            None => ResolvedCallee {
+                function: self,
+                version: self.current(),
+                health: &self.health,
+                by_version: false,
+            },
+            Some(number) => ResolvedCallee {
                 function: self,
                 version: self.version(number)?,
                 health: self.health_by_version.get(&number).unwrap_or(HEALTHY),

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::{Alias, Function, PPM};
 use crate::ids::AliasName;
 
-/// The newest version is judged by its calls only after as many.
+/// The minimum number of calls before the newest version's failure rate is judged.
 const CALLS_MIN: u64 = 20;
-/// How much larger than the standard error a difference must be, squared: three times. Smaller ones may be chance.
+/// A difference must exceed three standard errors, or it may be chance. This is the square of that factor.
 const ERRORS_SQUARED: u128 = 9;
 
 /// Calls that have ended, and those of them that failed.

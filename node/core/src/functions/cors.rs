@@ -36,9 +36,9 @@ impl Cors {
             let problem = format!("has {} entries, and at most {ENTRIES_MAX} are allowed", list.len());
             check(list.len() <= ENTRIES_MAX, field, &problem)?;
         }
-        let is_unused = self.is_enabled() || *self == Cors::default();
+        let is_consistent = self.is_enabled() || *self == Cors::default();
         check(
-            is_unused,
+            is_consistent,
             "cors.origins",
             "must name an origin, or `*`, because other fields of `cors` are set",
         )?;

@@ -7,7 +7,7 @@ use crate::rejection::InvalidSpec;
 
 /// Filters of one function.
 pub(super) const FILTERS_MAX: usize = 20;
-/// At the end of a text, it stands for any rest.
+/// At the end of a pattern, it matches any suffix.
 const ANY: char = '*';
 
 /// Selects events whose attributes all match. An attribute without a text matches every event. A text that ends with `*`

@@ -19,7 +19,7 @@ pub struct LaunchHealth {
     pub last_failure_at: Timestamp,
     /// May quote the output of the function.
     pub last_reason: String,
-    /// What every account that may invoke the function may read; see
+    /// Readable by every account that may invoke the function; see
     /// [`Instance::observed`](crate::instances::Instance::observed).
     pub last_observed: Option<String>,
 }

@@ -238,16 +238,16 @@ impl Function {
         self.worked().next().is_some_and(|version| version.number == number)
     }
 
-    /// The version that serves the function if the current one cannot start. `None` if an instance of the current one has
-    /// been ready, or of no other.
-    pub fn fallback(&self) -> Option<Called<'_>> {
+    /// The version that serves the function if the current one cannot start. `None` if the current version has been
+    /// ready, or if no other version has.
+    pub fn fallback(&self) -> Option<ResolvedCallee<'_>> {
         let version = self.worked().next().filter(|version| version.number != self.current().number)?;
-        Some(Called { function: self, version, health: &self.fallback_health, by_version: false })
+        Some(ResolvedCallee { function: self, version, health: &self.fallback_health, by_version: false })
     }
 
     /// The versions whose packages are kept even if nothing runs: the current one, the previous one, the last two that
-    /// worked, for a rollback, and those with an alias. A version that is not needed any more never is again, unless an
-    /// alias or a rollback names it, because its package may be gone.
+    /// worked, for a rollback, and those with an alias. A version that leaves this set may lose its package, so it
+    /// returns only if an alias or a rollback names it.
     pub(crate) fn needed_versions(&self) -> impl Iterator<Item = &Version> {
         let first_needed = self.versions.len().saturating_sub(2);
         let has_worked = |number| self.worked().take(2).any(|version| version.number == number);
@@ -294,7 +294,7 @@ impl Function {
 
 /// The functions of one account, as limits count them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Owned {
+pub struct OwnerTotals {
     pub functions: u64,
     /// The sum of [`Spec::weight`].
     pub spec_bytes: u64,
@@ -306,7 +306,7 @@ pub struct Functions {
     by_name: OrdMap<FunctionName, Arc<Function>>,
     /// Only accounts that own functions have an entry.
     #[serde(deserialize_with = "crate::maps::map")]
-    owned: OrdMap<AccountName, Owned>,
+    owned: OrdMap<AccountName, OwnerTotals>,
     /// The functions whose current versions have routes, by host and prefix.
     #[serde(deserialize_with = "crate::maps::map")]
     routes: OrdMap<String, BTreeMap<String, FunctionName>>,
@@ -340,7 +340,7 @@ impl Functions {
         self.by_name.iter().find(|(_, f)| f.owner == *account).map(|(name, _)| name)
     }
 
-    pub fn owned(&self, account: &AccountName) -> Owned {
+    pub fn owned(&self, account: &AccountName) -> OwnerTotals {
         self.owned.get(account).copied().unwrap_or_default()
     }
 

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn functions_that_nobody_has_called_can_be_rolled_back() {
+    fn functions_that_were_never_called_can_be_rolled_back() {
         let mut functions = Functions::default();
         (1..=3).for_each(|memory_mb| deploy(&mut functions, memory_mb, false));
         roll_back(&mut functions, None, 10).unwrap();
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn new_values_of_secrets_push_no_other_version_out() {
+    fn secret_changes_do_not_evict_other_versions() {
         let mut functions = with_versions(1);
         deploy(&mut functions, 2, true);
         for change in 10..40 {
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_is_there() {
+    fn a_refused_rollback_names_the_existing_versions() {
         let mut functions = with_versions(1);
         for (to, text) in [
             (None, "`f` has no version before the current one, which is 1"),

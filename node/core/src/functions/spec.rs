@@ -166,7 +166,7 @@ pub struct Spec {
     /// Whether callers need no API key. The owner pays for requests without one.
     pub public: bool,
     pub cors: Box<Cors>,
-    /// What instances speak.
+    /// The protocol of the instances.
     pub protocol: Protocol,
     /// The owner's secrets that instances get as files.
     pub secrets: BTreeSet<SecretName>,
@@ -432,7 +432,7 @@ impl Spec {
     }
 
     /// Whether callers without an API key are not refused at once. With a webhook, they need a valid signature.
-    pub fn admits_strangers(&self) -> bool {
+    pub fn admits_anonymous(&self) -> bool {
         self.public || self.webhook.is_some()
     }
 

@@ -1,10 +1,10 @@
 //! Computes from a histogram of idle times when it is worth keeping an instance.
 //!
 //! An unused instance costs its running time. A request without an instance causes a cold start, which is weighted
-//! like [`COLD_START_COST`] of running time. The axis of idle times is divided into stretches, and for each one the
-//! histogram says how many idle times reach it and how many end in it. Keeping an instance through a stretch costs
+//! like [`COLD_START_COST`] of running time. The axis of idle times is divided into ranges, and for each one the
+//! histogram says how many idle times reach it and how many end in it. Keeping an instance through a range costs
 //! its length for each idle time that reaches it. Stopping it costs a cold start for each idle time that ends in the
-//! stretch. Launching an instance again before a request costs [`LAUNCH_COST`]. The algorithm finds the sequence with
+//! range. Launching an instance again before a request costs [`LAUNCH_COST`]. The algorithm finds the sequence with
 //! the lowest total cost.
 //!
 //! The paper keeps instances between a low and a high percentile of the idle times. Compared with that, this method
@@ -87,12 +87,12 @@ impl WarmPeriods {
 
     fn pattern(histogram: &Histogram, launch_cost: Option<Millis>) -> WarmPeriods {
         let mut warm = Vec::new();
-        let stretches = stretches(histogram);
-        for (stretch, keep) in stretches.iter().zip(cheapest(&stretches, launch_cost)) {
+        let ranges = ranges(histogram);
+        for (range, keep) in ranges.iter().zip(cheapest(&ranges, launch_cost)) {
             match warm.last_mut() {
                 _ if !keep => {}
-                Some((_, end)) if *end == stretch.start => *end = stretch.end,
-                _ => warm.push((stretch.start, stretch.end)),
+                Some((_, end)) if *end == range.start => *end = range.end,
+                _ => warm.push((range.start, range.end)),
             }
         }
         for (start, _) in &mut warm {
@@ -174,7 +174,7 @@ const DECAY: u64 = 20;
 
 /// A range of idle times.
 #[derive(Clone, Copy, Debug)]
-struct Stretch {
+struct IdleRange {
     start: Millis,
     end: Millis,
     /// The weight of the idle times that end in this range, and of those that end in it or later.
@@ -183,8 +183,8 @@ struct Stretch {
 }
 
 /// The buckets in which idle times end, and the gaps between them. Idle times beyond the last bucket end in no
-/// stretch.
-fn stretches(histogram: &Histogram) -> Vec<Stretch> {
+/// range.
+fn ranges(histogram: &Histogram) -> Vec<IdleRange> {
     let mut spread = [0_u64; Bucket::BEYOND.number() + SPREAD.len()];
     let mut lasting = 0;
     for (bucket, weight) in histogram.weights() {
@@ -207,29 +207,29 @@ fn stretches(histogram: &Histogram) -> Vec<Stretch> {
             continue;
         }
         if bucket.start() > at {
-            all.push(Stretch { start: at, end: bucket.start(), ending: 0, lasting });
+            all.push(IdleRange { start: at, end: bucket.start(), ending: 0, lasting });
         }
         at = bucket.end();
-        all.push(Stretch { start: bucket.start(), end: at, ending, lasting });
+        all.push(IdleRange { start: bucket.start(), end: at, ending, lasting });
         lasting -= ending;
     }
     all
 }
 
-/// For each stretch, whether an instance should be running, so that the total cost is lowest.
-fn cheapest(stretches: &[Stretch], launch_cost: Option<Millis>) -> Vec<bool> {
-    // `without` and `with`: the lowest cost up to the present stretch if no instance is running in it, or if one is.
-    // `from`: for both cases, whether an instance was running in the previous stretch.
+/// For each range, whether an instance should be running, so that the total cost is lowest.
+fn cheapest(ranges: &[IdleRange], launch_cost: Option<Millis>) -> Vec<bool> {
+    // `without` and `with`: the lowest cost up to the present range if no instance is running in it, or if one is.
+    // `from`: for both cases, whether an instance was running in the previous range.
     let (mut without, mut with) = (u64::MAX / 2, 0);
     let mut from = Vec::new();
-    for stretch in stretches {
-        let length = stretch.end.0 - stretch.start.0;
-        // An idle time that ends in the stretch lasts on average for half of it.
-        let keeping = length * (2 * stretch.lasting - stretch.ending) / 2;
-        let launching = launch_cost.map_or(u64::MAX / 2, |cost| without + cost.0 * stretch.lasting);
+    for range in ranges {
+        let length = range.end.0 - range.start.0;
+        // An idle time that ends in the range lasts on average for half of it.
+        let keeping = length * (2 * range.lasting - range.ending) / 2;
+        let launching = launch_cost.map_or(u64::MAX / 2, |cost| without + cost.0 * range.lasting);
         from.push((with < without, with <= launching));
         (without, with) =
-            (with.min(without) + COLD_START_COST.0 * stretch.ending, with.min(launching) + keeping);
+            (with.min(without) + COLD_START_COST.0 * range.ending, with.min(launching) + keeping);
     }
     let mut there = with < without;
     let mut keep: Vec<bool> = Vec::new();

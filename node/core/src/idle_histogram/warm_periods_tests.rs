@@ -112,16 +112,16 @@ fn the_cheaper_rule_is_used() {
 /// Compares the result with all possible sequences, by the cost that the module documentation describes.
 #[test]
 fn no_other_sequence_is_cheaper() {
-    let cost = |stretches: &[Stretch], keep: &[bool]| {
+    let cost = |ranges: &[IdleRange], keep: &[bool]| {
         let (mut total, mut there) = (0, true);
-        for (stretch, keep) in stretches.iter().zip(keep) {
-            let length = stretch.end.0 - stretch.start.0;
+        for (range, keep) in ranges.iter().zip(keep) {
+            let length = range.end.0 - range.start.0;
             total += match (keep, there) {
-                (true, true) => length * (2 * stretch.lasting - stretch.ending) / 2,
+                (true, true) => length * (2 * range.lasting - range.ending) / 2,
                 (true, false) => {
-                    LAUNCH_COST.0 * stretch.lasting + length * (2 * stretch.lasting - stretch.ending) / 2
+                    LAUNCH_COST.0 * range.lasting + length * (2 * range.lasting - range.ending) / 2
                 }
-                (false, _) => COLD_START_COST.0 * stretch.ending,
+                (false, _) => COLD_START_COST.0 * range.ending,
             };
             there = *keep;
         }
@@ -135,26 +135,26 @@ fn no_other_sequence_is_cheaper() {
     for _ in 0..200 {
         let mut lasting: u64 = 100;
         let mut at = Millis::ZERO;
-        let stretches: Vec<Stretch> = (0..10)
+        let ranges: Vec<IdleRange> = (0..10)
             .map(|_| {
                 let ending = draw(3) * draw(lasting.min(20) + 1) / 2;
-                let stretch = Stretch { start: at, end: Millis(at.0 + 1 + draw(300_000)), ending, lasting };
-                (at, lasting) = (stretch.end, lasting - ending);
-                stretch
+                let range = IdleRange { start: at, end: Millis(at.0 + 1 + draw(300_000)), ending, lasting };
+                (at, lasting) = (range.end, lasting - ending);
+                range
             })
             .collect();
-        let found = cost(&stretches, &cheapest(&stretches, Some(LAUNCH_COST)));
-        let all = (0..1_u32 << stretches.len()).map(|bits| {
-            let keep: Vec<bool> = (0..stretches.len()).map(|place| bits >> place & 1 == 1).collect();
-            cost(&stretches, &keep)
+        let found = cost(&ranges, &cheapest(&ranges, Some(LAUNCH_COST)));
+        let all = (0..1_u32 << ranges.len()).map(|bits| {
+            let keep: Vec<bool> = (0..ranges.len()).map(|place| bits >> place & 1 == 1).collect();
+            cost(&ranges, &keep)
         });
-        assert_eq!(Some(found), all.min(), "{stretches:?}");
+        assert_eq!(Some(found), all.min(), "{ranges:?}");
         // Without launches in advance the instance is kept up to some idle time and then stopped.
-        let until = |end| (0..stretches.len()).map(|place| place < end).collect::<Vec<bool>>();
-        let keep = cheapest(&stretches, None);
-        assert_eq!(keep, until(keep.iter().filter(|keep| **keep).count()), "{stretches:?}");
-        let all = (0..=stretches.len()).map(|end| cost(&stretches, &until(end)));
-        assert_eq!(Some(cost(&stretches, &keep)), all.min(), "{stretches:?}");
+        let until = |end| (0..ranges.len()).map(|place| place < end).collect::<Vec<bool>>();
+        let keep = cheapest(&ranges, None);
+        assert_eq!(keep, until(keep.iter().filter(|keep| **keep).count()), "{ranges:?}");
+        let all = (0..=ranges.len()).map(|end| cost(&ranges, &until(end)));
+        assert_eq!(Some(cost(&ranges, &keep)), all.min(), "{ranges:?}");
     }
 }
 
@@ -162,14 +162,14 @@ fn no_other_sequence_is_cheaper() {
 fn the_total_weight_is_preserved() {
     for idle in [vec![1, 2, 3], vec![1200; 50], vec![1, 129_599, 200_000], (1..4000).collect()] {
         let histogram = histogram(idle);
-        let stretches = stretches(&histogram);
+        let ranges = ranges(&histogram);
         let beyond = histogram.weights().iter().filter(|(b, _)| *b == Bucket::BEYOND);
         let beyond: u64 = beyond.map(|(_, weight)| u64::from(*weight) * SPREAD_WHOLE).sum();
-        let ending: u64 = stretches.iter().map(|stretch| stretch.ending).sum();
+        let ending: u64 = ranges.iter().map(|range| range.ending).sum();
         assert_eq!(ending + beyond, u64::from(histogram.total()) * SPREAD_WHOLE);
         assert!(
-            stretches.windows(2).all(|pair| pair[0].end == pair[1].start),
-            "there are no gaps between stretches"
+            ranges.windows(2).all(|pair| pair[0].end == pair[1].start),
+            "there are no gaps between ranges"
         );
     }
 }

@@ -77,7 +77,7 @@ pub enum Command {
 
 /// The calls of an account on one instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Busy {
+pub struct CallerActivity {
     pub time: Millis,
     /// When the first one was recorded.
     pub since: Timestamp,
@@ -110,7 +110,7 @@ pub struct Instance {
     pub ended_at: Option<Timestamp>,
     /// How much each account has called it, to split the cost among callers.
     #[serde(deserialize_with = "crate::maps::map")]
-    pub busy_by: OrdMap<AccountName, Busy>,
+    pub busy_by: OrdMap<AccountName, CallerActivity>,
     /// The package that it runs from, which is kept while it lives.
     pub package: Option<PackageDigest>,
     pub drain_reason: Option<DrainReason>,

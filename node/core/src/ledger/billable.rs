@@ -1,4 +1,4 @@
-//! What statements are computed from: usage by account, month, price period, function and size of instances.
+//! The input of statements: usage by account, month, price period, function and size of instances.
 //!
 //! Every entry is added here when it is recorded, and rows are never removed, so statements do not depend on how long
 //! hours and days are kept. The number of rows is limited: a function has few sizes of instances, since they are
@@ -59,7 +59,7 @@ impl Quantities {
 
 /// The packages of an account since their last change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stored {
+pub struct StoredPackages {
     pub bytes: u64,
     pub since: Timestamp,
 }
@@ -71,7 +71,7 @@ pub struct Billable {
     #[serde(deserialize_with = "crate::maps::map")]
     rows: OrdMap<Key, Quantities>,
     #[serde(deserialize_with = "crate::maps::map")]
-    stored: OrdMap<AccountName, Stored>,
+    stored: OrdMap<AccountName, StoredPackages>,
 }
 
 impl Billable {
@@ -101,7 +101,7 @@ impl Billable {
         .filter(move |account| self.of(account, month).next().is_some())
     }
 
-    pub fn stored(&self) -> &OrdMap<AccountName, Stored> {
+    pub fn stored(&self) -> &OrdMap<AccountName, StoredPackages> {
         &self.stored
     }
 
@@ -130,7 +130,7 @@ impl Billable {
         self.open = self.open.max(open);
     }
 
-    pub(crate) fn set_stored(&mut self, account: &AccountName, stored: Stored) {
+    pub(crate) fn set_stored(&mut self, account: &AccountName, stored: StoredPackages) {
         match stored.bytes {
             0 => self.stored.remove(account),
             _ => self.stored.insert(account.clone(), stored),

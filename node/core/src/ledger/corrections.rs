@@ -1,4 +1,4 @@
-//! Corrections: amounts that people add to a statement, or take off it. Entries are never changed, only followed by others.
+//! Corrections: manual charges and credits on a statement. Entries are only appended, never changed.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};

@@ -14,7 +14,7 @@ mod usage;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-pub use billable::{Billable, Key, Quantities, Size, Stored};
+pub use billable::{Billable, Key, Quantities, Size, StoredPackages};
 pub use closing::{CHARGED_MAX, GRACE, next_closing};
 pub use corrections::{Correction, Corrections, REASON_MAX};
 pub use export::Export;

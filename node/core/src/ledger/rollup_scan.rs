@@ -44,7 +44,7 @@ impl Retention {
 /// The position of a scan through the ledger.
 #[derive(Clone, Debug, Default)]
 pub struct RollupScan {
-    map: Map,
+    map: ScannedTable,
     /// The account and function that were examined last.
     after: Option<(AccountName, FunctionName)>,
     /// Whether this pass has found rows to roll up.
@@ -54,7 +54,7 @@ pub struct RollupScan {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-enum Map {
+enum ScannedTable {
     #[default]
     Usage,
     InstanceTime,
@@ -94,11 +94,13 @@ impl RollupScan {
             let room = SLICES_MAX - days.len() - months.len();
             let (after, steps) = (&mut self.after, &mut steps);
             let ended = match self.map {
-                Map::Usage => due(ledger.usage(), after, first_hour, steps, room, Hour::day, &mut days),
-                Map::InstanceTime => {
+                ScannedTable::Usage => {
+                    due(ledger.usage(), after, first_hour, steps, room, Hour::day, &mut days)
+                }
+                ScannedTable::InstanceTime => {
                     due(ledger.instance_time(), after, first_hour, steps, room, Hour::day, &mut days)
                 }
-                Map::Days => {
+                ScannedTable::Days => {
                     due(ledger.rollups().days(), after, first_day, steps, room, Day::month, &mut months)
                 }
             };
@@ -107,14 +109,14 @@ impl RollupScan {
             }
             self.after = None;
             self.map = match self.map {
-                Map::Usage => Map::InstanceTime,
-                Map::InstanceTime => Map::Days,
-                Map::Days => {
+                ScannedTable::Usage => ScannedTable::InstanceTime,
+                ScannedTable::InstanceTime => ScannedTable::Days,
+                ScannedTable::Days => {
                     // The commands of this pass may be refused or lost. The ledger is clean only after a pass that has
                     // found nothing.
                     let found = std::mem::take(&mut self.found) || !days.is_empty() || !months.is_empty();
                     self.clean = (!found).then_some(bounds);
-                    self.map = Map::Usage;
+                    self.map = ScannedTable::Usage;
                     return (days, months);
                 }
             };

@@ -1,4 +1,4 @@
-//! Takes the newest version out of an alias that wants this, if the version fails more often than the others.
+//! Removes the newest version from an alias with automatic rollback if it fails more often than the others.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ const CALLS_MAX: u64 = 1000;
 pub(super) struct Canaries {
     /// The counters in the last report of each node.
     reported: BTreeMap<NodeId, (Incarnation, Counters)>,
-    by_alias: BTreeMap<(FunctionName, AliasName), Known>,
+    by_alias: BTreeMap<(FunctionName, AliasName), CanaryRecord>,
 }
 
 type Counters = BTreeMap<(FunctionName, u64), Calls>;
 
 #[derive(Clone, Debug)]
-struct Known {
+struct CanaryRecord {
     set_by: ChangeId,
     calls: CanaryCalls,
 }
@@ -55,7 +55,7 @@ impl Canaries {
                         change: ChangeId(ids()),
                     }));
                 }
-                watched.insert(key, Known { set_by: alias.change, calls });
+                watched.insert(key, CanaryRecord { set_by: alias.change, calls });
             }
         }
         self.by_alias = watched;

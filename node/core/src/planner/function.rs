@@ -16,20 +16,20 @@ use super::inventory::{Inventory, WantedInstance, count};
 use super::memory::Memory;
 use super::preemption::Preemptions;
 use crate::autoscaler::{self, Demand, ScalingReason, Supply};
-use crate::functions::{Called, Callee, KeepAlive, ScalingPolicy};
+use crate::functions::{Callee, KeepAlive, ResolvedCallee, ScalingPolicy};
 use crate::ids::{AccountName, ChangeId, InstanceId, NodeId};
 use crate::instances::{
     Command as C, DecidedAction, Decision, DrainReason, Inputs, Instance, InstanceTotals, LaunchCause, Phase,
     Trigger,
 };
 use crate::mutant;
-use crate::scheduler::{self, Candidate, Need, NoSuitableNode};
+use crate::scheduler::{self, Candidate, NoSuitableNode, Requirements};
 use crate::state::Command;
 use crate::units::{Millis, Timestamp};
 
 /// The minimum number of commands for a change: the change itself and the record of its reason.
 pub(super) const COMMANDS_MIN: usize = 2;
-/// A new version that has not become ready for so long leaves requests to the version that worked last.
+/// If a new version is not ready after this time, requests go to the version that worked last.
 const SLOW_START: Millis = Millis::from_secs(10);
 /// A new instance does not count as idle before this time, because the request for which it was launched may still
 /// arrive.
@@ -112,7 +112,7 @@ pub(super) fn plan(
 }
 
 /// The function's policy. While an instance should show whether the current version starts, the minimum is at least one.
-pub(super) fn policy(called: Called<'_>, now: Timestamp) -> ScalingPolicy {
+pub(super) fn policy(called: ResolvedCallee<'_>, now: Timestamp) -> ScalingPolicy {
     let policy = called.scaling();
     let is_start_wanted = !called.by_version && called.function.is_start_wanted(now);
     ScalingPolicy { min: policy.min.max(u32::from(is_start_wanted)), ..policy }
@@ -122,7 +122,7 @@ pub(super) fn policy(called: Called<'_>, now: Timestamp) -> ScalingPolicy {
 /// replaced only up to the minimum; but if launches fail, all that serve are kept.
 fn target(
     policy: &ScalingPolicy,
-    called: Called<'_>,
+    called: ResolvedCallee<'_>,
     inventory: &Inventory<'_>,
     demand: &Demand,
     supply: Supply,
@@ -140,7 +140,7 @@ fn target(
 fn is_displaced(
     context: &Context<'_>,
     callee: &Callee,
-    called: Called<'_>,
+    called: ResolvedCallee<'_>,
     demand: &Demand,
     supply: Supply,
 ) -> bool {
@@ -154,7 +154,7 @@ fn is_displaced(
 struct FunctionPlanner<'t, 'a> {
     context: &'t mut Context<'a>,
     callee: &'t Callee,
-    called: Called<'a>,
+    called: ResolvedCallee<'a>,
     queue: &'t Queue,
     inventory: Inventory<'a>,
     supply: Supply,
@@ -251,8 +251,8 @@ impl FunctionPlanner<'_, '_> {
         scheduler::choose(&self.candidates(), self.need())
     }
 
-    fn need(&self) -> Need {
-        Need {
+    fn need(&self) -> Requirements {
+        Requirements {
             resources: self.called.version.spec.resources(),
             engine: self.called.version.spec.source.engine(),
         }

@@ -8,7 +8,7 @@ use super::demand::Queue;
 use super::idle_recorder::{IdleRecorder, PredictionCache};
 use super::inventory::Inventory;
 use crate::autoscaler::Demand;
-use crate::functions::{Called, Callee, KeepAlive};
+use crate::functions::{Callee, KeepAlive, ResolvedCallee};
 use crate::units::Millis;
 use crate::window::Window;
 
@@ -28,7 +28,7 @@ pub(super) struct FunctionMemory {
     pub last_active: Millis,
     /// The last known mean duration of a request.
     mean_duration: Option<Millis>,
-    held: Option<Held>,
+    held: Option<HoldRecord>,
     pub idle_recorder: IdleRecorder,
     pub recent_work: RecentWork,
     pub concurrency_histogram: ConcurrencyHistogram,
@@ -36,7 +36,7 @@ pub(super) struct FunctionMemory {
 
 /// The last recorded reason for not launching a wanted instance.
 #[derive(Clone, Debug)]
-struct Held {
+struct HoldRecord {
     reason: String,
     recorded_at: Millis,
     seen_at: Millis,
@@ -75,7 +75,7 @@ impl FunctionMemory {
         &mut self,
         context: &Context<'_>,
         callee: &Callee,
-        called: Called<'_>,
+        called: ResolvedCallee<'_>,
         queue: &Queue,
         inventory: &Inventory<'_>,
         request_pending: bool,
@@ -119,7 +119,7 @@ impl FunctionMemory {
     fn kept(
         &mut self,
         context: &Context<'_>,
-        called: Called<'_>,
+        called: ResolvedCallee<'_>,
         queue: &Queue,
         inventory: &Inventory<'_>,
         used: u32,
@@ -149,7 +149,8 @@ impl FunctionMemory {
             Some(held) => since(held.recorded_at) >= HOLD_EVERY.0,
         };
         if is_new {
-            self.held = Some(Held { reason: reason.to_owned(), recorded_at: elapsed, seen_at: elapsed });
+            self.held =
+                Some(HoldRecord { reason: reason.to_owned(), recorded_at: elapsed, seen_at: elapsed });
         }
         is_new
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::context::Context;
 use crate::autoscaler::Supply;
-use crate::functions::{Called, Callee};
+use crate::functions::{Callee, ResolvedCallee};
 use crate::ids::InstanceId;
 use crate::instances::{Command, Instance, Phase, Trigger};
 use crate::nodes::Condition;
@@ -41,7 +41,7 @@ pub(super) struct Inventory<'a> {
 
 impl<'a> Inventory<'a> {
     /// Instances on nodes that this plan marks as down are left out.
-    pub(super) fn take(context: &Context<'a>, callee: &Callee, called: Called<'_>) -> Self {
+    pub(super) fn take(context: &Context<'a>, callee: &Callee, called: ResolvedCallee<'_>) -> Self {
         let mut inventory = Inventory::default();
         for (id, instance) in context.state.instances.serving(callee) {
             let condition = context.hosts.condition(instance.node);
@@ -66,7 +66,7 @@ impl<'a> Inventory<'a> {
         context: &Context<'a>,
         id: InstanceId,
         instance: &'a Instance,
-        called: Called<'_>,
+        called: ResolvedCallee<'_>,
         condition: Condition,
     ) {
         let load = context.hosts.load(id, instance);
@@ -118,7 +118,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// The instances as the autoscaler counts them: an instance and its replacement count as one.
-    pub(super) fn supply(&self, context: &Context<'_>, called: Called<'_>) -> Supply {
+    pub(super) fn supply(&self, context: &Context<'_>, called: ResolvedCallee<'_>) -> Supply {
         let leaving = self.leaving_ready.iter().chain(&self.leaving_launching);
         let since = leaving
             .map(|m| match m.instance.version == called.version.number {
@@ -157,7 +157,7 @@ fn overdue(
     context: &Context<'_>,
     id: InstanceId,
     instance: &Instance,
-    called: Called<'_>,
+    called: ResolvedCallee<'_>,
 ) -> Option<Command> {
     let version = called.function.version(instance.version);
     let allowed = version.unwrap_or(called.version).spec.startup_timeout;

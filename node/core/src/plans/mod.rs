@@ -13,7 +13,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 pub use decimal::{Amount, Decimal, InvalidDecimal, digits};
-pub use prices::{Graded, MemorySize, Model, Prices, STEPS_MAX, Tier};
+pub use prices::{MemorySize, Model, Prices, STEPS_MAX, Tier, TieredPrice};
 pub use timeline::Timeline;
 
 use crate::billing;
@@ -84,8 +84,8 @@ impl Default for Plans {
         let price = |text: &str| text.parse::<Decimal>().expect("a valid price");
         let instance_time = Prices {
             model: Model::InstanceTime,
-            gib_second: Graded::flat(price("0.0000166667")),
-            million_invocations: Graded::default(),
+            gib_second: TieredPrice::flat(price("0.0000166667")),
+            million_invocations: TieredPrice::default(),
             burst_startup_gib_second: Decimal::ZERO,
             package_gib_month: price("0.10"),
             memory_sizes: Vec::new(),
@@ -93,8 +93,8 @@ impl Default for Plans {
         };
         let per_invocation = Prices {
             model: Model::PerInvocation,
-            gib_second: Graded::default(),
-            million_invocations: Graded::flat(price("20")),
+            gib_second: TieredPrice::default(),
+            million_invocations: TieredPrice::flat(price("20")),
             burst_startup_gib_second: price("0.0001"),
             ..instance_time.clone()
         };

@@ -13,9 +13,9 @@ pub const STEPS_MAX: usize = 16;
 /// What is charged for the time of instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Model {
-    /// Instances cost from launch to end, start-up included.
+    /// Instances are charged from launch to end, start-up included.
     InstanceTime,
-    /// Calls cost, and so does the start-up of short-lived instances that were launched for bursts of them.
+    /// Calls are charged, and so is the start-up of short-lived instances that were launched for bursts of them.
     PerInvocation,
 }
 
@@ -24,8 +24,8 @@ pub enum Model {
 pub struct Prices {
     pub model: Model,
     /// The price of a GiB of memory for a second: of instances, or, with [`Model::PerInvocation`], of calls.
-    pub gib_second: Graded,
-    pub million_invocations: Graded,
+    pub gib_second: TieredPrice,
+    pub million_invocations: TieredPrice,
     /// The start-up of short-lived instances, with [`Model::PerInvocation`] only.
     pub burst_startup_gib_second: Decimal,
     pub package_gib_month: Decimal,
@@ -37,7 +37,7 @@ pub struct Prices {
 
 /// A price that depends on how much the account has used in the month.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Graded {
+pub struct TieredPrice {
     /// This much is free in each month.
     pub free: u64,
     pub price: Decimal,
@@ -59,13 +59,13 @@ pub struct MemorySize {
     pub gib_second: Decimal,
 }
 
-impl Graded {
+impl TieredPrice {
     pub fn flat(price: Decimal) -> Self {
-        Graded { price, ..Graded::default() }
+        TieredPrice { price, ..TieredPrice::default() }
     }
 
-    /// Splits what follows after `used` in the month into parts with different prices. `scale`: the amount that
-    /// `free` and `above` count as one. `size`: the price for this size of instances, instead of the tiers.
+    /// Splits `quantity`, which follows the month's `used` amount, into parts with different prices. `scale`: the size
+    /// of one unit of `free` and `above`. `size`: the price for this size of instances, instead of the tiers.
     pub fn split(
         &self,
         used: u128,

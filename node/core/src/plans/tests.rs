@@ -4,7 +4,7 @@ use crate::units::Millis;
 const NOVEMBER: Month = Month(682);
 
 fn prices(call: &str) -> Prices {
-    let million = Graded::flat(call.parse().unwrap());
+    let million = TieredPrice::flat(call.parse().unwrap());
     Prices {
         million_invocations: million,
         ..Plans::default().get("per-invocation").unwrap().prices.at(Timestamp(0)).clone()

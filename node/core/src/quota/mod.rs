@@ -1,8 +1,8 @@
 //! Shares the limits on calls among the nodes: calls per second, calls in flight, and budgets.
 //!
-//! The leader decides, because only it hears from all nodes. A node asks it for calls as soon as a limited call arrives,
-//! for all calls that wait at once, and reports the state of its earlier calls with each request. So the nodes get as much
-//! as they need, and a lost message or a new leader does no lasting harm.
+//! The leader decides, because only it gets reports from all nodes. A node asks it for calls as soon as a limited call
+//! arrives, for all calls that wait at once, and reports the state of its earlier calls with each request. So the nodes
+//! get as much as they need, and a lost message or a new leader does no lasting harm.
 
 mod rate;
 
@@ -28,7 +28,7 @@ const AHEAD_IF_LEFT: u64 = 8;
 const THROTTLED_PER_SECOND: u64 = 1;
 /// Calls at a time while it is not known what a call costs.
 const FIRST_CALLS: u64 = 10;
-/// When to come back if a place may be free soon.
+/// The retry delay if the limit may allow a call soon.
 const SOON: Millis = Millis::from_secs(1);
 /// Shares of a budget, in percent, whose use is reported.
 const WARN_AT: [u8; 3] = [50, 80, 100];
@@ -79,7 +79,7 @@ pub enum Limit {
     Budget(Decimal),
     /// After the end of a budget that throttles.
     Throttled(Decimal),
-    /// Until the first call of an account with a budget has ended, nobody knows what its calls cost.
+    /// Until the first call of an account with a budget has ended, the cost of its calls is unknown.
     FirstCalls(u64),
 }
 
@@ -95,7 +95,7 @@ pub struct Limits {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Balance {
     pub spent: Decimal,
-    /// What the next calls cost, each. `None`: there was none that would show it.
+    /// The expected cost of each further call. `None`: there is no earlier call to estimate it from.
     pub per_call: Option<Decimal>,
     /// The calls whose usage is recorded.
     pub recorded: u64,
@@ -108,7 +108,7 @@ pub struct Balance {
 pub struct Quota {
     rate: Rate,
     nodes: BTreeMap<NodeId, Share>,
-    /// Calls that have ended without their recorded usage. Negative if usage is recorded before its node reports the
+    /// Ended calls whose usage is not recorded yet. Negative if usage is recorded before its node reports the
     /// end.
     unrecorded: i64,
     /// [`Balance::recorded`] at the last request, and when it or the ended calls changed.
@@ -193,16 +193,16 @@ impl Quota {
         is_new.then_some(share)
     }
 
-    /// Whether nothing is known that a later request needs.
+    /// Whether no node has asked recently, so that this state can be dropped.
     pub fn is_idle(&self, now: Millis) -> bool {
         self.nodes.values().all(|share| now.0.saturating_sub(share.at.0) >= UNRECORDED_MAX.0)
     }
 
-    /// Takes over what a node reports about its calls.
+    /// Records a node's report about its calls.
     pub fn note(&mut self, node: NodeId, request: &Request, now: Millis) {
         self.nodes.retain(|_, share| now.0.saturating_sub(share.at.0) < SILENT.0);
         let taken = u64::from(request.in_flight) + u64::from(request.unused);
-        // Of a node that asks for the first time it is not known which calls are recorded.
+        // At a node's first request it is unknown which of its calls are recorded.
         let before = self.nodes.get(&node).map_or(request.ended, |share| share.ended);
         let new = request.ended.saturating_sub(before);
         if new > 0 {

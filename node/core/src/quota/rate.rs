@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::units::Millis;
 
 const SECOND: Millis = Millis(1000);
-/// Calls that were not made can be made up for within 1/`SPARE` of a second.
+/// Unused allowance is carried over for at most 1/`SPARE` of a second.
 const SPARE: u64 = 5;
 
 /// Admits a number of calls per second. After a second in which none was wanted, those of one second may come at once.

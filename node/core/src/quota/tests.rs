@@ -85,7 +85,7 @@ fn a_budget_ends_exactly() {
     assert!(refused > 1000, "{refused}");
 }
 
-/// Before it grants calls, a new leader hears of calls that end. Their usage is recorded already.
+/// Before it grants calls, a new leader gets reports of ended calls. Their usage is recorded already.
 #[test]
 fn a_new_leader_grants_the_rest_of_a_budget() {
     let budget = Budget { amount: "10".parse().unwrap(), at_end: AtEnd::Stop };
@@ -110,7 +110,7 @@ fn a_new_leader_grants_the_rest_of_a_budget() {
 }
 
 #[test]
-fn the_first_calls_show_what_a_call_costs() {
+fn calls_are_limited_until_their_cost_is_known() {
     let budget = Budget { amount: "1".parse().unwrap(), at_end: AtEnd::Stop };
     let limits = Limits { budget: Some(budget), ..Limits::default() };
     let mut quota = Quota::default();

@@ -94,7 +94,7 @@ impl ClusterState {
         used.then(|| Hour::not_before(self.clock))
     }
 
-    /// Begins the prices of a new account again, if there is usage of an earlier one with the same name.
+    /// Resets a new account to the default plan, if there is usage of an earlier one with the same name.
     fn begin_plan_again(&mut self, name: &AccountName, is_reused: bool) {
         if is_reused {
             self.plans.begin_again(name, self.clock);

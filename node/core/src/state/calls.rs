@@ -3,7 +3,8 @@
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::Action;
 use crate::calls::{
-    CALLBACKS_RUNNING_MAX, Call, CallId, Command, Kind, LIFETIME, LaneKey, Run, ScheduleCommand, ScheduleKey,
+    CALLBACKS_RUNNING_MAX, Call, CallId, CallKind, Command, LIFETIME, LaneKey, Run, ScheduleCommand,
+    ScheduleKey,
 };
 use crate::functions::Functions;
 use crate::ids::{AccountName, FunctionName};
@@ -21,7 +22,7 @@ impl ClusterState {
                 let slots = slots(&self.functions, &new.function.clone().into());
                 let is_admin = self.accounts.is_admin(&new.account);
                 let call = self.calls.accept(new, slots, is_admin, self.clock)?;
-                if let Kind::Schedule { name, due } = &new.kind {
+                if let CallKind::Schedule { name, due } = &new.kind {
                     let key = ScheduleKey { function: new.function.clone(), name: name.clone() };
                     if self.schedule(&key).is_some() {
                         self.calls.schedules.add_run(&key, Run { due: *due, call: Some(call) });
@@ -81,18 +82,18 @@ impl ClusterState {
         self.calls.startable(now, max, |lane| slots(&self.functions, lane))
     }
 
-    /// The most calls of an account that may run in a function if another client of it is to wait for one. `None` if there is
-    /// room.
-    pub fn full_of_calls(&self, function: &FunctionName, account: &AccountName) -> Option<u64> {
+    /// The limit on an account's running calls of a function, if it is reached. `None` if there is room for another
+    /// call with a waiting client.
+    pub fn reached_call_limit(&self, function: &FunctionName, account: &AccountName) -> Option<u64> {
         let lane = LaneKey::from(function.clone());
         let spec = &self.functions.get(function.as_str())?.current().spec;
         let max = spec.scaling.max.saturating_mul(spec.concurrency).saturating_add(spec.max_waiting);
         (self.calls.running_in(&lane, account) >= max).then_some(u64::from(max))
     }
 
-    /// Whether Muster refused an invocation for a reason that passes by itself: a limit, or too few free instances. `status`:
+    /// Whether Muster refused an invocation for a temporary reason: a limit, or too few free instances. `status`:
     /// that of the refusal.
-    pub fn is_busy(&self, function: &FunctionName, status: u16) -> bool {
+    pub fn is_temporary_refusal(&self, function: &FunctionName, status: u16) -> bool {
         let Some(spec) = self.functions.get(function.as_str()).map(|function| &function.current().spec)
         else {
             return false;
@@ -116,12 +117,12 @@ impl ClusterState {
         // An account with the name of a deleted one does not get its calls.
         is_own && since.is_some_and(|since| since <= call.accepted_at)
             || self.allows(account, Action::Manage, &call.function)
-                && (self.is_for_present_names(call) || self.accounts.is_admin(account))
+                && (self.has_original_function_and_account(call) || self.accounts.is_admin(account))
     }
 
     /// Whether the function and the account of a call are still those that it was accepted for, and not later ones with the
     /// same names.
-    pub fn is_for_present_names(&self, call: &Call) -> bool {
+    pub fn has_original_function_and_account(&self, call: &Call) -> bool {
         let function = self.functions.get(call.function.as_str()).map(|function| function.created_at);
         let account = self.accounts.get(call.account.as_str()).map(|account| account.created_at);
         [function, account].into_iter().flatten().all(|since| since <= call.accepted_at)

@@ -1,10 +1,10 @@
-//! Explains why an instance has no place: no node is large enough, or others hold the room.
+//! Explains why an instance cannot be placed: no node is large enough, or other instances use the resources.
 
 use std::collections::BTreeMap;
 
 use super::ClusterState;
 use crate::accounts::Action;
-use crate::functions::{Called, Callee, Spec};
+use crate::functions::{Callee, ResolvedCallee, Spec};
 use crate::ids::{AccountName, FunctionName};
 use crate::instances::{InstanceTotals, Phase};
 use crate::nodes::{Condition, Node, Resources};
@@ -40,7 +40,7 @@ impl ClusterState {
     /// The version that gets the calls of a callee while the current one cannot start: the last of which an instance has
     /// been ready. `None` if the current one has been ready, if the other cannot run either, or if it was deployed by an
     /// account that may not manage the function any more: its code could read what the function may read now.
-    pub fn fallback(&self, callee: &Callee, now: Timestamp) -> Option<Called<'_>> {
+    pub fn fallback(&self, callee: &Callee, now: Timestamp) -> Option<ResolvedCallee<'_>> {
         let function = self.functions.get(callee.function.as_str()).filter(|_| callee.version.is_none())?;
         let fallback = function.fallback().filter(|fallback| !fallback.health.has_given_up(now))?;
         let can_run = self.allows(&fallback.version.by, Action::Manage, &callee.function)
@@ -53,7 +53,7 @@ impl ClusterState {
     /// cannot start or an instance of the other one is still ready.
     pub fn serving_fallback(&self, name: &FunctionName) -> Option<u64> {
         let callee = name.clone().into();
-        let Called { function, version, .. } = self.fallback(&callee, self.clock)?;
+        let ResolvedCallee { function, version, .. } = self.fallback(&callee, self.clock)?;
         let number = version.number;
         let is_used = function.health.consecutive_failures > 0
             || self.instances.serving(&callee).any(|(_, i)| i.version == number && i.phase == Phase::Ready)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{ClusterState, CommandResult, Reply};
-use crate::functions::{Called, Callee, EngineKind, LaunchHealth, Source};
+use crate::functions::{Callee, EngineKind, LaunchHealth, ResolvedCallee, Source};
 use crate::ids::{AccountName, FunctionName, Generation, InstanceId, NodeId};
 use crate::instances::{Command, DrainReason, Instance, InstanceTotals, LaunchCause, Phase, truncated};
 use crate::ledger::Interval;
@@ -242,7 +242,7 @@ impl ClusterState {
     fn update_launch_health(&mut self, ended: &Instance, now: Timestamp) {
         let callee = ended.callee();
         let Some(called) = self.functions.called(&callee) else { return };
-        let is_of = |called: Called<'_>| {
+        let is_of = |called: ResolvedCallee<'_>| {
             called.version.number == ended.version && called.version.created_at <= ended.placed_at
         };
         let is_fallback = !ended.by_version && called.function.fallback().is_some_and(is_of);

@@ -3,7 +3,7 @@
 use super::{ClusterState, CommandResult, Reply};
 use crate::billing;
 use crate::ids::{AccountName, FunctionName, Incarnation, NodeId};
-use crate::instances::Busy;
+use crate::instances::CallerActivity;
 use crate::ledger::{Command, Period, Selection, Sums, UsageRow};
 use crate::mutant;
 use crate::units::Millis;
@@ -35,7 +35,7 @@ impl ClusterState {
         for row in rows {
             self.ledger.add_usage(row);
             self.bill_usage(row);
-            let first = Busy { time: Millis::ZERO, since: self.clock };
+            let first = CallerActivity { time: Millis::ZERO, since: self.clock };
             // The cost of an instance that has ended is split already: this time counts as usage only.
             let _ended = self.instances.update(row.instance, None, |instance| {
                 instance.busy_by.entry(row.account.clone()).or_insert(first).time +=

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ClusterState, Holder};
+use super::{AccountScope, ClusterState};
 use crate::accounts::ROOT;
 use crate::billing;
 use crate::ids::{AccountName, FunctionName, NodeId};
@@ -64,7 +64,7 @@ impl ClusterState {
         let (mut charged, mut others) = (BTreeMap::new(), Vec::new());
         let mut used: BTreeMap<FunctionName, BTreeMap<AccountName, Quantities>> = BTreeMap::new();
         for account in self.billed_accounts(month) {
-            let rows = self.billable_rows(&account, month, Holder::All, now);
+            let rows = self.billable_rows(&account, month, AccountScope::All, now);
             for ((_, function, _), quantities) in &rows {
                 let Some(function) = function else { continue };
                 used.entry(function.clone()).or_default().entry(account.clone()).or_default().add(quantities);

@@ -13,7 +13,7 @@ use crate::packages;
 use crate::rejection::Rejection;
 use crate::units::Millis;
 
-/// The longest lifetime of a key that an account gets by signing in. The node that gives it has another clock.
+/// The longest lifetime of a key that an account gets by signing in. The clock of the issuing node may differ.
 const SIGNED_IN_MAX: Millis = Millis::from_secs(24 * 3600);
 
 impl Command {
@@ -133,7 +133,7 @@ impl ClusterState {
 
     /// Whether a change counts towards the account's limit of changes per minute. Revoking an existing key does not, so
     /// that a stolen key can be revoked after it has used up the limit.
-    pub fn counts(&self, command: &Command) -> bool {
+    pub fn counts_as_change(&self, command: &Command) -> bool {
         match command {
             Command::Accounts(accounts::Command::RevokeKey { account, id }) => {
                 !self.accounts.has_key(account, *id)
@@ -144,7 +144,7 @@ impl ClusterState {
 
     pub(super) fn execute_by(&mut self, caller: &Caller, command: &Command) -> CommandResult {
         self.check_rights(caller, command)?;
-        if self.counts(command) {
+        if self.counts_as_change(command) {
             let limit = self.limits_of(&caller.account).changes_per_minute;
             self.accounts.count_change(&caller.account, limit, self.clock)?;
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::accounts::{Command as Accounts, KeyHash, Limits, Pattern, Role};
-use crate::calls::{self, CallId, Content, Kind, NewCall};
+use crate::calls::{self, CallId, CallKind, Content, NewCall};
 use crate::functions::{EngineKind, Program, ScalingPolicy, Source, Spec};
 use crate::ids::{ChangeId, ClusterId, Incarnation, InstanceId, KeyId, NodeId, PackageDigest, TokenId};
 use crate::instances::{self, LaunchCause, Trigger};
@@ -287,7 +287,7 @@ fn later_accounts_and_functions_get_no_calls_of_earlier_ones() {
             id: CallId(7),
             account: account("bob"),
             function: function("team-a-x"),
-            kind: Kind::Request,
+            kind: CallKind::Request,
             request: Content::Inline([].into()),
             key: None,
             worker: None,
@@ -305,7 +305,7 @@ fn later_accounts_and_functions_get_no_calls_of_earlier_ones() {
             ["bob", "alice", "mallory"].map(|name| world.state.may_see_call(&account(name), call)),
             seen
         );
-        assert_eq!(world.state.is_for_present_names(call), !is_changed);
+        assert_eq!(world.state.has_original_function_and_account(call), !is_changed);
     }
 }
 
@@ -405,7 +405,7 @@ fn accepted_changes_are_in_the_audit_log_without_secrets() {
     let listed = world.state.audit.list(Timestamp(0), Timestamp(u64::MAX));
     let text = format!("{listed:?}");
     assert!(!text.contains("hunter2"), "{text}");
-    let line = |listed: &crate::audit::Listed| {
+    let line = |listed: &crate::audit::AuditEntry| {
         let by = listed.record.by.as_ref().map_or("", |by| by.account.as_str());
         let from = listed.record.from.map(|from| from.to_string()).unwrap_or_default();
         let change = &listed.record.change;
@@ -517,7 +517,7 @@ fn a_rotated_key_and_its_successor_work_for_a_while() {
 
 /// Its code could read what the function may read now.
 #[test]
-fn a_version_of_a_former_manager_does_not_come_back() {
+fn a_version_of_a_former_manager_is_not_used_as_a_fallback() {
     let mut world = World::new();
     world.ok(put("team-a-x", "root", spec(8)));
     world.ok(put("team-a-x", "alice", spec(9)));

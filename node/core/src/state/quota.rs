@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{ClusterState, Holder};
+use super::{AccountScope, ClusterState};
 use crate::accounts::{Action, AtEnd, Budget};
 use crate::functions::{Function, Payer};
 use crate::ids::{AccountName, FunctionName};
@@ -12,7 +12,7 @@ use crate::quota::{Balance, Limits, Subject};
 use crate::statement::Terms;
 use crate::units::{Month, Timestamp};
 
-/// The price of the next call is that of this many calls, divided, because a few may cost less than the last decimal.
+/// The price of the next call is averaged over this many calls, because the price of a few may round to zero.
 const SAMPLE: u64 = 100;
 
 impl ClusterState {
@@ -115,7 +115,7 @@ impl ClusterState {
         };
         let now = now.max(self.clock);
         let month = now.month();
-        let mut rows = self.billable_rows(account, month, Holder::Present, now);
+        let mut rows = self.billable_rows(account, month, AccountScope::Present, now);
         let mut sums = Quantities::default();
         rows.values().for_each(|quantities| sums.add(quantities));
         // Without the plan's minimum, which is due in any case.

@@ -1,6 +1,6 @@
 use super::*;
 use crate::calls::{
-    CallId, CatchUp, Command, Content, KeyDigest, Kind, NewCall, Next, Outcome, Phase, Rule, Worker,
+    CallId, CallKind, CatchUp, Command, Content, KeyDigest, NewCall, NextStep, Outcome, Phase, Rule, Worker,
 };
 use crate::functions::{Program, Spec};
 use crate::ids::{ChangeId, ClusterId, Incarnation, KeyId, NodeId};
@@ -68,7 +68,7 @@ fn run(due: u64, in_order: bool) -> NewCall {
         id: CallId(due.into()),
         account: "root".parse().unwrap(),
         function: "f".parse().unwrap(),
-        kind: Kind::Schedule { name: "tick".into(), due: Timestamp(due) },
+        kind: CallKind::Schedule { name: "tick".into(), due: Timestamp(due) },
         request: Content::Inline([].into()),
         key: None,
         worker: Some(Worker { node: NodeId(1), incarnation: Incarnation(1) }),
@@ -79,7 +79,7 @@ fn run(due: u64, in_order: bool) -> NewCall {
 
 fn end(state: &mut ClusterState, call: u128) {
     let outcome = Outcome { at: Timestamp(1), status: Some(200), problem: None, answer: None };
-    let (call, next, follow_ups) = (CallId(call), Next::Succeeded, Vec::new());
+    let (call, next, follow_ups) = (CallId(call), NextStep::Succeeded, Vec::new());
     let command = Command::End { call, attempt: 1, outcome, next, follow_ups };
     state.execute(&state::Command::Calls(command)).unwrap();
 }
@@ -110,7 +110,7 @@ fn each_due_time_has_one_run() {
 }
 
 #[test]
-fn a_run_that_somebody_asked_for_is_listed() {
+fn a_manual_run_is_listed() {
     let mut state = world(Overlap::Skip);
     state.calls.schedules.remove(&key());
     let call = state::Command::Calls(Command::Accept(run(15, false)));
@@ -188,7 +188,7 @@ fn a_schedule_that_is_paused_or_removed_leaves_no_queue() {
         assert!(fire(&mut state, 10, 20) && fire(&mut state, 20, 30) && fire(&mut state, 30, 40));
         state
             .execute(&state::Command::Calls(Command::Accept(NewCall {
-                kind: Kind::Request,
+                kind: CallKind::Request,
                 worker: None,
                 ..run(40, false)
             })))

@@ -96,12 +96,12 @@ impl World {
 }
 
 #[test]
-fn a_function_gets_only_what_its_owner_has() {
+fn a_function_may_use_only_the_secrets_and_permissions_of_its_owner() {
     for (function, by, secrets, calls, refusal) in [
         ("shop", "alice", &["db", "other"][..], &["resize"][..], None),
         ("shop", "alice", &["missing"], &[], Some("`secrets`: the account `alice` has no secret `missing`")),
         ("shop", "alice", &[], &["secret-tool"], Some("`calls`: the account `alice` may not invoke")),
-        // Who may manage a function may not take more of its owner's secrets and rights.
+        // An account that manages a function may not add more of its owner's secrets and rights.
         ("shop", "bob", &["db"], &[], None),
         ("shop", "bob", &["db", "other"], &[], Some("`secrets`: only the function's owner `alice`")),
         ("shop", "bob", &["db"], &["resize"], Some("`calls`: only the function's owner `alice`")),
@@ -126,7 +126,7 @@ fn a_function_gets_only_what_its_owner_has() {
 
 /// Such answers are sent with the owner's secret, and functions are invoked in the owner's name.
 #[test]
-fn only_the_owner_says_where_answers_go() {
+fn only_the_owner_may_set_destinations() {
     let mut world = World::new();
     let sending = || {
         let mut spec = spec(&["db"], &[]);

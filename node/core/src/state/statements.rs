@@ -1,4 +1,4 @@
-//! Adds usage to what statements are computed from, closes months, and computes statements.
+//! Records billable usage, closes months, and computes statements.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use super::ClusterState;
 use crate::billing;
 use crate::ids::{AccountName, ChangeId, InstanceId, PlanName};
 use crate::instances::Instance;
-use crate::ledger::{CHARGED_MAX, Correction, Quantities, Size, Stored, UsageRow};
+use crate::ledger::{CHARGED_MAX, Correction, Quantities, Size, StoredPackages, UsageRow};
 use crate::plans::Amount;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::statement::{Line, Rows, Statement, Terms};
 use crate::units::{Month, Timestamp};
 
-/// Whose usage a statement has: an account may have the name of a deleted one.
+/// Selects whose usage a statement includes, because an account may reuse the name of a deleted one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holder {
+pub enum AccountScope {
     Present,
     Deleted,
     All,
@@ -30,15 +30,16 @@ impl ClusterState {
         account: &AccountName,
         month: Month,
         plan: Option<&PlanName>,
-        holder: Holder,
+        scope: AccountScope,
         now: Timestamp,
     ) -> Option<Statement> {
-        let rows = self.billable_rows(account, month, holder, now);
+        let rows = self.billable_rows(account, month, scope, now);
         let mut statement = self.statement_of(&rows, account, month, plan, now)?;
-        // Another plan would have had other mistakes.
+        // Corrections apply only to the account's real plan.
         if plan.is_none() {
             let corrections = self.ledger.corrections.of(account, month);
-            let corrections = corrections.filter(|correction| self.is_held(account, holder, correction.at));
+            let corrections =
+                corrections.filter(|correction| self.is_in_scope(account, scope, correction.at));
             statement.lines.extend(corrections.map(|correction| Line::correction(month, correction)));
             statement.total = statement.lines.iter().map(|line| line.amount).sum();
         }
@@ -46,13 +47,13 @@ impl ClusterState {
     }
 
     /// Whether usage at a time belongs to the present account with a name, or to a deleted one.
-    fn is_held(&self, account: &AccountName, holder: Holder, at: Timestamp) -> bool {
+    fn is_in_scope(&self, account: &AccountName, scope: AccountScope, at: Timestamp) -> bool {
         let known = self.accounts.get(account.as_str());
         let reused = known.filter(|known| known.usage_from.is_some());
-        match holder {
-            Holder::All => true,
-            Holder::Present => reused.is_none_or(|account| at > account.created_at),
-            Holder::Deleted => reused.map_or(known.is_none(), |account| at <= account.created_at),
+        match scope {
+            AccountScope::All => true,
+            AccountScope::Present => reused.is_none_or(|account| at > account.created_at),
+            AccountScope::Deleted => reused.map_or(known.is_none(), |account| at <= account.created_at),
         }
     }
 
@@ -103,11 +104,11 @@ impl ClusterState {
         &self,
         account: &AccountName,
         month: Month,
-        holder: Holder,
+        scope: AccountScope,
         now: Timestamp,
     ) -> Rows {
         let mut rows = self.all_rows(account, month, self.clock.max(now));
-        rows.retain(|(period, ..), _| self.is_held(account, holder, *period));
+        rows.retain(|(period, ..), _| self.is_in_scope(account, scope, *period));
         rows
     }
 
@@ -152,7 +153,7 @@ impl ClusterState {
         millis: u64,
         memory_mb: u64,
     ) -> impl Iterator<Item = (Timestamp, Quantities)> + use<> {
-        // Of an hour before the first call, the prices of the first call count.
+        // An hour before the first call is charged at the prices of the first call.
         let to = to.max(Timestamp(from.0 + 1));
         self.plans.split(account, from, to, millis).map(move |(period, millis)| {
             (period, Quantities { instance_mb_ms: millis * memory_mb, ..Quantities::default() })
@@ -162,10 +163,10 @@ impl ClusterState {
     fn stored_by_price(
         &self,
         account: &AccountName,
-        stored: Stored,
+        stored: StoredPackages,
         until: Timestamp,
     ) -> impl Iterator<Item = (Timestamp, Quantities)> + use<> {
-        let Stored { bytes, since } = stored;
+        let StoredPackages { bytes, since } = stored;
         self.plans.split(account, since, until, until.since(since).0).map(move |(period, millis)| {
             let package_byte_ms = u128::from(bytes) * u128::from(millis);
             (period, Quantities { package_byte_ms, ..Quantities::default() })
@@ -228,7 +229,7 @@ impl ClusterState {
         for (account, bytes) in bytes {
             if self.ledger.billable.stored().get(&account).is_none_or(|stored| stored.bytes != bytes) {
                 self.charge_stored(&account, self.clock);
-                let stored = Stored { bytes, since: self.clock };
+                let stored = StoredPackages { bytes, since: self.clock };
                 self.ledger.billable.set_stored(&account, stored);
             }
         }
@@ -241,7 +242,7 @@ impl ClusterState {
             self.ledger.billable.add(account, period, None, Size::default(), &quantities);
         }
         let since = stored.since.max(until);
-        self.ledger.billable.set_stored(account, Stored { since, ..stored });
+        self.ledger.billable.set_stored(account, StoredPackages { since, ..stored });
     }
 
     /// Charges an account that is deleted for its part of running instances. Otherwise a later account with the same name

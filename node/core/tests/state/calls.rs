@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_core::calls::{
-    CallId, Command, Content, KeyDigest, Kind, NOT_YET, NewCall, Next, Outcome, Phase, Worker,
+    CallId, CallKind, Command, Content, KeyDigest, NOT_YET, NewCall, NextStep, Outcome, Phase, Worker,
 };
 use muster_core::ids::{AccountName, FunctionName, NodeId};
 use muster_core::units::Timestamp;
@@ -11,10 +11,10 @@ use muster_core::{ClusterState, Command as Any, CommandResult, Reply};
 
 /// What a step does with a call.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Act {
+pub(crate) enum CallAction {
     Accept,
     Assign,
-    End(Next),
+    End(NextStep),
     Cancel,
     Redrive,
     Forget,
@@ -22,7 +22,7 @@ pub(crate) enum Act {
 
 pub(crate) fn command(
     state: &ClusterState,
-    act: Act,
+    act: CallAction,
     id: u64,
     node: NodeId,
     account: AccountName,
@@ -32,31 +32,31 @@ pub(crate) fn command(
     let worker = Worker { node, incarnation };
     let call = CallId(id.into());
     Any::Calls(match act {
-        Act::Accept => Command::Accept(NewCall {
+        CallAction::Accept => Command::Accept(NewCall {
             id: call,
             account,
             function,
-            kind: if id.is_multiple_of(5) { Kind::Awaited } else { Kind::Request },
+            kind: if id.is_multiple_of(5) { CallKind::Awaited } else { CallKind::Request },
             request: Content::Inline([0; 3].into()),
             key: id.is_multiple_of(3).then_some(KeyDigest(u128::from(id % 9))),
             worker: id.is_multiple_of(2).then_some(worker),
             depth: 0,
             order: ordering_key(call),
         }),
-        Act::Assign => Command::Assign { to: worker, calls: state.startable_calls(state.clock, 5) },
-        Act::End(next) => {
+        CallAction::Assign => Command::Assign { to: worker, calls: state.startable_calls(state.clock, 5) },
+        CallAction::End(next) => {
             let next = match next {
-                Next::Retry { due } => Next::Retry { due: Timestamp(state.clock.0 + due.0) },
-                Next::Postpone { due } => Next::Postpone { due: Timestamp(state.clock.0 + due.0) },
+                NextStep::Retry { due } => NextStep::Retry { due: Timestamp(state.clock.0 + due.0) },
+                NextStep::Postpone { due } => NextStep::Postpone { due: Timestamp(state.clock.0 + due.0) },
                 next => next,
             };
             let outcome = Outcome { at: state.clock, status: Some(200), problem: None, answer: None };
             let attempt = state.calls.get(call).map_or(1, |call| call.attempts);
             Command::End { call, attempt, outcome, next, follow_ups: Vec::new() }
         }
-        Act::Cancel => Command::Cancel { call },
-        Act::Redrive => Command::Redrive { call },
-        Act::Forget => Command::Forget,
+        CallAction::Cancel => Command::Cancel { call },
+        CallAction::Redrive => Command::Redrive { call },
+        CallAction::Forget => Command::Forget,
     })
 }
 
@@ -80,7 +80,10 @@ impl OpenCalls {
             {
                 self.open.insert(*call);
             }
-            (Any::Calls(Command::End { next: Next::Retry { .. } | Next::Postpone { .. }, .. }), Ok(_)) => {}
+            (
+                Any::Calls(Command::End { next: NextStep::Retry { .. } | NextStep::Postpone { .. }, .. }),
+                Ok(_),
+            ) => {}
             (Any::Calls(Command::End { call, .. }), Ok(_)) => {
                 self.open.remove(call);
             }

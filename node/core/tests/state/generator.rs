@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::accounts::{Action, KeyHash, Pattern, Role};
 use muster_core::authority::AuthoritySeed;
-use muster_core::calls::Next;
+use muster_core::calls::NextStep;
 use muster_core::functions::{
     Alias, Calls, CanaryCalls, EngineKind, KeepAlive, Payer, Program, ScalingPolicy, Spec,
 };
@@ -21,14 +21,14 @@ use muster_core::instances::{
 use muster_core::ledger::{CHARGED_MAX, Command as Ledger, Usage, UsageRow};
 use muster_core::members::{Addresses, Command as Members};
 use muster_core::nodes::{Command as Nodes, Condition, Profile, Resources};
-use muster_core::plans::{self, Currency, Graded, MemorySize, Model, Prices, Tier};
+use muster_core::plans::{self, Currency, MemorySize, Model, Prices, Tier, TieredPrice};
 use muster_core::secrets::{Sealed, SecretName};
 use muster_core::units::{Day, Millis, Timestamp};
 use muster_core::version::{self, Version};
 use muster_core::{ClusterState, Command, Entry, ProposalId, accounts, functions, secrets};
 use proptest::prelude::*;
 
-use crate::calls::{self, Act};
+use crate::calls::{self, CallAction};
 
 /// One command in small numbers. Their meaning depends on the state to which it is applied.
 #[derive(Clone, Debug)]
@@ -65,35 +65,35 @@ pub(crate) enum Step {
     DeleteSecret(u8, bool),
     StartFunction(u8),
     /// The node, its incarnation relative to the present one, and its profile.
-    Register(u8, Aim, u8),
-    SetCondition(u8, Aim, u8),
+    Register(u8, RelativeNumber, u8),
+    SetCondition(u8, RelativeNumber, u8),
     Claim(u8, u64),
     CreateToken(u64, Option<u8>),
     Enroll(u64, u64),
     Remove(u8, bool),
-    Leave(u8, Aim),
+    Leave(u8, RelativeNumber),
     Expel(u8),
     Place {
         instance: u64,
         function: u8,
-        version: Aim,
+        version: RelativeNumber,
         node: u8,
         trigger: u8,
         by_version: bool,
     },
     /// Numbers below [`RAW`] select a live instance; the others are instance ids.
-    MarkStarting(u64, Aim),
-    MarkReady(u64, Aim),
-    ObserveStart(u64, Aim),
-    MarkFailed(u64, Aim),
-    MarkStopped(u64, Aim),
+    MarkStarting(u64, RelativeNumber),
+    MarkReady(u64, RelativeNumber),
+    ObserveStart(u64, RelativeNumber),
+    MarkFailed(u64, RelativeNumber),
+    MarkStopped(u64, RelativeNumber),
     Drain(u64, u8),
     Record(u64, u8),
     /// The function, the time relative to the clock, and idle times in minutes.
     Observe(u8, i64, Vec<u64>),
     Usage {
         node: u8,
-        incarnation: Aim,
+        incarnation: RelativeNumber,
         batch: u64,
         rows: Vec<(u8, u8, u64, u32, u64)>,
     },
@@ -102,7 +102,7 @@ pub(crate) enum Step {
     /// Rolls up all rows, or only the first slice.
     RollUp(bool),
     /// The call, its function, and a node.
-    Call(Act, u64, u8, u8),
+    Call(CallAction, u64, u8, u8),
     /// The plan, its price, and from when on it holds, in ms from now.
     Plan(u8, u8, Option<u64>),
     DeletePlan(u8),
@@ -116,18 +116,18 @@ const RAW: u64 = 20;
 
 /// A generation or incarnation relative to the present one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Aim {
+pub(crate) enum RelativeNumber {
     Stale,
     Right,
     Ahead,
 }
 
-impl Aim {
+impl RelativeNumber {
     fn at(self, right: u64) -> u64 {
         match self {
-            Aim::Stale => right.saturating_sub(1),
-            Aim::Right => right,
-            Aim::Ahead => right + 1,
+            RelativeNumber::Stale => right.saturating_sub(1),
+            RelativeNumber::Right => right,
+            RelativeNumber::Ahead => right + 1,
         }
     }
 }
@@ -162,7 +162,7 @@ pub(crate) fn drafts() -> impl Strategy<Value = Vec<Draft>> {
 /// The first entry: some accounts, nodes and functions.
 fn prologue() -> Vec<Step> {
     let accounts = (0..3).map(Step::CreateAccount);
-    let nodes = (1..4).map(|node| Step::Register(node, Aim::Right, 0));
+    let nodes = (1..4).map(|node| Step::Register(node, RelativeNumber::Right, 0));
     let functions = (0..2).map(|function| Step::Put {
         function,
         owner: function,
@@ -181,8 +181,16 @@ fn step() -> impl Strategy<Value = Step> {
     let node = 1..5_u8;
     let instance = 0..RAW + 6;
     let new_instance = 0..100_u64;
-    let aim = prop_oneof![1 => Just(Aim::Stale), 12 => Just(Aim::Right), 1 => Just(Aim::Ahead)];
-    let ahead = prop_oneof![1 => Just(Aim::Stale), 6 => Just(Aim::Right), 4 => Just(Aim::Ahead)];
+    let aim = prop_oneof![
+        1 => Just(RelativeNumber::Stale),
+        12 => Just(RelativeNumber::Right),
+        1 => Just(RelativeNumber::Ahead),
+    ];
+    let ahead = prop_oneof![
+        1 => Just(RelativeNumber::Stale),
+        6 => Just(RelativeNumber::Right),
+        4 => Just(RelativeNumber::Ahead),
+    ];
     let row = (account.clone(), function.clone(), instance.clone(), 0..4_u32, 0..9_000_u64);
     let rows = proptest::collection::vec(row, 0..4);
     let put = (function.clone(), account.clone(), 1..5_u32, 100..400_u32, any::<(bool, bool)>(), 0..40_u64);
@@ -243,18 +251,18 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = CallAction> {
     prop_oneof![
-        6 => Just(Act::Accept),
-        4 => Just(Act::Assign),
-        2 => Just(Act::End(Next::Succeeded)),
-        1 => Just(Act::End(Next::Dead)),
-        2 => (0..9_000_u64).prop_map(|later| Act::End(Next::Retry { due: Timestamp(later) })),
-        1 => (0..9_000_u64).prop_map(|later| Act::End(Next::Postpone { due: Timestamp(later) })),
-        1 => Just(Act::End(Next::Remove)),
-        1 => Just(Act::Cancel),
-        1 => Just(Act::Redrive),
-        1 => Just(Act::Forget),
+        6 => Just(CallAction::Accept),
+        4 => Just(CallAction::Assign),
+        2 => Just(CallAction::End(NextStep::Succeeded)),
+        1 => Just(CallAction::End(NextStep::Dead)),
+        2 => (0..9_000_u64).prop_map(|later| CallAction::End(NextStep::Retry { due: Timestamp(later) })),
+        1 => (0..9_000_u64).prop_map(|later| CallAction::End(NextStep::Postpone { due: Timestamp(later) })),
+        1 => Just(CallAction::End(NextStep::Remove)),
+        1 => Just(CallAction::Cancel),
+        1 => Just(CallAction::Redrive),
+        1 => Just(CallAction::Forget),
     ]
 }
 
@@ -279,12 +287,12 @@ pub(crate) fn entry(state: &ClusterState, draft: &Draft, sequence: u64) -> Entry
 }
 
 pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
-    let fenced = |instance: u64, aim: Aim| {
+    let fenced = |instance: u64, aim: RelativeNumber| {
         let id = instance_id(state, instance);
         let known = state.instances.get(id).map_or(1, |i| i.generation.0);
         (id, Generation(aim.at(known)))
     };
-    let incarnation = |node: u8, aim: Aim| Incarnation(aim.at(present(state, node)));
+    let incarnation = |node: u8, aim: RelativeNumber| Incarnation(aim.at(present(state, node)));
     match step.clone() {
         Step::Bootstrap(id) => {
             Command::Bootstrap { cluster: ClusterId(id), key: KeyId(100), hash: KeyHash::of("root") }
@@ -546,14 +554,14 @@ fn plan(index: u8) -> PlanName {
 /// Few different ones, so that some changes change nothing.
 fn prices(choice: u8) -> Prices {
     let price = |text: &str| text.parse().unwrap();
-    let calls = Graded {
+    let calls = TieredPrice {
         free: u64::from(choice),
         price: price("1000000.5"),
         tiers: vec![Tier { above: 5, price: price("500000") }, Tier { above: 9, price: price("0") }],
     };
     Prices {
         model: if choice.is_multiple_of(2) { Model::InstanceTime } else { Model::PerInvocation },
-        gib_second: Graded { free: 0, price: price("0.000000333333"), tiers: Vec::new() },
+        gib_second: TieredPrice { free: 0, price: price("0.000000333333"), tiers: Vec::new() },
         million_invocations: calls,
         burst_startup_gib_second: price("0.7"),
         package_gib_month: price("0.1"),

@@ -10,9 +10,9 @@ use muster_core::ids::{
 use muster_core::instances::{self, DrainReason, LaunchCause, Trigger};
 use muster_core::ledger::{self, Usage, UsageRow};
 use muster_core::nodes::{self, Profile, Resources};
-use muster_core::plans::{self, Amount, Currency, Decimal, Graded, MemorySize, Model, Prices};
+use muster_core::plans::{self, Amount, Currency, Decimal, MemorySize, Model, Prices, TieredPrice};
 use muster_core::quota::Subject;
-use muster_core::state::{COST_LABEL, Holder};
+use muster_core::state::{AccountScope, COST_LABEL};
 use muster_core::statement::{Item, Statement};
 use muster_core::units::{Month, Timestamp};
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId, Reply};
@@ -31,7 +31,7 @@ fn statements(state: &ClusterState) -> BTreeMap<(AccountName, Month), Statement>
     });
     let keys: BTreeSet<_> = rows.chain(running).collect();
     let statement = |(account, month): (AccountName, Month)| {
-        let statement = state.statement(&account, month, None, Holder::All, Timestamp(0)).unwrap();
+        let statement = state.statement(&account, month, None, AccountScope::All, Timestamp(0)).unwrap();
         ((account, month), statement)
     };
     keys.into_iter().map(statement).collect()
@@ -212,7 +212,7 @@ fn the_documented_example_is_what_is_charged() {
             let plan = PlanName::new(plan).unwrap();
             let statement = world
                 .state
-                .statement(&account(name), month, Some(&plan), Holder::Present, Timestamp(0))
+                .statement(&account(name), month, Some(&plan), AccountScope::Present, Timestamp(0))
                 .unwrap();
             check(&statement);
             for line in &statement.lines {
@@ -239,8 +239,10 @@ fn a_closed_month_does_not_change_and_late_usage_is_on_the_next_statement() {
     world.apply(late, Command::Ledger(ledger::Command::CloseMonths { open: november }));
     let command = ledger::next_closing(&world.state, Timestamp(late)).unwrap();
     assert_eq!(command, ledger::Command::CloseMonths { open: november.next() });
-    let before =
-        world.state.statement(&account("alice"), november, None, Holder::Present, Timestamp(0)).unwrap();
+    let before = world
+        .state
+        .statement(&account("alice"), november, None, AccountScope::Present, Timestamp(0))
+        .unwrap();
     world.apply(late, Command::Ledger(command));
     assert_eq!(ledger::next_closing(&world.state, Timestamp(late)), None);
     // A node that was off reports 10 calls of November now.
@@ -250,14 +252,16 @@ fn a_closed_month_does_not_change_and_late_usage_is_on_the_next_statement() {
     let function = FunctionName::new("f").unwrap();
     let rows = vec![UsageRow { account: account("alice"), function, instance: InstanceId(1), hour, usage }];
     world.apply(late, Command::Ledger(ledger::Command::RecordUsage { node, incarnation, batch: 2, rows }));
-    let after =
-        world.state.statement(&account("alice"), november, None, Holder::Present, Timestamp(0)).unwrap();
+    let after = world
+        .state
+        .statement(&account("alice"), november, None, AccountScope::Present, Timestamp(0))
+        .unwrap();
     assert!(after.closed && !before.closed);
     assert_eq!((after.lines, after.total), (before.lines, before.total));
     let plan = PlanName::new("per-invocation").unwrap();
     let next = world
         .state
-        .statement(&account("alice"), november.next(), Some(&plan), Holder::Present, Timestamp(0))
+        .statement(&account("alice"), november.next(), Some(&plan), AccountScope::Present, Timestamp(0))
         .unwrap();
     let lines: Vec<_> = next.lines.iter().map(|line| (line.item, line.month, line.quantity())).collect();
     assert_eq!(lines, [(Item::Invocations, november, "10".to_owned())]);
@@ -312,13 +316,16 @@ fn a_new_account_with_an_old_name_pays_nothing_for_the_old_one() {
     let statement = |world: &World, holder| {
         world.state.statement(&alice, month, None, holder, Timestamp(at + 60_000)).unwrap().lines.len()
     };
-    assert_eq!((statement(&world, Holder::Present), spent(&world)), (0, Decimal::ZERO));
-    assert!(statement(&world, Holder::Deleted) > 0);
+    assert_eq!((statement(&world, AccountScope::Present), spent(&world)), (0, Decimal::ZERO));
+    assert!(statement(&world, AccountScope::Deleted) > 0);
     let plan = PlanName::new("per-invocation").unwrap();
     world.apply(at + 1, Command::Plans(plans::Command::Assign { account: alice.clone(), plan, from: None }));
     call(&mut world, at + 2, 3, instance);
-    let lines =
-        world.state.statement(&alice, month, None, Holder::Present, Timestamp(at + 60_000)).unwrap().lines;
+    let lines = world
+        .state
+        .statement(&alice, month, None, AccountScope::Present, Timestamp(at + 60_000))
+        .unwrap()
+        .lines;
     // Its part of the instance has the prices since its first call, which do not charge for it.
     let items: Vec<_> = lines.iter().map(|line| line.item).collect();
     assert_eq!(items, [Item::Invocations], "it pays for its own calls from the first one on");
@@ -331,8 +338,8 @@ fn instances_of_others_do_not_change_what_a_call_costs() {
     let price = |text: &str| text.parse::<Decimal>().unwrap();
     let prices = Prices {
         model: Model::PerInvocation,
-        gib_second: Graded::flat(price("0.001")),
-        million_invocations: Graded::default(),
+        gib_second: TieredPrice::flat(price("0.001")),
+        million_invocations: TieredPrice::default(),
         burst_startup_gib_second: Decimal::ZERO,
         package_gib_month: Decimal::ZERO,
         memory_sizes: vec![MemorySize { above_mb: 512, gib_second: price("1") }],
@@ -377,7 +384,8 @@ fn a_new_owner_pays_for_running_instances() {
     };
     let paid = |world: &World, name: &str, now: u64| {
         let month = Timestamp(LAUNCH).month();
-        let statement = world.state.statement(&account(name), month, None, Holder::Present, Timestamp(now));
+        let statement =
+            world.state.statement(&account(name), month, None, AccountScope::Present, Timestamp(now));
         let lines = statement.unwrap().lines;
         lines.iter().map(|line| billionths(line.amount)).sum::<u128>()
     };
@@ -406,7 +414,7 @@ fn the_margin_divides_the_cost_of_hosts_among_callers() {
     let costs: u128 = margin.rows.iter().map(|row| row.cost.trillionths()).sum();
     assert_eq!(margin.idle_cost.trillionths() + costs, margin.cost.trillionths());
     let paid = |name| {
-        world.state.statement(&account(name), month, None, Holder::Present, Timestamp(0)).unwrap().total
+        world.state.statement(&account(name), month, None, AccountScope::Present, Timestamp(0)).unwrap().total
     };
     assert_eq!(Amount::from(margin.charged), [paid("alice"), paid("bob")].into_iter().sum());
 }
@@ -416,7 +424,7 @@ fn corrections_are_new_lines_of_the_present_month() {
     let mut world = example();
     let month = Timestamp(LAUNCH).month();
     let statement = |world: &World, plan| {
-        world.state.statement(&account("alice"), month, plan, Holder::Present, Timestamp(0))
+        world.state.statement(&account("alice"), month, plan, AccountScope::Present, Timestamp(0))
     };
     let before = statement(&world, None).unwrap();
     let correct = |change, amount: &str| {

@@ -19,14 +19,14 @@ use muster_core::functions::Spec;
 use muster_core::ids::{ClusterId, FunctionName, Generation, InstanceId, NodeId};
 use muster_core::units::Timestamp;
 
-use super::inherited::Inherited;
+use super::inherited::InheritedSettings;
 use super::namespaces::Namespace;
 use super::{docker_status, pause_image};
 use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::{Cause, EngineError};
 use crate::instance::{Exit, Launch, RunState};
-use crate::listening::{Listening, sockets};
+use crate::listening::{ListeningPorts, sockets};
 use crate::logs::Origin;
 use crate::{program_image, secrets};
 
@@ -113,7 +113,7 @@ impl std::fmt::Display for Platform {
 
 /// An instance, as a list of containers shows it.
 #[derive(Debug)]
-pub(super) struct Listed {
+pub(super) struct ListedContainer {
     /// Docker's id.
     pub id: String,
     pub instance: InstanceId,
@@ -171,7 +171,7 @@ pub(super) enum NetworkSource {
 pub(super) fn body(
     launch: &Launch,
     image: &str,
-    inherited: &Inherited,
+    inherited: &InheritedSettings,
     network: &NetworkSource,
     has_init: bool,
     secrets: Option<&Path>,
@@ -327,7 +327,7 @@ pub(super) fn state(found: &ContainerInspectResponse) -> Result<ContainerState, 
 
 /// Where an inspected container listens. `None` if its process cannot be seen, as with a Docker Engine that runs in
 /// another container.
-pub(super) fn listening(found: &ContainerInspectResponse) -> Option<Listening> {
+pub(super) fn listening(found: &ContainerInspectResponse) -> Option<ListeningPorts> {
     let pid = found.state.as_ref()?.pid.filter(|pid| *pid > 0)?;
     let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     if !groups.contains(found.id.as_deref()?) {
@@ -335,19 +335,19 @@ pub(super) fn listening(found: &ContainerInspectResponse) -> Option<Listening> {
     }
     let exposed = found.config.as_ref().and_then(|config| config.exposed_ports.as_ref());
     let port = |text: &String| text.strip_suffix("/tcp").unwrap_or(text).parse().ok();
-    Some(Listening {
+    Some(ListeningPorts {
         addresses: sockets(pid).into_iter().map(|socket| socket.address).collect(),
         exposed: exposed.into_iter().flatten().filter_map(port).collect(),
     })
 }
 
-/// Reads an entry of a list. `None` if the container is being removed or is no instance of this cluster.
+/// Reads an entry of a list. `None` if the container is being removed or is not an instance of this cluster.
 /// `pause_addresses` has the addresses of the running pause containers.
 pub(super) fn listed(
     found: &ContainerSummary,
     cluster: ClusterId,
     pause_addresses: &HashMap<&str, IpAddr>,
-) -> Option<Listed> {
+) -> Option<ListedContainer> {
     use ContainerSummaryStateEnum as State;
     let id = found.id.clone()?;
     let labels = found.labels.as_ref()?;
@@ -376,7 +376,7 @@ pub(super) fn listed(
         (State::EXITED | State::DEAD, _) => None,
         (State::REMOVING | State::EMPTY, _) => return None,
     };
-    Some(Listed {
+    Some(ListedContainer {
         id,
         instance,
         generation: Generation(label(GENERATION)?.parse().ok()?),
@@ -489,7 +489,7 @@ fn host_config(spec: Option<&Spec>, network: String, has_init: bool) -> HostConf
             config: Some(log_options.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
         }),
         network_mode: Some(network),
-        // The default of the host may be another.
+        // The host may have a different default.
         ipc_mode: Some("private".into()),
         init: has_init.then_some(true),
         // The ended container is needed to see how it ended. Only the agent decides whether to start another.

@@ -10,7 +10,7 @@ use futures_util::TryStreamExt;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::container::{self, ContainerState, Listed};
+use super::container::{self, ContainerState, ListedContainer};
 use super::oom::{self, KillCounter};
 use super::{READ_DEADLINE, docker_status, within};
 use crate::engine::OUTPUT_MAX;
@@ -45,7 +45,7 @@ impl Exits {
     }
 
     /// Forgets the containers that are not on a new list.
-    pub(super) fn listed(&self, listed: &[Listed]) {
+    pub(super) fn listed(&self, listed: &[ListedContainer]) {
         self.kills.sample();
         self.known.lock().retain(|id, _| listed.iter().any(|l| l.id == *id));
     }

@@ -106,7 +106,7 @@ impl DockerEngine {
         }
     }
 
-    /// The manifest that the registry has for a tag now. `None` if the registry does not tell. The pull will return its
+    /// The manifest that the registry has for a tag now. `None` if the lookup fails. The pull will then return the
     /// error.
     async fn manifest_of(
         &self,

@@ -26,7 +26,7 @@ const RESERVED: [&str; 3] = ["/proc", "/sys", "/dev"];
 
 /// The settings of an image that matter for the creation of a container.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Inherited {
+pub(super) struct InheritedSettings {
     /// Whether the image names a user to run as.
     pub has_user: bool,
     /// Whether the image sets the variable `HOME`.
@@ -36,9 +36,9 @@ pub(super) struct Inherited {
     pub volumes: BTreeSet<String>,
 }
 
-impl Inherited {
+impl InheritedSettings {
     /// Rejects an image whose settings are too large or unsafe.
-    pub(super) fn read(image: &str, found: &ImageInspect) -> Result<Inherited, EngineError> {
+    pub(super) fn read(image: &str, found: &ImageInspect) -> Result<InheritedSettings, EngineError> {
         let config = found.config.clone().unwrap_or_default();
         check(config).map_err(|problem| EngineError::BadImage { image: image.to_owned(), problem })
     }
@@ -49,7 +49,7 @@ pub(crate) fn check_image_settings(settings: &crate::image_archive::Settings) ->
     check(serde_json::from_value(serde_json::json!(settings)).map_err(|error| error.to_string())?).map(drop)
 }
 
-fn check(mut config: ImageConfig) -> Result<Inherited, String> {
+fn check(mut config: ImageConfig) -> Result<InheritedSettings, String> {
     let labels: BTreeSet<String> = config.labels.take().unwrap_or_default().into_keys().collect();
     let variables = config.env.as_ref().map_or(0, Vec::len);
     let declared = config.volumes.clone().unwrap_or_default();
@@ -71,7 +71,7 @@ fn check(mut config: ImageConfig) -> Result<Inherited, String> {
     let has_home = config.env.iter().flatten().any(|variable| variable.starts_with("HOME="));
     let volumes = declared.iter().map(|path| volume(path)).collect::<Result<_, _>>()?;
     let has_user = config.user.is_some_and(|user| !user.is_empty());
-    Ok(Inherited { has_user, has_home, labels, volumes })
+    Ok(InheritedSettings { has_user, has_home, labels, volumes })
 }
 
 /// The path of a volume in Docker's form. Docker only replaces a volume by a file system in memory if both have the

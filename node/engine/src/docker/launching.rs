@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::container::{self, ContainerState, NetworkSource};
 use super::exits::tail;
-use super::inherited::Inherited;
+use super::inherited::InheritedSettings;
 use super::load::packaged;
 use super::{
     CONFLICT_PAUSE, CREATE_DEADLINE, DockerEngine, READ_DEADLINE, docker_status, firewall, missing_image,
@@ -29,7 +29,7 @@ const LAUNCH_DEADLINE: Duration = Duration::from_secs(150);
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A successful launch.
-enum Launched {
+enum LaunchOutcome {
     /// A new container, with its address if that is known already.
     New(Option<SocketAddr>),
     /// The container existed.
@@ -37,16 +37,16 @@ enum Launched {
 }
 
 /// Counts a launch until it is dropped.
-struct UnderWay(watch::Sender<usize>);
+struct LaunchGuard(watch::Sender<usize>);
 
-impl UnderWay {
+impl LaunchGuard {
     fn begin(count: &watch::Sender<usize>) -> Self {
         count.send_modify(|launches| *launches += 1);
-        UnderWay(count.clone())
+        LaunchGuard(count.clone())
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for LaunchGuard {
     fn drop(&mut self) {
         self.0.send_modify(|launches| *launches -= 1);
     }
@@ -70,7 +70,7 @@ impl DockerEngine {
         };
         let image = image.as_str();
         let name = container::name(launch.cluster, launch.instance);
-        let under_way = UnderWay::begin(&self.launching);
+        let under_way = LaunchGuard::begin(&self.launching);
         let permit = self.creates.acquire().await.expect("the semaphore is never closed");
         self.ensure_firewall().await?;
         self.wait_for_list().await;
@@ -80,19 +80,24 @@ impl DockerEngine {
         };
         drop((permit, under_way));
         match launched? {
-            Launched::New(Some(addr)) => Ok(addr),
-            Launched::New(None) | Launched::Adopted => self.address(launch, &name).await,
+            LaunchOutcome::New(Some(addr)) => Ok(addr),
+            LaunchOutcome::New(None) | LaunchOutcome::Adopted => self.address(launch, &name).await,
         }
     }
 
     /// Launches with a new network namespace.
-    async fn launch_alone(&self, launch: &Launch, image: &str, name: &str) -> Result<Launched, EngineError> {
+    async fn launch_alone(
+        &self,
+        launch: &Launch,
+        image: &str,
+        name: &str,
+    ) -> Result<LaunchOutcome, EngineError> {
         let network = NetworkSource::New(self.network.id().await?);
         let made = self.create_and_start(launch, image, name, &network).await;
         if !made.as_ref().is_err_and(network::is_missing) {
             return made;
         }
-        // Somebody has removed the network. Create it again, once.
+        // The network was removed. Create it again, once.
         self.network.forget().await;
         let network = NetworkSource::New(self.network.id().await?);
         self.create_and_start(launch, image, name, &network).await
@@ -122,15 +127,15 @@ impl DockerEngine {
         launch: &Launch,
         image: &str,
         name: &str,
-    ) -> Option<Result<Launched, EngineError>> {
+    ) -> Option<Result<LaunchOutcome, EngineError>> {
         let pool = self.pool()?;
         let taken = pool.take()?;
         let network = NetworkSource::Joined(taken.namespace().clone());
         match self.create_and_start(launch, image, name, &network).await {
-            Ok(Launched::New(addr)) => Some(Ok(Launched::New(addr))),
-            Ok(Launched::Adopted) => {
+            Ok(LaunchOutcome::New(addr)) => Some(Ok(LaunchOutcome::New(addr))),
+            Ok(LaunchOutcome::Adopted) => {
                 taken.give_back();
-                Some(Ok(Launched::Adopted))
+                Some(Ok(LaunchOutcome::Adopted))
             }
             Err(error) => {
                 use EngineError::{BadImage, NameTaken, NoSuchImage, NoSuchProgram, WrongPlatform};
@@ -157,12 +162,12 @@ impl DockerEngine {
         image: &str,
         name: &str,
         network: &NetworkSource,
-    ) -> Result<Launched, EngineError> {
+    ) -> Result<LaunchOutcome, EngineError> {
         let config = within("inspect the image", READ_DEADLINE, self.docker.inspect_image(image))
             .await
             .map_err(|error| missing_image(error, image))?;
         self.platform.check(image, &config)?;
-        let inherited = Inherited::read(image, &config)?;
+        let inherited = InheritedSettings::read(image, &config)?;
         let id = config.id.as_deref().unwrap_or(image);
         let secrets = self.secrets.write(launch.instance, &launch.secrets)?;
         let mut body = container::body(launch, id, &inherited, network, self.has_init, secrets.as_deref());
@@ -187,10 +192,10 @@ impl DockerEngine {
             loop {
                 if self.create(name, image, body.clone()).await? {
                     self.start(launch, id, name).await?;
-                    return Ok(Launched::New(addr));
+                    return Ok(LaunchOutcome::New(addr));
                 }
                 if self.adopt(launch, id, name).await? {
-                    return Ok(Launched::Adopted);
+                    return Ok(LaunchOutcome::Adopted);
                 }
                 tokio::time::sleep(CONFLICT_PAUSE).await;
             }

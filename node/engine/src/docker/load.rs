@@ -130,12 +130,12 @@ impl DockerEngine {
     async fn load_archive(
         &self,
         package: PackageDigest,
-        write: impl FnOnce(Pieces) -> Result<(), PackageError> + Send + 'static,
+        write: impl FnOnce(PieceSender) -> Result<(), PackageError> + Send + 'static,
     ) -> Result<(), EngineError> {
         const OPERATION: &str = "load the package's image";
         let (pieces, arriving) = mpsc::channel(PIECES_AHEAD);
         let writing = spawn_blocking(move || {
-            let done = write(Pieces { piece: Vec::new(), pieces: pieces.clone() });
+            let done = write(PieceSender { piece: Vec::new(), pieces: pieces.clone() });
             if done.is_err() {
                 // An error ends the request, so that Docker does not load an incomplete archive.
                 let _gone = pieces.blocking_send(Err(io::Error::other("the package could not be read")));
@@ -212,12 +212,12 @@ fn is_closed(error: &PackageError) -> bool {
 }
 
 /// Sends written bytes in pieces of similar size.
-struct Pieces {
+struct PieceSender {
     piece: Vec<u8>,
     pieces: mpsc::Sender<io::Result<Bytes>>,
 }
 
-impl Write for Pieces {
+impl Write for PieceSender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.piece.extend_from_slice(bytes);
         if self.piece.len() >= PIECE_BYTES {

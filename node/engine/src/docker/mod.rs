@@ -1,7 +1,7 @@
 //! Instances as Docker containers. Docker has all information about them: a node that restarts lists its containers
 //! again, and nothing that must survive a restart is kept here.
 //!
-//! * [`launching`], [`stopping`] and [`pausing`] do what their names say;
+//! * [`launching`], [`stopping`] and [`pausing`] start, stop and pause instances;
 //! * [`container`] has the settings of containers and reads Docker's answers about them, [`inherited`] has the settings
 //!   that come from the image, [`users`] checks the image's user files;
 //! * [`images`], [`pull`], [`load`] and [`credentials`] get images;
@@ -51,15 +51,15 @@ use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::error::{EngineError, status};
 use crate::images::{ImageRules, WantedImage};
-use crate::instance::{Launch, Progress, Running};
-use crate::listening::Listening;
+use crate::instance::{Launch, LocalInstance, Progress};
+use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
 use crate::secrets;
 use crate::{adapter, credentials, firewall};
 pub(crate) use inherited::check_image_settings;
 pub use namespaces::PREPARED_MAX;
 
-use container::{Listed, Platform};
+use container::{ListedContainer, Platform};
 use exits::{Exits, tail};
 use load::packaged;
 
@@ -114,12 +114,12 @@ pub struct DockerEngine {
     images: ImageRules,
     secrets: secrets::Folders,
     /// Done once the secrets of instances that are gone were removed.
-    tidied: Once,
+    secrets_cleanup: Once,
     /// The program that serves HTTP for functions without a server.
     adapter: PathBuf,
     mounted_adapter: OnceCell<adapter::MountedAdapter>,
     /// Images whose user files were checked.
-    checked: users::Checked,
+    checked: users::CheckedImages,
     /// The disk with Docker's data folder.
     disk: Disk,
     /// The address of Docker's default registry, once it is known.
@@ -168,10 +168,10 @@ impl DockerEngine {
             pacing: pacing::Pacing::new(docker.clone()),
             images: ImageRules::default(),
             secrets: secrets::Folders::of_containers(cluster, node),
-            tidied: Once::new(),
+            secrets_cleanup: Once::new(),
             adapter: adapter::default_path(),
             mounted_adapter: OnceCell::new(),
-            checked: users::Checked::default(),
+            checked: users::CheckedImages::default(),
             default_registry: OnceCell::new(),
             disk,
             launching: watch::Sender::new(0),
@@ -255,20 +255,20 @@ impl Engine for DockerEngine {
         self.launch_instance(launch).await
     }
 
-    async fn listening(&self, instance: InstanceId) -> Option<Listening> {
+    async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {
         let name = container::name(self.cluster, instance);
         let inspection = self.docker.inspect_container(&name, None);
         let found = within("inspect the container", READ_DEADLINE, inspection).await.ok()?;
         container::listening(&found)
     }
 
-    async fn list(&self) -> Result<Vec<Running>, EngineError> {
+    async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
         let ready = self.pool().map(|pool| pool.ready()).unwrap_or_default();
         let outages = self.outages.borrow().seen;
         let found = self.listed().await?;
         let pausing = found.iter().filter_map(|found| container::pause_container(found, self.cluster));
         let addresses = pausing.filter_map(|pausing| Some((pausing.id, pausing.addr?))).collect();
-        let listed: Vec<Listed> =
+        let listed: Vec<ListedContainer> =
             found.iter().filter_map(|found| container::listed(found, self.cluster, &addresses)).collect();
         self.clean_up_pause_containers(ready, &addresses, &found);
         self.exits.listed(&listed);
@@ -278,7 +278,7 @@ impl Engine for DockerEngine {
                 Some(state) => Some(state),
                 None => self.exits.state_of(&listed.id).await?,
             };
-            Ok::<_, EngineError>(state.map(|state| Running {
+            Ok::<_, EngineError>(state.map(|state| LocalInstance {
                 instance: listed.instance,
                 generation: listed.generation,
                 function: listed.function,
@@ -286,9 +286,9 @@ impl Engine for DockerEngine {
                 paused: listed.paused,
             }))
         });
-        let running: Vec<Option<Running>> = running.buffered(PARALLEL_READS).try_collect().await?;
+        let running: Vec<Option<LocalInstance>> = running.buffered(PARALLEL_READS).try_collect().await?;
         // The node lists its instances before it launches any. Some may have been removed while it did not run.
-        self.tidied.call_once(|| {
+        self.secrets_cleanup.call_once(|| {
             self.secrets.retain(&running.iter().flatten().map(|running| running.instance).collect());
         });
         self.outages.send_modify(|seen| seen.listed = seen.listed.max(outages));

@@ -35,8 +35,8 @@ pub const PREPARED_MAX: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// How long the preparation of a namespace waits for launches. So some are also prepared under constant load.
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A pause container that is unused for this long is left over from before a restart of the node. New ones are used or
-/// known sooner.
+/// A pause container that is unused for this long is left over from before a restart of the node. New ones are
+/// used or tracked by the pool before then.
 const ORPHAN_AFTER: Duration = Duration::from_secs(30);
 
 /// The network namespace of a pause container.
@@ -50,13 +50,13 @@ pub(super) struct Namespace {
 /// A namespace that a launch has taken from the pool. After this is dropped, Docker knows whether an instance has
 /// joined the namespace. If none has, the pause container is removed as an orphan.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct NamespaceLease {
     namespace: Namespace,
     /// `None` once the namespace was given back.
     pool: Option<Arc<Pool>>,
 }
 
-impl Taken {
+impl NamespaceLease {
     pub(super) fn namespace(&self) -> &Namespace {
         &self.namespace
     }
@@ -69,7 +69,7 @@ impl Taken {
     }
 }
 
-impl Drop for Taken {
+impl Drop for NamespaceLease {
     fn drop(&mut self) {
         if let Some(pool) = &self.pool {
             pool.state.lock().own.remove(&self.namespace.holder);
@@ -147,11 +147,11 @@ impl Pool {
     }
 
     /// Takes a ready namespace for one instance.
-    pub(super) fn take(self: &Arc<Self>) -> Option<Taken> {
+    pub(super) fn take(self: &Arc<Self>) -> Option<NamespaceLease> {
         self.begin();
         let taken = self.state.lock().ready.pop_front();
         self.wanted.notify_one();
-        Some(Taken { namespace: taken?, pool: Some(Arc::clone(self)) })
+        Some(NamespaceLease { namespace: taken?, pool: Some(Arc::clone(self)) })
     }
 
     /// The pause containers of the ready namespaces.
@@ -227,7 +227,7 @@ impl Pool {
                 self.wanted.notified().await;
                 continue;
             }
-            // Launches first: somebody waits for them.
+            // Launches go first, because callers wait for them.
             let mut launching = self.launching.subscribe();
             let idle = async { launching.wait_for(|launches| *launches == 0).await.is_ok() };
             let _idle_or_not = timeout(IDLE_WAIT_MAX, idle).await;

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::container::Listed;
+use super::container::ListedContainer;
 use super::{READ_DEADLINE, within};
 use crate::error::EngineError;
 use crate::instance::RunState;
@@ -38,7 +38,7 @@ impl Pacing {
 
     /// Attaches to running containers without a reader, and drops the readers of ended ones. The next call replaces
     /// readers that have failed.
-    pub(super) fn attach(&self, listed: &[Listed]) {
+    pub(super) fn attach(&self, listed: &[ListedContainer]) {
         let running = || listed.iter().filter(|one| matches!(one.state, Some(RunState::Running { .. })));
         let known: HashSet<&str> = running().map(|one| one.id.as_str()).collect();
         let mut readers = self.readers.lock();
@@ -47,7 +47,7 @@ impl Pacing {
             known.contains(id.as_str()) && !has_failed
         });
         // Docker does not attach clients to paused containers, which write nothing anyway.
-        for Listed { id, .. } in running().filter(|one| !one.paused) {
+        for ListedContainer { id, .. } in running().filter(|one| !one.paused) {
             readers.entry(id.clone()).or_insert_with(|| {
                 let (docker, id) = (self.docker.clone(), id.clone());
                 let reading = async move {

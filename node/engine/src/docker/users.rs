@@ -20,9 +20,9 @@ const SPECIAL: u32 = 1 << 31 | 1 << 27 | 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 |
 
 /// The ids of images that passed the check. An id always means the same image.
 #[derive(Debug, Default)]
-pub(super) struct Checked(Mutex<BTreeSet<String>>);
+pub(super) struct CheckedImages(Mutex<BTreeSet<String>>);
 
-impl Checked {
+impl CheckedImages {
     fn has(&self, image: &str) -> bool {
         self.0.lock().contains(image)
     }

@@ -7,10 +7,10 @@ use serde::Deserialize;
 use super::{IMAGES_MAX, Image, ImageArchive, text_of};
 use crate::tarball::PackageError;
 
-/// The file by which the layout is known.
+/// The file that identifies the layout.
 pub(super) const MARKER: &str = "oci-layout";
 const NAMES: [&str; 2] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
-/// The layout's index, one for the architectures of an image, and a manifest.
+/// The nesting depth: the layout's index, an index of an image's architectures, and a manifest.
 const LEVELS: usize = 3;
 
 /// An index or a manifest.

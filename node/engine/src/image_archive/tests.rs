@@ -155,7 +155,7 @@ fn malicious_archives_are_rejected() {
     }
     let other = tar_of(&[("manifest.json", &manifest("other:1", &["l"])), ("c", &one), ("l", &layer)]);
     assert_eq!(rewritten(&other).unwrap_err(), "no such image");
-    assert!(rewritten(&tar_of(&[("a", b"b")])).unwrap_err().contains("no image archive"));
+    assert!(rewritten(&tar_of(&[("a", b"b")])).unwrap_err().contains("not an image archive"));
 }
 
 #[test]
@@ -189,15 +189,15 @@ fn the_unpacked_size_of_a_package() {
     };
     // The second file takes a whole block.
     let bytes = (1 << 20) + 4096;
-    assert_eq!(measured(&image(&["l"])), Ok(Unpacked { bytes, entries: 2 }));
+    assert_eq!(measured(&image(&["l"])), Ok(UnpackedSize { bytes, entries: 2 }));
     // Docker stores the layer twice.
-    assert_eq!(measured(&image(&["l", "l"])), Ok(Unpacked { bytes: 2 * bytes, entries: 4 }));
+    assert_eq!(measured(&image(&["l", "l"])), Ok(UnpackedSize { bytes: 2 * bytes, entries: 4 }));
     let folder = tar_of(&[("manifest.json", b"{\"name\": \"a web app\"}"), ("x", &[7; 1000])]);
-    assert_eq!(measured(&gzip(&folder)), Ok(Unpacked { bytes: 2 * 4096, entries: 2 }));
+    assert_eq!(measured(&gzip(&folder)), Ok(UnpackedSize { bytes: 2 * 4096, entries: 2 }));
     // Empty files count as blocks too.
     let names: Vec<String> = (0..10_000).map(|n| n.to_string()).collect();
     let empty = tar_of(&names.iter().map(|name| (name.as_str(), &b""[..])).collect::<Vec<_>>());
-    assert_eq!(measured(&gzip(&empty)), Ok(Unpacked { bytes: 10_000 * 4096, entries: 10_000 }));
+    assert_eq!(measured(&gzip(&empty)), Ok(UnpackedSize { bytes: 10_000 * 4096, entries: 10_000 }));
     let zeros = vec!["l"; 100];
     let bomb = tar_of(&[
         ("manifest.json", &manifest("a:1", &zeros)),

@@ -10,7 +10,7 @@ use super::Limits;
 
 /// The output of one ended instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Kept {
+pub(super) struct StoredOutput {
     pub(super) function: FunctionName,
     pub(super) instance: InstanceId,
     pub(super) bytes: u64,
@@ -18,7 +18,7 @@ pub(super) struct Kept {
 }
 
 /// Returns the outputs to remove. The newest are kept.
-pub(super) fn surplus(mut kept: Vec<Kept>, limits: &Limits, now: SystemTime) -> Vec<Kept> {
+pub(super) fn surplus(mut kept: Vec<StoredOutput>, limits: &Limits, now: SystemTime) -> Vec<StoredOutput> {
     kept.sort_by_key(|one| (Reverse(one.changed), one.instance));
     let mut by_function: BTreeMap<FunctionName, (u64, usize)> = BTreeMap::new();
     let mut total = 0;
@@ -64,10 +64,10 @@ mod tests {
             (&[("a", 1, 90), ("b", 2, 90), ("c", 3, 50)], &[1]),
             (&[("a", 1, 101)], &[0]),
         ] {
-            let kept: Vec<Kept> = kept
+            let kept: Vec<StoredOutput> = kept
                 .iter()
                 .enumerate()
-                .map(|(place, (function, age, bytes))| Kept {
+                .map(|(place, (function, age, bytes))| StoredOutput {
                     function: FunctionName::new(function).unwrap(),
                     instance: InstanceId(place as u64),
                     bytes: *bytes,

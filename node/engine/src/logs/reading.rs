@@ -28,15 +28,15 @@ struct Reader {
     shared: Arc<Shared>,
     written: watch::Receiver<u64>,
     /// The files to read, beginning with the last.
-    files: Vec<Open>,
+    files: Vec<OpenLogFile>,
     /// The file that has replaced the current one.
-    successor: Option<Open>,
+    successor: Option<OpenLogFile>,
     begun: bool,
     /// An incomplete line.
     partial: Vec<u8>,
 }
 
-struct Open {
+struct OpenLogFile {
     file: BufReader<File>,
     inode: u64,
 }
@@ -124,11 +124,11 @@ impl Reader {
     }
 }
 
-async fn open(path: &std::path::Path) -> io::Result<Option<Open>> {
+async fn open(path: &std::path::Path) -> io::Result<Option<OpenLogFile>> {
     match File::open(path).await {
         Ok(file) => {
             let inode = file.metadata().await?.ino();
-            Ok(Some(Open { file: BufReader::with_capacity(BUFFER_BYTES, file), inode }))
+            Ok(Some(OpenLogFile { file: BufReader::with_capacity(BUFFER_BYTES, file), inode }))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),

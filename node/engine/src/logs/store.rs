@@ -23,7 +23,7 @@ use muster_core::units::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::pruning::{self, Kept};
+use super::pruning::{self, StoredOutput};
 use super::{Limits, Line, LogRead, LogStream, Nanos, Origin, Stream, reading};
 use crate::disk::Disk;
 use crate::error::EngineError;
@@ -90,7 +90,7 @@ impl Store {
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
         let shared = Arc::new(Shared { open: Mutex::default(), written: watch::Sender::new(0) });
         let disk = Disk::new(&dir, limits.reserve);
-        let writing = Writing {
+        let writing = WriterThread {
             dir: dir.clone(),
             disk: disk.clone(),
             dropped: BTreeMap::new(),
@@ -201,24 +201,24 @@ impl Writer {
 }
 
 /// The state of the writing thread.
-struct Writing {
+struct WriterThread {
     dir: PathBuf,
     disk: Disk,
     /// The number of lines of each instance that were dropped because the disk was nearly full.
     dropped: BTreeMap<InstanceId, u64>,
     limits: Limits,
     shared: Arc<Shared>,
-    files: BTreeMap<InstanceId, Option<Current>>,
+    files: BTreeMap<InstanceId, Option<ActiveLogFile>>,
     pruned: Option<Instant>,
 }
 
 /// A file that is being written.
-struct Current {
+struct ActiveLogFile {
     file: BufWriter<File>,
     bytes: u64,
 }
 
-impl Writing {
+impl WriterThread {
     fn serve(mut self, mut queue: mpsc::Receiver<Job>) {
         while let Some(job) = queue.blocking_recv() {
             match job {
@@ -238,8 +238,10 @@ impl Writing {
                         origin.instance,
                     )) {
                         let bytes = file.metadata().map_or(0, |found| found.len());
-                        self.files
-                            .insert(origin.instance, Some(Current { file: BufWriter::new(file), bytes }));
+                        self.files.insert(
+                            origin.instance,
+                            Some(ActiveLogFile { file: BufWriter::new(file), bytes }),
+                        );
                     }
                 }
             }
@@ -271,14 +273,14 @@ impl Writing {
                 None => {
                     fs::create_dir_all(path.parent().unwrap_or(&self.dir))?;
                     remove_if_there(&older(&path))?;
-                    Current::create(&path, origin)?
+                    ActiveLogFile::create(&path, origin)?
                 }
             };
             for line in remark.iter().chain(lines) {
                 if to.bytes >= self.limits.file_bytes {
                     to.file.flush()?;
                     fs::rename(&path, older(&path))?;
-                    to = Current::create(&path, origin)?;
+                    to = ActiveLogFile::create(&path, origin)?;
                 }
                 to.write(line)?;
             }
@@ -305,7 +307,7 @@ impl Writing {
                 let changed = sizes.iter().flatten().filter_map(|meta| meta.modified().ok()).max();
                 if !open.contains(&instance) {
                     let changed = changed.unwrap_or(SystemTime::UNIX_EPOCH);
-                    kept.push(Kept { function: function.clone(), instance, bytes, changed });
+                    kept.push(StoredOutput { function: function.clone(), instance, bytes, changed });
                 }
             }
         }
@@ -333,9 +335,9 @@ impl Writing {
     }
 }
 
-impl Current {
-    fn create(path: &Path, origin: &Origin) -> io::Result<Current> {
-        let mut current = Current { file: BufWriter::new(File::create(path)?), bytes: 0 };
+impl ActiveLogFile {
+    fn create(path: &Path, origin: &Origin) -> io::Result<ActiveLogFile> {
+        let mut current = ActiveLogFile { file: BufWriter::new(File::create(path)?), bytes: 0 };
         writeln!(current.file, "{}", header(origin))?;
         Ok(current)
     }

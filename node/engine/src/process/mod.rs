@@ -2,7 +2,7 @@
 //! file system of their own. They end with the node, so all information about them is kept in memory.
 //!
 //! [`spawn`] starts processes on a thread of its own. [`reaper`] handles the output and the end of each process, and
-//! [`strays`] those that it leaves behind.
+//! [`strays`] kills the processes that it leaves behind.
 
 mod reaper;
 mod spawn;
@@ -24,8 +24,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::engine::Engine;
 use crate::error::EngineError;
-use crate::instance::{Launch, RunState, Running};
-use crate::listening::Listening;
+use crate::instance::{Launch, LocalInstance, RunState};
+use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
 use crate::package::{self, PackageError};
 use crate::secrets;
@@ -169,15 +169,15 @@ impl Engine for ProcessEngine {
         answer.await.map_err(|_| gone())?
     }
 
-    async fn listening(&self, instance: InstanceId) -> Option<Listening> {
+    async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {
         let child = self.table.get(instance)?;
         // It reads many small files.
         let addresses = tokio::task::spawn_blocking(move || child.listening()).await.ok()?;
-        Some(Listening { addresses, ..Listening::default() })
+        Some(ListeningPorts { addresses, ..ListeningPorts::default() })
     }
 
-    async fn list(&self) -> Result<Vec<Running>, EngineError> {
-        let running = |(instance, child): (&InstanceId, &Arc<Child>)| Running {
+    async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
+        let running = |(instance, child): (&InstanceId, &Arc<Child>)| LocalInstance {
             instance: *instance,
             generation: child.origin.generation,
             function: child.origin.function.clone(),

@@ -191,7 +191,7 @@ fn prepare_child(command: &mut Command) {
         setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
         // A core dump would write the function's secrets to the host's disk.
         setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
-        // SAFETY: it only changes an attribute of this process. It fails if that is not root's, and then changes nothing.
+        // SAFETY: it only changes an attribute of this process. Without root it fails and changes nothing.
         let _was_root = unsafe { prctl(PR_CAPBSET_DROP, CAP_DAC_OVERRIDE, 0, 0, 0) };
         Ok(())
     };

@@ -12,7 +12,7 @@ use super::PROCESSES_MAX;
 
 /// The variable that has the instance's id.
 const VARIABLE: &str = "MUSTER_INSTANCE=";
-/// How often processes are looked for that others have started meanwhile.
+/// The most searches. Processes may start new ones while they are being killed.
 const ROUNDS: usize = 10;
 
 /// Starts the task that gets the instances that have ended. It looks for the processes of several at once, since it reads a

@@ -17,7 +17,7 @@ const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 const PIDS_MAX: u64 = 512;
 const MEMORY_MIN_MB: u32 = 6;
 const CPU_MIN_MILLIS: u32 = 10;
-/// Version 1 does not count them as memory. Version 2 does, and has no such setting.
+/// Version 1 does not count socket buffers as memory. Version 2 does, and has no such setting.
 const SOCKET_BUFFERS: &str = "memory.kmem.tcp.limit_in_bytes";
 
 /// One cgroup, with its folder for each controller that the host allows. In version 2 these are all the same.
@@ -154,7 +154,7 @@ fn create_parent(within: &Path) -> Option<PathBuf> {
 /// In a container, the highest cgroup is not that of the host, so it must have no processes of its own.
 fn leave_top() -> io::Result<()> {
     let top = Path::new(MOUNT);
-    // The host's has no such file.
+    // The host's root cgroup has no such file.
     top.join("cgroup.type").metadata()?;
     fs::create_dir_all(top.join("node"))?;
     fs::read_to_string(top.join("cgroup.procs"))?

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_sandbox::{CONTROL, ENDED, Ended, OUTPUTS, Request};
+use muster_sandbox::{CONTROL, ENDED, ExitRecord, OUTPUTS, Request};
 use nix::sys::stat::Mode;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ impl Folder {
         fs::read_dir(engine.join(PARENT))?.map(|entry| Ok(open(entry?.path()))).collect()
     }
 
-    /// A place for a new sandbox.
+    /// Chooses the path and cgroups of a new sandbox, without creating them.
     pub(super) fn new(engine: &Path, cgroups: &Cgroups) -> Folder {
         let name = format!("{:08x}{:08x}", random(), random());
         Folder { path: engine.join(PARENT).join(&name), cgroups: cgroups.child(&name) }
@@ -81,7 +81,7 @@ impl Folder {
         fs::write(self.path.join(OCCUPANT), json!(occupant).to_string())
     }
 
-    pub(super) fn ended(&self) -> Ended {
+    pub(super) fn ended(&self) -> ExitRecord {
         read(&self.path.join(ENDED)).unwrap_or_default()
     }
 

@@ -40,16 +40,17 @@ pub(super) struct Host {
     pub(super) network: Option<Network>,
     pub(super) limitations: Vec<String>,
     cgroups: Cgroups,
-    /// A sealed copy of the program, if the node is not root. Functions have the node's user then, who may own the file.
+    /// A sealed copy of the program, if the node is not root. Functions then run as the node's user, who may own the
+    /// file.
     copy: Option<File>,
-    prepared: Mutex<Vec<Prepared>>,
+    prepared: Mutex<Vec<PreparedSandbox>>,
     taken: Notify,
     building: Semaphore,
 }
 
 /// A sandbox that waits for its plan. It ends when this is dropped, also with the node.
 #[derive(Debug)]
-pub(super) struct Prepared {
+pub(super) struct PreparedSandbox {
     pub(super) folder: Folder,
     pub(super) outputs: Outputs,
     /// `None` in the host's network.
@@ -102,11 +103,11 @@ impl Host {
         tried.map(|()| host).map_err(|error| io::Error::other(error.reason()))
     }
 
-    pub(super) async fn take(&self) -> io::Result<Prepared> {
+    pub(super) async fn take(&self) -> io::Result<PreparedSandbox> {
         self.taken.notify_one();
         loop {
             let Some(sandbox) = self.prepared.lock().pop() else { break };
-            // Somebody may have killed it while it waited.
+            // It may have been killed while it waited.
             if sandbox.socket.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
             {
                 return Ok(sandbox);
@@ -139,7 +140,7 @@ impl Host {
         futures_util::future::join_all(prepared.iter().map(|sandbox| sandbox.folder.remove())).await;
     }
 
-    async fn prepare(&self) -> io::Result<Prepared> {
+    async fn prepare(&self) -> io::Result<PreparedSandbox> {
         let _turn = self.building.acquire().await.map_err(|_| io::Error::other("the node is stopping"))?;
         let mut attempts = 0;
         loop {
@@ -156,7 +157,7 @@ impl Host {
         }
     }
 
-    async fn build(&self, folder: Folder) -> io::Result<Prepared> {
+    async fn build(&self, folder: Folder) -> io::Result<PreparedSandbox> {
         let link = self.network.as_ref().map(Network::new_link);
         let address = link.as_ref().map(|link| link.address);
         // No other sandbox of this host has the same address.
@@ -187,7 +188,7 @@ impl Host {
                 .stderr(stderr)
                 .status()?;
             socket.set_nonblocking(true)?;
-            Ok(Prepared { folder, outputs, address, socket: UnixStream::from_std(socket)? })
+            Ok(PreparedSandbox { folder, outputs, address, socket: UnixStream::from_std(socket)? })
         })
         .await?;
         match sandbox.answer().await?.as_str() {
@@ -198,7 +199,7 @@ impl Host {
     }
 }
 
-impl Prepared {
+impl PreparedSandbox {
     /// Returns when the program runs.
     pub(super) async fn run(&mut self, plan: &Plan) -> Result<(), EngineError> {
         let operation = "start the sandbox";

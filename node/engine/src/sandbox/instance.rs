@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use muster_sandbox::{Ended, Request};
+use muster_sandbox::{ExitRecord, Request};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -14,8 +14,8 @@ use super::folder::{Folder, Occupant, Outputs};
 use super::{STEP_LIMIT, refused};
 use crate::engine::OUTPUT_MAX;
 use crate::error::EngineError;
-use crate::instance::{Exit, Launch, RunState, Running};
-use crate::listening::{self, Listening};
+use crate::instance::{Exit, Launch, LocalInstance, RunState};
+use crate::listening::{self, ListeningPorts};
 use crate::logs::{Origin, Writer};
 use crate::output::{Copier, Tail};
 
@@ -47,7 +47,7 @@ impl Instance {
         let mut copier = Copier::new(&writer, &self.tail);
         copier.read(outputs, || self.is_paced.load(Relaxed)).await;
         copier.finish();
-        let Ended { code, signal } = self.folder.ended();
+        let ExitRecord { code, signal } = self.folder.ended();
         let (oom_killed, last_output) =
             (self.folder.cgroups.ran_out_of_memory(), self.tail.lock().last_lines());
         self.exit.send_replace(Some(Exit { code: code.map(i64::from), signal, oom_killed, last_output }));
@@ -55,14 +55,14 @@ impl Instance {
         writer.end().await;
     }
 
-    pub(super) fn describe(&self) -> Running {
+    pub(super) fn describe(&self) -> LocalInstance {
         let Origin { instance, generation, function, .. } = self.occupant.origin.clone();
         let state = self
             .exit
             .borrow()
             .clone()
             .map_or(RunState::Running { addr: self.occupant.address }, RunState::Exited);
-        Running { instance, generation, function, state, paused: self.is_paused.load(Relaxed) }
+        LocalInstance { instance, generation, function, state, paused: self.is_paused.load(Relaxed) }
     }
 
     pub(super) fn launched_again(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
@@ -77,7 +77,7 @@ impl Instance {
     }
 
     /// `None` in the host's network, whose ports belong to others.
-    pub(super) async fn listening(&self) -> Option<Listening> {
+    pub(super) async fn listening(&self) -> Option<ListeningPorts> {
         let tables = self
             .folder
             .ask(Request::Sockets)
@@ -85,7 +85,7 @@ impl Instance {
             .ok()
             .filter(|_| !self.occupant.address.ip().is_loopback())?;
         let addresses = listening::parse(&tables).iter().map(|socket| socket.address).collect();
-        Some(Listening { addresses, ..Listening::default() })
+        Some(ListeningPorts { addresses, ..ListeningPorts::default() })
     }
 
     pub(super) async fn set_paused(&self, is_paused: bool) -> Result<(), EngineError> {

@@ -14,7 +14,7 @@ use tar::{Entry, EntryType};
 
 use crate::disk::Disk;
 use crate::image_archive::FILES_MAX;
-use crate::tarball::{PackageError, UNPACKED_BYTES_MAX, Unpacked, each_entry};
+use crate::tarball::{PackageError, UNPACKED_BYTES_MAX, UnpackedSize, each_entry};
 
 /// Marks a file that hides one of a lower layer, and a folder that hides all of them (OCI image specification, "Whiteouts").
 const WHITEOUT: &str = ".wh.";
@@ -24,8 +24,8 @@ const DEPTH_MAX: usize = 128;
 pub(super) struct Unpacker<'a> {
     pub(super) root: &'a Path,
     pub(super) disk: &'a Disk,
-    /// Of all layers of the image so far.
-    pub(super) total: &'a mut Unpacked,
+    /// The size of all layers of the image so far.
+    pub(super) total: &'a mut UnpackedSize,
 }
 
 impl Unpacker<'_> {
@@ -70,7 +70,7 @@ impl Unpacker<'_> {
                 io::copy(entry, &mut file)?;
                 let is_program = entry.header().mode()? & 0o111 != 0;
                 file.set_permissions(Permissions::from_mode(if is_program { 0o755 } else { 0o644 }))?;
-                // Python compares it with that in its compiled files.
+                // Python compares this time with the one in its compiled files.
                 let changed = entry.header().mtime().unwrap_or(0).min(u32::MAX.into());
                 file.set_modified(UNIX_EPOCH + Duration::from_secs(changed))?;
             }
@@ -78,7 +78,7 @@ impl Unpacker<'_> {
         Ok(())
     }
 
-    /// Where a path of the archive is, with real folders above it. `None` for the root itself.
+    /// Maps an archive path to the disk, and creates its parents, which must not be links. `None` for the root itself.
     fn place(&mut self, path: &Path) -> Result<Option<PathBuf>, PackageError> {
         let parts: Vec<_> = path
             .components()
@@ -104,7 +104,7 @@ impl Unpacker<'_> {
     }
 
     fn count(&mut self, bytes: u64) -> Result<(), PackageError> {
-        let mut one = Unpacked::default();
+        let mut one = UnpackedSize::default();
         one.count(bytes);
         self.total.add(one, UNPACKED_BYTES_MAX, FILES_MAX)?;
         Ok(self.disk.room_for(bytes).map_err(io::Error::from)?)

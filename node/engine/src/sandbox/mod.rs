@@ -37,8 +37,8 @@ use self::store::{ImageStore, Key};
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::images::{ImageRules, WantedImage};
-use crate::instance::{Launch, Progress, Running};
-use crate::listening::Listening;
+use crate::instance::{Launch, LocalInstance, Progress};
+use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
 
 /// The most instances, including ended ones. Each takes three files of the node.
@@ -90,7 +90,7 @@ struct Inner {
     logs: Store,
     instances: Mutex<BTreeMap<InstanceId, Arc<Instance>>>,
     /// A lock for each instance that is being launched.
-    turns: Mutex<BTreeMap<InstanceId, Arc<tokio::sync::Mutex<()>>>>,
+    launch_locks: Mutex<BTreeMap<InstanceId, Arc<tokio::sync::Mutex<()>>>>,
     changes: Arc<Notify>,
     /// Ends the engine's tasks. Its sandboxes stay.
     dropped: CancellationToken,
@@ -112,7 +112,7 @@ impl SandboxEngine {
             rules: settings.images,
             logs,
             instances: Mutex::default(),
-            turns: Mutex::default(),
+            launch_locks: Mutex::default(),
             changes: Arc::default(),
             dropped: CancellationToken::new(),
         });
@@ -131,7 +131,7 @@ impl SandboxEngine {
         Ok(SandboxEngine { _running: inner.dropped.clone().drop_guard(), inner })
     }
 
-    /// What sandboxes lack on this host. Leaves nothing behind.
+    /// Returns the protections that sandboxes lack on this host. Leaves nothing behind.
     ///
     /// # Errors
     /// If this host allows no sandboxes.
@@ -167,16 +167,16 @@ impl Inner {
         tokio::spawn(self.dropped.clone().run_until_cancelled_owned(following));
     }
 
-    fn turn(&self, instance: InstanceId) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
-        let mut turns = self.turns.lock();
-        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        Arc::clone(turns.entry(instance).or_default()).lock_owned()
+    fn launch_lock(&self, instance: InstanceId) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
+        let mut launch_locks = self.launch_locks.lock();
+        launch_locks.retain(|_, launch_lock| Arc::strong_count(launch_lock) > 1);
+        Arc::clone(launch_locks.entry(instance).or_default()).lock_owned()
     }
 
     async fn launch(
         self: Arc<Self>,
         launch: Launch,
-        _turn: OwnedMutexGuard<()>,
+        _launch_lock: OwnedMutexGuard<()>,
     ) -> Result<SocketAddr, EngineError> {
         if let Some(instance) = self.get(launch.instance) {
             return instance.launched_again(&launch);
@@ -251,22 +251,22 @@ impl Engine for SandboxEngine {
     }
 
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
-        let turn = self.inner.turn(launch.instance).await;
+        let launch_lock = self.inner.launch_lock(launch.instance).await;
         // In a task, so that it is complete or undone also if the caller stops waiting.
-        let launched = tokio::spawn(Arc::clone(&self.inner).launch(launch.clone(), turn)).await;
+        let launched = tokio::spawn(Arc::clone(&self.inner).launch(launch.clone(), launch_lock)).await;
         launched.map_err(|panicked| refused("launch the sandbox")(panicked.into()))?
     }
 
-    async fn listening(&self, instance: InstanceId) -> Option<Listening> {
+    async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {
         self.inner.get(instance)?.listening().await
     }
 
-    async fn list(&self) -> Result<Vec<Running>, EngineError> {
+    async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
         Ok(self.inner.instances.lock().values().map(|instance| instance.describe()).collect())
     }
 
     async fn stop(&self, id: InstanceId, grace: Millis) -> Result<(), EngineError> {
-        drop(self.inner.turn(id).await);
+        drop(self.inner.launch_lock(id).await);
         if let Some(instance) = self.inner.get(id) {
             instance.stop(grace.to_duration()).await?;
             self.inner.instances.lock().remove(&id);

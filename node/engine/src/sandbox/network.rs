@@ -61,7 +61,7 @@ impl Network {
         Ipv4Addr::from_bits(self.range.network().to_bits() + 1)
     }
 
-    /// A random address, so that a new sandbox hardly ever gets that of one which has just ended.
+    /// A random address, so that a new sandbox rarely gets the address of one that has just ended.
     pub(super) fn new_link(&self) -> Link {
         let number = 2 + random() % (self.range.hostmask().to_bits() - 2);
         let address = Ipv4Addr::from_bits(self.range.network().to_bits() + number);

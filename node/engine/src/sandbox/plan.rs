@@ -22,7 +22,7 @@ use crate::instance::Launch;
 use crate::program_image::FOLDER as PACKAGE;
 use crate::secrets;
 
-/// What programs of the host can read of it, as far as it exists. Most of `/etc` is left out, because it has credentials.
+/// The host paths that host programs can read in a sandbox. Most of `/etc` is left out, because it has credentials.
 const SYSTEM: [&str; 18] = [
     "/usr",
     "/bin",
@@ -153,7 +153,7 @@ impl Planner {
         Ok(plan)
     }
 
-    /// Everybody may run what is in the node's PATH or in a visible folder. Other files may be private.
+    /// All accounts may run programs in the node's PATH or in a visible folder. Other files may be private.
     async fn host_program(&self, program: &str, by_admin: bool) -> io::Result<Arc<HostProgram>> {
         let path = match program.contains('/') {
             true => std::path::absolute(program)?,

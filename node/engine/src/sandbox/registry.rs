@@ -22,7 +22,7 @@ use crate::error::EngineError;
 use crate::image_archive::{LAYERS_MAX, TEXT_MAX, uncompressed};
 use crate::images::{ImageRules, WantedImage};
 use crate::instance::Progress;
-use crate::tarball::{UNPACKED_BYTES_MAX, Unpacked};
+use crate::tarball::{UNPACKED_BYTES_MAX, UnpackedSize};
 
 const OPERATION: &str = "pull the image";
 /// If a registry sends nothing for this long, it hangs.
@@ -78,7 +78,7 @@ pub(super) async fn pull(
     }
 
     let _arriving = store.arriving.read().await;
-    let mut total = Unpacked::default();
+    let mut total = UnpackedSize::default();
     for (blob, &layer) in blobs.iter().zip(&image.layers) {
         // Only from the same repository: the account may have no right to the others.
         let is_related =
@@ -100,7 +100,7 @@ pub(super) async fn pull(
         let (store, mut file) = (Arc::clone(store), file.into_std().await);
         let unpack = move || {
             file.rewind()?;
-            // Again, because this continues if the pull is cancelled.
+            // Takes the lock again, because this continues if the pull is cancelled.
             let _arriving = store.arriving.blocking_read();
             uncompressed(file)
                 .and_then(|tar| store.add_layer(tar, Some(layer), &mut total))

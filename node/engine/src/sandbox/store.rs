@@ -22,7 +22,7 @@ use crate::disk::Disk;
 use crate::error::EngineError;
 use crate::image_archive::{Config, ImageArchive, Settings};
 use crate::instance::Launch;
-use crate::tarball::{self, Bounded, PackageError, UNPACKED_BYTES_MAX, Unpacked};
+use crate::tarball::{self, PackageError, SizeCappedReader, UNPACKED_BYTES_MAX, UnpackedSize};
 
 /// The file with the id of the host's boot and all [`Image`]s. The number is the version of its format.
 const INDEX: &str = "index-1.json";
@@ -133,7 +133,7 @@ impl ImageStore {
         let Some((package, key)) = wanted else { return Ok(()) };
         let _arriving = self.arriving.blocking_read();
         let bad = |source| EngineError::BadPackage { package, source };
-        let mut total = Unpacked::default();
+        let mut total = UnpackedSize::default();
         let image = match source.image() {
             None => {
                 let tar = tarball::unpacked_max(file)
@@ -166,9 +166,10 @@ impl ImageStore {
         &self,
         tar: impl Read,
         expected: Option<ImageDigest>,
-        total: &mut Unpacked,
+        total: &mut UnpackedSize,
     ) -> Result<ImageDigest, PackageError> {
-        let mut tar = Hashing { inner: Bounded::new(tar, UNPACKED_BYTES_MAX), hash: Sha256::new() };
+        let mut tar =
+            DigestReader { inner: SizeCappedReader::new(tar, UNPACKED_BYTES_MAX), hash: Sha256::new() };
         let partial = tempfile::tempdir_in(&self.folder)?;
         let is_new = expected.is_none_or(|digest| !self.path(digest).exists());
         if is_new {
@@ -189,7 +190,7 @@ impl ImageStore {
 
     pub(super) fn add(&self, image: Image) -> io::Result<()> {
         if matches!(image.key, Key::Pulled { .. }) {
-            // After a power cut, the registry may not answer.
+            // Pulled images must survive a power cut, because the registry may be unreachable afterwards.
             nix::unistd::syncfs(File::open(&self.folder)?)?;
         }
         let mut images = self.images.lock();
@@ -213,7 +214,7 @@ impl ImageStore {
             fs::read_dir(&self.folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?
         {
             if path.is_dir() && !needed.contains(&path) {
-                // So that no part of a layer has the name of the whole.
+                // Renamed first, so that a partly removed layer is never mistaken for a complete one.
                 let removed = path.with_extension("removed");
                 fs::rename(path, &removed).and_then(|()| fs::remove_dir_all(removed))?;
             }
@@ -228,12 +229,12 @@ impl ImageStore {
     }
 }
 
-struct Hashing<R> {
+struct DigestReader<R> {
     inner: R,
     hash: Sha256,
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for DigestReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(into)?;
         self.hash.update(&into[..count]);

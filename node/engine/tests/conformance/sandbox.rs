@@ -161,7 +161,7 @@ async fn memory_processes_and_output_are_limited() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_function_reaches_other_hosts_but_not_its_own_nor_nodes_nor_instances() {
+async fn a_function_reaches_other_hosts_but_not_its_host_nodes_or_instances() {
     let Some(bench) = Bench::sandbox().await else { return };
     let ((_, own), (_, other)) = (bench.serving("serve").await, bench.serving("serve").await);
     let connect = async |to: SocketAddr| get(own, &format!("/connect/{to}")).await == "connected";
@@ -313,7 +313,7 @@ async fn a_hostile_image_changes_and_reads_nothing_outside() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_is_pulled_with_credentials_for_accounts_that_may() {
+async fn an_image_is_pulled_with_credentials_for_permitted_accounts() {
     let Some(mut bench) = Bench::sandbox().await else { return };
     let image = Image { tag: "", architecture: native(), user: "", entrypoint: &["/program"] };
     let (config, layer) = image.parts(&fs::read(program::path()).unwrap()).unwrap();

@@ -10,7 +10,9 @@ use muster_core::ids::{ClusterId, FunctionName, InstanceId, NodeId};
 use muster_core::units::{Millis, Timestamp};
 use muster_engine::logs::{Line, LogRead, Nanos, Origin, Stream};
 use muster_engine::readiness::wait_ready;
-use muster_engine::{Calls, EngineError, Exit, Launch, OUTPUT_MAX, RunState, Running, SecretValue};
+use muster_engine::{
+    CallCredentials, EngineError, Exit, Launch, LocalInstance, OUTPUT_MAX, RunState, SecretValue,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -20,7 +22,7 @@ use crate::bench::{Bench, DEADLINE, NO_GRACE, NODE, get, random, try_get, until}
 pub(crate) async fn serves_from_launch_to_stop(bench: &Bench) {
     let (launch, addr) = bench.serving("serve").await;
     assert_eq!(get(addr, "/hello").await, "you asked for /hello");
-    let expected = Running {
+    let expected = LocalInstance {
         instance: launch.instance,
         generation: launch.generation,
         function: launch.function.clone(),
@@ -61,7 +63,7 @@ pub(crate) async fn gets_its_environment(bench: &Bench) {
 pub(crate) async fn gets_its_secrets_as_files(bench: &Bench) {
     let mut launch = bench.launch("serve");
     launch.secrets = [("db.pem".parse().unwrap(), SecretValue::new(*b"the value"))].into();
-    launch.calls = Some(Calls { url: "http://host:1".into(), key: "mk_i".into() });
+    launch.calls = Some(CallCredentials { url: "http://host:1".into(), key: "mk_i".into() });
     let addr = bench.engine.launch(&launch).await.unwrap();
     crate::bench::ready(addr).await;
     let env = get(addr, "/env").await;

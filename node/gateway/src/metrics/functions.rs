@@ -1,5 +1,5 @@
-//! Metrics by function, with all its versions together. Only the most used functions are named, so the number of series is bounded. All others are counted
-//! together.
+//! Metrics by function, with all its versions together. Only the most used functions are named, so the number of series
+//! is bounded. All others are counted together.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -195,8 +195,8 @@ pub(crate) fn encode(
     encode_for_openfaas(out, &rows, state)
 }
 
-/// The same values under the names that dashboards and scaling rules for OpenFaaS use. Two of the names break Prometheus'
-/// conventions for their types, so they have no type.
+/// The same values under the names that dashboards and scaling rules for OpenFaaS use. Two of the names break
+/// Prometheus' conventions for their types, so they have no type.
 fn encode_for_openfaas(out: &mut MetricWriter<'_>, rows: &[Row<'_>], state: &ClusterState) -> fmt::Result {
     let named = rows.iter().filter(|row| row.function != OTHERS);
     let rows: Vec<_> = named.map(|row| (format!("{}.{OPENFAAS_NAMESPACE}", row.function), row)).collect();

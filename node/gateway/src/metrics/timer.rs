@@ -10,7 +10,7 @@ use super::Metrics;
 use crate::error::ErrorKind;
 use crate::headers::COLD_START;
 use crate::pool::Pool;
-use crate::traces::Recording;
+use crate::traces::TraceRecorder;
 
 /// The status that is counted if the client closed the connection before it got an answer. nginx logs the same one.
 const CLIENT_GONE: u16 = 499;
@@ -21,7 +21,7 @@ pub(crate) struct InvocationTimer {
     pub(crate) arrived: Instant,
     /// What is called, if the caller may invoke it.
     pub(crate) pool: Option<Arc<Pool>>,
-    pub(crate) recording: Option<Arc<Recording>>,
+    pub(crate) recording: Option<Arc<TraceRecorder>>,
     /// Set once it is counted.
     status: Option<u16>,
     has_failed: bool,

@@ -1,8 +1,9 @@
-//! One callee on this node, which is a function or one version of it: its instances, their slots, and one queue for the slots.
+//! One callee on this node, which is a function or one version of it: its instances, their slots, and one queue for the
+//! slots.
 //!
-//! Accounts take turns in the [`queue`], across the cluster: a poll of another node is for one account, and counts as old as
-//! the oldest request that this account has there. So a node serves its own requests and those of other nodes alike. While
-//! the queue is not empty, no slot is free: each change ends with [`Pool::grant_slots`].
+//! Accounts take turns in the [`queue`], across the cluster: a poll of another node is for one account, and counts as
+//! old as the oldest request that this account has there. So a node serves its own requests and those of other nodes
+//! alike. While the queue is not empty, no slot is free: each change ends with [`Pool::grant_slots`].
 
 mod queue;
 mod state;
@@ -31,7 +32,8 @@ use crate::remote::slot::RemoteSlot;
 
 /// Polls of other nodes in one queue: enough for 128 nodes with [`POLLED_ACCOUNTS_MAX`] each.
 const POLLS_MAX: usize = 1024;
-/// Polls of one node at a time, each for another account. Each occupies a connection. If more accounts wait, they are next.
+/// Polls of one node at a time, each for another account. Each occupies a connection. If more accounts wait, they are
+/// next.
 const POLLED_ACCOUNTS_MAX: usize = 8;
 /// `Retry-After` of requests that lose their place in the queue.
 const SOON_S: u64 = 1;
@@ -110,7 +112,7 @@ impl Pool {
         self.failed_calls.fetch_add(u64::from(failed), Relaxed);
     }
 
-    /// Counts a call as failed whose answer had begun.
+    /// Counts a call that failed after its response had begun.
     pub(crate) fn count_broken_answer(&self) {
         self.failed_calls.fetch_add(1, Relaxed);
     }
@@ -141,8 +143,8 @@ impl Pool {
         state.take_free().map(|instance| self.guard(instance))
     }
 
-    /// Queues a request that has waited since `since`. If `max` requests are queued already, it takes the place of one of the
-    /// account that has the most, or the result is `None` if its own account has as many.
+    /// Queues a request that has waited since `since`. If `max` requests are queued already, it displaces a request of
+    /// the account that has the most. `None` if its own account would then have as many.
     pub(crate) fn queue(
         self: &Arc<Self>,
         account: &AccountName,
@@ -166,21 +168,21 @@ impl Pool {
 
     fn displaced(&self) -> InvocationError {
         let detail = format!(
-            "too many requests wait for `{}` here, and this account has the most: another account got the place",
+            "too many requests wait for `{}` on this node; this account has the most, so this one was dropped",
             self.callee
         );
         InvocationError::not_started(ErrorKind::QueueFull, detail).retry_after(SOON_S)
     }
 
-    /// Whether a new request of an account is likely to get one of `slots` slots within `left`. Only a long queue makes this
-    /// unlikely. A request that reaches its deadline in the queue takes a place from others.
+    /// Whether a new request of an account is likely to get one of `slots` slots within `left`. Only a long queue makes
+    /// this unlikely. A request that reaches its deadline in the queue takes a place from others.
     pub(crate) fn serves_within(&self, account: &AccountName, slots: u32, left: Duration) -> bool {
         // A quarter of the time is for the request itself and for errors of the estimate.
         self.state.lock().expected_wait(account, slots).is_none_or(|wait| wait <= left * 3 / 4)
     }
 
-    /// Queues a poll of another node, where the oldest request of `account` has waited since `since`. `None` if there are too
-    /// many polls.
+    /// Queues a poll of another node, where the oldest request of `account` has waited since `since`. `None` if there
+    /// are too many polls.
     pub(crate) fn queue_poll(
         self: &Arc<Self>,
         account: &AccountName,
@@ -197,8 +199,8 @@ impl Pool {
         Some(Ticket { pool: Arc::clone(self), position, grant: receiver })
     }
 
-    /// Grants a slot on another node to the oldest request of the account for which the node has given it. If there is none
-    /// left, the next account in turn gets it. If the queue is empty, the slot is given back.
+    /// Grants a slot on another node to the oldest request of the account for which the node has given it. If there is
+    /// none left, the next account in turn gets it. If the queue is empty, the slot is given back.
     pub(crate) fn grant_remote(&self, account: &AccountName, slot: RemoteSlot) {
         let mut slot = Slot::Remote(slot);
         loop {
@@ -244,8 +246,8 @@ impl Pool {
         Some(QueueLoad { callee: self.callee.clone(), waiting, oldest_ms, accounts })
     }
 
-    /// The next account for which `node` must be polled, which is marked as polled. `previous` was polled until now. `None` if
-    /// there is none. Both happen under one lock, so a request that is queued later starts polling again.
+    /// The next account for which `node` must be polled, which is marked as polled. `previous` was polled until now.
+    /// `None` if there is none. Both happen under one lock, so a request that is queued later starts polling again.
     pub(crate) fn next_poll(&self, node: NodeId, previous: Option<&AccountName>) -> Option<WaitingAccount> {
         let mut state = self.state.lock();
         if let Some(previous) = previous {
@@ -341,8 +343,8 @@ impl Pool {
                 }
                 Waiter::Poll { slots: wanted, grant } => {
                     let mut slots = vec![slot];
-                    // More than one only if the queue is empty: otherwise it is the turn of another account, and that node
-                    // polls again.
+                    // More than one only if the queue is empty: otherwise it is the turn of another account, and that
+                    // node polls again.
                     while state.queue.is_empty() && slots.len() < wanted as usize {
                         let Some(instance) = state.take_free() else { break };
                         slots.push(self.guard(instance));

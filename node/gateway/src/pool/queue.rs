@@ -1,8 +1,9 @@
-//! The order in which waiting requests get slots: accounts take turns, and within an account the oldest request is first.
+//! The order in which waiting requests get slots: accounts take turns, and within an account the oldest request is
+//! first.
 //!
 //! In each *round*, every account with waiters gets one slot, beginning with the account whose oldest waiter is the
-//! oldest. An account that was served waits for the next round, even if its next request arrives later. So the wait of an
-//! account depends on how many accounts wait, and not on how many requests another one has.
+//! oldest. An account that was served waits for the next round, even if its next request arrives later. So the wait of
+//! an account depends on how many accounts wait, and not on how many requests another one has.
 //!
 //! Each operation takes time in proportion to the logarithm of the number of waiters.
 
@@ -134,8 +135,8 @@ impl Queue {
         }
     }
 
-    /// Takes the newest request of the account with the most requests, so that one of `account` can have its place. `None`
-    /// if `account` would then have as many requests as that one.
+    /// Takes the newest request of the account with the most requests, so that one of `account` can have its place.
+    /// `None` if `account` would then have as many requests as that one.
     pub(super) fn displace_for(&mut self, account: &AccountName) -> Option<oneshot::Sender<Grant>> {
         let own = self.accounts.get(account).map_or(0, Waiters::request_count);
         let (most, largest) = self.by_requests.last().filter(|(most, _)| *most > own + 1)?.clone();

@@ -37,8 +37,8 @@ pub(super) struct Member {
 }
 
 impl State {
-    /// Takes a slot of the least loaded instance, and of one whose last request failed only if no other is free. Among equals the first is chosen, so that the others stay idle and can
-    /// be stopped.
+    /// Takes a slot of the least loaded instance, and of one whose last request failed only if no other is free. Among
+    /// equals the first is chosen, so that the others stay idle and can be stopped.
     pub(super) fn take_free(&mut self) -> Option<Arc<Instance>> {
         let now = Instant::now();
         let free = self.members.iter_mut().filter(|member| member.has_free_slot(now));

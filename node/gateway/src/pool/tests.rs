@@ -143,7 +143,8 @@ async fn queued_requests_can_be_failed_and_unused_pools_removed() {
     assert_eq!(instances.pools().len(), 0);
 }
 
-/// Each text has the accounts of waiting requests by age. A capital letter is a request of this account at another node.
+/// Each text has the accounts of waiting requests by age. A capital letter is a request of this account at another
+/// node.
 #[tokio::test]
 async fn accounts_take_turns() {
     for (waiting, order) in [

@@ -157,16 +157,16 @@ impl RemoteGateways {
             }
         };
         let response = sent.map_err(|error| self.send_failed(node, &error, streamed.as_deref()))?;
-        let forwarded = Forwarded { node, peer, streamed, attempt, upgrade };
+        let forwarded = ForwardedAttempt { node, peer, streamed, attempt, upgrade };
         self.read_response(response, forwarded).await
     }
 
     async fn read_response(
         &self,
         response: Response<NodeResponse>,
-        forwarded: Forwarded<'_>,
+        forwarded: ForwardedAttempt<'_>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
-        let Forwarded { node, peer, streamed, attempt, upgrade } = forwarded;
+        let ForwardedAttempt { node, peer, streamed, attempt, upgrade } = forwarded;
         let (mut head, mut incoming) = response.into_parts();
         let result = head.headers.remove(PEER_RESULT);
         match result.as_ref().map(HeaderValue::as_bytes) {
@@ -239,7 +239,7 @@ impl RemoteGateways {
 }
 
 /// An attempt whose response begins to arrive.
-struct Forwarded<'a> {
+struct ForwardedAttempt<'a> {
     node: NodeId,
     peer: Peer,
     streamed: Option<Arc<StreamedBody>>,

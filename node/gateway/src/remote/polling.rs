@@ -1,8 +1,9 @@
 //! Polls other nodes for slots while requests are queued here.
 //!
-//! For each callee and account, at most one task polls each node that has ready instances. A poll asks for as many slots
-//! as the account has requests here, and stays open until it is the account's turn and the node has a free slot. So requests are not sent to busy nodes, a slot that becomes
-//! free on any node reaches a queued request within one round trip, and an idle cluster sends nothing.
+//! For each callee and account, at most one task polls each node that has ready instances. A poll asks for as many
+//! slots as the account has requests here, and stays open until it is the account's turn and the node has a free slot.
+//! So requests are not sent to busy nodes, a slot that becomes free on any node reaches a queued request within one
+//! round trip, and an idle cluster sends nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -32,8 +32,8 @@ use crate::tunnel::Upgrade;
 const POLL_MAX: Duration = Duration::from_secs(60);
 
 impl Gateway {
-    /// Answers a request of the peer listener whose path starts with `/peer/gateway/`. The caller must be another node of
-    /// the cluster.
+    /// Answers a request of the peer listener whose path starts with `/peer/gateway/`. The caller must be another node
+    /// of the cluster.
     #[inline(never)]
     pub fn handle_peer(
         self: &Arc<Self>,

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use crate::cluster::*;
-use crate::function::{Function, Seen, raw_server};
+use crate::function::{Function, ReceivedRequest, raw_server};
 use crate::limits::raw;
 
 #[tokio::test]
@@ -27,7 +27,7 @@ async fn warm_calls_on_the_same_and_on_another_node() {
         (1, "alpha/", "/"),
     ] {
         let (head, body) = post(&cluster.url(entry, path), "hello").await;
-        let seen: Seen = serde_json::from_slice(&body).unwrap();
+        let seen: ReceivedRequest = serde_json::from_slice(&body).unwrap();
         assert_eq!((head.status, seen.target.as_str(), seen.body.as_str()), (200, target, "hello"));
         assert_eq!(seen.method, "POST");
         assert_eq!(head.get("muster-node"), "1", "the node it ran on");
@@ -64,7 +64,7 @@ async fn headers_that_are_forwarded_and_headers_that_are_not() {
             request.headers_mut().append(name, value.parse().unwrap());
         }
         let (_, body) = read(call(request).await).await;
-        let seen: Seen = serde_json::from_slice(&body).unwrap();
+        let seen: ReceivedRequest = serde_json::from_slice(&body).unwrap();
         let names: Vec<_> = seen.headers.keys().map(String::as_str).collect();
         let names: Vec<_> = names.into_iter().filter(|name| *name != "content-length").collect();
         let want = [
@@ -129,13 +129,13 @@ async fn bodies_stream_both_ways() {
         chunks.send("two".into()).await.unwrap();
         drop(chunks);
         let (head, body) = read(within(answer).await.unwrap()).await;
-        let seen: Seen = serde_json::from_slice(&body).unwrap();
+        let seen: ReceivedRequest = serde_json::from_slice(&body).unwrap();
         assert_eq!((head.status, seen.body.as_str()), (200, "one, two"));
 
         // A long one of known length.
         let long = "x".repeat(1 << 20);
         let (_, body) = post(&cluster.url(entry, "alpha"), long.clone()).await;
-        assert_eq!(serde_json::from_slice::<Seen>(&body).unwrap().body, long);
+        assert_eq!(serde_json::from_slice::<ReceivedRequest>(&body).unwrap().body, long);
     }
     let (rows, usage) = cluster.usage();
     assert_eq!((rows, usage.failures), (6, 0));

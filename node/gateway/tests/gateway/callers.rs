@@ -1,5 +1,5 @@
-//! Callers without an API key, callers with credentials of their own for the function, and web pages. Through the node of the
-//! instance and through another one.
+//! Callers without an API key, callers with credentials of their own for the function, and web pages. Through the node
+//! of the instance and through another one.
 
 use http::{Method, Request};
 use muster_core::functions::{Scheme, Webhook};
@@ -9,7 +9,7 @@ use muster_core::{Command, accounts};
 use muster_gateway::Config;
 
 use crate::cluster::*;
-use crate::function::{Function, Seen};
+use crate::function::{Function, ReceivedRequest};
 
 /// A request with exactly these headers.
 fn plain(method: Method, url: &str, headers: &[(&str, &str)]) -> Request<ClientBody> {
@@ -21,12 +21,12 @@ fn plain(method: Method, url: &str, headers: &[(&str, &str)]) -> Request<ClientB
         .unwrap()
 }
 
-/// A function, the headers of a request, and either the account and the `Authorization` that the function sees, or the status
-/// of the error.
+/// A function, the headers of a request, and either the account and the `Authorization` that the function sees, or the
+/// status of the error.
 type Row<'a> = (&'a str, &'a [(&'a str, &'a str)], Result<(&'a str, &'a str), u16>);
 
 #[tokio::test]
-async fn who_may_call_a_public_function_and_what_it_gets() {
+async fn public_functions_accept_anonymous_callers_and_never_receive_api_keys() {
     let cluster = Cluster::start(2).await;
     let function = Function::start().await;
     cluster.deploy("open", |spec| spec.public = true);
@@ -68,7 +68,7 @@ async fn who_may_call_a_public_function_and_what_it_gets() {
             };
             let (head, body) = read(response).await;
             assert_eq!(head.status, 200, "{name} {headers:?} {body:?}");
-            let seen: Seen = serde_json::from_slice(&body).unwrap();
+            let seen: ReceivedRequest = serde_json::from_slice(&body).unwrap();
             let get = |name: &str| seen.headers.get(name).map_or("", |values| values[0].as_str());
             assert_eq!(
                 (get("muster-account"), get("authorization")),
@@ -225,7 +225,7 @@ async fn web_pages_may_call_functions_that_allow_it() {
         assert_eq!(head.get("access-control-allow-credentials"), "true");
         assert!(head.get("access-control-expose-headers").contains("Muster-Invocation-Id"));
 
-        // The settings replace what the function says. Without them its word counts.
+        // The settings replace the function's CORS headers. Without settings, its headers are passed on.
         for (name, allowed, exposed) in [("any", "*", true), ("own", "https://function.example", false)] {
             let url = cluster.url(entry, &format!("{name}/headers"));
             let (head, _) = read(call(plain(Method::GET, &url, &page)).await).await;

@@ -38,7 +38,7 @@ const SECRET: &str = "It's a Secret to Everybody";
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The replicated state, shared by all nodes.
-pub(crate) struct Plane {
+pub(crate) struct TestControlPlane {
     state: RwLock<Arc<ClusterState>>,
     changes: watch::Sender<u64>,
     sequence: AtomicU64,
@@ -46,7 +46,7 @@ pub(crate) struct Plane {
     pub(crate) lease: AtomicBool,
 }
 
-impl ControlPlane for Plane {
+impl ControlPlane for TestControlPlane {
     fn state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.state.read().unwrap())
     }
@@ -125,7 +125,7 @@ pub(crate) fn connection_token() -> ConnectionToken {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) plane: Arc<Plane>,
+    pub(crate) plane: Arc<TestControlPlane>,
     pub(crate) nodes: Vec<Node>,
     pub(crate) stop: CancellationToken,
     instances: AtomicU64,
@@ -145,7 +145,7 @@ impl Cluster {
     pub(crate) async fn with(count: u64, config: Config) -> Cluster {
         #[cfg(feature = "mutants")]
         muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
-        let plane = Arc::new(Plane {
+        let plane = Arc::new(TestControlPlane {
             state: RwLock::default(),
             changes: watch::channel(0).0,
             sequence: AtomicU64::new(0),

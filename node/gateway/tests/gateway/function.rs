@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 
 /// What a function saw of a request; `/…` answers with it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Seen {
+pub(crate) struct ReceivedRequest {
     pub(crate) method: String,
     pub(crate) target: String,
     pub(crate) headers: BTreeMap<String, Vec<String>>,
@@ -32,7 +32,7 @@ pub(crate) struct Seen {
 
 pub(crate) struct Function {
     pub(crate) addr: SocketAddr,
-    seen: Mutex<Vec<Seen>>,
+    seen: Mutex<Vec<ReceivedRequest>>,
     running: AtomicUsize,
     pub(crate) peak: AtomicUsize,
     /// `/hold` and each chunk of `/stream` take one permit.
@@ -77,7 +77,7 @@ impl Function {
     }
 
     /// Requests so far, in order of arrival.
-    pub(crate) fn seen(&self) -> Vec<Seen> {
+    pub(crate) fn seen(&self) -> Vec<ReceivedRequest> {
         self.seen.lock().unwrap().clone()
     }
 
@@ -89,7 +89,7 @@ impl Function {
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let running = self.running.fetch_add(1, SeqCst) + 1;
         self.peak.fetch_max(running, SeqCst);
-        let leave = Leave(Arc::clone(&self));
+        let leave = RunningRequestGuard(Arc::clone(&self));
         let (head, body) = request.into_parts();
         let path = head.uri.path().to_owned();
         let mut headers: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -98,7 +98,7 @@ impl Function {
         }
         let index = {
             let mut seen = self.seen.lock().unwrap();
-            seen.push(Seen {
+            seen.push(ReceivedRequest {
                 method: head.method.to_string(),
                 target: head.uri.to_string(),
                 headers,
@@ -156,9 +156,9 @@ impl Function {
     }
 }
 
-struct Leave(Arc<Function>);
+struct RunningRequestGuard(Arc<Function>);
 
-impl Drop for Leave {
+impl Drop for RunningRequestGuard {
     fn drop(&mut self) {
         self.0.running.fetch_sub(1, SeqCst);
     }
@@ -168,8 +168,8 @@ fn text(text: impl Into<Bytes>) -> Response<Body> {
     Response::new(Full::new(text.into()).boxed_unsync())
 }
 
-/// A server that reads the head of a request, sends `reply` and closes the connection. It runs until the returned set is
-/// dropped.
+/// A server that reads the head of a request, sends `reply` and closes the connection. It runs until the returned set
+/// is dropped.
 pub(crate) async fn raw_server(reply: &str) -> (SocketAddr, Arc<AtomicUsize>, JoinSet<()>) {
     let reply = reply.to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -27,7 +27,7 @@ pub(crate) async fn raw(addr: SocketAddr, text: &str) -> (TcpStream, String) {
 }
 
 #[tokio::test]
-async fn a_slow_body() {
+async fn a_slow_body_gets_a_408() {
     let cluster = Cluster::with(2, Config { body_idle_ms: 1_000, ..Config::default() }).await;
     let alpha = Function::start().await;
     cluster.deploy("alpha", |_| ());

@@ -1,5 +1,5 @@
-//! The gateway over real sockets: one to three gateways in one process. Their state is built by applying real commands, and
-//! small HTTP servers are the functions.
+//! The gateway over real sockets: one to three gateways in one process. Their state is built by applying real commands,
+//! and small HTTP servers are the functions.
 
 #![expect(clippy::unwrap_used, reason = "a helper that fails fails its test")]
 

@@ -1,5 +1,5 @@
-//! Protocols other than HTTP/1.1: upgrades such as WebSocket, and HTTP/2 with trailers as gRPC needs it. Through the node of
-//! the instance and through another one.
+//! Protocols other than HTTP/1.1: upgrades such as WebSocket, and HTTP/2 with trailers as gRPC needs it. Through the
+//! node of the instance and through another one.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::cluster::*;
-use crate::function::{Function, Seen};
+use crate::function::{Function, ReceivedRequest};
 
 const MUSTER_ACCOUNT: HeaderName = HeaderName::from_static("muster-account");
 
@@ -81,8 +81,8 @@ async fn a_client_and_a_function_change_the_protocol() {
     assert_eq!((rows, usage.request_bytes, usage.response_bytes, usage.failures), (2, 12, 16, 0));
 }
 
-/// After an upgrade to HTTP/2, a client could send requests in the name of any account. And some servers take an unread body for
-/// the next request, so their connection must close after a request with a body.
+/// After an upgrade to HTTP/2, a client could send requests in the name of any account. And some servers take an unread
+/// body for the next request, so their connection must close after a request with a body.
 #[tokio::test]
 async fn upgrades_that_could_carry_requests_are_not_passed_on() {
     let cluster = Cluster::start(2).await;
@@ -96,7 +96,7 @@ async fn upgrades_that_could_carry_requests_are_not_passed_on() {
             request.headers_mut().insert("http2-settings", "AAMAAABkAARAAAAAAAIAAAAA".parse().unwrap());
             request.headers_mut().insert("upgrade", protocol.parse().unwrap());
             let (head, text) = read(call(request).await).await;
-            let seen: Seen = serde_json::from_slice(&text).unwrap();
+            let seen: ReceivedRequest = serde_json::from_slice(&text).unwrap();
             assert_eq!((head.status, seen.body.as_str()), (200, body), "{protocol}");
             let passed =
                 ["upgrade", "http2-settings"].into_iter().filter(|name| seen.headers.contains_key(*name));

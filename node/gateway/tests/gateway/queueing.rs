@@ -49,7 +49,7 @@ async fn first_come_first_served() {
 }
 
 #[tokio::test]
-async fn a_full_queue() {
+async fn a_request_to_a_full_queue_gets_a_429() {
     let cluster = Cluster::start(1).await;
     let alpha = Function::start().await;
     cluster.deploy("alpha", |spec| spec.max_waiting = 1);
@@ -202,7 +202,7 @@ async fn the_concurrency_limit_is_never_exceeded() {
 
 /// Facts such as ports and sizes are shown to every caller, but output of the function is not.
 #[tokio::test]
-async fn the_answer_says_why_no_instance_serves() {
+async fn the_error_explains_why_no_instance_is_available() {
     let cluster = Cluster::start(1).await;
     cluster.account("bob", &["alpha", "large", "full"]);
     let call_by_bob =

@@ -138,7 +138,7 @@ async fn a_key_revoked_while_the_body_arrives_is_refused() {
 }
 
 #[tokio::test]
-async fn a_path_that_no_node_could_forward() {
+async fn a_path_that_is_too_long_gets_a_400() {
     let cluster = Cluster::start(1).await;
     cluster.deploy("alpha", |_| ());
     let url = format!("{}/{}", cluster.url(0, "alpha"), "x".repeat(33_000));
@@ -147,7 +147,7 @@ async fn a_path_that_no_node_could_forward() {
 }
 
 #[tokio::test]
-async fn a_body_over_the_limit() {
+async fn a_body_over_the_limit_gets_a_413() {
     let cluster = Cluster::with(2, Config { body_max_bytes: 100_000, ..Config::default() }).await;
     let alpha = Function::start().await;
     cluster.deploy("alpha", |_| ());

@@ -12,19 +12,19 @@ use tokio::task::JoinSet;
 
 use crate::cluster::*;
 
-/// A server that never reads a body, and takes the data after a head for the next request. It answers with the request and
-/// its account. After `/late` it sends a second response, together with the response to the next request.
-struct Careless {
+/// A server that never reads a body, and takes the data after a head for the next request. It answers with the request
+/// and its account. After `/late` it sends a second response, together with the response to the next request.
+struct CarelessServer {
     addr: SocketAddr,
     seen: Arc<Mutex<Vec<String>>>,
     connections: Arc<AtomicUsize>,
     _server: JoinSet<()>,
 }
 
-impl Careless {
+impl CarelessServer {
     /// `one_by_one`: it accepts a connection after the previous one has closed. `keep_alive`: its `Muster-Keep-Alive`
     /// header, in which `ID` stands for the invocation id.
-    async fn start(one_by_one: bool, keep_alive: Option<String>) -> Careless {
+    async fn start(one_by_one: bool, keep_alive: Option<String>) -> CarelessServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (seen, connections) = (Arc::new(Mutex::default()), Arc::new(AtomicUsize::new(0)));
@@ -39,7 +39,7 @@ impl Careless {
                 while one_by_one && open.join_next().await.is_some() {}
             }
         });
-        Careless { addr, seen, connections, _server: server }
+        CarelessServer { addr, seen, connections, _server: server }
     }
 }
 
@@ -109,7 +109,7 @@ async fn ask(
 #[tokio::test]
 async fn an_unread_body_is_not_taken_for_a_request() {
     let cluster = Cluster::start(2).await;
-    let alpha = Careless::start(false, None).await;
+    let alpha = CarelessServer::start(false, None).await;
     cluster.deploy("alpha", |_| ());
     cluster.run(0, "alpha", alpha.addr);
     cluster.account("bob", &["*"]);
@@ -140,7 +140,7 @@ async fn an_unread_body_is_not_taken_for_a_request() {
 #[tokio::test]
 async fn unexpected_responses_do_not_reach_other_accounts() {
     let cluster = Cluster::start(2).await;
-    let alpha = Careless::start(false, None).await;
+    let alpha = CarelessServer::start(false, None).await;
     cluster.deploy("alpha", |spec| spec.public = true);
     cluster.run(0, "alpha", alpha.addr);
     cluster.account("bob", &["*"]);
@@ -159,7 +159,7 @@ async fn unexpected_responses_do_not_reach_other_accounts() {
 #[tokio::test]
 async fn accounts_share_a_server_that_handles_one_connection_at_a_time() {
     let cluster = Cluster::start(1).await;
-    let alpha = Careless::start(true, None).await;
+    let alpha = CarelessServer::start(true, None).await;
     cluster.deploy("alpha", |_| ());
     cluster.run(0, "alpha", alpha.addr);
     cluster.account("bob", &["*"]);
@@ -179,7 +179,7 @@ async fn accounts_share_connections_only_if_the_server_sends_its_token() {
     // Callers know the invocation id, and some functions echo it.
     for (sent, connections) in [(None, 4), (Some("yes"), 4), (Some("ID"), 4), (Some(token.as_str()), 1)] {
         let cluster = Cluster::start(1).await;
-        let alpha = Careless::start(false, sent.map(str::to_owned)).await;
+        let alpha = CarelessServer::start(false, sent.map(str::to_owned)).await;
         cluster.deploy("alpha", |_| ());
         cluster.run(0, "alpha", alpha.addr);
         cluster.account("bob", &["*"]);

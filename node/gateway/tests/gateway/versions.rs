@@ -8,7 +8,7 @@ use muster_core::functions::{self, Alias, Program};
 use muster_core::ids::{AliasName, ChangeId};
 
 use crate::cluster::*;
-use crate::function::{Function, Seen, raw_server};
+use crate::function::{Function, ReceivedRequest, raw_server};
 
 fn set_alias(cluster: &Cluster, weights: &[(u64, u32)], sticky: bool) {
     let setting = Alias {
@@ -21,8 +21,8 @@ fn set_alias(cluster: &Cluster, weights: &[(u64, u32)], sticky: bool) {
     cluster.apply(vec![Command::Functions(functions::Command::SetAlias { name, alias, setting })]);
 }
 
-/// A cluster whose function has two versions. Each has an instance of its own, and the current one has another for calls
-/// that name no version.
+/// A cluster whose function has two versions. Each has an instance of its own, and the current one has another for
+/// calls that name no version.
 async fn with_versions(nodes: u64) -> (Cluster, std::sync::Arc<Function>) {
     let cluster = Cluster::start(nodes).await;
     let server = Function::start().await;
@@ -58,7 +58,7 @@ async fn the_named_version_answers() {
                 Ok(version) => {
                     let (head, body) = read(response).await;
                     assert_eq!((head.status, head.get("muster-version")), (200, version), "{called}");
-                    let seen: Seen = serde_json::from_slice(&body).unwrap();
+                    let seen: ReceivedRequest = serde_json::from_slice(&body).unwrap();
                     let prefix = called.split('/').next().unwrap();
                     assert_eq!(seen.headers["x-forwarded-prefix"], [format!("/function/{prefix}")]);
                 }

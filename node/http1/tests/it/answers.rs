@@ -8,7 +8,7 @@ use crate::wire::{HEAD_MAX_BYTES, Wire, empty, read, read_by_hyper, request};
 const OK: &str = "HTTP/1.1 200 OK\r\n";
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
 
-/// What hyper makes of an answer.
+/// How hyper reads an answer.
 #[derive(Clone, Copy)]
 enum Hyper {
     Agrees,
@@ -30,7 +30,7 @@ const ANSWERS: &[Row] = &[
     (OK, "content-length: 5, 5\r\n\r\nhello", "200 hello kept", Agrees),
     (OK, "content-length: 5\r\n\r\nhelloHTTP/1.1 200 OK\r\n\r\n", "200 hello closed", Agrees),
     (OK, "content-length: 5\r\n\r\nhello\r\n", "200 hello closed", Agrees),
-    // The length is anyone's guess.
+    // The length is ambiguous.
     (OK, "content-length: 5\r\ncontent-length: 6\r\n\r\nhello!", "error", Agrees),
     (OK, "content-length: 5, 6\r\n\r\nhello!", "error", Agrees),
     (OK, "content-length: +5\r\n\r\nhello", "error", Agrees),
@@ -206,7 +206,7 @@ async fn answers_to_head() {
 }
 
 #[tokio::test]
-async fn headers_that_pass() {
+async fn hop_by_hop_headers_and_ignored_lengths_are_removed() {
     for (rest, want) in [
         ("content-length: 2\r\na: 1\r\na: 2\r\n\r\nhi", "a: 1, a: 2, content-length: 2"),
         ("content-length: 2, 2\r\ncontent-length: 2\r\n\r\nhi", "content-length: 2"),
@@ -245,8 +245,8 @@ async fn limits() {
 /// Bytes that mean something in a head or between chunks.
 const ODD: &[u8] = b"\r\n\t ,;:0159afx\0\xff";
 
-/// Mixes parts of the table, with a fixed seed. The size of the pieces makes no difference, and what is accepted is read as
-/// hyper reads it.
+/// Mixes parts of the table, with a fixed seed. The size of the pieces makes no difference, and what is accepted is
+/// read as hyper reads it.
 #[tokio::test]
 async fn answers_with_random_changes() {
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;

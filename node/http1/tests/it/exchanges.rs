@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use muster_http1::{BoxError, Connection, End, Error, Finish, Outcome, Request, Upload};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
 
-use crate::wire::{Ended, HEAD_MAX_BYTES, empty, request};
+use crate::wire::{HEAD_MAX_BYTES, OutcomeRecorder, empty, request};
 
 const HELLO: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello";
 
@@ -45,7 +45,7 @@ async fn a_refusal_arrives_during_the_upload() {
         // The rest is not read, and the connection not closed.
         server
     });
-    let (ended, none) = (Ended::default(), HeaderMap::new());
+    let (ended, none) = (OutcomeRecorder::default(), HeaderMap::new());
     let exchange = Connection::new(client).send(
         &request(&Method::PUT, &none),
         Upload::new(endless()),
@@ -93,7 +93,7 @@ async fn an_echo_larger_than_all_buffers() {
         }
         server
     });
-    let (ended, none) = (Ended::default(), HeaderMap::new());
+    let (ended, none) = (OutcomeRecorder::default(), HeaderMap::new());
     let sent: Bytes = (0..length).map(|at| b'a' + u8::try_from(at % 23).unwrap()).collect::<Vec<_>>().into();
     let response = Connection::new(client)
         .send(
@@ -124,7 +124,7 @@ async fn a_kept_connection_carries_many_requests_until_the_server_closes_it() {
     let request = request(&Method::POST, &none);
     let mut connection = Connection::new(client);
     for _ in 0..3 {
-        let ended = Ended::default();
+        let ended = OutcomeRecorder::default();
         let response = connection.send(&request, empty(), ended.clone(), HEAD_MAX_BYTES).await.unwrap();
         assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "hello");
         let End::Complete(Some(kept)) = ended.take().end else { panic!("the connection can be used again") };
@@ -141,7 +141,7 @@ async fn a_kept_connection_carries_many_requests_until_the_server_closes_it() {
 }
 
 #[tokio::test]
-async fn what_may_be_sent_again() {
+async fn only_an_unanswered_idempotent_request_on_a_reused_connection_may_be_resent() {
     let none = HeaderMap::new();
     // Whether the connection was used before, what comes before the server closes it, and what may be sent again.
     for (is_reused, answer, get, post) in [
@@ -161,7 +161,7 @@ async fn what_may_be_sent_again() {
         });
         let mut connection = Connection::new(client);
         if is_reused {
-            let ended = Ended::default();
+            let ended = OutcomeRecorder::default();
             let sent = connection.send(&request(&Method::GET, &none), empty(), ended.clone(), HEAD_MAX_BYTES);
             sent.await.unwrap().into_body().collect().await.unwrap();
             let End::Complete(Some(kept)) = ended.take().end else {
@@ -178,17 +178,17 @@ async fn what_may_be_sent_again() {
     }
 }
 
-/// A socket that looks sound until something is written.
+/// A socket that seems open until something is written.
 #[derive(Debug)]
-struct Reset;
+struct ResetSocket;
 
-impl AsyncRead for Reset {
+impl AsyncRead for ResetSocket {
     fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Poll::Pending
     }
 }
 
-impl AsyncWrite for Reset {
+impl AsyncWrite for ResetSocket {
     fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, _: &[u8]) -> Poll<io::Result<usize>> {
         Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
     }
@@ -216,7 +216,7 @@ async fn an_unsent_body_comes_back_whole() {
                 true => Full::new(Bytes::from(whole.clone())).boxed_unsync(),
                 false => stream.boxed_unsync(),
             };
-            let sent = Connection::new(Reset).send(
+            let sent = Connection::new(ResetSocket).send(
                 &request(&Method::PUT, &none),
                 Upload::new(body),
                 (),
@@ -248,7 +248,7 @@ async fn a_body_is_held_back_until_the_server_asks_for_it() {
             }
             (server, body)
         });
-        let ended = Ended::default();
+        let ended = OutcomeRecorder::default();
         let body = Upload::new(Full::<Bytes>::from("12345"));
         let response =
             Connection::new(client).send(&request, body, ended.clone(), HEAD_MAX_BYTES).await.unwrap();
@@ -271,7 +271,7 @@ async fn an_upgrade_hands_over_the_connection() {
         let byte = server.read_u8().await.unwrap();
         server.write_u8(byte).await.unwrap();
     });
-    let (ended, none) = (Ended::default(), HeaderMap::new());
+    let (ended, none) = (OutcomeRecorder::default(), HeaderMap::new());
     let added = [(CONNECTION, &b"upgrade"[..]), (UPGRADE, b"echo")];
     let request = Request { added: &added, ..request(&Method::GET, &none) };
     let sent = Connection::new(client).send(&request, empty(), ended.clone(), HEAD_MAX_BYTES);
@@ -337,7 +337,7 @@ async fn the_last_piece_waits_for_its_release() {
             assert!(exchange.as_mut().poll(context).is_pending());
             server.write_all(answer).await.unwrap();
             if !has_body {
-                // The head is all there is to hold back.
+                // Only the head can be held back.
                 assert!(exchange.as_mut().poll(context).is_pending() && gate.is_ended.load(SeqCst));
                 gate.is_open.store(true, SeqCst);
                 let sent = exchange.await;
@@ -394,7 +394,7 @@ async fn a_dropped_exchange_can_be_waited_for() {
     let none = HeaderMap::new();
     for drops_body in [false, true] {
         let (client, mut server) = duplex(1000);
-        let ended = Ended::default();
+        let ended = OutcomeRecorder::default();
         let request = request(&Method::GET, &none);
         let mut exchange = Connection::new(client).send(&request, empty(), ended.clone(), HEAD_MAX_BYTES);
         let context = &mut Context::from_waker(std::task::Waker::noop());
@@ -417,12 +417,12 @@ async fn a_dropped_exchange_can_be_waited_for() {
 }
 
 #[tokio::test]
-async fn an_aborted_exchange_gives_everything_back() {
+async fn an_aborted_exchange_returns_its_finish_and_closes_the_connection() {
     let (client, mut server) = duplex(1000);
-    let (ended, none) = (Ended::default(), HeaderMap::new());
+    let (ended, none) = (OutcomeRecorder::default(), HeaderMap::new());
     let added = [(HeaderName::from_static("a"), &b"b"[..])];
     let request = Request { added: &added, ..request(&Method::GET, &none) };
-    // Not sent, but not for want of a connection.
+    // Not sent, but not because the connection was lost.
     let unsent = Connection::new(duplex(1).0).send(&request, empty(), (), HEAD_MAX_BYTES).abort();
     assert!(!unsent.is_sent && !unsent.may_send_again(&Method::GET));
     let mut exchange = Connection::new(client).send(&request, empty(), ended.clone(), HEAD_MAX_BYTES);

@@ -1,5 +1,5 @@
-//! The client as the gateway has it: inside the task of a client's connection, which hyper serves. The server at the other
-//! end is hyper's, too.
+//! The client as the gateway uses it: inside the task of a client's connection, which hyper serves. The server at the
+//! other end is hyper's, too.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -58,12 +58,12 @@ async fn echo(request: Request<Incoming>) -> Result<Response<Either<Incoming, Em
     Ok(answer)
 }
 
-type Forwarded = Response<Box<ResponseBody<DuplexStream, Incoming, Pool>>>;
+type ForwardedResponse = Response<Box<ResponseBody<DuplexStream, Incoming, Pool>>>;
 
 async fn forward(
     pool: Pool,
     request: Request<Incoming>,
-) -> Result<Forwarded, Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<ForwardedResponse, Box<dyn std::error::Error + Send + Sync>> {
     let (head, body) = request.into_parts();
     let request = muster_http1::Request {
         method: &head.method,

@@ -42,7 +42,7 @@ fn chunks(frames: Vec<Frame<Bytes>>) -> impl Body<Data = Bytes, Error = Infallib
 }
 
 #[tokio::test]
-async fn the_head_has_what_may_pass() {
+async fn the_head_omits_hop_by_hop_and_filtered_headers() {
     let client = headers(&[
         ("host", "example.org"),
         ("accept", "*/*"),
@@ -73,7 +73,7 @@ async fn the_head_has_what_may_pass() {
 
 #[tokio::test]
 async fn the_body_decides_on_the_framing() {
-    // The client's own words on it do not count.
+    // The client's framing headers are ignored.
     let client = headers(&[("content-length", "99"), ("transfer-encoding", "chunked")]);
     let data = |text: &'static str| Frame::data(Bytes::from_static(text.as_bytes()));
     let trailers = Frame::trailers(headers(&[("sum", "1"), ("x-secret", "1"), ("content-length", "3")]));
@@ -103,7 +103,7 @@ async fn large_pieces_are_written_whole() {
     let got = writes(&request(&Method::PUT, &none), body).await.unwrap().concat();
     let head = "PUT / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n";
     assert_eq!(got, format!("{head}186a0\r\n{large}\r\n0\r\n\r\n"));
-    // The same if it is known after the piece that it was the last.
+    // The same if the end of the body is known only after its last piece was read.
     let body = WithHint(Full::from(large.clone()), SizeHint::default());
     let got = writes(&request(&Method::PUT, &none), body).await.unwrap().concat();
     assert_eq!(got, format!("{head}186a0\r\n{large}\r\n0\r\n\r\n"));
@@ -175,7 +175,7 @@ async fn a_body_of_another_length_is_not_sent() {
 async fn the_connection_ends_if_the_request_says_so() {
     let none = HeaderMap::new();
     for (value, is_kept) in [("close", false), ("keep-alive", true)] {
-        let ended = crate::wire::Ended::default();
+        let ended = crate::wire::OutcomeRecorder::default();
         let added = [(CONNECTION, value.as_bytes())];
         let request = Request { added: &added, ..request(&Method::GET, &none) };
         let wire = Wire::new(ANSWER, ANSWER.len(), false);

@@ -77,27 +77,27 @@ impl AsyncWrite for Wire {
 
 /// Keeps how an exchange ended.
 #[derive(Debug)]
-pub(crate) struct Ended<S>(pub(crate) Arc<Mutex<Vec<Outcome<S>>>>);
+pub(crate) struct OutcomeRecorder<S>(pub(crate) Arc<Mutex<Vec<Outcome<S>>>>);
 
-impl<S> Default for Ended<S> {
+impl<S> Default for OutcomeRecorder<S> {
     fn default() -> Self {
-        Ended(Arc::default())
+        OutcomeRecorder(Arc::default())
     }
 }
 
-impl<S> Clone for Ended<S> {
+impl<S> Clone for OutcomeRecorder<S> {
     fn clone(&self) -> Self {
-        Ended(Arc::clone(&self.0))
+        OutcomeRecorder(Arc::clone(&self.0))
     }
 }
 
-impl<S> Finish<S> for Ended<S> {
+impl<S> Finish<S> for OutcomeRecorder<S> {
     fn finish(&mut self, outcome: Outcome<S>) {
         self.0.lock().unwrap().push(outcome);
     }
 }
 
-impl<S> Ended<S> {
+impl<S> OutcomeRecorder<S> {
     /// The one outcome.
     pub(crate) fn take(&self) -> Outcome<S> {
         let mut outcomes = self.0.lock().unwrap();
@@ -119,7 +119,7 @@ pub(crate) fn request<'a>(method: &'a Method, headers: &'a HeaderMap) -> Request
 pub(crate) async fn read(method: &Method, wire: Wire) -> String {
     use http_body_util::BodyExt;
 
-    let ended = Ended::default();
+    let ended = OutcomeRecorder::default();
     let headers = HeaderMap::new();
     let exchange =
         Connection::new(wire).send(&request(method, &headers), empty(), ended.clone(), HEAD_MAX_BYTES);
@@ -133,7 +133,7 @@ pub(crate) async fn read(method: &Method, wire: Wire) -> String {
     let kept = match connection {
         Some(mut connection) => {
             let was_all_read = connection.get_ref().answer.is_empty();
-            // What is left of the answer disturbs the idle connection.
+            // Leftover bytes of the answer make the idle connection unusable.
             while connection.is_idle() && !connection.get_ref().answer.is_empty() {}
             let is_idle = connection.is_idle();
             assert!(

@@ -78,7 +78,8 @@ impl ClientConnection {
         self.record.set_account(account)
     }
 
-    /// Notes that the client has shown an API key or a node certificate. Its requests are not aborted for other clients.
+    /// Notes that the client has shown an API key or a node certificate. Its requests are not aborted for other
+    /// clients.
     pub fn set_authenticated(&self) {
         self.record.set_authenticated();
     }

@@ -19,11 +19,11 @@ use super::graceful_close::{CloseState, GracefulClose};
 use super::write_timeout::WriteTimeout;
 
 pub(super) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
-type Guarded = GracefulClose<WriteTimeout<TokioIo<Stream>>>;
+type GuardedStream = GracefulClose<WriteTimeout<TokioIo<Stream>>>;
 
 /// Keeps the connection in the listener's table until the socket is closed.
 pub(super) struct ClientStream {
-    io: Guarded,
+    io: GuardedStream,
     /// Fail reads and writes when an upgraded connection is aborted. Before the upgrade its task does that.
     read_abort: Abort,
     write_abort: Abort,
@@ -76,7 +76,8 @@ impl ClientStream {
             || self.watch.as_ref().is_some_and(|watch| watch.client().exchange.has_trailers())
     }
 
-    /// Writes the end of a chunked body, with trailers before its last line. `bytes` is all that is left of the response.
+    /// Writes the end of a chunked body, with trailers before its last line. `bytes` is all that is left of the
+    /// response.
     fn poll_write_end(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if bytes.len() > LAST_LINE.len() {
             return Pin::new(&mut self.io).poll_write(context, &bytes[..bytes.len() - LAST_LINE.len()]);
@@ -110,7 +111,7 @@ fn check(entry: &TableEntry, abort: &mut Abort, context: &mut Context<'_>) -> io
     }
 }
 
-fn socket(stream: &Guarded) -> &TcpStream {
+fn socket(stream: &GuardedStream) -> &TcpStream {
     match stream.get_ref().get_ref().inner() {
         Stream::Left(stream) => stream,
         Stream::Right(stream) => stream.get_ref().0,
@@ -122,8 +123,8 @@ impl Drop for ClientStream {
         let stream = self.io.get_ref();
         let hides_cut_off = self.watch.as_ref().is_some_and(|watch| watch.client().exchange.hides_cut_off());
         if hides_cut_off || stream.is_stalled() || self.entry.0.was_evicted() && stream.has_written() {
-            // Without a reset, the kernel would keep the unread data long after the socket is closed, and an HTTP/1.0 client
-            // would take a response that was cut off for a complete one.
+            // Without a reset, the kernel would keep the unread data long after the socket is closed, and an HTTP/1.0
+            // client would take a response that was cut off for a complete one.
             if let Err(error) = socket(&self.io).set_zero_linger() {
                 tracing::debug!(%error, "connection closed without a reset");
             }

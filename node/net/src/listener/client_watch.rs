@@ -1,8 +1,8 @@
 //! Notices that an HTTP/1.1 client is gone while its request is in progress.
 //!
 //! A client may close its sending side after a request and wait for the response (RFC 9112, section 9.6). A client that
-//! has given up looks the same, until the server sends something: then its host resets the connection. So the server sends
-//! a `100 Continue`, which a waiting client ignores.
+//! has given up looks the same, until the server sends something: then its host resets the connection. So the server
+//! sends a `100 Continue`, which a waiting client ignores.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -45,8 +45,8 @@ impl ClientWatch {
         &self.client
     }
 
-    /// To be called when nothing is left to be written. Fails if the client is gone. Otherwise the task is woken when this
-    /// has to be called again.
+    /// To be called when nothing is left to be written. Fails if the client is gone. Otherwise the task is woken when
+    /// this has to be called again.
     pub(super) fn poll<T>(
         &mut self,
         context: &mut Context<'_>,

@@ -101,8 +101,8 @@ impl Connection {
         let mut serving =
             http1(&limits, is_peer).serve_connection(stream(Some(watch)), service).with_upgrades();
         let close = |serving: Pin<&mut http1::UpgradeableConnection<_, _>>, was_idle: bool| {
-            // Clients expect that an idle connection closes after some time. Many would take a last response for the answer to
-            // their next request.
+            // Clients expect that an idle connection closes after some time. Many would take a last response for the
+            // answer to their next request.
             if !is_peer && !was_idle {
                 close_state.close();
             }
@@ -120,7 +120,8 @@ impl Connection {
 
 fn http1(limits: &Limits, is_peer: bool) -> http1::Builder {
     let mut http = http1::Builder::new();
-    // `Lifetime` limits the time for a head. `ClientWatch` finds out whether a client that closed its end is gone; a node is.
+    // `Lifetime` limits the time for a head. `ClientWatch` finds out whether a client that closed its end is gone. A
+    // node that closed its end is always gone.
     http.header_read_timeout(None).half_close(!is_peer).max_header_size(limits.head_max_bytes);
     if let Some(max) = limits.headers_max {
         http.max_headers(max);

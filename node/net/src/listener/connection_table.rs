@@ -1,9 +1,9 @@
 //! The client connections of one listener, and which of them are closed to make room.
 //!
-//! Opening a connection costs a client nothing. So a full listener closes connections to accept new ones: idle ones, and
-//! those over which no API key or node certificate was shown yet. It begins with the oldest of the address that has the
-//! most. A connection with requests of an authenticated client is closed only if the client sends the bodies of all of
-//! them very slowly. Each account has a share of the connections, so one API key cannot keep all of them in use.
+//! Opening a connection costs a client nothing. So a full listener closes connections to accept new ones: idle ones,
+//! and those over which no API key or node certificate was shown yet. It begins with the oldest of the address that has
+//! the most. A connection with requests of an authenticated client is closed only if the client sends the bodies of all
+//! of them very slowly. Each account has a share of the connections, so one API key cannot keep all of them in use.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -131,9 +131,9 @@ pub(super) struct ActiveRequest {
     number: u64,
 }
 
-/// What a client takes too long for.
+/// What the client did not send in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Overdue {
+pub(super) enum ClientTimeout {
     /// The rest of a request's head.
     Head,
     FirstRequest,
@@ -325,7 +325,8 @@ impl ConnectionRecord {
         Ok(())
     }
 
-    /// Notes that the client has shown an API key or a node certificate. Its requests are not aborted for other clients.
+    /// Notes that the client has shown an API key or a node certificate. Its requests are not aborted for other
+    /// clients.
     pub(super) fn set_authenticated(&self) {
         if self.is_authenticated.load(Relaxed) {
             return;
@@ -356,16 +357,20 @@ impl ConnectionRecord {
         }
     }
 
-    /// What the client is late with, or how long it has left, at most `head_limit`.
-    pub(super) fn check(&self, head_limit: Duration, idle_limit: Duration) -> Result<Duration, Overdue> {
+    /// The time that the client has left, at most `head_limit`, or the timeout that has expired.
+    pub(super) fn check(
+        &self,
+        head_limit: Duration,
+        idle_limit: Duration,
+    ) -> Result<Duration, ClientTimeout> {
         if self.has_request() {
             return Ok(head_limit);
         }
         let (quiet_since, head_since) = (self.quiet_since_us.load(Relaxed), self.head_since_us.load(Relaxed));
         let (since, limit, overdue) = match head_since {
-            0 if self.had_request.load(Relaxed) => (quiet_since, idle_limit, Overdue::NextRequest),
-            0 => (quiet_since, idle_limit, Overdue::FirstRequest),
-            _ => (head_since, head_limit, Overdue::Head),
+            0 if self.had_request.load(Relaxed) => (quiet_since, idle_limit, ClientTimeout::NextRequest),
+            0 => (quiet_since, idle_limit, ClientTimeout::FirstRequest),
+            _ => (head_since, head_limit, ClientTimeout::Head),
         };
         let passed = Duration::from_micros(self.table.now_us().saturating_sub(since));
         match limit.saturating_sub(passed) {

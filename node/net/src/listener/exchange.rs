@@ -53,8 +53,8 @@ impl Exchange {
         self.was_cut_off.load(Relaxed) && self.is_http10.load(Relaxed)
     }
 
-    /// Keeps the trailers of the response until its end is written. hyper would send them only to clients with the header
-    /// `TE: trailers`, but clients that do not know them must ignore them anyway (RFC 9112, section 7.1.2).
+    /// Keeps the trailers of the response until its end is written. hyper would send them only to clients with the
+    /// header `TE: trailers`, but clients that do not know them must ignore them anyway (RFC 9112, section 7.1.2).
     pub(super) fn set_trailers(&self, trailers: &HeaderMap) {
         let mut lines = Vec::new();
         for (name, value) in trailers.iter().filter(|(name, _)| may_be_trailer(name)) {

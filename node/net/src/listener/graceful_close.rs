@@ -1,16 +1,16 @@
 //! Closes connections to clients without losing a request.
 //!
-//! The server closes an idle connection when the node stops or needs room for another client. A request may be on its
-//! way at that moment, and HTTP/1.1 does not tell its client whether the server has read it. So the client could not
+//! The server closes an idle connection when the node stops or needs room for another client. A request may be in
+//! flight at that moment, and HTTP/1.1 does not tell its client whether the server has read it. So the client could not
 //! safely send it again.
 //!
-//! Here the server writes a last response, 503, before it closes such a connection. A client whose request is on its
-//! way takes it as the answer: the request was not started. Any other client drops the connection as usual. RFC 9112,
+//! Here the server writes a last response, 503, before it closes such a connection. A client whose request is in flight
+//! takes it as the answer: the request was not started. Any other client drops the connection as usual. RFC 9112,
 //! section 9.5, allows this; HAProxy does the same with a 408.
 //!
-//! After any last response the server reads on until the client closes its end (RFC 9112, section 9.6). Otherwise the
-//! kernel would reset the connection because of unread data, and a client that still sends a body might never see why it
-//! was refused.
+//! After any last response the server keeps reading until the client closes its end (RFC 9112, section 9.6). Otherwise
+//! the kernel would reset the connection because of unread data, and a client that still sends a body might never see
+//! why it was refused.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -32,7 +32,7 @@ const PAUSE_LIMIT: Duration = Duration::from_secs(5);
 const READ_LIMIT: Duration = Duration::from_secs(30);
 
 static CLOSING: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let detail = "the node closes this connection and started nothing; send the request again";
+    let detail = "the node is closing this connection and did not start the request; send the request again";
     last_response(503, "Service Unavailable", "No capacity", detail)
 });
 static HEAD_TOO_SLOW: LazyLock<Vec<u8>> = LazyLock::new(|| {

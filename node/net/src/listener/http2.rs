@@ -17,8 +17,8 @@ use super::connection_table::ConnectionRecord;
 
 /// Requests over one connection at a time. Clients open another connection when they need more.
 const STREAMS_MAX: u32 = 100;
-/// What a client may send before its request's body is read, per stream and in all. So a connection takes at most 1 MiB for
-/// bodies, and eight requests that wait for their function do not stop the others.
+/// What a client may send before its request's body is read, per stream and in all. So a connection takes at most 1 MiB
+/// for bodies, and eight requests that wait for their function do not stop the others.
 const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// What is kept of a response that its client does not read.
@@ -30,8 +30,8 @@ const PING_LIMIT: Duration = Duration::from_secs(20);
 /// connection is closed after that ("rapid reset", CVE-2023-44487).
 const CANCELLED_MAX: usize = 200;
 
-/// How long a stream stays open after its request was refused. When it is dropped and the client still sends the request's
-/// body, the stream is reset. Some clients, such as curl 7, then lose a response that they have not read yet.
+/// How long a stream stays open after its request was refused. When it is dropped and the client still sends the
+/// request's body, the stream is reset. Some clients, such as curl 7, then lose a response that they have not read yet.
 const RESET_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) fn builder(streams: Streams, head_max_bytes: usize) -> http2::Builder<Streams> {
@@ -47,7 +47,8 @@ pub(super) fn builder(streams: Streams, head_max_bytes: usize) -> http2::Builder
     http
 }
 
-/// Runs each request of a connection in a task of its own, until it ends or is aborted. Dropping the task resets the stream.
+/// Runs each request of a connection in a task of its own, until it ends or is aborted. Dropping the task resets the
+/// stream.
 #[derive(Clone)]
 pub(super) struct Streams(Arc<Inner>);
 
@@ -56,7 +57,8 @@ struct Inner {
     tasks: TaskTracker,
     unread_timeout: Duration,
     next_number: AtomicU64,
-    /// The request whose task starts next: hyper calls the service, and then the executor with what the service returned.
+    /// The request whose task starts next: hyper calls the service, and then the executor with what the service
+    /// returned.
     starting: Mutex<Option<Arc<ClientConnection>>>,
     cancelled: AtomicUsize,
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Limits;
-use super::connection_table::{ConnectionRecord, Overdue};
+use super::connection_table::{ClientTimeout, ConnectionRecord};
 
 /// How long an idle connection is kept after a shutdown began: a request may be in flight. Connections in use close
 /// after their current request.
@@ -36,8 +36,8 @@ pub(super) struct Lifetime<'a> {
 }
 
 impl Lifetime<'_> {
-    /// Drives a connection until it ends or has to. `close` asks it to end after its current requests, and gets whether it had
-    /// none for long.
+    /// Drives a connection until it ends or has to. `close` asks it to end after its current requests, and its second
+    /// argument is whether the idle timeout has expired.
     pub(super) async fn drive<C>(&self, mut serving: Pin<&mut C>, close: impl Fn(Pin<&mut C>, bool)) -> End
     where
         C: Future<Output = Result<(), hyper::Error>>,
@@ -82,9 +82,9 @@ impl Lifetime<'_> {
             sleep(left).await;
             left = match self.record.check(head_timeout, idle_timeout) {
                 Ok(left) => left,
-                Err(Overdue::Head) => return End::HeadTooSlow,
-                Err(Overdue::FirstRequest) => return End::Closed,
-                Err(Overdue::NextRequest) => {
+                Err(ClientTimeout::Head) => return End::HeadTooSlow,
+                Err(ClientTimeout::FirstRequest) => return End::Closed,
+                Err(ClientTimeout::NextRequest) => {
                     was_idle.store(true, Relaxed);
                     self.record.close.cancel();
                     head_timeout

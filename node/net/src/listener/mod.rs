@@ -40,15 +40,15 @@ use crate::peers::HEADERS_MAX;
 
 /// Connections of a listener, unless there are not enough file descriptors for them.
 pub const CONNECTIONS_MAX: usize = 10_000;
-/// Longer than load balancers keep their connections to a server: 60 s by default. Otherwise a request can be in flight when
-/// the server closes the connection.
+/// Longer than load balancers keep their connections to a server: 60 s by default. Otherwise a request can be in flight
+/// when the server closes the connection.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// For a response, longer than networks and clients usually pause.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// By default one account leaves at least a fourth of the connections to others.
 const OTHER_ACCOUNTS_SHARE: usize = 4;
-/// What the kernel buffers of a response before it can send it. Its default is several megabytes per connection. Data on
-/// its way to the client does not count, so this does not slow down large responses.
+/// What the kernel buffers of a response before it can send it. Its default is several megabytes per connection. Data
+/// on its way to the client does not count, so this does not slow down large responses.
 const UNSENT_MAX_BYTES: u32 = 128 * 1024;
 /// When the kernel asks the host of a silent client whether the connection is still open.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
@@ -68,7 +68,8 @@ pub struct Limits {
     pub connections: ConnectionLimits,
     /// The largest head of a request. The response to a larger one is 431.
     pub head_max_bytes: usize,
-    /// Headers of a request; the response to more is 431. `None` for hyper's own limit of 100, which needs no allocation.
+    /// Headers of a request; the response to more is 431. `None` for hyper's own limit of 100, which needs no
+    /// allocation.
     pub headers_max: Option<usize>,
     /// How long a client may take to send a head.
     pub head_timeout: Duration,
@@ -138,7 +139,7 @@ pub struct Caller {
     pub connection: Arc<ClientConnection>,
 }
 
-/// Serves a listener until `shutdown`, then lets the current requests finish within the grace.
+/// Serves a listener until `shutdown`, then lets the current requests finish within the grace period.
 pub async fn serve<H, F>(
     listener: TcpListener,
     tls: ListenerTls,
@@ -210,8 +211,8 @@ async fn accept_and_serve(
     }
 }
 
-/// Limits what the kernel buffers for a client that does not read, and for how long. Finds clients that are gone without
-/// having closed their connection.
+/// Limits what the kernel buffers for a client that does not read, and for how long. Finds clients that are gone
+/// without having closed their connection.
 fn set_options(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY))?;

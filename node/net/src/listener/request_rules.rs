@@ -14,11 +14,11 @@ const HOST_MAX_BYTES: usize = 255 + ":65535".len();
 /// Why a request is refused: the status, and what was wrong.
 pub(super) type Refusal = (StatusCode, &'static str);
 
-/// Checks the head of a request. Afterwards it has exactly one `Host` header (over HTTP/1.0 perhaps none) and one `Cookie`
-/// header, whatever version the client speaks.
+/// Checks the head of a request. Afterwards it has exactly one `Host` header (over HTTP/1.0 perhaps none) and one
+/// `Cookie` header, whatever version the client speaks.
 pub(super) fn apply<B>(request: &mut Request<B>) -> Result<(), Refusal> {
     if request.method() == Method::CONNECT {
-        return Err((StatusCode::NOT_IMPLEMENTED, "the node is no proxy and does not support CONNECT"));
+        return Err((StatusCode::NOT_IMPLEMENTED, "the node is not a proxy and does not support CONNECT"));
     }
     check_transfer_encoding(request.headers())?;
     set_host(request)?;

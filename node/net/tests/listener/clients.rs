@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 use super::*;
 
 /// Reports that a handler was dropped.
-pub(crate) struct Dropped(pub(crate) mpsc::UnboundedSender<()>);
+pub(crate) struct DropNotifier(pub(crate) mpsc::UnboundedSender<()>);
 
-impl Drop for Dropped {
+impl Drop for DropNotifier {
     fn drop(&mut self) {
         let _test_ended = self.0.send(());
     }
@@ -28,7 +28,7 @@ async fn listen_gated(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let handler = move |_, _| {
-        let (gate, guard) = (Arc::clone(&gate), Dropped(dropped.clone()));
+        let (gate, guard) = (Arc::clone(&gate), DropNotifier(dropped.clone()));
         async move {
             gate.acquire().await.unwrap().forget();
             drop(guard);

@@ -8,7 +8,7 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::TokioExecutor;
 use tokio::sync::mpsc;
 
-use super::clients::Dropped;
+use super::clients::DropNotifier;
 use super::*;
 
 type ClientBody = http_body_util::combinators::UnsyncBoxBody<Bytes, std::convert::Infallible>;
@@ -104,14 +104,14 @@ async fn requests_over_http2() {
 }
 
 #[tokio::test]
-async fn a_client_that_reads_nothing_of_one_response_loses_only_that() {
+async fn an_unread_response_resets_only_its_own_stream() {
     let stop = CancellationToken::new();
     let _stopped = stop.clone().drop_guard();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let (dropped, mut drops) = mpsc::unbounded_channel();
     let handler = move |request: Request<Incoming>, _| {
-        let guard = Dropped(dropped.clone());
+        let guard = DropNotifier(dropped.clone());
         async move {
             let bytes = if request.uri().path() == "/large" { LARGE } else { 1 };
             let body = Full::new(Bytes::from(vec![0; bytes])).map_frame(move |frame| {

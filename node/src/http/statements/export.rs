@@ -120,7 +120,7 @@ fn frequency(line: &Line) -> &'static str {
     }
 }
 
-/// Of a correction there is none.
+/// A correction has no unit price.
 fn unit_price(line: &Line) -> String {
     if line.item == Item::Correction { String::new() } else { line.price() }
 }

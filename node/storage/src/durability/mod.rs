@@ -37,9 +37,9 @@ use crate::keys::{Key, RecordKind};
 use crate::memory::Memory;
 use crate::records;
 use batch::BatchBuilder;
-use queue::{Background, Shared, Write};
-pub(crate) use queue::{Done, Reached};
-pub(crate) use round::{Fatal, Target};
+use queue::{BackgroundWork, Shared, Write};
+pub(crate) use queue::{DurableCallback, DurablePosition};
+pub(crate) use round::{FatalHandler, Target};
 use round::{run, run_as_task};
 
 /// The most bytes queued before callers must wait.
@@ -108,7 +108,7 @@ impl Writer {
         &self,
         changes: Vec<Change>,
         room: Option<OwnedSemaphorePermit>,
-        done: Done,
+        done: DurableCallback,
     ) -> Result<u64, StoreError> {
         let mut queue = self.shared.accepting()?;
         queue.accepted += 1;
@@ -151,8 +151,8 @@ impl Writer {
         changes: Vec<Change>,
     ) -> Result<oneshot::Receiver<()>, StoreError> {
         let (done, durable) = oneshot::channel();
-        let done: Done = Box::new(move || _ = done.send(()));
-        self.submit_background(Background::Write(Write { changes, done, _room: None }))?;
+        let done: DurableCallback = Box::new(move || _ = done.send(()));
+        self.submit_background(BackgroundWork::Write(Write { changes, done, _room: None }))?;
         Ok(durable)
     }
 
@@ -163,7 +163,7 @@ impl Writer {
 
     /// Removes `from..to` in small slices. Nothing may be written to this range afterwards.
     pub(crate) fn remove_in_background(&self, from: Key, to: Key) -> Result<(), StoreError> {
-        self.submit_background(Background::Remove { from, to })
+        self.submit_background(BackgroundWork::Remove { from, to })
     }
 
     /// Stores the only record of a kind in the next round that comes after the foreground write with number `after`.
@@ -182,7 +182,7 @@ impl Writer {
     }
 
     /// For callers that wait for a write without a callback of their own.
-    pub(crate) fn reached(&self) -> watch::Receiver<Reached> {
+    pub(crate) fn reached(&self) -> watch::Receiver<DurablePosition> {
         self.shared.reached.subscribe()
     }
 
@@ -209,7 +209,7 @@ impl Writer {
         }
     }
 
-    fn submit_background(&self, work: Background) -> Result<(), StoreError> {
+    fn submit_background(&self, work: BackgroundWork) -> Result<(), StoreError> {
         self.shared.accepting()?.background.push_back(work);
         self.shared.notify();
         Ok(())

@@ -17,7 +17,7 @@ const GROUP_BYTES: usize = 4 << 20;
 const GROUP_WRITES: usize = 4096;
 
 /// Called on the durability thread once the write is durable. Dropped without a call if it never will be.
-pub(crate) type Done = Box<dyn FnOnce() + Send>;
+pub(crate) type DurableCallback = Box<dyn FnOnce() + Send>;
 
 /// State shared by the durability thread and its callers.
 pub(super) struct Shared {
@@ -26,14 +26,14 @@ pub(super) struct Shared {
     /// Wakes the task that replaces the thread for a store in memory.
     pub(super) wake_task: Notify,
     pub(super) room: Arc<Semaphore>,
-    pub(super) reached: watch::Sender<Reached>,
+    pub(super) reached: watch::Sender<DurablePosition>,
     pub(super) barriers: AtomicU64,
     pub(super) barrier_micros: AtomicU64,
 }
 
 /// The progress of the thread.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Reached {
+pub(crate) struct DurablePosition {
     /// The number of the last foreground write that is durable.
     pub(crate) write: u64,
     /// The thread has ended: no other write becomes durable.
@@ -43,7 +43,7 @@ pub(crate) struct Reached {
 #[derive(Default)]
 pub(super) struct Queue {
     pub(super) foreground: VecDeque<Write>,
-    pub(super) background: VecDeque<Background>,
+    pub(super) background: VecDeque<BackgroundWork>,
     /// Each value with the number of the foreground write that must be taken before it.
     pub(super) lazy: BTreeMap<Key, (u64, Vec<u8>)>,
     /// The number of foreground writes ever accepted, which is the number of the last one.
@@ -54,12 +54,12 @@ pub(super) struct Queue {
 
 pub(super) struct Write {
     pub(super) changes: Vec<Change>,
-    pub(super) done: Done,
+    pub(super) done: DurableCallback,
     /// Its share of the queue's capacity, released when the write is dropped.
     pub(super) _room: Option<OwnedSemaphorePermit>,
 }
 
-pub(super) enum Background {
+pub(super) enum BackgroundWork {
     Write(Write),
     Remove { from: Key, to: Key },
 }
@@ -68,7 +68,7 @@ pub(super) enum Background {
 pub(super) struct Round {
     pub(super) lazy: BTreeMap<Key, Vec<u8>>,
     pub(super) foreground: Vec<Write>,
-    pub(super) background: Option<Background>,
+    pub(super) background: Option<BackgroundWork>,
     pub(super) last: bool,
 }
 

@@ -12,7 +12,7 @@ use muster_core::mutant;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::batch::BatchBuilder;
-use super::queue::{Background, Done, Round, Shared};
+use super::queue::{BackgroundWork, DurableCallback, Round, Shared};
 use crate::database::{Database, Failure};
 use crate::durability_marker::MarkerFile;
 use crate::error::is_disk_full;
@@ -25,18 +25,18 @@ const REMOVE_SLICE: usize = 64;
 pub(crate) struct Target {
     pub(crate) db: Database,
     pub(crate) dir: PathBuf,
-    pub(crate) fatal: Fatal,
+    pub(crate) fatal: FatalHandler,
     /// A store in memory has none.
     pub(crate) marker: Option<MarkerFile>,
 }
 
 /// What to do when a write fails.
 #[derive(Clone)]
-pub(crate) struct Fatal(pub(crate) Arc<dyn Fn(&str) + Send + Sync>);
+pub(crate) struct FatalHandler(pub(crate) Arc<dyn Fn(&str) + Send + Sync>);
 
-impl Fatal {
-    pub(crate) fn abort() -> Fatal {
-        Fatal(Arc::new(|message| {
+impl FatalHandler {
+    pub(crate) fn abort() -> FatalHandler {
+        FatalHandler(Arc::new(|message| {
             // If logging is set up, the message is in the log already. Writing to stderr may fail too.
             if !tracing::dispatcher::has_been_set() {
                 let _unwritten = writeln!(std::io::stderr(), "{message}");
@@ -46,20 +46,20 @@ impl Fatal {
     }
 }
 
-impl fmt::Debug for Fatal {
+impl fmt::Debug for FatalHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Fatal")
+        f.write_str("FatalHandler")
     }
 }
 
 /// A round that was applied and is not durable yet.
-struct Applied {
+struct AppliedRound {
     /// To be called back, and their queue capacity released, once the round is durable.
-    waiting: Vec<(Done, Option<OwnedSemaphorePermit>)>,
+    waiting: Vec<(DurableCallback, Option<OwnedSemaphorePermit>)>,
     /// The number of foreground writes.
     count: u64,
     /// A background removal to continue in the next round.
-    remainder: Option<Background>,
+    remainder: Option<BackgroundWork>,
     last: bool,
 }
 
@@ -123,7 +123,7 @@ fn give_up(shared: &Shared, target: &Target, failure: &Failure) {
     shared.stop();
 }
 
-fn apply(target: &mut Target, round: Round) -> Result<Applied, Failure> {
+fn apply(target: &mut Target, round: Round) -> Result<AppliedRound, Failure> {
     let db = target.db.clone();
     let mut builder = BatchBuilder::new(&db);
     for (key, value) in round.lazy {
@@ -132,11 +132,12 @@ fn apply(target: &mut Target, round: Round) -> Result<Applied, Failure> {
     let mut waiting = Vec::with_capacity(round.foreground.len() + 1);
     let count = round.foreground.len() as u64;
     let background = round.background.iter().flat_map(|work| match work {
-        Background::Write(write) => write.changes.as_slice(),
-        Background::Remove { .. } => &[],
+        BackgroundWork::Write(write) => write.changes.as_slice(),
+        BackgroundWork::Remove { .. } => &[],
     });
-    let needs_barrier =
-        !round.foreground.is_empty() || matches!(round.background, Some(Background::Write(_))) || round.last;
+    let needs_barrier = !round.foreground.is_empty()
+        || matches!(round.background, Some(BackgroundWork::Write(_)))
+        || round.last;
     if let Some(marker) = target.marker.as_mut().filter(|_| needs_barrier) {
         // In the first batch: if the number is missing after a crash, so is the rest of the round.
         marker.number_round(builder.batch());
@@ -149,25 +150,25 @@ fn apply(target: &mut Target, round: Round) -> Result<Applied, Failure> {
     }
     let mut remainder = None;
     match round.background {
-        Some(Background::Write(write)) => {
+        Some(BackgroundWork::Write(write)) => {
             builder.add(write.changes)?;
             waiting.push((write.done, write._room));
         }
-        Some(Background::Remove { from, to }) => {
+        Some(BackgroundWork::Remove { from, to }) => {
             builder.apply()?;
             if !builder.remove(from, to, REMOVE_SLICE)? {
-                remainder = Some(Background::Remove { from, to });
+                remainder = Some(BackgroundWork::Remove { from, to });
             }
         }
         None => {}
     }
     builder.apply()?;
-    Ok(Applied { waiting, count, remainder, last: round.last })
+    Ok(AppliedRound { waiting, count, remainder, last: round.last })
 }
 
 /// Makes a round durable if any caller waits for that, and calls back. Returns whether it was the last round.
-fn finish(shared: &Shared, target: &mut Target, applied: Applied) -> Result<bool, Failure> {
-    let Applied { waiting, count, remainder, last } = applied;
+fn finish(shared: &Shared, target: &mut Target, applied: AppliedRound) -> Result<bool, Failure> {
+    let AppliedRound { waiting, count, remainder, last } = applied;
     if (!waiting.is_empty() || last) && !mutant!("acknowledge-before-flush") {
         barrier(shared, target)?;
     }

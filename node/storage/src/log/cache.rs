@@ -5,20 +5,20 @@ use std::ops::Range;
 
 /// Entries by index. Entries that are not durable yet are never evicted, since the database does not have them.
 pub(super) struct Cache<E> {
-    entries: BTreeMap<u64, Cached<E>>,
+    entries: BTreeMap<u64, CachedEntry<E>>,
     bytes: usize,
     bytes_max: usize,
     entries_max: usize,
 }
 
-struct Cached<E> {
+struct CachedEntry<E> {
     entry: E,
-    stored: Stored,
+    stored: RecordInfo,
 }
 
 /// How an entry is stored.
 #[derive(Clone, Copy)]
-pub(super) struct Stored {
+pub(super) struct RecordInfo {
     pub(super) bytes: usize,
     pub(super) crc: u32,
     /// The number of the write that stores it.
@@ -64,9 +64,9 @@ impl<E: Clone> Cache<E> {
         last.map(|(_, cached)| &cached.entry)
     }
 
-    pub(super) fn insert(&mut self, index: u64, entry: E, stored: Stored) {
+    pub(super) fn insert(&mut self, index: u64, entry: E, stored: RecordInfo) {
         self.bytes += stored.bytes;
-        if let Some(old) = self.entries.insert(index, Cached { entry, stored }) {
+        if let Some(old) = self.entries.insert(index, CachedEntry { entry, stored }) {
             self.bytes -= old.stored.bytes;
         }
     }
@@ -105,7 +105,7 @@ mod tests {
     fn only_durable_entries_are_evicted() {
         let mut cache = Cache::new(100, 3);
         for index in 1..=5 {
-            cache.insert(index, index, Stored { bytes: 30, crc: 0, write: index });
+            cache.insert(index, index, RecordInfo { bytes: 30, crc: 0, write: index });
         }
         for (durable, first) in [(0, Some(1)), (1, Some(2)), (9, Some(3))] {
             cache.evict(durable);
@@ -120,7 +120,7 @@ mod tests {
         cache.purge(3);
         assert_eq!((cache.range(0..9, 999), cache.bytes), (vec![4], 30));
         // A replaced entry counts once.
-        cache.insert(4, 40, Stored { bytes: 10, crc: 0, write: 6 });
+        cache.insert(4, 40, RecordInfo { bytes: 10, crc: 0, write: 6 });
         assert_eq!((cache.range(0..9, 999), cache.bytes), (vec![40], 10));
     }
 }

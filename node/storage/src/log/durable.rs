@@ -8,22 +8,22 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::state::State;
-use crate::durability::Reached;
+use crate::durability::DurablePosition;
 use crate::error::StoreError;
 
 /// Tells which entries of a log are durable. Clones are handles to the same log and do not keep the store open.
-pub struct Durable<C: RaftTypeConfig> {
+pub struct DurabilityWatch<C: RaftTypeConfig> {
     state: Arc<Mutex<State<C>>>,
-    reached: watch::Receiver<Reached>,
+    reached: watch::Receiver<DurablePosition>,
 }
 
-impl<C> Durable<C>
+impl<C> DurabilityWatch<C>
 where
     C: RaftTypeConfig<Entry = Entry<C>>,
     C::D: Clone,
 {
-    pub(super) fn new(state: Arc<Mutex<State<C>>>, reached: watch::Receiver<Reached>) -> Self {
-        Durable { state, reached }
+    pub(super) fn new(state: Arc<Mutex<State<C>>>, reached: watch::Receiver<DurablePosition>) -> Self {
+        DurabilityWatch { state, reached }
     }
 
     /// Returns once everything that was appended or truncated before the call is durable.
@@ -66,14 +66,14 @@ where
     }
 }
 
-impl<C: RaftTypeConfig> Clone for Durable<C> {
+impl<C: RaftTypeConfig> Clone for DurabilityWatch<C> {
     fn clone(&self) -> Self {
-        Durable { state: Arc::clone(&self.state), reached: self.reached.clone() }
+        DurabilityWatch { state: Arc::clone(&self.state), reached: self.reached.clone() }
     }
 }
 
-impl<C: RaftTypeConfig> fmt::Debug for Durable<C> {
+impl<C: RaftTypeConfig> fmt::Debug for DurabilityWatch<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Durable").field("reached", &*self.reached.borrow()).finish_non_exhaustive()
+        f.debug_struct("DurabilityWatch").field("reached", &*self.reached.borrow()).finish_non_exhaustive()
     }
 }

@@ -8,9 +8,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::generations::{
-    CHUNK_BYTES, CRC_BYTES, Generations, MANIFEST_FORMAT, Manifest, PENDING_FORMAT, Pending, Transfer,
+    CHUNK_BYTES, CRC_BYTES, Generations, MANIFEST_FORMAT, Manifest, PENDING_FORMAT, PendingTransfer, Transfer,
 };
-use super::reader::{Chunks, Digest, Growing, Stream};
+use super::reader::{Chunks, Digest, Stream, TransferProgress};
 use crate::codec;
 use crate::database::Change;
 use crate::error::StoreError;
@@ -94,8 +94,11 @@ impl Draft {
     }
 
     /// Continues an unfinished transfer with the stored chunks, up to the first that is missing, short or damaged.
-    pub(super) fn resume(generations: Arc<Generations>, pending: Pending) -> Result<Draft, StoreError> {
-        let Pending { generation, transfer } = pending;
+    pub(super) fn resume(
+        generations: Arc<Generations>,
+        pending: PendingTransfer,
+    ) -> Result<Draft, StoreError> {
+        let PendingTransfer { generation, transfer } = pending;
         let mut draft = Draft::new(generations, Pace::Full, Some(transfer));
         draft.generation = generation;
         let mut found = Chunks::new(&draft.generations.backend, generation, 0);
@@ -200,7 +203,7 @@ impl Draft {
         let digest = Digest { bytes: transfer.bytes, chunks, hash: transfer.hash };
         let (follower, grown) = mpsc::channel();
         self.follower = Some(follower);
-        let growing = Growing { ready: self.chunks, grown, timeout };
+        let growing = TransferProgress { ready: self.chunks, grown, timeout };
         Some(Stream::following(&self.generations.backend, self.generation, digest, growing))
     }
 
@@ -275,7 +278,7 @@ impl Draft {
         let Some(transfer) = self.transfer.as_ref().filter(|_| self.chunks == 0) else {
             return Ok(Vec::new());
         };
-        let pending = Pending { generation: self.generation, transfer: transfer.clone() };
+        let pending = PendingTransfer { generation: self.generation, transfer: transfer.clone() };
         let record = codec::encode(PENDING_FORMAT, &pending)
             .map_err(|source| StoreError::Encode { what: "an unfinished snapshot transfer", source })?;
         Ok(records::put(RecordKind::SnapshotPending, 0, &record).collect())
@@ -291,7 +294,7 @@ impl Drop for Draft {
         self.follower = None;
         match self.transfer.take() {
             Some(transfer) => {
-                self.generations.set_pending(Pending { generation: self.generation, transfer });
+                self.generations.set_pending(PendingTransfer { generation: self.generation, transfer });
             }
             None => self.generations.remove_chunks_or_leave(self.generation),
         }

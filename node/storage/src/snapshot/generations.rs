@@ -46,7 +46,7 @@ pub(crate) struct Manifest {
 
 /// An unfinished transfer, some of whose chunks are stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Pending {
+pub(crate) struct PendingTransfer {
     pub(crate) generation: u64,
     pub(crate) transfer: Transfer,
 }
@@ -56,31 +56,31 @@ pub(super) struct Generations {
     pub(super) backend: Arc<Backend>,
     /// The last generation that was begun. Abandoned generations keep their numbers.
     begun: AtomicU64,
-    in_use: Mutex<InUse>,
+    in_use: Mutex<LiveGenerations>,
     /// Locked while a manifest is written, so that `in_use` and the database change in the same order.
     pub(super) finishing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-pub(crate) struct InUse {
+pub(crate) struct LiveGenerations {
     current: Option<(u64, Arc<Manifest>)>,
     /// The number of readers of each generation.
     readers: BTreeMap<u64, usize>,
     /// An unfinished transfer that no draft continues at the moment.
-    pending: Option<Pending>,
+    pending: Option<PendingTransfer>,
 }
 
-impl InUse {
-    pub(crate) fn load(db: &Database, dir: &Path) -> Result<InUse, StoreError> {
+impl LiveGenerations {
+    pub(crate) fn load(db: &Database, dir: &Path) -> Result<LiveGenerations, StoreError> {
         let current = match records::last_id(db, dir, RecordKind::SnapshotManifest)? {
             Some(generation) => Some((generation, Arc::new(read_manifest(db, dir, generation)?))),
             None => None,
         };
         let pending = records::get(db, dir, RecordKind::SnapshotPending, 0)?;
-        let pending: Option<Pending> = pending
+        let pending: Option<PendingTransfer> = pending
             .map(|record| records::decode(dir, "the unfinished snapshot transfer", PENDING_FORMAT, &record))
             .transpose()?;
-        Ok(InUse { current, readers: BTreeMap::new(), pending })
+        Ok(LiveGenerations { current, readers: BTreeMap::new(), pending })
     }
 
     /// The complete generation and the unfinished one, in order.
@@ -95,7 +95,7 @@ impl InUse {
 
 impl Generations {
     /// Also removes the chunks of all generations that are neither complete nor part of an unfinished transfer.
-    pub(super) fn new(backend: Arc<Backend>, in_use: InUse) -> Result<Generations, StoreError> {
+    pub(super) fn new(backend: Arc<Backend>, in_use: LiveGenerations) -> Result<Generations, StoreError> {
         let kept = in_use.generations();
         let last = records::last_id(&backend.db, &backend.dir, RecordKind::SnapshotChunk)?;
         let begun = kept.iter().copied().chain(last).max().unwrap_or(0);
@@ -153,12 +153,12 @@ impl Generations {
     }
 
     /// The unfinished transfer, if no draft continues it yet.
-    pub(super) fn take_pending(&self) -> Option<Pending> {
+    pub(super) fn take_pending(&self) -> Option<PendingTransfer> {
         self.in_use.lock().pending.take()
     }
 
     /// Keeps the chunks of an interrupted transfer, so that it can be continued. Replaces an older one.
-    pub(super) fn set_pending(&self, pending: Pending) {
+    pub(super) fn set_pending(&self, pending: PendingTransfer) {
         let replaced = self.in_use.lock().pending.replace(pending);
         if let Some(replaced) = replaced {
             self.remove_chunks_or_leave(replaced.generation);

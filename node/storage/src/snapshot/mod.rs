@@ -3,7 +3,7 @@
 //!
 //! A snapshot is stored as a *generation*: chunks, each with a CRC-32, and a manifest with a BLAKE3 hash over all of
 //! them. The manifest is written last. The same batch removes the old manifest, so it replaces the old snapshot
-//! atomically. The old chunks are removed once nobody [reads](SnapshotReader) them.
+//! atomically. The old chunks are removed once no [reader](SnapshotReader) uses them.
 //!
 //! Chunks without a manifest belong to a [`Draft`]: a snapshot that this node builds, or one that a peer sends. After
 //! an interruption, the next open removes the chunks of a build. It keeps those of a transfer, together with a record
@@ -25,13 +25,13 @@ pub use self::arrivals::Arrivals;
 pub(crate) use self::draft::put_chunk;
 pub use self::draft::{Draft, Pace};
 use self::generations::Generations;
-pub(crate) use self::generations::InUse;
+pub(crate) use self::generations::LiveGenerations;
 pub use self::generations::Transfer;
 #[cfg(test)]
-pub(crate) use self::generations::{CHUNK_BYTES, MANIFEST_FORMAT, Manifest, PENDING_FORMAT, Pending};
+pub(crate) use self::generations::{CHUNK_BYTES, MANIFEST_FORMAT, Manifest, PENDING_FORMAT, PendingTransfer};
 pub use self::reader::{SnapshotReader, Stream};
 use crate::backend::Backend;
-use crate::background::{self, Work, begin_gently};
+use crate::background::{self, Work, spawn_low_priority};
 use crate::error::StoreError;
 
 /// The most bytes in the name of a transfer.
@@ -52,7 +52,7 @@ pub struct SnapshotStore {
 }
 
 impl SnapshotStore {
-    pub(crate) fn new(backend: Arc<Backend>, in_use: InUse) -> Result<SnapshotStore, StoreError> {
+    pub(crate) fn new(backend: Arc<Backend>, in_use: LiveGenerations) -> Result<SnapshotStore, StoreError> {
         let generations = Arc::new(Generations::new(backend, in_use)?);
         Ok(SnapshotStore { generations, arrivals: Arrivals::default() })
     }
@@ -132,8 +132,11 @@ impl SnapshotStore {
     ///
     /// # Panics
     /// When the work does.
-    pub async fn offload_gently<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        self.offload_to(begin_gently, work).await
+    pub async fn offload_low_priority<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        self.offload_to(spawn_low_priority, work).await
     }
 
     /// Runs some work on the thread that `begin` starts. If it starts none, the work gets a normal thread.

@@ -41,7 +41,7 @@ impl SnapshotReader {
         self.manifest.bytes
     }
 
-    /// What to tell a peer before this snapshot is sent to it.
+    /// Describes this snapshot for a peer, before it is sent.
     pub fn transfer(&self, id: &str) -> Transfer {
         Transfer { id: id.to_owned(), bytes: self.manifest.bytes, hash: self.manifest.hash }
     }
@@ -97,7 +97,7 @@ impl fmt::Debug for SnapshotReader {
 }
 
 /// The progress of a transfer whose chunks are read while they arrive.
-pub(super) struct Growing {
+pub(super) struct TransferProgress {
     /// The number of chunks that can be read.
     pub(super) ready: u32,
     /// Receives this number whenever it has grown.
@@ -106,7 +106,7 @@ pub(super) struct Growing {
     pub(super) timeout: Duration,
 }
 
-impl Growing {
+impl TransferProgress {
     /// Whether the draft was dropped. Its chunks may be gone then. Skips pending numbers, so the stream must end afterwards.
     fn is_abandoned(&self) -> bool {
         loop {
@@ -162,7 +162,7 @@ impl Chunks {
 pub struct Stream {
     chunks: Chunks,
     /// Set while the snapshot is still being received.
-    growing: Option<Growing>,
+    growing: Option<TransferProgress>,
     digest: Digest,
     hash: blake3::Hasher,
     bytes: u64,
@@ -193,7 +193,7 @@ impl Stream {
         backend: &Arc<Backend>,
         generation: u64,
         digest: Digest,
-        growing: Growing,
+        growing: TransferProgress,
     ) -> Stream {
         Stream { growing: Some(growing), ..Stream::new(backend, generation, digest) }
     }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{Log, TypeConfig, block_on, data, open};
-use crate::durability::Fatal;
+use crate::durability::FatalHandler;
 use crate::{Identity, Options, Snapshot, Store, StoreError};
 
 /// The size of a segment of sled's file.
@@ -110,7 +110,7 @@ fn try_damage(name: &str, damage: impl FnOnce(&Path)) -> Outcome {
     damage(copy.path());
     // In a node a fatal error ends the process.
     let fatal_errors = Arc::new(Mutex::new(Vec::new()));
-    let fatal = Fatal(Arc::new({
+    let fatal = FatalHandler(Arc::new({
         let fatal_errors = fatal_errors.clone();
         move |message: &str| fatal_errors.lock().push(message.to_owned())
     }));

@@ -111,7 +111,7 @@ fn golden() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn records_of_any_kind() {
+fn mutated_records_are_decoded_safely() {
     let dir = Path::new("/nowhere");
     fuzz(&golden(), |bytes| {
         // Any result is fine.
@@ -130,7 +130,7 @@ fn records_of_any_kind() {
 
 /// The parts of these records have random contents.
 #[test]
-fn records_assembled_from_parts() {
+fn records_with_random_parts_are_assembled_safely() {
     fuzz(&golden(), |bytes| {
         let memory = Memory::new();
         let parts = bytes.chunks(bytes.len().div_ceil(3).max(1));

@@ -16,7 +16,7 @@ use crate::database::Change;
 use crate::durability_marker::{self, Marker};
 use crate::keys::RecordKind;
 use crate::records::{self, PART_MAX, RECORD_MAX};
-use crate::snapshot::{self, Manifest, Pending};
+use crate::snapshot::{self, Manifest, PendingTransfer};
 use crate::{Identity, Transfer, codec, identity, journal, log, open};
 
 fn path(name: &str) -> PathBuf {
@@ -65,7 +65,7 @@ fn records_are_encoded_as_before() {
     let manifest = Manifest { meta: b"meta".to_vec(), bytes: 5117, chunks: 2, hash: [0xab; 32] };
     check("snapshot_manifest.v1", snapshot::MANIFEST_FORMAT, &manifest);
     let transfer = Transfer { id: "T3-N1-70000".into(), bytes: 1 << 33, hash: [0xcd; 32] };
-    check("snapshot_pending.v1", snapshot::PENDING_FORMAT, &Pending { generation: 300, transfer });
+    check("snapshot_pending.v1", snapshot::PENDING_FORMAT, &PendingTransfer { generation: 300, transfer });
 }
 
 #[test]

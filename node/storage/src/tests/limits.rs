@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::{Log, append, block_on, entry, expect_entries, id, open};
 use crate::database::SyncPolicy;
-use crate::durability::Fatal;
+use crate::durability::FatalHandler;
 use crate::records::RECORD_MAX;
 use crate::{Options, Store, StoreError, codec};
 
@@ -95,7 +95,7 @@ fn sled_writes_leaves_with_large_values_to_blobs() {
 fn a_failed_sync_is_fatal_and_never_retried() {
     let dir = TempDir::new().unwrap();
     let messages = Arc::new(Mutex::new(Vec::new()));
-    let fatal = Fatal(Arc::new({
+    let fatal = FatalHandler(Arc::new({
         let messages = messages.clone();
         move |message: &str| messages.lock().push(message.to_owned())
     }));

@@ -259,7 +259,7 @@ async fn waiting_for_a_failed_sync_returns_an_error() {
 
 /// Its followers may have entries that it has lost.
 #[tokio::test]
-async fn a_leader_that_ran_ahead_does_not_lead_on_when_it_restarts() {
+async fn a_leader_that_ran_ahead_is_a_candidate_after_a_restart() {
     #[cfg(feature = "mutants")]
     muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
     let disk = Memory::new();

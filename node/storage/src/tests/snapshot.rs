@@ -70,7 +70,7 @@ fn background_work_is_done_even_if_no_background_thread_can_be_started() {
     let snapshots = store.snapshots();
     let here = std::thread::current().id();
     let work = || std::thread::current().id();
-    assert_ne!(block_on(snapshots.offload_gently(work)), here);
+    assert_ne!(block_on(snapshots.offload_low_priority(work)), here);
     let none = |_| Err(io::ErrorKind::WouldBlock.into());
     assert_ne!(block_on(snapshots.offload_to(none, work)), here);
 }

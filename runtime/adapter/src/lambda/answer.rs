@@ -9,7 +9,7 @@ use muster_runtime::{Body, Request, Response, Sender};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
-use super::runtime::{Posted, json};
+use super::runtime::{ResultUpload, json};
 use super::{FunctionError, PAYLOAD_MAX_BYTES};
 
 /// A stream of this type begins with a status and headers in JSON, followed by [`PRELUDE_END`].
@@ -32,8 +32,8 @@ impl Responder {
         Responder { is_http, head: Some(head), stream: None }
     }
 
-    pub(super) async fn respond(&mut self, posted: Posted) -> Result<(), FunctionError> {
-        let Posted { mut request, reading: _until_the_end } = posted;
+    pub(super) async fn respond(&mut self, posted: ResultUpload) -> Result<(), FunctionError> {
+        let ResultUpload { mut request, reading: _until_the_end } = posted;
         if request
             .headers()
             .get("lambda-runtime-function-response-mode")

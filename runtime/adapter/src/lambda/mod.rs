@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use self::answer::Responder;
 use self::event::Event;
 use self::runtime::Runtime;
-use crate::{Settings, Stop};
+use crate::{Settings, StartupFailure};
 
 /// The largest request, and the largest answer that is not streamed: the limit of AWS.
 const PAYLOAD_MAX_BYTES: usize = (6 << 20) + 100;
@@ -52,11 +52,13 @@ impl FunctionError {
 
 impl Lambda {
     /// Starts the program, and returns when it asks for its first request.
-    pub(crate) async fn start(settings: Settings) -> Result<Lambda, Stop> {
+    pub(crate) async fn start(settings: Settings) -> Result<Lambda, StartupFailure> {
         let concurrency = settings.slots.available_permits();
         // The Lambda API of the nodes finds the error's type after these words.
-        let failed =
-            |error: FunctionError| Stop { message: format!("init failed: {}", error.summary()), status: 1 };
+        let failed = |error: FunctionError| StartupFailure {
+            message: format!("init failed: {}", error.summary()),
+            status: 1,
+        };
         let runtime = Runtime::start(&settings, concurrency).await.map_err(failed)?;
         Ok(Lambda { settings, concurrency, runtime: Mutex::new(Some(Arc::new(runtime))) })
     }

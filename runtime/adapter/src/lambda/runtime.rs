@@ -28,7 +28,7 @@ pub(super) struct Runtime {
 }
 
 /// The request with which the program answers an invocation.
-pub(super) struct Posted {
+pub(super) struct ResultUpload {
     pub(super) request: Request,
     /// The program gets its 202 when this is dropped.
     pub(super) reading: oneshot::Sender<()>,
@@ -39,7 +39,7 @@ struct Api {
     /// The answers to `next`.
     events: tokio::sync::Mutex<mpsc::Receiver<Response>>,
     /// The invocations without a result, by their ids.
-    waiting: Mutex<HashMap<String, oneshot::Sender<Result<Posted, FunctionError>>>>,
+    waiting: Mutex<HashMap<String, oneshot::Sender<Result<ResultUpload, FunctionError>>>>,
 }
 
 enum Phase {
@@ -86,7 +86,7 @@ impl Runtime {
     }
 
     /// Gives the program an event, and waits until it begins to send the result.
-    pub(super) async fn invoke(&self, event: Event, limit: Duration) -> Result<Posted, FunctionError> {
+    pub(super) async fn invoke(&self, event: Event, limit: Duration) -> Result<ResultUpload, FunctionError> {
         let Event { id, mut headers, payload, .. } = event;
         let deadline = UNIX_EPOCH.elapsed().unwrap_or_default() + limit;
         headers.insert(
@@ -130,7 +130,7 @@ impl Api {
                 };
                 let (reading, read) = oneshot::channel();
                 let result = match *kind {
-                    "response" => Ok(Posted { request, reading }),
+                    "response" => Ok(ResultUpload { request, reading }),
                     _ => {
                         drop(reading);
                         Err(read_error(request).await)

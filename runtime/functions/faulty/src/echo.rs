@@ -16,7 +16,7 @@ const WORK_MS_MAX: u64 = 3_600_000;
 
 /// The response of `echo`.
 #[derive(Serialize)]
-struct Seen {
+struct EchoResponse {
     method: String,
     path: String,
     query: Option<String>,
@@ -31,10 +31,10 @@ struct Seen {
     process: u32,
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response, Failure>> + Send>>;
+type EchoFuture = Pin<Box<dyn Future<Output = Result<Response, Failure>> + Send>>;
 
 /// Responds after `work` or `?work_ms=`, with status 200 or `?status=`. Writes `?print=` to stdout and stderr.
-pub(crate) fn handler(work: Duration) -> impl Fn(Request) -> Answer + Send + Sync {
+pub(crate) fn handler(work: Duration) -> impl Fn(Request) -> EchoFuture + Send + Sync {
     let executions = AtomicU64::new(0);
     move |request| {
         let executions = executions.fetch_add(1, Ordering::Relaxed) + 1;
@@ -59,7 +59,7 @@ async fn echo(request: Request, work: Duration, executions: u64) -> Result<Respo
         let value = String::from_utf8_lossy(value.as_bytes()).into_owned();
         headers.entry(name.to_string()).or_default().push(value);
     }
-    let seen = Seen {
+    let seen = EchoResponse {
         method: head.method.to_string(),
         path: head.uri.path().to_owned(),
         query: head.uri.query().map(str::to_owned),

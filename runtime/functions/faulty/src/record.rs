@@ -18,12 +18,12 @@ const BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// `exhaust` allocates memory in pieces of this size.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-type Answer = Pin<Box<dyn Future<Output = Result<String, Failure>> + Send>>;
+type RecordFuture = Pin<Box<dyn Future<Output = Result<String, Failure>> + Send>>;
 
 /// `?token=` is what is reported; `?work_ms=`, `?bytes=` and `?mode=exit|hang|exhaust` are done after that.
-pub(crate) fn handler() -> anyhow::Result<impl Fn(Request) -> Answer + Send + Sync> {
+pub(crate) fn handler() -> anyhow::Result<impl Fn(Request) -> RecordFuture + Send + Sync> {
     let collector = std::env::var(COLLECTOR_VARIABLE).context("MODE=record needs COLLECTOR")?;
-    Ok(move |request| -> Answer { Box::pin(answer(collector.clone(), request)) })
+    Ok(move |request| -> RecordFuture { Box::pin(answer(collector.clone(), request)) })
 }
 
 async fn answer(collector: String, request: Request) -> Result<String, Failure> {

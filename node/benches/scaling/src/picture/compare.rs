@@ -10,8 +10,8 @@ const COLUMNS: usize = 3;
 const X: (f64, f64) = (10.0, 1000.0);
 const Y: (f64, f64) = (1.0, 400.0);
 
+/// # Panics
 /// If there are no results.
-/// Without results.
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,

@@ -2,7 +2,7 @@
 
 use super::MARKS;
 use super::svg::{Anchor, Svg};
-use crate::measure::{Measures, Step};
+use crate::measure::{ReplayMetrics, Step};
 use crate::trace::Trace;
 
 const LEFT: f64 = 170.0;
@@ -16,7 +16,7 @@ const WIDTH: f64 = 700.0;
     clippy::cast_sign_loss,
     reason = "pixels"
 )]
-pub fn warmth(title: &str, trace: &Trace, replays: &[(&str, &Measures)], marks: &[usize]) -> String {
+pub fn warmth(title: &str, trace: &Trace, replays: &[(&str, &ReplayMetrics)], marks: &[usize]) -> String {
     let x = |at_ms: u64| LEFT + WIDTH * at_ms.min(trace.end_ms) as f64 / trace.end_ms as f64;
     let height = 108.0 + 52.0 * replays.len() as f64;
     let mut svg = Svg::new((LEFT + WIDTH + 30.0) as u32, height as u32, title);
@@ -54,7 +54,7 @@ pub fn warmth(title: &str, trace: &Trace, replays: &[(&str, &Measures)], marks: 
     clippy::cast_sign_loss,
     reason = "pixels"
 )]
-pub fn burst(title: &str, trace: &Trace, replays: &[(&str, &Measures)], marks: &[usize]) -> String {
+pub fn burst(title: &str, trace: &Trace, replays: &[(&str, &ReplayMetrics)], marks: &[usize]) -> String {
     let (upper, tall) = (76.0, 250.0);
     let most = replays.iter().flat_map(|(_, m)| spans(&m.steps, trace.end_ms)).map(|s| s.2).max();
     let most = f64::from(most.unwrap_or(1)) * 1.05;

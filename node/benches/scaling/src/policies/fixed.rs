@@ -4,15 +4,15 @@ use super::{Ids, Policy};
 use crate::machine::Fleet;
 
 #[derive(Debug)]
-pub struct Fixed {
+pub struct FixedKeepAlive {
     name: String,
     keep_alive_ms: u64,
     ids: Ids,
 }
 
-impl Fixed {
+impl FixedKeepAlive {
     pub fn new(name: &str, keep_alive_ms: u64) -> Self {
-        Fixed { name: name.to_owned(), keep_alive_ms, ids: Ids::default() }
+        FixedKeepAlive { name: name.to_owned(), keep_alive_ms, ids: Ids::default() }
     }
 }
 
@@ -20,12 +20,12 @@ impl Fixed {
 pub(super) fn launch_for_waiting(fleet: &mut Fleet<'_>, ids: &mut Ids, function: usize) {
     let waiting = fleet.demand[function].waiting.len() as u64;
     let slots = u64::from(fleet.trace.functions[function].concurrency);
-    for _ in u64::from(fleet.wanted(function).0)..waiting.div_ceil(slots) {
+    for _ in u64::from(fleet.instance_counts(function).0)..waiting.div_ceil(slots) {
         fleet.launch(ids.next(), function, 1);
     }
 }
 
-impl Policy for Fixed {
+impl Policy for FixedKeepAlive {
     fn name(&self) -> &str {
         &self.name
     }

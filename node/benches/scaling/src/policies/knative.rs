@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Ids, Policy, steer};
+use super::{Ids, Policy, scale_to};
 use crate::machine::Fleet;
 use crate::trace::Trace;
 
@@ -18,7 +18,7 @@ const GRACE_MS: u64 = 30_000;
 const DECIDE_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
-struct Scaled {
+struct KnativeScaler {
     /// The average load in each of the last seconds, latest first.
     seconds: VecDeque<f64>,
     load_ms: u64,
@@ -32,18 +32,18 @@ struct Scaled {
 #[derive(Debug)]
 pub struct Knative {
     ids: Ids,
-    functions: Vec<Scaled>,
+    functions: Vec<KnativeScaler>,
     sampled_ms: u64,
 }
 
 impl Knative {
     pub fn new(trace: &Trace) -> Self {
-        let functions = trace.functions.iter().map(|_| Scaled::default()).collect();
+        let functions = trace.functions.iter().map(|_| KnativeScaler::default()).collect();
         Knative { ids: Ids::default(), functions, sampled_ms: 0 }
     }
 }
 
-impl Scaled {
+impl KnativeScaler {
     #[expect(clippy::cast_precision_loss, reason = "small numbers")]
     fn sample(&mut self, load_ms: u64, passed_ms: u64) {
         self.seconds.push_front((load_ms - self.load_ms) as f64 / passed_ms as f64);
@@ -87,7 +87,7 @@ impl Policy for Knative {
     }
 
     fn reacts(&self, fleet: &Fleet<'_>, function: usize) -> bool {
-        fleet.wanted(function) == (0, 0)
+        fleet.instance_counts(function) == (0, 0)
     }
 
     fn decide(&mut self, fleet: &mut Fleet<'_>) {
@@ -98,7 +98,7 @@ impl Policy for Knative {
             if sampled {
                 scaled.sample(fleet.demand[function].load_ms(now), passed_ms);
             }
-            let (starting, ready) = fleet.wanted(function);
+            let (starting, ready) = fleet.instance_counts(function);
             let running = starting + ready;
             if running == 0 && fleet.demand[function].waiting.is_empty() {
                 continue;
@@ -106,11 +106,11 @@ impl Policy for Knative {
             if running == 0 {
                 // Otherwise, zeros from the time without instances would lower the first averages.
                 scaled.seconds.clear();
-                steer(fleet, &mut self.ids, function, 1);
+                scale_to(fleet, &mut self.ids, function, 1);
             } else if sampled && now % DECIDE_MS < 1000 {
                 let slots = fleet.trace.functions[function].concurrency;
                 let desired = scaled.desired(now, slots, running, ready);
-                steer(fleet, &mut self.ids, function, desired);
+                scale_to(fleet, &mut self.ids, function, desired);
             }
         }
         if sampled {

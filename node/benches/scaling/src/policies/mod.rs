@@ -9,11 +9,11 @@ mod wild;
 use muster_core::functions::KeepAlive;
 use muster_core::units::Millis;
 
-pub use fixed::Fixed;
+pub use fixed::FixedKeepAlive;
 pub use knative::Knative;
 pub use muster::{Cluster, Muster};
-pub use seed::Seed;
-pub use wild::Wild;
+pub use seed::LifetimeRatio;
+pub use wild::HybridHistogram;
 
 use crate::machine::Fleet;
 use crate::trace::Trace;
@@ -35,10 +35,10 @@ pub const TEN_MINUTES: Millis = Millis::from_secs(600);
 /// All policies. The others are compared with the first.
 pub fn all(trace: &Trace, cluster: Cluster) -> Vec<Box<dyn Policy>> {
     vec![
-        Box::new(Fixed::new("fixed 10 min", TEN_MINUTES.0)),
+        Box::new(FixedKeepAlive::new("fixed 10 min", TEN_MINUTES.0)),
         Box::new(Knative::new(trace)),
-        Box::new(Seed::default()),
-        Box::new(Wild::new(trace)),
+        Box::new(LifetimeRatio::default()),
+        Box::new(HybridHistogram::new(trace)),
         Box::new(Muster::new("muster, fixed 10 min", trace, KeepAlive::Fixed(TEN_MINUTES), cluster)),
         Box::new(Muster::new("muster, adaptive", trace, KeepAlive::Adaptive, cluster)),
     ]
@@ -56,8 +56,8 @@ impl Ids {
 }
 
 /// Launches missing instances, or drains superfluous ones, the youngest first.
-fn steer(fleet: &mut Fleet<'_>, ids: &mut Ids, function: usize, desired: u32) {
-    let (starting, ready) = fleet.wanted(function);
+fn scale_to(fleet: &mut Fleet<'_>, ids: &mut Ids, function: usize, desired: u32) {
+    let (starting, ready) = fleet.instance_counts(function);
     for _ in starting + ready..desired {
         fleet.launch(ids.next(), function, 1);
     }

@@ -2,17 +2,17 @@
 //! one if it is below 0.7, but only after 10 s of busy time. The utilization is the duration of completed requests divided by the
 //! total lifetime of the present instances.
 
-use super::{Ids, Policy, steer};
+use super::{Ids, Policy, scale_to};
 use crate::machine::Fleet;
 
 #[derive(Debug, Default)]
-pub struct Seed {
+pub struct LifetimeRatio {
     ids: Ids,
 }
 
 const QUIET_UNTIL_BUSY_MS: u64 = 10_000;
 
-impl Policy for Seed {
+impl Policy for LifetimeRatio {
     fn name(&self) -> &'static str {
         "lifetime ratio"
     }
@@ -22,18 +22,18 @@ impl Policy for Seed {
     }
 
     fn reacts(&self, fleet: &Fleet<'_>, function: usize) -> bool {
-        fleet.wanted(function) == (0, 0)
+        fleet.instance_counts(function) == (0, 0)
     }
 
     fn decide(&mut self, fleet: &mut Fleet<'_>) {
         // It decides every second. Between these times it only launches the first instance.
         let on_time = fleet.now.is_multiple_of(1000);
         for function in 0..fleet.demand.len() {
-            let (starting, ready) = fleet.wanted(function);
+            let (starting, ready) = fleet.instance_counts(function);
             let running = starting + ready;
             if running == 0 {
                 if !fleet.demand[function].waiting.is_empty() {
-                    steer(fleet, &mut self.ids, function, 1);
+                    scale_to(fleet, &mut self.ids, function, 1);
                 }
                 continue;
             }
@@ -50,9 +50,9 @@ impl Policy for Seed {
                 continue;
             }
             if busy_ms * 10 > life_ms * 8 {
-                steer(fleet, &mut self.ids, function, running + 1);
+                scale_to(fleet, &mut self.ids, function, running + 1);
             } else if busy_ms * 10 < life_ms * 7 && running > 1 {
-                steer(fleet, &mut self.ids, function, running - 1);
+                scale_to(fleet, &mut self.ids, function, running - 1);
             }
         }
     }

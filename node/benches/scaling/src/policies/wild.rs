@@ -15,7 +15,7 @@ const RANGE_MS: u64 = BIN_MS * BINS as u64;
 const REPRESENTATIVE: f64 = 2.0;
 
 #[derive(Debug)]
-struct Learned {
+struct IdleTimeBins {
     bins: Vec<u64>,
     beyond: u64,
     /// The time of the last request; `None` while there are requests.
@@ -24,7 +24,7 @@ struct Learned {
     warm_ms: (u64, u64),
 }
 
-impl Learned {
+impl IdleTimeBins {
     #[expect(clippy::cast_precision_loss, reason = "small numbers")]
     fn learn(&mut self, idle_ms: u64) {
         match self.bins.get_mut(usize::try_from(idle_ms / BIN_MS).unwrap_or(BINS)) {
@@ -55,19 +55,20 @@ impl Learned {
 }
 
 #[derive(Debug)]
-pub struct Wild {
+pub struct HybridHistogram {
     ids: Ids,
-    functions: Vec<Learned>,
+    functions: Vec<IdleTimeBins>,
 }
 
-impl Wild {
+impl HybridHistogram {
     pub fn new(trace: &Trace) -> Self {
-        let new = || Learned { bins: vec![0; BINS], beyond: 0, idle_since_ms: None, warm_ms: (0, RANGE_MS) };
-        Wild { ids: Ids::default(), functions: trace.functions.iter().map(|_| new()).collect() }
+        let new =
+            || IdleTimeBins { bins: vec![0; BINS], beyond: 0, idle_since_ms: None, warm_ms: (0, RANGE_MS) };
+        HybridHistogram { ids: Ids::default(), functions: trace.functions.iter().map(|_| new()).collect() }
     }
 }
 
-impl Policy for Wild {
+impl Policy for HybridHistogram {
     fn name(&self) -> &'static str {
         "histogram of ATC'20"
     }
@@ -102,7 +103,7 @@ impl Policy for Wild {
             let (from, to) = learned.warm_ms;
             let live: Vec<u64> =
                 instances().filter(|(_, i)| i.ready_ms.is_some() && !i.draining).map(|(id, _)| id).collect();
-            let (starting, _) = fleet.wanted(function);
+            let (starting, _) = fleet.instance_counts(function);
             match (from..to).contains(&idle_ms) {
                 false => live.into_iter().for_each(|id| fleet.drain(id)),
                 true if from > 0 && live.is_empty() && starting == 0 => {

@@ -233,14 +233,14 @@ async fn a_transfer_ends_after_too_many_failures() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_arrives_at_a_receiver_that_needs_long_for_each_part() {
+async fn a_snapshot_arrives_at_a_slow_receiver() {
     let (result, sent_bytes, received) = send_with(true, &[], ANSWER_LIMIT * 7).await;
     assert!(result.is_ok() && received.is_some(), "{result:?}");
     assert_eq!(sent_bytes, BYTES);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_call_costs_no_more_after_the_receiver_was_unreachable() {
+async fn an_unreachable_receiver_does_not_increase_the_time_limit() {
     let start = tokio::time::Instant::now();
     let faults = [[Fault::Unreachable; 3].as_slice(), &[Fault::Silence]].concat();
     let (result, _, _) = send_with(true, &faults, Duration::ZERO).await;

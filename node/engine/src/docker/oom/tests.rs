@@ -80,7 +80,7 @@ async fn answer(mut stream: UnixStream, script: Script) {
 }
 
 #[tokio::test]
-async fn the_cause_of_a_kill_by_events_and_kernel_counter() {
+async fn the_cause_of_a_kill_is_found_from_events_and_the_kernel_counter() {
     let soon = Duration::from_millis(300);
     let (at_once, never) = (Duration::ZERO, REPORT_DEADLINE);
     for (event, has_grown, oom_killed, least, why) in [
