@@ -16,15 +16,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::codec;
 use crate::database::{Change, Database, SyncPolicy};
 use crate::durability_marker::MarkerFile;
 use crate::error::{StoreError, means_corruption};
 use crate::keys::RecordKind;
-use crate::records;
+use crate::{codec, records};
 
 /// The version of the store's files and keys. Each record also begins with a format of its own.
-pub(crate) const FORMAT: u32 = 2;
+pub(crate) const FORMAT: u32 = 1;
 
 /// Format of the database record that holds [`FORMAT`].
 pub(crate) const RECORD_FORMAT: u8 = 1;

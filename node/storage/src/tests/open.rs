@@ -36,7 +36,7 @@ fn a_new_directory_is_private() {
     for path in [&dir, &parent.path().join("a")] {
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o700);
     }
-    assert_eq!(fs::read_to_string(dir.join("format")).unwrap(), "muster-storage 2\n");
+    assert_eq!(fs::read_to_string(dir.join("format")).unwrap(), "muster-storage 1\n");
 }
 
 #[test]
@@ -73,8 +73,8 @@ fn damage_is_reported() {
     let cases: [(&str, Damage, &str); 10] = [
         (
             "an unknown format",
-            |dir| fs::write(dir.join("format"), "muster-storage 1\n").unwrap(),
-            "has format 1, but this build reads format 2 only",
+            |dir| fs::write(dir.join("format"), "muster-storage 2\n").unwrap(),
+            "has format 2, but this build reads format 1 only",
         ),
         ("not a format", |dir| fs::write(dir.join("format"), "x").unwrap(), "replica is lost"),
         ("no format", |dir| fs::remove_file(dir.join("format")).unwrap(), "replica is lost"),
