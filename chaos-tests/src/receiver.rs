@@ -1,8 +1,9 @@
 //! A server outside of the cluster that gets callbacks and usage.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -50,7 +51,7 @@ impl Receiver {
 
     /// All requests so far.
     pub fn received(&self) -> Vec<CallbackRequest> {
-        self.received.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.received.lock().clone()
     }
 
     async fn answer(&self, mut stream: TcpStream) -> Result<()> {
@@ -70,7 +71,7 @@ impl Receiver {
         }
         let body = String::from_utf8_lossy(&bytes[head.len() + 4..]).into_owned();
         let is_first = {
-            let mut received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut received = self.received.lock();
             received.push(CallbackRequest { head, body });
             received.len() == 1
         };

@@ -207,7 +207,7 @@ async fn followed_logs_end_after_a_revocation_and_at_shutdown() {
     cluster.ended(2, SOON).await.unwrap();
     let log = cluster.log(2);
     assert!(
-        !log.contains("cutting connections that outlast the grace"),
+        !log.contains("aborting connections that outlast the grace"),
         "the shutdown waited for the reader: {log}"
     );
     assert!(

@@ -1,13 +1,13 @@
 //! Request and response bodies. A request body can be sent again, unless it is a stream that was started.
 
-use std::fmt;
-use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::{fmt, io};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::Stream;
+use parking_lot::Mutex;
 
 use crate::Error;
 
@@ -41,7 +41,7 @@ impl Body {
         match &self.0 {
             RequestBodySource::Bytes(bytes) => Some(bytes.clone().into()),
             RequestBodySource::Stream(source) => {
-                let whole = source.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+                let whole = source.lock().is_some();
                 whole.then(|| reqwest::Body::wrap_stream(LazyStream { source: source.clone(), begun: None }))
             }
         }
@@ -78,7 +78,7 @@ impl Stream for LazyStream {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.begun.is_none() {
-            let taken = self.source.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let taken = self.source.lock().take();
             self.begun = taken;
         }
         match &mut self.begun {

@@ -1,9 +1,7 @@
 //! Measures how long a call waits for its authorization, and a reader for a statement, in a large cluster: 10,000 accounts
 //! that may each invoke 1,000 functions, 1,000,000 ledger rows and 1,000 running instances.
 //!
-//! `cargo bench -p muster-core --bench billing` needs 6 GiB of memory and prints a table and a line of JSON.
-
-#![expect(clippy::disallowed_types, reason = "a benchmark measures time")]
+//! `cargo bench -p muster-bench --bench billing` needs 6 GiB of memory and prints a table and a line of JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
@@ -49,7 +47,9 @@ impl World {
     fn apply(&mut self, commands: Vec<Command>) {
         self.sequence += 1;
         let proposal = ProposalId { node: NODE, incarnation: INCARNATION, sequence: self.sequence };
-        let Applied::Results(results) = self.state.apply(&Entry { at: NOW, proposal, commands }) else {
+        let Applied::Results(results) =
+            self.state.apply(&Entry { at: NOW, proposal, commands: commands.into() })
+        else {
             panic!("a new entry")
         };
         assert!(results.iter().all(Result::is_ok), "{results:?}");

@@ -2,13 +2,13 @@
 //! starts no processes. The benchmark deploys functions with a minimum of instances, and measures the time until all instances
 //! are ready, and then until all are removed.
 //!
-//! `cargo bench -p muster-node --bench placements [-- --instances N --functions N --rounds N]`. Prints a table and one line of
+//! `cargo bench -p muster-bench --bench placements [-- --instances N --functions N --rounds N]`. Prints a table and one line of
 //! JSON.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -21,8 +21,9 @@ use muster_core::ids::{ClusterId, InstanceId};
 use muster_core::units::Millis;
 use muster_engine::readiness::{NotReady, ReadinessError};
 use muster_engine::{Engine, EngineError, Launch, LocalInstance, RunState};
-use muster_node::services::Engines;
+use muster_node::engines::EngineConnector;
 use muster_node::{Config, Node};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 const NODES: usize = 3;
@@ -55,12 +56,12 @@ struct Nothing {
 
 impl Nothing {
     fn with<T>(&self, act: impl FnOnce(&mut BTreeMap<InstanceId, LocalInstance>) -> T) -> T {
-        act(&mut self.running.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.running.lock())
     }
 }
 
 #[async_trait]
-impl Engines for Nothing {
+impl EngineConnector for Nothing {
     async fn connect(&self, _cluster: ClusterId) -> anyhow::Result<BTreeMap<EngineKind, Arc<dyn Engine>>> {
         let engine: Arc<dyn Engine> = Arc::new(self.clone());
         Ok(BTreeMap::from([(EngineKind::Process, engine)]))

@@ -11,11 +11,11 @@ use anyhow::{Context, bail};
 use muster_consensus::Consensus;
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::NodeId;
+use muster_core::with_causes;
 use muster_tls::{Authority, Credentials, PeerTls, Validity};
 use tokio::time::MissedTickBehavior;
 
 use crate::config::Config;
-use crate::error_text::with_causes;
 
 /// How often the certificate's age is checked. A timer until its end would be wrong after a jump of the wall clock.
 const CHECK_EVERY: Duration = Duration::from_secs(60);

@@ -15,9 +15,8 @@ use muster_core::{Command, mutant};
 use muster_engine::{Engine, EngineError};
 use tokio::time::timeout;
 
-use crate::agent::Engines;
+use crate::engines::{EngineConnector, Engines};
 use crate::metering::Meter;
-use crate::services;
 
 /// The pause before a failed step is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -85,7 +84,7 @@ pub(crate) async fn clear(engines: &Engines) {
 }
 
 /// Like [`clear`], for a node that did not register as a host since its start.
-pub(crate) async fn clear_unhosted(engines: &dyn services::Engines, cluster: ClusterId) {
+pub(crate) async fn clear_unhosted(engines: &dyn EngineConnector, cluster: ClusterId) {
     with_limit(async {
         clear_engines(&engines.connect(cluster).await?).await;
         Ok(())

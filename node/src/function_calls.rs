@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::calls::Calls;
 use crate::http::{ApiError, answer_call, is_call};
-use crate::listeners::listen;
+use crate::socket::listen;
 
 /// Connections of all instances of this host.
 const CONNECTIONS_MAX: usize = 1_000;

@@ -4,8 +4,8 @@ use anyhow::Context;
 use muster_core::nodes::{Profile, Resources};
 use muster_core::state::COST_LABEL;
 
-use crate::agent::Engines;
 use crate::config::Config;
+use crate::engines::Engines;
 
 /// What the node registers about itself.
 pub(crate) fn profile(config: &Config, engines: &Engines) -> anyhow::Result<Profile> {

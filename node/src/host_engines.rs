@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::Context;
 use muster_core::functions::EngineKind;
 use muster_core::ids::ClusterId;
+use muster_core::with_causes;
 use muster_engine::{DockerEngine, Engine, ProcessEngine, SandboxEngine, SandboxSettings, logs};
 
 use crate::config::{Config, EngineChoice};
-use crate::error_text::with_causes;
-use crate::services::Engines;
+use crate::engines::EngineConnector;
 
 pub(crate) struct HostEngines(pub(crate) Config);
 
@@ -25,7 +25,7 @@ impl HostEngines {
 }
 
 #[async_trait::async_trait]
-impl Engines for HostEngines {
+impl EngineConnector for HostEngines {
     async fn connect(&self, cluster: ClusterId) -> anyhow::Result<BTreeMap<EngineKind, Arc<dyn Engine>>> {
         let config = &self.0;
         let mut engines: BTreeMap<EngineKind, Arc<dyn Engine>> = BTreeMap::new();

@@ -35,16 +35,16 @@ const RETRY_FIRST: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 /// How often the progress of a pull is logged.
 const LOG_EVERY: Duration = Duration::from_secs(5);
-/// How long a deployment waits for Docker to resolve an image's name. If only the image may have changed, it also waits
+/// How long a deployment waits for the engine to resolve an image's name. If only the image may have changed, it also waits
 /// for the registry.
-const DOCKER_LIMIT: Duration = Duration::from_secs(3);
+const ENGINE_LIMIT: Duration = Duration::from_secs(3);
 const REGISTRY_LIMIT: Duration = Duration::from_secs(10);
 
 /// Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Images {
     consensus: Consensus,
-    /// The Docker engine, once it is connected, and whether it may pull images.
+    /// The engine that runs images, once it is connected, and whether it may pull images.
     engine: Arc<OnceLock<(Arc<dyn Engine>, bool)>>,
     /// The running pulls. The key includes the account, because accounts may pull different images.
     pulls: Arc<Mutex<BTreeMap<WantedImage, watch::Receiver<Pull>>>>,
@@ -110,7 +110,7 @@ impl Images {
             )
         });
         let Some(wanted) = wanted else { return ImageLookup::default() };
-        match timeout(DOCKER_LIMIT, engine.find_image(&wanted)).await {
+        match timeout(ENGINE_LIMIT, engine.find_image(&wanted)).await {
             Ok(Ok(image)) => ImageLookup { image, warning: None },
             // The spec is unchanged, so this deployment is for a new image behind the same name. Only the registry
             // knows it.

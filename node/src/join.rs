@@ -10,11 +10,12 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use muster_consensus::Consensus;
 use muster_core::accounts::{KeyHash, SECRET_BYTES};
 use muster_core::ids::{NodeId, StoreId, TokenId};
 use muster_core::members::{Addresses, Command as Members};
 use muster_core::version::Range;
-use muster_core::{Command, Reply};
+use muster_core::{Command, Reply, with_causes};
 use muster_net::LogLimiter;
 use muster_storage::codec;
 use muster_tls::{Authority, Chain, Credentials, Fingerprint, JoinTls, NodeKey, Validity};
@@ -23,8 +24,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::config::{Config, Join};
-use crate::error_text::with_causes;
-use crate::services::Services;
 
 pub(crate) const ENROLL_PATH: &str = "/peer/enroll";
 /// The largest message. Messages contain a certificate or a request for one, which are much smaller.
@@ -103,14 +102,14 @@ enum JoinResponse {
 
 /// Answers a new node. An error means that the message is malformed.
 pub(crate) async fn answer(
-    services: &Services,
+    consensus: &Consensus,
     lasts: Duration,
     body: &[u8],
     remote: SocketAddr,
     log_limiter: &LogLimiter,
 ) -> Result<Vec<u8>, String> {
     let join_request = codec::decode(&[FORMAT], MESSAGE_MAX, body).map_err(|error| error.to_string())?;
-    let decision = decide(services, lasts, join_request).await;
+    let decision = decide(consensus, lasts, join_request).await;
     match &decision {
         JoinResponse::Enrolled { node, .. } => tracing::info!(%node, "a node joined"),
         JoinResponse::Refused(why) | JoinResponse::NotNow(why) => {
@@ -122,8 +121,7 @@ pub(crate) async fn answer(
     codec::encode(FORMAT, &decision).map_err(|error| error.to_string())
 }
 
-async fn decide(services: &Services, lasts: Duration, join_request: JoinRequest) -> JoinResponse {
-    let consensus = &services.consensus;
+async fn decide(consensus: &Consensus, lasts: Duration, join_request: JoinRequest) -> JoinResponse {
     let JoinRequest { token, secret, store, addresses, request, versions } = join_request;
     let hash = KeyHash::of(&secret);
     // Checked before anything is proposed, so that guessed tokens do not fill the log.

@@ -12,7 +12,7 @@ use muster_api::headers;
 use muster_gateway::{Gateway, Refusal, Routing};
 use muster_net::{Body, Caller, Limits, ListenerTls, LogLimiter, with_lingering_close};
 use muster_tls::{PeerTls, PublicTls};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
@@ -25,19 +25,6 @@ use crate::peer::PeerService;
 const LOGGED_PATH_MAX: usize = 80;
 /// How often the files of the public listener's certificate are checked for changes.
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
-/// Connections that wait to be accepted: Linux' default. If there are more, clients try again after a second.
-const BACKLOG: u32 = 4_096;
-
-pub(crate) fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    let bind = || {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        // So that a restarted node can bind although some old connections are not closed yet.
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        socket.listen(BACKLOG)
-    };
-    bind().with_context(|| format!("cannot listen on {address}"))
-}
 
 pub(crate) fn public_tls(config: &Config) -> anyhow::Result<ListenerTls> {
     if !config.is_https() {

@@ -23,11 +23,13 @@ use tokio_util::task::TaskTracker;
 use crate::config::Config;
 use crate::credentials::NodeCredentials;
 use crate::disk::{self, Disk};
+use crate::engines::EngineConnector;
 use crate::host_engines::HostEngines;
-use crate::listeners::{keep_reloaded, listen, public_tls, serve_peers, serve_public};
+use crate::listeners::{keep_reloaded, public_tls, serve_peers, serve_public};
 use crate::open_files::OpenFiles;
 use crate::peer::PeerService;
-use crate::services::{Dependencies, Engines, Services};
+use crate::services::{Dependencies, Services};
+use crate::socket::listen;
 use crate::{acme, admin_key, decommission, join, last_alive, random};
 
 /// How long a stopping node waits until its usage is in the ledger. The rest stays in the journal.
@@ -58,7 +60,7 @@ impl Node {
     /// called when the node's id is known.
     pub async fn start_with(
         mut config: Config,
-        engines: impl FnOnce(&Config) -> Box<dyn Engines>,
+        engines: impl FnOnce(&Config) -> Box<dyn EngineConnector>,
     ) -> anyhow::Result<Self> {
         let public_tls = public_tls(&config)?;
         let limits = config.http.limits(OpenFiles::raise()?);

@@ -19,13 +19,10 @@ use muster_net::{Body, Caller, LogLimiter, MESSAGE_MAX_BYTES, shortened};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::calls;
 use crate::join::{self, ENROLL_PATH};
-use crate::logs;
-use crate::packages;
-use crate::secrets;
 use crate::services::Services;
 use crate::while_allowed::while_allowed;
+use crate::{calls, logs, packages, secrets};
 
 /// The peer listener's paths that belong to the gateway.
 const GATEWAY_PREFIX: &str = "/peer/gateway/";
@@ -149,7 +146,7 @@ impl PeerService {
             return plain(StatusCode::SERVICE_UNAVAILABLE, "too many nodes ask to join; ask again");
         };
         let (lasts, remote) = (self.certificate_lasts, caller.address);
-        match join::answer(&self.services, lasts, &body, remote, &self.log_limiter).await {
+        match join::answer(&self.services.consensus, lasts, &body, remote, &self.log_limiter).await {
             Ok(bytes) => Response::new(Body::from(bytes)),
             Err(problem) => plain(StatusCode::BAD_REQUEST, &problem),
         }

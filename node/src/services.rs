@@ -18,7 +18,7 @@ use muster_core::authority::AuthoritySeed;
 use muster_core::functions::EngineKind;
 use muster_core::ids::{ClusterId, NodeId};
 use muster_core::nodes::PreviousRun;
-use muster_core::{Command, nodes};
+use muster_core::{Command, nodes, with_causes};
 use muster_engine::Engine;
 use muster_gateway::Gateway;
 use muster_net::PeerClient;
@@ -28,13 +28,13 @@ use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
 use crate::acme::AcmeConfig;
-use crate::agent::Agent;
+use crate::agent::{self, Agent};
 use crate::calls::Calls;
 use crate::config::Config;
 use crate::control_plane::ReplicatedControlPlane;
 use crate::controller::{Controller, REPORT_PREFIX};
 use crate::disk::Disk;
-use crate::error_text::with_causes;
+use crate::engines::EngineConnector;
 use crate::function_calls::FunctionCalls;
 use crate::http::{App, Handles};
 use crate::images::Images;
@@ -52,13 +52,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The pause before the creation of the cluster is retried. An operator may have to correct something first.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_secs(2);
 
-/// Connects to the engines of a host.
-#[async_trait::async_trait]
-pub trait Engines: Send + Sync {
-    /// The engines by kind, for instances of this cluster. Returns when all of them answer.
-    async fn connect(&self, cluster: ClusterId) -> anyhow::Result<BTreeMap<EngineKind, Arc<dyn Engine>>>;
-}
-
 /// What the services need from outside of the process.
 pub struct Dependencies {
     pub store: Store,
@@ -68,7 +61,7 @@ pub struct Dependencies {
     pub peers: PeerClient,
     /// The seed of the cluster's certificate authority, if this node has the founding nodes' secret.
     pub authority: Option<AuthoritySeed>,
-    pub engines: Box<dyn Engines>,
+    pub engines: Box<dyn EngineConnector>,
     /// Where packages are kept. Without it, this node keeps none.
     pub packages_dir: Option<PathBuf>,
     /// Where large requests and answers of calls in the background are kept. Without it, this node keeps none.
@@ -185,7 +178,11 @@ impl Services {
             tasks,
             critical_tasks,
         };
-        export_traces(&config.telemetry, &services)?;
+        let (consensus, stop) = (services.consensus.clone(), services.stop.clone());
+        let dropped = Arc::clone(&services.telemetry.dropped_traces);
+        if let Some(task) = export_traces(&config.telemetry, consensus, &services.gateway, dropped, stop)? {
+            services.spawn_critical(task);
+        }
         services.critical_tasks.spawn(services.gateway.recheck_queues());
         services.spawn_critical(services.controller.clone().run(services.stop.clone()));
         services.spawn_endless(quotas.run(services.meter.clone()));
@@ -296,7 +293,7 @@ async fn host_instances(
     identity: Identity,
     startup: StartupState,
     services: Services,
-    engines: Box<dyn Engines>,
+    engines: Box<dyn EngineConnector>,
 ) {
     let (consensus, stop, cluster) = (services.consensus.clone(), services.stop.clone(), startup.cluster);
     let registering = register_host(&config, identity, startup, &services, engines.as_ref());
@@ -317,8 +314,9 @@ async fn host_instances(
         return;
     };
     services.logs.serve(engines.clone());
-    if let Err(error) = forward_output(&config.telemetry, &services, &engines) {
-        tracing::error!("the output of functions is not forwarded: {error:#}");
+    match forward_output(&config.telemetry, &consensus, &engines, &services.telemetry.dropped_lines, &stop) {
+        Ok(tasks) => tasks.into_iter().for_each(|task| services.spawn_critical(task)),
+        Err(error) => tracing::error!("the output of functions is not forwarded: {error:#}"),
     }
     services.packages.serve(engines.clone());
     if let Some(engine) = engines.get(&EngineKind::Docker).or(engines.get(&EngineKind::Sandbox)) {
@@ -327,7 +325,23 @@ async fn host_instances(
             tokio::spawn(services.images.clone().pull_ahead(stop.clone()));
         }
     }
-    Agent::new(&config, cluster, identity.incarnation, engines.clone(), &services).run(stop).await;
+    let context = agent::Context {
+        node: config.node(),
+        incarnation: identity.incarnation,
+        cluster,
+        engines: engines.clone(),
+        consensus: services.consensus.clone(),
+        controller: services.controller.clone(),
+        gateway: Arc::clone(&services.gateway),
+        meter: services.meter.clone(),
+        packages: services.packages.clone(),
+        images: services.images.clone(),
+        secrets: services.secrets.clone(),
+        function_calls: services.function_calls.clone(),
+        settings: config.agent.clone(),
+        telemetry: config.telemetry.clone(),
+    };
+    Agent::new(context).run(stop).await;
     match consensus.is_removed() {
         true => decommission::clear(&engines).await,
         false => decommission::retire(&engines).await,
@@ -341,7 +355,7 @@ async fn register_host(
     identity: Identity,
     startup: StartupState,
     services: &Services,
-    engines: &dyn Engines,
+    engines: &dyn EngineConnector,
 ) -> anyhow::Result<(ClusterId, BTreeMap<EngineKind, Arc<dyn Engine>>)> {
     let consensus = &services.consensus;
     if let Some(bootstrap) = &config.bootstrap {

@@ -16,7 +16,7 @@ use muster_core::functions::{EngineKind, PinnedImage};
 use muster_core::ids::{ClusterId, InstanceId};
 use muster_core::units::Millis;
 use muster_engine::{Engine, EngineError, Launch, LocalInstance, WantedImage};
-use muster_node::services::Engines;
+use muster_node::engines::EngineConnector;
 use muster_node::{Config, Node};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -35,7 +35,7 @@ impl FakeEngine {
 }
 
 #[async_trait]
-impl Engines for FakeEngine {
+impl EngineConnector for FakeEngine {
     async fn connect(&self, _cluster: ClusterId) -> anyhow::Result<BTreeMap<EngineKind, Arc<dyn Engine>>> {
         let engine: Arc<dyn Engine> = Arc::new(self.clone());
         Ok(BTreeMap::from([(EngineKind::Docker, engine)]))

@@ -3,12 +3,13 @@
 
 use std::io::{BufRead, Write, stdin, stdout};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use muster_faultdisk::disk::Disk;
 use muster_faultdisk::{Command, serve};
 use nix::mount::{MntFlags, umount2};
+use parking_lot::Mutex;
 
 fn main() -> Result<()> {
     let mut lines = stdin().lock().lines();
@@ -28,7 +29,7 @@ fn main() -> Result<()> {
 
 fn execute(disk: &Mutex<Disk>, lines: impl Iterator<Item = std::io::Result<String>>) -> Result<()> {
     let answer = |command: &Command| -> Result<()> {
-        let counters = disk.lock().unwrap_or_else(PoisonError::into_inner).execute(command);
+        let counters = disk.lock().execute(command);
         let mut out = stdout().lock();
         serde_json::to_writer(&mut out, &counters)?;
         out.write_all(b"\n")?;

@@ -3,9 +3,9 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command as Process, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use nix::mount::{MntFlags, umount2};
+use parking_lot::Mutex;
 
 use crate::control::{Command, Counters};
 
@@ -70,7 +70,7 @@ impl Mount {
     }
 
     fn ask(&self, line: &str) -> io::Result<Counters> {
-        let mut daemon = self.daemon.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut daemon = self.daemon.lock();
         let commands = daemon.commands.as_mut().expect("it is closed only by drop");
         commands.write_all(format!("{line}\n").as_bytes())?;
         let mut answer = String::new();
@@ -84,7 +84,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        let daemon = self.daemon.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let daemon = self.daemon.get_mut();
         drop(daemon.commands.take());
         let _status = daemon.process.wait();
         // Only needed if the process died first.

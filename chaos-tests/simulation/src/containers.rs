@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,7 +13,8 @@ use muster_core::ids::{ClusterId, Generation, InstanceId};
 use muster_core::units::Millis;
 use muster_engine::readiness::{NotReady, ReadinessError};
 use muster_engine::{Engine, EngineError, Exit, Launch, LocalInstance, RunState};
-use muster_node::services::Engines;
+use muster_node::engines::EngineConnector;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -110,7 +111,7 @@ impl Containers {
     }
 
     /// The engine as used by a node's process. Each process connects again.
-    pub fn connection(&self) -> Box<dyn Engines> {
+    pub fn connection(&self) -> Box<dyn EngineConnector> {
         self.lock().changes = Arc::default();
         Box::new(Connection(self.clone()))
     }
@@ -126,7 +127,7 @@ impl Containers {
     }
 
     fn lock(&self) -> MutexGuard<'_, ContainerHost> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Waits for virtual time. Returns an error if the call fails.
@@ -212,7 +213,7 @@ const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4A
 struct Connection(Containers);
 
 #[async_trait]
-impl Engines for Connection {
+impl EngineConnector for Connection {
     async fn connect(&self, _cluster: ClusterId) -> anyhow::Result<BTreeMap<EngineKind, Arc<dyn Engine>>> {
         let engine: Arc<dyn Engine> = Arc::new(self.0.clone());
         Ok(BTreeMap::from([(EngineKind::Docker, engine)]))

@@ -1,7 +1,7 @@
 //! A simulated host: a disk, containers and clocks, and the node's process. The process is a tokio runtime with a single thread,
 //! whose clock only advances with the ticks of the simulation.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -14,6 +14,7 @@ use muster_core::version::{NEXT_RELEASE, Range};
 use muster_node::Config;
 use muster_node::services::{Dependencies, Services};
 use muster_storage::{Memory, Store};
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::{advance, sleep};
@@ -176,7 +177,7 @@ impl Host {
 
     /// Why the process ended by itself, if it did.
     pub fn ended(&self) -> Option<String> {
-        self.process.as_ref()?.ended.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.process.as_ref()?.ended.lock().clone()
     }
 
     /// Runs a task in the process.
@@ -257,7 +258,7 @@ impl Process {
             Err(error) => Err(error.to_string()),
         };
         let ended = Arc::clone(&self.ended);
-        let tell = move |reason| *ended.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
+        let tell = move |reason| *ended.lock() = Some(reason);
         match started {
             Ok(services) => {
                 self.services = Some(services.clone());

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::panic;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_chaos::chaos::rng::Rng;
@@ -14,18 +14,17 @@ use muster_core::ids::{ClusterId, NodeId, StoreId, TokenId};
 use muster_core::instances::Phase;
 use muster_core::members::{self, Addresses};
 use muster_core::version::{NEXT_RELEASE, SUPPORTED};
-
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::admin::root_key;
-use crate::background;
 use crate::checks::{self, Checks};
 use crate::faults::{Faults, keeps_time};
 use crate::host::{Host, Settings};
 use crate::network::{Network, address};
-use crate::system;
 use crate::trace::Trace;
 use crate::workload::{FUNCTIONS, Figures, History, Workload, call, prove_alive};
+use crate::{background, system};
 
 /// After a start of all nodes, the cluster works within this time.
 const BOOT_LIMIT_MS: u64 = 20_000;
@@ -83,7 +82,7 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool) -> Outcome {
     system::take_over(seed);
     panic::set_hook(Box::new(|info| {
         eprintln!("{info}");
-        let mut first = PANIC.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut first = PANIC.lock();
         first.get_or_insert_with(|| format!("a panic: {info}"));
     }));
     let mut rng = Rng::new(seed, 0);
@@ -403,7 +402,7 @@ impl World {
         if let Some(violation) = self.history.violation() {
             return Err(violation);
         }
-        PANIC.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone().map_or(Ok(()), Err)
+        PANIC.lock().clone().map_or(Ok(()), Err)
     }
 
     fn describe(&self) -> String {

@@ -1,7 +1,7 @@
 //! The operations of clients, and checks of what their responses guarantee.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::Request;
@@ -15,6 +15,7 @@ use muster_core::units::Millis;
 use muster_core::{ClusterState, Command, CommandResult, Reply};
 use muster_gateway::Meter;
 use muster_node::services::Services;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use crate::admin::{self, RULED, Rights};
@@ -125,7 +126,7 @@ impl History {
     }
 
     fn lock(&self) -> MutexGuard<'_, ClientGuarantees> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn floor(&self) -> ReadLowerBound {

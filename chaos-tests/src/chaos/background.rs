@@ -1,13 +1,13 @@
 //! Work in the background: one worker sends calls during the run, and a function has a schedule. At the end, the schedule is
 //! paused, and all calls are collected with what the function saw of them.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Method;
 use muster_api::{CallState, InvocationStatus, ScheduleStatus};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -99,12 +99,12 @@ pub(super) async fn finish(context: &RunContext) -> Result<Vec<Call>> {
     let ended = || async {
         let listed = list(context).await?;
         let open = listed.iter().filter(|call| call.ended_at.is_none()).count();
-        *all.lock().unwrap_or_else(PoisonError::into_inner) = listed;
+        *all.lock() = listed;
         ensure!(open == 0, "{open} calls have not ended");
         Ok(())
     };
     let _unfinished = until("all calls have ended", within + LAUNCH_PAUSE, ended).await;
-    let all = all.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let all = all.into_inner();
     let with_answer = |status: InvocationStatus| async {
         let seen = match status.state {
             CallState::Succeeded | CallState::Dead => seen(context, &status.id).await?,

@@ -1,11 +1,11 @@
 //! After the faults: checks that the cluster works, waits until it is idle, and collects its final state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use muster_api::{Account, Function, Instance, Usage};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::evidence::{Bounds, FinalState, FinalView, LivenessCheck};
@@ -13,9 +13,8 @@ use super::execute::{granted, rev};
 use super::execution_log::ExecutionLog;
 use super::op::{Mode, Op, Verdict};
 use super::plan::Plan;
-use super::watch;
 use super::workload::RunContext;
-use super::{background, catalog, faults};
+use super::{background, catalog, faults, watch};
 use crate::wait::until;
 
 /// Between two attempts at a request.
@@ -103,7 +102,7 @@ pub async fn final_state(context: &RunContext, plan: &Plan, executions: &Executi
     let _same = until("replicas are identical", within, || async {
         let (applied, replicas) = replicas(context, plan).await?;
         let same = replicas.values().all(|view| Some(view) == replicas.values().next());
-        *seen.lock().unwrap_or_else(PoisonError::into_inner) = (applied, replicas);
+        *seen.lock() = (applied, replicas);
         ensure!(same, "replicas differ");
         Ok(())
     })
@@ -111,16 +110,16 @@ pub async fn final_state(context: &RunContext, plan: &Plan, executions: &Executi
     for node in 1..=plan.nodes {
         final_state.samples.extend(watch::sample(context, node).await);
     }
-    (final_state.applied, final_state.replicas) = seen.into_inner().unwrap_or_else(PoisonError::into_inner);
+    (final_state.applied, final_state.replicas) = seen.into_inner();
     let latest = Mutex::new(None);
     let still = || async {
         let (taken, same) = usage_and_instances(context).await?;
-        *latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(taken);
+        *latest.lock() = Some(taken);
         ensure!(same, "the instances still change");
         Ok(())
     };
     let unsettled = until("usage and instances are consistent", within, still).await;
-    let taken = latest.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let taken = latest.into_inner();
     let Some((usage, instances, running)) = taken else {
         return Err(unsettled.err().context("nothing was collected")?);
     };

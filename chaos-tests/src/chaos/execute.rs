@@ -1,12 +1,12 @@
 //! Sends an operation to a node once and determines its outcome.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use http::Method;
 use muster_api::{Account, CreatedKey, Function, InvocationState};
+use parking_lot::Mutex;
 use reqwest::RequestBuilder;
 use serde_json::json;
 
@@ -38,7 +38,7 @@ impl Keys {
     /// Stores the key of an account whose key never changes.
     pub fn put(&self, name: &str, id: &str, key: &str) {
         let secret = Secret { id: id.to_owned(), key: key.to_owned() };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), secret);
+        self.0.lock().insert(name.to_owned(), secret);
     }
 
     /// The key with this name: an account, or a label.
@@ -47,7 +47,7 @@ impl Keys {
     }
 
     fn get(&self, name: &str) -> Option<Secret> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        self.0.lock().get(name).cloned()
     }
 }
 

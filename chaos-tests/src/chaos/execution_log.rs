@@ -7,10 +7,11 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use muster_api::FunctionSpec;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::process::Command;
@@ -132,7 +133,7 @@ impl Collector {
     }
 
     fn counts(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock()
     }
 }
 
@@ -186,7 +187,7 @@ async fn take(
     let mut line = String::new();
     stream.read_line(&mut line).await?;
     let token: u64 = line.strip_suffix('\n').context("an incomplete message")?.parse()?;
-    *counts.lock().unwrap_or_else(PoisonError::into_inner).entry(token).or_default() += 1;
+    *counts.lock().entry(token).or_default() += 1;
     stream.write_all(b"+").await?;
     Ok(())
 }

@@ -1,12 +1,13 @@
 //! Counts instances during a run, both as each node knows them and as they really run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use http::Method;
 use muster_api::Instance;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -78,10 +79,7 @@ pub(super) async fn watch(
             Some(instances) => still_doubled(&context, instances).await,
             None => BTreeSet::new(),
         };
-        seen.lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .instance_counts
-            .add(at_us, known, instances, doubles);
+        seen.lock().instance_counts.add(at_us, known, instances, doubles);
         rest(&stop, LOOK_EVERY).await;
     }
     Ok(())

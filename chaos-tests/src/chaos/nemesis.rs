@@ -2,10 +2,11 @@
 //! [`Layer`] at a time.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -136,10 +137,10 @@ impl Nemesis {
     }
 
     fn current(&self) -> MutexGuard<'_, BTreeMap<(Layer, u64), String>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     fn injected(&self) -> MutexGuard<'_, InjectedFaults> {
-        self.injected.lock().unwrap_or_else(PoisonError::into_inner)
+        self.injected.lock()
     }
 }

@@ -1,12 +1,13 @@
 //! Samples the state of the cluster during the run. It uses local reads, which a node answers without a quorum.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use http::Method;
 use muster_api::Instance;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
@@ -38,7 +39,7 @@ pub(super) async fn node(
         // If a node does not respond, the gap is informative too.
         if let Some(sample) = sample(&context, node).await {
             let sample = Sample { ready, ..sample };
-            let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = seen.lock();
             if seen.samples.len() < SAMPLES_MAX {
                 seen.samples.push(sample);
             }
@@ -83,13 +84,13 @@ pub(super) async fn population(
     stop: CancellationToken,
 ) -> Result<()> {
     while !stop.is_cancelled() {
-        // Docker is not asked while it has a fault.
+        // Fails while Docker has a fault.
         let running = collect::running(&context).await.ok();
         let listed = listed(&context).await;
         if listed.is_some() || running.is_some() {
             let at_us = context.recorder.now_us();
             let running = running.map(|counts| counts.values().sum());
-            let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = seen.lock();
             if seen.population.len() < POPULATIONS_MAX {
                 seen.population.push(Population { at_us, listed: listed.unwrap_or_default(), running });
             }

@@ -3,10 +3,11 @@
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -109,7 +110,7 @@ impl Workload {
         while let Some(ended) = self.tasks.join_next().await {
             ended.context("a worker panicked")??;
         }
-        Ok(std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner)))
+        Ok(std::mem::take(&mut *self.seen.lock()))
     }
 }
 
@@ -191,7 +192,7 @@ async fn watch_machine(
         let late_us = context.recorder.now_us().saturating_sub(timer_us + 100_000);
         let took_us = timer_us - begin_us;
         if took_us.max(late_us) > STALL_MIN_US {
-            let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = seen.lock();
             if seen.stalls.len() < STALLS_MAX {
                 seen.stalls.push((begin_us, context.recorder.now_us()));
             }

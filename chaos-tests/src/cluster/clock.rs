@@ -3,11 +3,11 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::time::{ClockId, clock_gettime};
+use parking_lot::Mutex;
 
 /// The file's layout: see the package `muster-clock`.
 const SHIFTED_AT: u64 = 8;
@@ -121,7 +121,7 @@ impl Clock {
 
     /// Starts a drift period after [`LEAD`]; `rate` returns its rate and its end.
     fn begin(&self, rate: impl FnOnce(DriftPeriod) -> (i64, i64)) -> Result<()> {
-        let mut drift = self.drift.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drift = self.drift.lock();
         let since_ns = now_ns()? + i64::try_from(LEAD.as_nanos()).context("a moment")?;
         let ahead_ns = drift.last.ahead_ns(since_ns);
         let without_drift = DriftPeriod { since_ns, ahead_ns, ..DriftPeriod::default() };

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -11,6 +11,7 @@ use http::Method;
 use muster_api::CreateToken;
 use muster_local::config::Address;
 use muster_local::free_ports;
+use parking_lot::MutexGuard;
 
 use super::Cluster;
 use super::node::{Node, NodeLaunchOptions};
@@ -156,6 +157,6 @@ impl Cluster {
     }
 
     pub(super) fn guests(&self) -> MutexGuard<'_, Guests> {
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.guests.lock()
     }
 }

@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::ExitStatus;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -111,7 +110,7 @@ impl Cluster {
     /// Sets whether a fault may now make a node end. If so, waiting for the node continues until it is
     /// [started again](Self::revive); otherwise its end is an error.
     pub fn allow_exit(&self, n: u64, may: bool) {
-        let mut may_end = self.may_end.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut may_end = self.may_end.lock();
         if may {
             may_end.insert(n)
         } else {
@@ -176,7 +175,7 @@ impl Cluster {
             return node.start();
         }
         let ended = format!("its process ended with {status}");
-        match self.may_end.lock().unwrap_or_else(PoisonError::into_inner).contains(&n) {
+        match self.may_end.lock().contains(&n) {
             true => bail!(ended),
             false => Err(PermanentError(ended).into()),
         }

@@ -32,27 +32,25 @@ mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use muster_faultdisk::Mount;
 use muster_local::docker;
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
+use cleanup::Guard;
 pub use cleanup::processes_of;
 pub use clock::Clock;
 pub use docker_proxy::{DockerProxy, Impairment};
 pub use instances::{InstanceHandle, InstanceSignal, RunningInstance};
 pub use invoke::{NodeHttpResponse, NodeInvoker, send};
-
 pub use network::Network;
+use node::Node;
 pub use proxy::{Link, Proxy};
 pub use settings::{Engine, Settings};
 pub use turn::{CLUSTERS_MAX, ClusterPermit};
-
-use cleanup::Guard;
-use node::Node;
 
 /// A debug build on a busy machine takes a few seconds.
 pub const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -213,10 +211,10 @@ impl Cluster {
     }
 
     fn paused(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.paused.lock().unwrap_or_else(PoisonError::into_inner)
+        self.paused.lock()
     }
 
     fn incarnations(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, u64)>> {
-        self.incarnations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.incarnations.lock()
     }
 }

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result, ensure};
 use muster_local::config::Address;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::programs;
 
@@ -95,7 +95,7 @@ impl Node {
 
     /// Makes it support these cluster versions only, from its next start on.
     pub(super) fn claim(&self, versions: Option<&str>) {
-        *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = versions.map(str::to_owned);
+        *self.claim.lock() = versions.map(str::to_owned);
     }
 
     fn start_in(&self, process: &mut Process) -> Result<()> {
@@ -103,7 +103,7 @@ impl Node {
         let log = File::options().create(true).append(true).open(&self.log).context("cannot open its log")?;
         let log_bytes = log.metadata().context("cannot measure its log")?.len();
         let node = programs::built().join("muster-node");
-        let claim = self.claim.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let claim = self.claim.lock().clone();
         let mut words = self.launch.wrapper.iter().map(AsRef::as_ref).chain([node.as_os_str()]);
         let started = Command::new(words.next().expect("the node's program is among them"))
             .args(words)
@@ -188,7 +188,7 @@ impl Node {
     }
 
     fn process(&self) -> MutexGuard<'_, Process> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner)
+        self.process.lock()
     }
 }
 

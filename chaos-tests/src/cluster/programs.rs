@@ -51,7 +51,7 @@ pub fn image() -> Option<&'static str> {
 /// The program that serves a disk that can fail.
 ///
 /// # Errors
-/// Where it cannot be built.
+/// If it cannot be built.
 pub fn faultdisk() -> Result<PathBuf> {
     extra("muster-faultdisk")
 }
@@ -60,7 +60,7 @@ pub fn faultdisk() -> Result<PathBuf> {
 /// the C library dynamically, as a plain build does.
 ///
 /// # Errors
-/// Where it cannot be built.
+/// If it cannot be built.
 pub fn clock() -> Result<PathBuf> {
     extra("libmuster_clock.so")
 }

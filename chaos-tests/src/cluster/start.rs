@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
-use std::sync::Mutex;
 
 use anyhow::{Context, Result, ensure};
 use muster_faultdisk::Mount;
 use muster_local::config::{Address, ROOT_KEY_FILE, SECRET_FILE};
 use muster_local::free_ports;
+use parking_lot::Mutex;
 
 use super::cleanup::{CLUSTER_ID_FILE, Guard};
 use super::node::{Node, NodeLaunchOptions};

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use clap::{Subcommand, ValueEnum};
 use muster_client::api::{Account, CreateKey, Grant, Role};
 
+use super::completion;
 use super::confirm::Confirmation;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::grants::{self, ActionName, action_name};
 use super::human::moment;
 use super::output::{Table, note};
-use super::{Context, completion};
 
 /// List and manage accounts
 #[derive(clap::Args)]

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use muster_client::api::{Alias, PutAlias};
 
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::{Table, note};
 

@@ -8,7 +8,7 @@ use clap::Subcommand;
 use muster_client::api::AuditRecord;
 use sha2::{Digest, Sha256};
 
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{moment, parse_time};
 use super::output::{Table, note};

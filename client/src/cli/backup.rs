@@ -10,10 +10,11 @@ use std::time::Duration;
 use muster_client::archive::{self, Damage, Decoder, Metadata, Summary};
 use tokio::time::timeout;
 
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::bytes;
 use super::output::{Output, Table, note};
-use super::{Context, packages};
+use super::packages;
 
 const DOING: &str = "back up the cluster";
 /// The longest pause between two parts of the backup. The node may fetch a package of gigabytes from another one first.

@@ -5,8 +5,9 @@ use std::io::BufWriter;
 use std::path::PathBuf;
 
 use muster_client::api::Protocol;
+use muster_core::with_causes;
 
-use super::failure::{Failure, chain};
+use super::failure::Failure;
 use super::output::{Output, note};
 use super::project::{self, BUILD_DIR, Project};
 use super::shell::quoted;
@@ -63,5 +64,5 @@ pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Fai
 }
 
 fn cannot(error: impl std::error::Error + 'static) -> Failure {
-    Failure::failed(format!("cannot build the image: {}", chain(&error)))
+    Failure::failed(format!("cannot build the image: {}", with_causes(&error)))
 }

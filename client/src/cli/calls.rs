@@ -9,8 +9,8 @@ use muster_client::Invocation;
 use muster_client::api::{CallState, InvocationStatus};
 use tokio::time::sleep;
 
-use super::Context;
 use super::confirm::Confirmation;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{duration, moment, moment_or_none};
 use super::output::{Table, note};

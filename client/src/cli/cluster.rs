@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use muster_client::api::{Cluster, CreateToken, CreatedToken};
 
-use super::Context;
 use super::backup;
 use super::confirm::Confirmation;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{moment, parse_duration};
 use super::output::{Table, note};

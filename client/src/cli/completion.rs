@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::{Args, FromArgMatches};
 use clap_complete::Shell;
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 use muster_client::{Client, Error, Options};
 
+use super::context::{GlobalOptions, context};
 use super::failure::Failure;
-use super::{Arguments as All, GlobalOptions};
 
 /// The variable with which a shell asks this program for completions.
 const VARIABLE: &str = "COMPLETE";
@@ -27,8 +27,8 @@ pub(super) struct Arguments {
 }
 
 /// If a shell asks for completions, prints them and ends the process.
-pub(super) fn complete_if_requested() {
-    CompleteEnv::with_factory(super::command).var(VARIABLE).complete();
+pub(super) fn complete_if_requested(command: fn() -> clap::Command) {
+    CompleteEnv::with_factory(command).var(VARIABLE).complete();
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -75,10 +75,12 @@ fn names(
 ) -> Vec<CompletionCandidate> {
     let current = current.to_string_lossy();
     let listed = || {
-        let matches = All::command().try_get_matches_from(["muster", "functions"]).ok()?;
+        let matches = GlobalOptions::augment_args(clap::Command::new("muster"))
+            .try_get_matches_from(["muster"])
+            .ok()?;
         let global =
-            GlobalOptions { timeout: Some(NAMES_WITHIN), ..All::from_arg_matches(&matches).ok()?.global };
-        let context = super::context(&global).ok()?;
+            GlobalOptions { timeout: Some(NAMES_WITHIN), ..GlobalOptions::from_arg_matches(&matches).ok()? };
+        let context = context(&global).ok()?;
         let options = Options { wait_and_retry: false, ..context.options };
         let client = Client::with_options(&context.urls, context.key, options).ok()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;

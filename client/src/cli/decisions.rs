@@ -2,10 +2,11 @@
 
 use muster_client::api::Decision;
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::Table;
-use super::{Context, completion};
 
 /// List recent scaling decisions and their reasons
 #[derive(clap::Args)]

@@ -1,9 +1,10 @@
 //! `muster delete`: delete a function.
 
+use super::completion;
 use super::confirm::Confirmation;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::{Context, completion};
 
 /// Delete a function
 #[derive(clap::Args)]

@@ -6,10 +6,11 @@ use std::time::Duration;
 use muster_client::Error;
 use muster_client::api::{Function, FunctionSpec};
 
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::packages::PackageFile;
-use super::{Context, function_file, functions, packages};
+use super::{function_file, functions, packages};
 
 /// `--wait` waits this much longer than the function's own start-up timeout.
 const WAIT_MARGIN: Duration = Duration::from_secs(30);

@@ -2,16 +2,14 @@
 
 use muster_client::api::Domain;
 
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment_or_none;
 use super::output::{Table, note};
 
 /// List host names with their routes and certificates
 #[derive(clap::Args)]
-#[command(
-    after_help = "A function gets a host name with `[[routes]]` in its file.\n\nExamples:\n  muster domains\n  muster domains -o json"
-)]
+#[command(after_help = "A function gets a host name with `[[routes]]` in its file.")]
 pub(super) struct Arguments {}
 
 pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> {

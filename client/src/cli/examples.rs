@@ -20,7 +20,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ),
     ("instances", &["muster instances hello", "muster instances --all"]),
     ("logs", &["muster logs hello --tail 20 -f", "muster logs hello --since 10m"]),
-    ("domains", &["muster domains"]),
+    ("domains", &["muster domains", "muster domains -o json"]),
     ("nodes", &["muster nodes", "muster nodes drain 2 --wait"]),
     ("packages", &["muster packages", "muster packages -o json"]),
     ("accounts", &["muster accounts", "muster accounts create dave --grant 'team-*' --key-file dave.key"]),

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use muster_client::api::InvocationState;
 use muster_client::{Client, Error};
+use muster_core::with_causes;
 
 use super::output::printable;
 use super::similar;
@@ -72,7 +73,7 @@ impl Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::Usage(message) | Failure::Failed(message) => f.write_str(message),
-            Failure::Request { what, error, .. } => write!(f, "cannot {what}: {}", chain(error)),
+            Failure::Request { what, error, .. } => write!(f, "cannot {what}: {}", with_causes(error)),
             Failure::PipeClosed => f.write_str("the output was closed"),
         }
     }
@@ -91,24 +92,12 @@ pub(super) fn exit(result: Result<(), Failure>, with_key: bool) -> ExitCode {
                 _ => hint(&error, with_key, changes).map(str::to_owned),
             };
             let hint = hint.map(|hint| format!("\n  {hint}")).unwrap_or_default();
-            (format!("cannot {what}: {}{hint}", chain(&error)), code)
+            (format!("cannot {what}: {}{hint}", with_causes(&error)), code)
         }
     };
     // If standard error is closed, the exit status has to suffice.
     let _ = writeln!(io::stderr(), "error: {}", printable(&message));
     ExitCode::from(code)
-}
-
-/// An error with its causes.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
 
 /// Says how to get the missing permission. The detail names the account, and the function or the roles that may do it.
@@ -145,7 +134,7 @@ fn hint(error: &Error, with_key: bool, changes: bool) -> Option<&'static str> {
             Some("no API key was given: use `muster login URL`, MUSTER_KEY or --key-file")
         }
         (Error::Broken { node, source }, _)
-            if node.starts_with("http://") && chain(source).contains("invalid HTTP version") =>
+            if node.starts_with("http://") && with_causes(source).contains("invalid HTTP version") =>
         {
             Some("the node seems to speak TLS: use https:// in place of http://")
         }

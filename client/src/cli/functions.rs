@@ -2,10 +2,11 @@
 
 use muster_client::api::{Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer};
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{cores, duration, memory, moment, moment_or_none};
 use super::output::Table;
-use super::{Context, completion};
 
 /// The most characters of a source in the table.
 const SOURCE_WIDTH: usize = 40;

@@ -3,10 +3,11 @@
 use clap::ValueEnum;
 use muster_client::api::{Action, Grant};
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::{Table, note};
 use super::similar::closest;
-use super::{Context, completion};
 
 /// Allow an account to use functions
 #[derive(clap::Args)]

@@ -30,7 +30,7 @@ pub(super) fn parse_time(text: &str) -> Result<String, String> {
     if let Ok(before) = parse_duration(text) {
         return Timestamp::now().checked_sub(before).map(|time| time.to_string()).map_err(|_| rule());
     }
-    let utc = || text.parse::<DateTime>().and_then(|time| time.to_zoned(TimeZone::UTC));
+    let utc = || text.parse::<DateTime>().and_then(|time| time.to_zoned_datetime(TimeZone::UTC));
     let time = text.parse::<Timestamp>().or_else(|_| utc().map(|time| time.timestamp()));
     time.map(|time| time.to_string()).map_err(|_| rule())
 }
@@ -52,7 +52,7 @@ fn moment_from(text: &str, now: Timestamp) -> String {
         120..7_200 => Unit::Minute,
         7_200..172_800 => Unit::Hour,
         seconds if seconds <= DAYS_MAX * 86_400 => Unit::Day,
-        _ => return then.to_zoned(TimeZone::UTC).date().to_string(),
+        _ => return then.to_zoned_datetime(TimeZone::UTC).date().to_string(),
     };
     let length = friendly(age.abs(), unit);
     if age.is_negative() { format!("in {length}") } else { format!("{length} ago") }

@@ -2,10 +2,11 @@
 
 use muster_client::api::Instance;
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{memory, moment};
 use super::output::Table;
-use super::{Context, completion};
 
 /// List instances and their utilization
 #[derive(clap::Args)]

@@ -9,9 +9,10 @@ use http::{HeaderMap, Method};
 use muster_client::{Body, Invocation, Request};
 use tokio::io::AsyncReadExt;
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::{Context, completion};
 
 /// How much of standard input is read before the request is sent. Shorter input is sent with its length and can
 /// fail over to another node. Longer input is streamed.

@@ -5,10 +5,11 @@ use std::time::Duration;
 use clap::Subcommand;
 use muster_client::api::{CreateKey, Key};
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{duration, moment, moment_or_none, parse_duration};
 use super::output::{Table, note};
-use super::{Context, completion};
 
 /// List, create, rotate and revoke API keys
 #[derive(clap::Args)]

@@ -5,9 +5,10 @@ use std::str::FromStr;
 use clap::ValueEnum;
 use muster_client::api::{AccountLimits, AtEnd, Budget, BudgetPeriod, Limits};
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::{Table, note};
-use super::{Context, completion};
 
 /// Show or set an account's limits
 #[derive(clap::Args)]

@@ -5,11 +5,11 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use muster_client::Client;
 use serde::Serialize;
 
+use super::context::{GlobalOptions, KEY_FILE_MAX, context, key_from_options, options, parse_key, urls_of};
 use super::failure::{ErrorContext, Failure};
 use super::logins::{DEFAULT, Login, Logins};
 use super::output::{Output, Table, note};
 use super::terminal::read_secret;
-use super::{GlobalOptions, KEY_FILE_MAX, context, options, parse_key, urls_of};
 
 /// Remember a cluster and its API key, so that commands need neither --url nor --key
 ///
@@ -71,7 +71,7 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
     let ca_file = global.ca_file.as_deref().filter(|file| !file.as_os_str().is_empty());
     let ca_file = ca_file.map(std::path::absolute).transpose()?;
     let options = options(&urls, ca_file.clone(), global.timeout);
-    let key = match super::key_from_options(&global)? {
+    let key = match key_from_options(&global)? {
         _ if oidc => {
             let client = Client::with_options(&urls, None, options.clone())
                 .map_err(|error| Failure::Usage(error.to_string()))?;

@@ -8,10 +8,11 @@ use jiff::{SignedDuration, Timestamp};
 use muster_client::api::LogLine;
 use muster_client::{LogQuery, Logs};
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::parse_time;
 use super::output::{Format, note, printable};
-use super::{Context, completion};
 
 /// The API's name for the stream of Muster's own messages.
 const REMARKS: &str = "muster";

@@ -1,8 +1,9 @@
 //! `muster owner`: transfer a function to another account.
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::{Context, completion};
 
 /// Transfer a function to another account, which pays for it from now on
 #[derive(clap::Args)]

@@ -13,7 +13,7 @@ use muster_client::api::Package;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{bytes, moment};
 use super::output::{Table, note};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use muster_client::api::{Model, NamedPlan, Plan};
 
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::function_file::{mistake, read_text};
 use super::human::{moment_or_none, parse_time};

@@ -2,8 +2,8 @@
 
 use muster_client::api::ScheduleStatus;
 
-use super::Context;
 use super::changes::changes;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 

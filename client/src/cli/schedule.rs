@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use muster_client::api::ScheduleStatus;
 
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::{Table, note};

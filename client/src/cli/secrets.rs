@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Read};
 use clap::Subcommand;
 use muster_client::api::Secret;
 
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::{Table, note};
@@ -15,10 +15,7 @@ const VALUE_MAX: u64 = 128 * 1024;
 
 /// Set, list and delete secrets, which functions read from files
 #[derive(clap::Args)]
-#[command(after_help = "Examples:
-  muster secret set db-password < password.txt
-  printf %s \"$TOKEN\" | muster secret set api-token
-A function with `secrets = [\"db-password\"]` finds the value in the file
+#[command(after_help = "A function with `secrets = [\"db-password\"]` finds the value in the file
 db-password, in the folder that MUSTER_SECRETS_DIR names.")]
 pub(super) struct Arguments {
     #[command(subcommand)]
@@ -75,7 +72,8 @@ fn read() -> Result<Vec<u8>, Failure> {
         return Err(Failure::Usage(usage.to_owned()));
     }
     let mut value = Vec::new();
-    stdin.lock().take(VALUE_MAX).read_to_end(&mut value)?;
+    let read = stdin.lock().take(VALUE_MAX).read_to_end(&mut value);
+    read.map_err(|error| Failure::failed(format!("cannot read the value from standard input: {error}")))?;
     Ok(value)
 }
 

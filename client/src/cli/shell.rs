@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use super::GlobalOptions;
+use super::context::GlobalOptions;
 
 /// How other programs reach the cluster as this one did: with the same options, and with the same key.
 pub(super) struct ShellAccess {

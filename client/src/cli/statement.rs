@@ -2,7 +2,7 @@
 
 use muster_client::api::Statement;
 
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::Table;
 

@@ -10,7 +10,7 @@ use muster_client::api::FunctionSpec;
 use serde::Serialize;
 use tokio::process::Command;
 
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::packages::PackageFile;

@@ -6,10 +6,11 @@ use clap::{Subcommand, ValueEnum};
 use muster_client::UsageQuery;
 use muster_client::api::{Grain, SetUsageWebhook, Usage, UsageWebhook};
 
+use super::completion;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{bytes, duration, memory_time, parse_duration, parse_time};
 use super::output::{Table, note};
-use super::{Context, completion};
 
 /// Show usage by account and function
 #[derive(clap::Args)]

@@ -2,8 +2,8 @@
 
 use muster_client::api::Version;
 
-use super::Context;
 use super::changes::{changes, program};
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::Table;

@@ -36,7 +36,7 @@ def bench_binary(name):
     given = os.environ.get("MUSTER_BIN_DIR")
     if given:
         return Path(given) / name
-    arguments = ["--package=muster-node", "--bench", name, "--no-run", "--message-format=json-render-diagnostics"]
+    arguments = ["--package=muster-bench", "--bench", name, "--no-run", "--message-format=json-render-diagnostics"]
     for line in cargo("bench", *arguments).splitlines():
         message = json.loads(line)
         if message.get("executable") and message["target"]["name"] == name:

@@ -78,7 +78,7 @@ mod tests {
             incarnation: muster_core::ids::Incarnation(1),
             sequence: index,
         };
-        let entry = muster_core::Entry { at: Timestamp(at), proposal, commands: Vec::new() };
+        let entry = muster_core::Entry { at: Timestamp(at), proposal, commands: Vec::new().into() };
         Entry {
             log_id: LogId::new(CommittedLeaderId::new(1, NodeId(1)), index),
             payload: EntryPayload::Normal(entry),

@@ -52,7 +52,7 @@ fn commands() -> Vec<Command> {
 
 fn entry() -> Entry {
     let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(3), sequence: 70_000 };
-    Entry { at: Timestamp(1_764_000_000_000), proposal, commands: commands() }
+    Entry { at: Timestamp(1_764_000_000_000), proposal, commands: commands().into() }
 }
 
 fn id(index: u64) -> LogId {
@@ -91,8 +91,8 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("append", call(append)),
         ("vote", call(VoteRequest::new(Vote::new(4, NodeId(1)), Some(id(9))))),
-        ("propose", call(Proposal { id: entry().proposal, commands: commands() })),
-        ("propose.versions", call(Proposal { id: entry().proposal, commands: raises() })),
+        ("propose", call(Proposal { id: entry().proposal, commands: commands().into() })),
+        ("propose.versions", call(Proposal { id: entry().proposal, commands: raises().into() })),
         (
             "support",
             call(VersionPoll::new(

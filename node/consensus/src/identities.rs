@@ -161,7 +161,7 @@ mod tests {
             }),
         ];
         let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: 1 };
-        state.apply(&Entry { at: muster_core::units::Timestamp(1), proposal, commands });
+        state.apply(&Entry { at: muster_core::units::Timestamp(1), proposal, commands: commands.into() });
         Identities::new(own, None, Arc::new(ArcSwap::from_pointee(applied)))
     }
 

@@ -24,7 +24,7 @@
 //! | `membership` | voters, learners, leadership, and addresses |
 //! | `recovery`, `archive` | a new cluster from a backup or from the data of one node |
 //! | `rpc`, `peers`, `messages`, `transport`, `identities` | requests between nodes |
-//! | `versions` | the cluster version during a rolling upgrade |
+//! | `versions`, `version_poll` | the cluster version during a rolling upgrade |
 //! | `critical_task` | stops the node if one of its essential tasks panics |
 //!
 //! # Where new things go
@@ -68,6 +68,7 @@ mod rpc;
 mod snapshot;
 mod transport;
 mod types;
+mod version_poll;
 mod versions;
 
 pub use applied_state::AppliedState;

@@ -1,5 +1,7 @@
 //! Messages between nodes, besides openraft's own. Enum variants may be appended, never reordered or removed.
 
+use std::sync::Arc;
+
 use muster_core::{Command, ProposalId};
 use muster_storage::Transfer;
 use muster_storage::codec::{self, CodecError};
@@ -18,7 +20,7 @@ pub const RPC_BODY_MAX: usize = muster_net::MESSAGE_MAX_BYTES;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub(crate) id: ProposalId,
-    pub(crate) commands: Vec<Command>,
+    pub(crate) commands: Arc<[Command]>,
 }
 
 /// Asks how much of a snapshot the receiver has already.

@@ -175,7 +175,7 @@ impl ProposeTask {
         let groups: Vec<Group> = batch.iter().map(|queued| queued.group.clone()).collect();
         let (commands, senders): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|queued| (queued.command, queued.answer)).unzip();
-        let error = match self.deliver(Arc::new(Proposal { id, commands })).await {
+        let error = match self.deliver(Arc::new(Proposal { id, commands: commands.into() })).await {
             Ok(ProposalOutcome::Answers(answers)) => {
                 assert_eq!(answers.len(), senders.len(), "one answer for each command");
                 for (sender, answer) in senders.into_iter().zip(answers) {
@@ -318,7 +318,7 @@ mod tests {
         let raised = muster_core::Entry {
             at: muster_core::units::Timestamp(1),
             proposal: ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: 1 },
-            commands: vec![raise(2)],
+            commands: [raise(2)].into(),
         };
         Arc::make_mut(&mut applied.state).apply(&raised);
         version_check.state.store(Arc::new(applied));

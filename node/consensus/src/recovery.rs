@@ -163,7 +163,7 @@ impl SurvivingData {
             let command = Command::Recover { cluster, founder: node };
             // With the time of the last entry, so that the time since then is not billed.
             let proposal = ProposalId { node, incarnation, sequence: 1 };
-            let entry = Entry { at: state.clock, proposal, commands: vec![command] };
+            let entry = Entry { at: state.clock, proposal, commands: [command].into() };
             match ClusterState::clone(&state).apply(&entry) {
                 Applied::Results(answers) if answers.iter().all(Result::is_ok) => {}
                 refused => return Err(RecoveryError::Refused(format!("{refused:?}"))),

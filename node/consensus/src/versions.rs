@@ -8,22 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use futures_util::future::join_all;
 use muster_core::ids::NodeId;
-use muster_core::mutant;
-use muster_core::version::{self, Range, Step, Support, Unsupported, Version};
-use muster_core::{ClusterState, Command};
+use muster_core::version::{self, Range, Support, Unsupported, Version};
+use muster_core::{ClusterState, Command, mutant};
 use muster_storage::LogStore;
 use openraft::{EntryPayload, RaftLogReader};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::Consensus;
 use crate::types::TypeConfig;
 
-/// The time limit for one member's answer.
-const ASK_LIMIT: Duration = Duration::from_millis(500);
 /// A leader's report expires after this time. The leader polls more often than that.
 const REPORT_EXPIRY: Duration = Duration::from_secs(10);
 
@@ -127,7 +122,7 @@ pub(crate) async fn find_too_new_version(
     while let Some(entry) = log.try_get_log_entries(index..=index).await.ok().and_then(|mut read| read.pop())
     {
         if let EntryPayload::Normal(entry) = entry.payload {
-            for command in &entry.commands {
+            for command in entry.commands.iter() {
                 if let Command::Version(version::Command::Raise { to }) = command
                     && *to > own.newest
                 {
@@ -138,55 +133,6 @@ pub(crate) async fn find_too_new_version(
         index += 1;
     }
     raised.map(|in_effect| Unsupported::TooNew { in_effect, own })
-}
-
-impl Consensus {
-    /// The version in effect, as far as this node has applied.
-    pub fn version(&self) -> Version {
-        self.with_state(|state| state.version)
-    }
-
-    /// The versions that this node supports.
-    pub fn supported(&self) -> Range {
-        self.versions.range()
-    }
-
-    /// The members' supported versions as last reported by the leader; empty if there is no recent report.
-    pub fn members_support(&self) -> MemberSupport {
-        self.versions.last_report()
-    }
-
-    /// What blocks the next version, according to the leader's last report.
-    pub fn next_version(&self) -> Step {
-        version::next(self.version(), &self.members_support())
-    }
-
-    /// Asks every member which versions it supports, and sends it the last report. For the leader.
-    pub async fn ask_members(&self) -> MemberSupport {
-        let own = self.node();
-        let members = self.current_and_enrolled_members();
-        let notice = VersionPoll::new(self.version(), self.members_support());
-        let asked = members.iter().filter(|(id, _)| **id != own).map(|(id, peer)| {
-            let (peers, notice) = (&self.peers, &notice);
-            async move { (*id, peers.support(*id, peer, notice, ASK_LIMIT).await.ok()) }
-        });
-        let mut supports: MemberSupport = join_all(asked).await.into_iter().collect();
-        supports.insert(own, Some(self.versions.own()));
-        self.versions.note(supports.clone());
-        supports
-    }
-
-    /// All nodes that receive the log or will receive it, with their addresses.
-    fn current_and_enrolled_members(&self) -> BTreeMap<NodeId, String> {
-        let status = self.status();
-        let mut all: BTreeMap<NodeId, String> =
-            status.members.into_iter().map(|(id, status)| (id, status.member.peer)).collect();
-        let published = self.state();
-        for (id, enrolled) in published.state.members.enrolled() {
-            all.entry(id).or_insert_with(|| enrolled.addresses.peer.clone());
-        }
-        all
-    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::fmt::{self, Write};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -19,6 +20,8 @@ use crate::units::Timestamp;
 pub const RECORDS_MAX: usize = 50_000;
 /// Bytes of a record's detail. A longer detail is truncated.
 const DETAIL_MAX: usize = 500;
+/// The hashed text of most records fits into this many bytes.
+const TEXT_BYTES: usize = 256;
 
 /// What was changed. It never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +37,9 @@ pub struct Change {
 impl Change {
     pub(crate) fn new(action: &str, object: impl fmt::Display, detail: impl fmt::Display) -> Change {
         // One line, because the hash is that of a text with one field per line.
-        let line = |text: String| text.replace(char::is_control, " ");
+        let line = |text: String| {
+            if text.contains(char::is_control) { text.replace(char::is_control, " ") } else { text }
+        };
         let (object, mut detail) = (line(object.to_string()), line(detail.to_string()));
         detail.truncate(detail.floor_char_boundary(DETAIL_MAX));
         Change { action: action.into(), object: object.into(), detail: detail.into() }
@@ -59,7 +64,8 @@ pub struct Hash([u8; 32]);
 
 impl fmt::Display for Hash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        // In one piece, because each change formats a hash on each node.
+        f.write_str(HEXLOWER.encode_mut_str(&self.0, &mut [0; 64]))
     }
 }
 
@@ -93,7 +99,9 @@ impl ChainName {
 /// account, the key, the address, the action, the object and the detail. Fields without a value are empty lines.
 fn hash(previous: Hash, chain: ChainName, number: u64, record: &Record) -> Hash {
     let Record { at, by, from, change: Change { action, object, detail }, hash: _ } = record;
-    let mut text = format!("{previous}\n{}\n{number}\n{}\n", chain.as_str(), at.0);
+    let mut text = String::with_capacity(TEXT_BYTES);
+    write!(text, "{previous}\n{}\n{number}\n{}\n", chain.as_str(), at.0)
+        .expect("writing to a String cannot fail");
     let written = match by {
         Some(Caller { account, key }) => write!(text, "{account}\n{key}\n"),
         None => write!(text, "\n\n"),

@@ -84,7 +84,7 @@ mod tests {
         for sequence in 1..=2 {
             let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence };
             let commands = vec![Command::SetAuthority { seed }];
-            let entry = Entry { at: crate::units::Timestamp(1), proposal, commands };
+            let entry = Entry { at: crate::units::Timestamp(1), proposal, commands: commands.into() };
             state.apply(&entry);
             assert_eq!(state.authority, Some(seed));
             let shown = format!("{entry:?} {state:?}");

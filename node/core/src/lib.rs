@@ -21,6 +21,7 @@ pub mod autoscaler;
 pub mod billing;
 pub mod calls;
 pub mod certificates;
+mod error_text;
 pub mod functions;
 pub mod idle_histogram;
 pub mod ids;
@@ -49,5 +50,6 @@ pub mod version;
 pub mod window;
 
 pub use accounts::Caller;
+pub use error_text::with_causes;
 pub use rejection::Rejection;
 pub use state::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId, Reply};

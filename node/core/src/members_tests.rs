@@ -21,7 +21,7 @@ impl World {
     fn apply(&mut self, at: u64, command: crate::Command) -> CommandResult {
         self.sequence += 1;
         let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: self.sequence };
-        let entry = Entry { at: Timestamp(at), proposal, commands: vec![command] };
+        let entry = Entry { at: Timestamp(at), proposal, commands: [command].into() };
         match self.state.apply(&entry) {
             Applied::Results(mut answers) => answers.pop().expect("one answer"),
             Applied::Repeated => panic!("it is new"),

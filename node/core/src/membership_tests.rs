@@ -48,7 +48,7 @@ fn state(nodes: &str) -> ClusterState {
     }
     let mut state = ClusterState::default();
     let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: 1 };
-    state.apply(&Entry { at: Timestamp(1), proposal, commands });
+    state.apply(&Entry { at: Timestamp(1), proposal, commands: commands.into() });
     state
 }
 

@@ -1,7 +1,6 @@
 use std::collections::BTreeMap;
 
-use super::AgentAction as A;
-use super::*;
+use super::{AgentAction as A, *};
 use crate::accounts::{self, Role};
 use crate::functions::{self, EngineKind, KeepAlive, Program, ScalingPolicy, Spec};
 use crate::ids::{AccountName, ChangeId, FunctionName, Incarnation};
@@ -17,7 +16,8 @@ const ID: InstanceId = InstanceId(7);
 fn apply(state: &mut ClusterState, commands: Vec<Command>) {
     let sequence = state.clock.0 + 1;
     let proposal = ProposalId { node: HERE, incarnation: Incarnation(1), sequence };
-    let Applied::Results(answers) = state.apply(&Entry { at: Timestamp(sequence), proposal, commands })
+    let Applied::Results(answers) =
+        state.apply(&Entry { at: Timestamp(sequence), proposal, commands: commands.into() })
     else {
         panic!("repeated");
     };

@@ -36,12 +36,10 @@ mod statements;
 mod versions;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-
-pub use margin::{COST_LABEL, Margin, Row as MarginRow};
-pub use statements::AccountScope;
 
 use crate::accounts::{Accounts, Caller, Key, KeyHash, ROOT, Role};
 use crate::audit::Audit;
@@ -62,6 +60,8 @@ use crate::rejection::Rejection;
 use crate::secrets::Secrets;
 use crate::units::Timestamp;
 use crate::version::{self, Version};
+pub use margin::{COST_LABEL, Margin, Row as MarginRow};
+pub use statements::AccountScope;
 
 /// One entry of the replicated log: a proposal of one node. It contains the time and all ids, so every replica applies it
 /// with the same result.
@@ -70,7 +70,8 @@ pub struct Entry {
     /// The leader's clock when it received the proposal.
     pub at: Timestamp,
     pub proposal: ProposalId,
-    pub commands: Vec<Command>,
+    /// Shared, because the leader copies an entry for its log and for each follower.
+    pub commands: Arc<[Command]>,
 }
 
 /// Identifies a proposal. A node numbers its proposals and sends one at a time, so the last number that was applied shows

@@ -134,7 +134,7 @@ fn apply(state: &mut ClusterState, sequence: u64, command: Command) -> CommandRe
 
 fn apply_any(state: &mut ClusterState, sequence: u64, command: state::Command) -> CommandResult {
     let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence };
-    match state.apply(&Entry { at: Timestamp(sequence), proposal, commands: vec![command] }) {
+    match state.apply(&Entry { at: Timestamp(sequence), proposal, commands: [command].into() }) {
         Applied::Results(mut answers) => answers.pop().unwrap(),
         Applied::Repeated => panic!("{proposal:?} counts as repeated"),
     }

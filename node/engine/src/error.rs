@@ -1,7 +1,5 @@
 //! The errors of engines, and whether a launch may be retried.
 
-use std::error::Error;
-
 use muster_core::functions::EngineKind;
 use muster_core::ids::{AccountName, InstanceId, PackageDigest};
 
@@ -121,14 +119,7 @@ impl EngineError {
 
     /// The error and its causes in one line, for a log or a replicated failure reason.
     pub fn reason(&self) -> String {
-        let mut text = self.to_string();
-        let mut next = self.source();
-        while let Some(cause) = next {
-            text.push_str(": ");
-            text.push_str(&cause.to_string());
-            next = cause.source();
-        }
-        text
+        muster_core::with_causes(self)
     }
 
     /// Converts an error of Docker during `operation`.

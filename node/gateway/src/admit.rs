@@ -19,10 +19,9 @@ use muster_core::{ClusterState, Rejection};
 use crate::aliases::{AliasCalls, Sender};
 use crate::api_key::no_api_key;
 use crate::error::{ErrorKind, InvocationError};
+use crate::prefix::PREFIX;
 use crate::unserved::fails_to_start;
 use crate::webhook::{SignatureCheck, is_signed, unsigned};
-
-pub(crate) const PREFIX: &str = "/function/";
 
 /// The longest path and query. Forwarding to another node adds a prefix, and a request target is limited to 64 KiB.
 const TARGET_MAX_BYTES: usize = 32 * 1024;
@@ -418,9 +417,10 @@ mod tests {
             encrypted: None,
         };
         let mut state = ClusterState::default();
-        let mut apply = |sequence, commands| {
+        let mut apply = |sequence, commands: Vec<Command>| {
             let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence };
-            let Applied::Results(results) = state.apply(&Entry { at: Timestamp(1), proposal, commands })
+            let Applied::Results(results) =
+                state.apply(&Entry { at: Timestamp(1), proposal, commands: commands.into() })
             else {
                 panic!("a new entry")
             };

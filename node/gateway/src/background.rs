@@ -2,22 +2,20 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, Shared};
 use http::header::{CONTENT_LENGTH, RETRY_AFTER};
 use http::request::Parts;
-use http::{HeaderMap, Method, Response, Uri};
+use http::{HeaderMap, Response};
 use muster_api::InvocationState;
-use muster_core::functions::Callee;
-use muster_core::ids::AccountName;
 use muster_net::{Body, ClientConnection};
 use tokio::time::{Instant, sleep};
 
 use crate::admit::no_key;
 use crate::anonymous::{Permit, UnverifiedMemory};
+use crate::background_request::{BackgroundRequest, MaySend};
 use crate::entry::{admit_fresh, headers_for_function, invoke_in_background, too_many_connections};
 use crate::error::InvocationError;
 use crate::forwarded::client_address;
@@ -29,22 +27,6 @@ use crate::webhook::SignatureCheck;
 /// How long a background call yields to clients that wait for the same function.
 const YIELD_MAX: Duration = Duration::from_secs(10);
 const YIELD_PAUSE: Duration = Duration::from_millis(20);
-
-/// A request to a function, without its body.
-#[derive(Clone, Debug)]
-pub struct BackgroundRequest {
-    /// The account that is billed, and whose rights are checked.
-    pub account: AccountName,
-    /// Requests for an alias name one of its versions.
-    pub callee: Callee,
-    pub method: Method,
-    /// Path and query, as the function sees them.
-    pub target: Uri,
-    /// Without the caller's credentials.
-    pub headers: HeaderMap,
-    /// Whether the request had no key, but a signature. The function does not learn an account then.
-    pub is_anonymous: bool,
-}
 
 /// A request that may run later, once [`Gateway::verify`] has seen its body.
 #[derive(Debug)]
@@ -60,9 +42,6 @@ impl BackgroundAdmission {
         self.unverified.is_none()
     }
 }
-
-/// Resolves to whether the request may be sent to the function. First polled when the request has a slot.
-pub type MaySend = Shared<BoxFuture<'static, bool>>;
 
 /// The result of an attempt.
 #[derive(Debug)]
@@ -202,22 +181,6 @@ async fn let_callers_go_first(pool: &Pool) {
     let end = Instant::now() + YIELD_MAX;
     while pool.queued() > pool.background_waiting.load(Relaxed) && Instant::now() < end {
         sleep(YIELD_PAUSE).await;
-    }
-}
-
-/// Counts a call in the background while it waits in the queue.
-pub(crate) struct BackgroundWaitGuard<'a>(&'a AtomicU32);
-
-impl<'a> BackgroundWaitGuard<'a> {
-    pub(crate) fn new(count: &'a AtomicU32) -> Self {
-        count.fetch_add(1, Relaxed);
-        BackgroundWaitGuard(count)
-    }
-}
-
-impl Drop for BackgroundWaitGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Relaxed);
     }
 }
 

@@ -12,8 +12,8 @@ use bytes::{Bytes, BytesMut};
 use hyper::body::{Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::error::ResponseError;
 use crate::incoming::Incoming;
-use crate::response_body::ResponseError;
 
 /// Larger chunks are forwarded unchanged.
 const SMALL_MAX_BYTES: usize = 128;

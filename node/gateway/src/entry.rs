@@ -27,14 +27,13 @@ use crate::admit::{
 use crate::anonymous::RequestPermits;
 use crate::api_key::api_key;
 use crate::attempt::{Attempt, Message};
-use crate::background::{BackgroundRequest, BackgroundWaitGuard, MaySend};
+use crate::background_request::{BackgroundRequest, BackgroundWaitGuard, MaySend};
 use crate::cors::CorsRequest;
 use crate::deps::{BoxFuture, CallLimitError};
-use crate::error::{ErrorKind, InvocationError};
+use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::forward::{AVOID_FOR, forward};
 use crate::forwarded::{Arrival, add_prefix_to_location, client_address};
 use crate::gateway::Gateway;
-use crate::header_value;
 use crate::headers::{self, Stamp};
 use crate::metering::Billing;
 use crate::metrics::InvocationTimer;
@@ -42,16 +41,14 @@ use crate::pool::{Pool, Slot, SlotGuard};
 use crate::remote::polling::{nodes_with_instances, start_polling};
 use crate::request_body::{BodyError, RequestBody, StreamedBody};
 use crate::response_body::ResponseBody;
-use crate::trace_context;
 use crate::traces::TraceRecorder;
 use crate::tunnel::Upgrade;
 use crate::unserved::queue_timeout;
 use crate::webhook::BODY_MAX_BYTES;
+use crate::{header_value, trace_context};
 
 /// How often an idempotent function may run for one invocation.
 const RUNS_MAX: u32 = 3;
-/// `Retry-After` of errors that are likely to pass soon.
-const SOON_S: u64 = 1;
 
 impl Gateway {
     /// Answers a request of the public listener whose path starts with `/function/`.
@@ -214,7 +211,10 @@ async fn invoke(
     let (mut headers, mut lines, stamp) = headers_for_function(gateway, head, remote.ip(), invocation);
     if gateway.tracer.get().is_some() {
         std::mem::take(&mut lines).copy_to(&mut headers);
-        timer.recording = gateway.record(&mut headers, invocation, &callee, timer.arrived);
+        timer.recording = gateway
+            .tracer
+            .get()
+            .and_then(|tracer| tracer.record(&mut headers, invocation, &callee, timer.arrived));
     }
     let payload = match verified {
         Some(payload) => payload,
@@ -402,7 +402,8 @@ pub(crate) async fn invoke_in_background(
         check_lease(gateway)?;
     }
     let BackgroundRequest { account, mut callee, method, target, mut headers, is_anonymous } = request;
-    timer.recording = gateway.record(&mut headers, id, &callee, timer.arrived);
+    timer.recording =
+        gateway.tracer.get().and_then(|tracer| tracer.record(&mut headers, id, &callee, timer.arrived));
     let state = gateway.control.state();
     let function = permitted(&state, Some(&account), &callee.function)?;
     let version = match function.called(callee.version) {

@@ -4,9 +4,10 @@ use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, Response, StatusCode};
 use muster_api::{InvocationState, PROBLEM_JSON, Problem};
 use muster_core::ids::{InstanceId, NodeId};
-use muster_net::Body;
+use muster_net::{Body, BoxError};
 use serde::{Deserialize, Serialize};
 
+use crate::deps::MeterError;
 use crate::header_value::printable;
 use crate::headers::{COLD_START, INSTANCE, INVOCATION_ID, NODE, VERSION};
 
@@ -220,6 +221,22 @@ impl InvocationError {
         response
     }
 }
+
+/// Why a response is incomplete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ResponseError {
+    #[error("the function's answer broke off")]
+    Broken(#[source] BoxError),
+    #[error("the function's deadline passed")]
+    Deadline,
+    #[error("the function's instance was removed")]
+    Removed,
+    #[error("the usage of the invocation could not be recorded")]
+    Unrecorded(#[source] MeterError),
+}
+
+/// `Retry-After` of requests that lose their place in the queue.
+pub(crate) const SOON_S: u64 = 1;
 
 #[cfg(test)]
 mod tests {

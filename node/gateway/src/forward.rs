@@ -11,12 +11,14 @@ use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
 use muster_core::ids::{AccountName, NodeId};
+use muster_core::with_causes;
 use muster_http1::Upload;
-use muster_net::{BoxError, with_causes};
+use muster_net::BoxError;
 
 use crate::attempt::{Attempt, Message};
 use crate::error::{ErrorKind, InvocationError, Location};
-use crate::h2c::{H2cClient, H2cResponse};
+use crate::h2c::H2cClient;
+use crate::h2c_response::H2cResponse;
 use crate::header_value::printable;
 use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders};
 use crate::incoming::Incoming;

@@ -15,18 +15,13 @@ use ipnet::IpNet;
 use muster_http1::HeaderLines;
 use serde::{Deserialize, Serialize};
 
-use crate::admit::PREFIX;
-use crate::headers::remove_where;
-use crate::routes::RoutePrefix;
+use crate::headers::{is_forwarding_header, remove_where};
+use crate::prefix::{PREFIX, RoutePrefix};
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PATH_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-/// Muster does not set it, but some frameworks take it for the client's address.
-pub(crate) const REAL_IP: &str = "x-real-ip";
-/// The prefix of all forwarding headers, except `Forwarded` and `X-Real-IP`.
-pub(crate) const NAMES: &str = "x-forwarded-";
 
 /// A network such as `10.0.0.0/8`, or a single address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,18 +152,8 @@ fn is_authority(host: &str) -> bool {
         || host.parse::<Authority>().is_ok()
 }
 
-/// Removes all forwarding headers.
-pub(crate) fn remove_all(headers: &mut HeaderMap) {
-    remove_claims(headers);
-    headers.remove(FOR);
-}
-
 fn remove_claims(headers: &mut HeaderMap) {
     remove_where(headers, |name| is_forwarding_header(name) && *name != FOR);
-}
-
-fn is_forwarding_header(name: &HeaderName) -> bool {
-    *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with(NAMES)
 }
 
 /// Writes the value of `Forwarded` (RFC 7239) for a request that passed these addresses. The first element describes

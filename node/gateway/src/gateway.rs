@@ -106,13 +106,21 @@ impl Gateway {
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
+
+    /// Turns tracing on. Only the first call has an effect.
+    pub fn trace_with(&self, tracer: Tracer) {
+        self.tracer.get_or_init(|| Arc::new(tracer));
+    }
 }
 
 impl Collector for Gateway {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
         let out = &mut MetricWriter(encoder);
         self.metrics.encode(out)?;
-        functions::encode(out, &self.instances.pools(), &self.metrics.other_functions, &self.control.state())
+        let pools = self.instances.pools();
+        let queues =
+            pools.iter().map(|pool| (pool.callee.function.as_str(), &*pool.function_metrics, pool.queued()));
+        functions::encode(out, queues, &self.metrics.other_functions, &self.control.state())
     }
 }
 

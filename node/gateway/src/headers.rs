@@ -3,13 +3,12 @@
 use std::time::UNIX_EPOCH;
 
 use http::header::{
-    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, HOST, HeaderMap, HeaderName,
-    HeaderValue, TE, TRAILER, TRANSFER_ENCODING,
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, FORWARDED, HOST, HeaderMap,
+    HeaderName, HeaderValue, TE, TRAILER, TRANSFER_ENCODING,
 };
 use muster_http1::{HeaderLines, is_hop_by_hop};
 
 use crate::api_key::remove_api_key;
-use crate::forwarded;
 use crate::header_value::printable;
 
 pub(crate) const INVOCATION_ID: HeaderName = HeaderName::from_static(muster_api::headers::INVOCATION_ID);
@@ -26,6 +25,10 @@ pub(crate) const PEER_RESULT: HeaderName = HeaderName::from_static("muster-peer-
 /// Functions and clients of OpenFaaS expect these two.
 const CALL_ID: HeaderName = HeaderName::from_static("x-call-id");
 const START_TIME: HeaderName = HeaderName::from_static("x-start-time");
+/// Muster does not set it, but some frameworks take it for the client's address.
+const REAL_IP: &str = "x-real-ip";
+/// The prefix of all forwarding headers, except `Forwarded` and `X-Real-IP`.
+const FORWARDED_PREFIX: &str = "x-forwarded-";
 
 /// Prefixes of the headers that only Muster may set or read.
 const OWN: [&str; 2] = ["muster-", "x-muster-"];
@@ -121,7 +124,7 @@ pub(crate) fn remove_where(headers: &mut HeaderMap, matches: impl Fn(&HeaderName
 /// Removes trailers that some servers would take for headers of the request.
 pub(crate) fn strip_from_trailers(trailers: &mut HeaderMap) {
     strip_from_client(trailers);
-    forwarded::remove_all(trailers);
+    remove_where(trailers, is_forwarding_header);
     for name in [AUTHORIZATION, COOKIE, HOST] {
         trailers.remove(name);
     }
@@ -203,7 +206,12 @@ fn is_similar_to_own(name: &str) -> bool {
         .chars()
         .map(|character| if character.is_ascii_alphanumeric() { character } else { '-' })
         .collect();
-    is_own(&plain) || plain.starts_with(forwarded::NAMES) || plain == forwarded::REAL_IP
+    is_own(&plain) || plain.starts_with(FORWARDED_PREFIX) || plain == REAL_IP
+}
+
+/// Whether a header says who the client is, or which URL it used.
+pub(crate) fn is_forwarding_header(name: &HeaderName) -> bool {
+    *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with(FORWARDED_PREFIX)
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use muster_net::http1::ResponseBody as NodeResponse;
 
 use crate::deps::MeterError;
-use crate::h2c::H2cResponse;
+use crate::error::ResponseError;
+use crate::h2c_response::H2cResponse;
 use crate::instance_call::InstanceResponse;
-use crate::response_body::ResponseError;
 
 pub(crate) enum Incoming {
     Instance(Box<InstanceResponse>),

@@ -36,6 +36,7 @@ mod anonymous;
 mod api_key;
 mod attempt;
 mod background;
+mod background_request;
 mod coalesce;
 mod config;
 mod connections;
@@ -47,6 +48,7 @@ mod forward;
 mod forwarded;
 mod gateway;
 mod h2c;
+mod h2c_response;
 mod header_value;
 mod headers;
 mod incoming;
@@ -59,6 +61,7 @@ mod metering;
 mod metrics;
 mod pause;
 mod pool;
+mod prefix;
 mod promised_slots;
 mod queue_recheck;
 mod remote;
@@ -75,7 +78,8 @@ mod webhook;
 use http::Request;
 
 pub use api_key::{BadCredentials, api_key, bearer_token, no_api_key};
-pub use background::{AttemptResult, BackgroundAdmission, BackgroundRequest, MaySend, retry_after};
+pub use background::{AttemptResult, BackgroundAdmission, retry_after};
+pub use background_request::{BackgroundRequest, MaySend};
 pub use config::{Config, ConfigError};
 pub use cors::CorsRequest;
 pub use deps::{BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError};
@@ -91,5 +95,5 @@ pub use traces::{Trace, Tracer};
 
 /// Whether [`Gateway::handle`] must answer a request of the public listener.
 pub fn is_invocation<B>(request: &Request<B>) -> bool {
-    request.uri().path().starts_with(admit::PREFIX)
+    request.uri().path().starts_with(prefix::PREFIX)
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use muster_net::{BoxError, ClientConnection};
+use muster_net::ClientConnection;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::coalesce::CoalescedBody;
-use crate::deps::MeterError;
+use crate::error::ResponseError;
 use crate::headers::strip_from_function;
 use crate::incoming::Incoming;
 use crate::limits::{Interruption, Limits};
@@ -21,19 +21,6 @@ use crate::metrics::InvocationTimer;
 /// The deadline's timer is polled only while the client reads. So the client's connection is aborted by another timer,
 /// this long after the deadline.
 const ABORT_AFTER: Duration = Duration::from_millis(50);
-
-/// Why a response is incomplete.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ResponseError {
-    #[error("the function's answer broke off")]
-    Broken(#[source] BoxError),
-    #[error("the function's deadline passed")]
-    Deadline,
-    #[error("the function's instance was removed")]
-    Removed,
-    #[error("the usage of the invocation could not be recorded")]
-    Unrecorded(#[source] MeterError),
-}
 
 impl From<Interruption> for ResponseError {
     fn from(interruption: Interruption) -> Self {

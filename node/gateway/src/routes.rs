@@ -4,12 +4,8 @@ use http::header::HOST;
 use http::uri::{Authority, PathAndQuery};
 use http::{Request, Uri};
 
-use crate::admit::PREFIX;
 use crate::gateway::Gateway;
-
-/// The prefix of the route that a request has matched, in the request's extensions.
-#[derive(Clone, Debug)]
-pub(crate) struct RoutePrefix(pub(crate) String);
+use crate::prefix::{PREFIX, RoutePrefix};
 
 /// What the routes say about a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::gateway::Gateway;
 use crate::headers::{COLD_START, INSTANCE, VERSION};
 use crate::trace_context::{self, TRACEPARENT};
 
@@ -59,28 +58,22 @@ pub(crate) struct TraceRecorder {
     trace: Mutex<Trace>,
 }
 
-impl Gateway {
-    /// Turns tracing on. Only the first call has an effect.
-    pub fn trace_with(&self, tracer: Tracer) {
-        self.tracer.get_or_init(|| Arc::new(tracer));
-    }
-
+impl Tracer {
     /// Decides whether an invocation is traced, and tells the function in `traceparent`.
     pub(crate) fn record(
-        &self,
+        self: &Arc<Self>,
         headers: &mut HeaderMap,
         invocation: &str,
         callee: &Callee,
         arrived: Instant,
     ) -> Option<Arc<TraceRecorder>> {
-        let tracer = self.tracer.get()?;
         let own_id = u128::from_str_radix(invocation, 16).ok()?;
         // Requests that came without a trace have got one with the id of the invocation.
         let parent = trace_context::parent(headers).filter(|parent| parent.trace_id != own_id);
         let trace_id = parent.map_or(own_id, |parent| parent.trace_id);
         let is_sampled = match parent {
-            Some(parent) if tracer.follows_parent => parent.flags & 1 == 1,
-            _ => is_within(trace_id, tracer.ratio),
+            Some(parent) if self.follows_parent => parent.flags & 1 == 1,
+            _ => is_within(trace_id, self.ratio),
         };
         let function_span = getrandom::u64().ok()?.max(1);
         let flags = parent.map_or(0, |parent| parent.flags & 2) | u8::from(is_sampled);
@@ -107,7 +100,7 @@ impl Gateway {
                 version: callee.version,
                 is_cold_start: false,
             };
-            Arc::new(TraceRecorder { tracer: Arc::clone(tracer), arrived, trace: Mutex::new(trace) })
+            Arc::new(TraceRecorder { tracer: Arc::clone(self), arrived, trace: Mutex::new(trace) })
         })
     }
 }

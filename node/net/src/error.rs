@@ -71,15 +71,3 @@ impl From<SendError> for CallError {
         }
     }
 }
-
-/// An error's text, followed by its causes.
-pub fn with_causes(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
-}

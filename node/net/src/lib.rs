@@ -18,7 +18,7 @@ mod log_limiter;
 pub mod peers;
 
 pub use body::Body;
-pub use error::{BoxError, CallError, SendError, with_causes};
+pub use error::{BoxError, CallError, SendError};
 pub use lingering_close::{LingeringBody, linger, with_lingering_close};
 pub use listener::client::ClientConnection;
 pub use listener::connection_table::{ConnectionLimits, network};

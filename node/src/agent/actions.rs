@@ -9,18 +9,16 @@ use muster_core::authority::ConnectionToken;
 use muster_core::functions::{EngineKind, Protocol, Source, Spec};
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::instances::{self, Instance};
-use muster_core::mutant;
 use muster_core::reconcile::AgentAction;
 use muster_core::units::{Millis, Timestamp};
-use muster_core::{ClusterState, Command};
+use muster_core::{ClusterState, Command, mutant, with_causes};
 use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState};
 use muster_gateway::ReadyInstance;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::Context;
+use super::context::Context;
 use super::startup::{Failure, Startup};
-use crate::error_text::with_causes;
 use crate::images::ProvisionError;
 
 /// How long the report that an instance has ended waits for the instance's usage to be in the ledger. Later usage is

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Context;
+use super::context::Context;
 
 /// Nodes join rarely, but their host names may resolve to other addresses at any time.
 const UPDATE_EVERY: Duration = Duration::from_secs(10);

@@ -7,7 +7,8 @@ use muster_core::ids::InstanceId;
 use muster_engine::{Engine, EngineError};
 use muster_gateway::{BoxFuture, InstancePauser};
 
-use super::{Context, actions};
+use super::actions;
+use super::context::Context;
 
 pub(super) async fn run(context: Arc<Context>) {
     let host = context.gateway.instances();

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::functions::EngineKind;
+use muster_core::with_causes;
 use muster_engine::{Engine, LocalInstance};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::Engines;
-use crate::error_text::with_causes;
+use crate::engines::Engines;
 
 /// A listing that takes longer is abandoned, and the engine is asked again. A listing can need several calls, each of
 /// which has its own limit in the engine.

@@ -14,10 +14,11 @@ use futures_util::{StreamExt, stream};
 use muster_core::functions::EngineKind;
 use muster_core::ids::{Generation, InstanceId};
 use muster_core::instances::{Command, DrainReason, Phase};
+use muster_core::with_causes;
 
+use super::actions;
+use super::context::Context;
 use super::startup::Failure;
-use super::{Context, actions};
-use crate::error_text::with_causes;
 
 /// An instance fails after this many probes in a row without an answer.
 const MISSED_MAX: u32 = 3;

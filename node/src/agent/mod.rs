@@ -6,6 +6,7 @@
 //! was listed again, because the older list does not show the action's effect.
 
 mod actions;
+mod context;
 mod firewall;
 mod idle_pause;
 mod listing;
@@ -18,29 +19,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_consensus::Consensus;
 use muster_core::functions::EngineKind;
-use muster_core::ids::{ClusterId, Incarnation, InstanceId, NodeId};
+use muster_core::ids::InstanceId;
 use muster_core::instances;
 use muster_core::reconcile::{self, AgentAction, FoundInstance, FoundPhase};
-use muster_engine::{Engine, LocalInstance, RunState};
-use muster_gateway::Gateway;
+use muster_engine::{LocalInstance, RunState};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
-use crate::controller::Controller;
-use crate::function_calls::FunctionCalls;
-use crate::images::Images;
-use crate::metering::Meter;
-use crate::packages::Packages;
-use crate::secrets::Secrets;
-use crate::services::Services;
+pub(crate) use context::Context;
 use listing::{LIST_LIMIT, Listing, Listings};
-
-pub(crate) type Engines = BTreeMap<EngineKind, Arc<dyn Engine>>;
 
 /// The pause before the agent asks again whether this replica is up to date.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -48,25 +38,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The shortest time between two comparisons after changes of the state. A comparison visits every instance of this
 /// host, and under load the state changes thousands of times a second.
 const COMPARE_PAUSE: Duration = Duration::from_millis(5);
-
-/// What the agent's tasks need.
-#[derive(Debug)]
-struct Context {
-    node: NodeId,
-    incarnation: Incarnation,
-    cluster: ClusterId,
-    engines: Engines,
-    consensus: Consensus,
-    controller: Controller,
-    gateway: Arc<Gateway>,
-    meter: Meter,
-    packages: Packages,
-    images: Images,
-    secrets: Secrets,
-    function_calls: FunctionCalls,
-    settings: crate::config::Agent,
-    telemetry: crate::telemetry::TelemetryConfig,
-}
 
 #[derive(Debug)]
 pub(crate) struct Agent {
@@ -105,29 +76,8 @@ impl PendingAction {
 }
 
 impl Agent {
-    pub(crate) fn new(
-        config: &Config,
-        cluster: ClusterId,
-        incarnation: Incarnation,
-        engines: Engines,
-        services: &Services,
-    ) -> Self {
-        let context = Context {
-            node: config.node(),
-            incarnation,
-            cluster,
-            engines: engines.clone(),
-            consensus: services.consensus.clone(),
-            controller: services.controller.clone(),
-            gateway: Arc::clone(&services.gateway),
-            meter: services.meter.clone(),
-            packages: services.packages.clone(),
-            images: services.images.clone(),
-            secrets: services.secrets.clone(),
-            function_calls: services.function_calls.clone(),
-            settings: config.agent.clone(),
-            telemetry: config.telemetry.clone(),
-        };
+    pub(crate) fn new(context: Context) -> Self {
+        let engines = context.engines.clone();
         Agent {
             context: Arc::new(context),
             listed: BTreeMap::new(),

@@ -10,7 +10,7 @@ use muster_core::observation::NodeReport;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::Context;
+use super::context::Context;
 
 /// The shortest time between two reports.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -10,8 +10,8 @@ use muster_core::ids::InstanceId;
 use muster_core::instances::{self, Instance};
 use muster_core::units::Millis;
 
-use super::Context;
 use super::actions::{engine, mark};
+use super::context::Context;
 
 /// Most instances are ready before the first observation.
 const FIRST_AFTER: Duration = Duration::from_secs(1);

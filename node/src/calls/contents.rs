@@ -10,12 +10,12 @@ use futures_util::{StreamExt, stream};
 use muster_consensus::Consensus;
 use muster_core::calls::Content;
 use muster_core::ids::{NodeId, PackageDigest};
+use muster_core::with_causes;
 use muster_net::PeerClient;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 
 use super::bundles::{self, Bundles};
-use crate::error_text::with_causes;
 use crate::packages::{FileGuard, Files};
 
 /// The path at which another node stores a file on this one. The body is the file. It contains the version of the format.

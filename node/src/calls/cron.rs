@@ -7,11 +7,11 @@ use std::sync::LazyLock;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use jiff::ZonedDateTime;
+use jiff::tz::TimeZone;
 use muster_core::calls::Rule;
 use muster_core::functions::InvalidSpec;
 use muster_core::units::Timestamp;
-use zoned::ZonedDateTime;
-use zoned::tz::TimeZone;
 
 static PARSER: LazyLock<CronParser> = LazyLock::new(|| {
     let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed);
@@ -56,7 +56,7 @@ impl CronSchedule {
         from: Timestamp,
         search: impl Fn(&ZonedDateTime) -> Option<ZonedDateTime>,
     ) -> Option<Timestamp> {
-        let from = zoned::Timestamp::from_millisecond(i64::try_from(from.0).ok()?).ok()?;
+        let from = jiff::Timestamp::from_millisecond(i64::try_from(from.0).ok()?).ok()?;
         let found = search(&from.to_zoned_datetime(self.time_zone.clone()))?;
         u64::try_from(found.timestamp().as_millisecond()).ok().map(Timestamp)
     }

@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use muster_core::calls::WebhookSecret;
+use muster_core::with_causes;
 use muster_net::Body;
 use muster_tls::WebTls;
 use ring::hmac;
@@ -19,7 +20,6 @@ use tokio::time::timeout;
 use tokio_util::either::Either;
 
 use super::public_address::connect;
-use crate::error_text::with_causes;
 
 /// How long a receiver may take.
 const LIMIT: Duration = Duration::from_secs(30);

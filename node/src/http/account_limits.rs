@@ -11,10 +11,11 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::accounts::read;
+use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::plans;
 use super::plans::decimal;
 use super::problem::ApiError;
-use super::{App, plans};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(get_limits, set_limits))

@@ -12,7 +12,7 @@ use muster_core::{ClusterState, Command as Any};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::problem::ApiError;
 use super::time::time;
@@ -68,7 +68,7 @@ async fn create_account(
 
 /// The accounts that the caller may read.
 ///
-/// Admins and auditors see all accounts, others only their own.
+/// Admins, auditors and `billing` see all accounts, others only their own.
 #[utoipa::path(
     get,
     path = "/v1/accounts",
@@ -94,7 +94,7 @@ async fn list_accounts(
 
 /// An account with its keys and grants.
 ///
-/// For admins, auditors, and the account itself.
+/// For admins, auditors, `billing`, and the account itself.
 #[utoipa::path(
     get,
     path = "/v1/accounts/{name}",

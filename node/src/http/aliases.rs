@@ -14,7 +14,7 @@ use muster_core::{ClusterState, Command as Any};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::functions::{forbidden, may_see, must_manage};
 use super::problem::ApiError;

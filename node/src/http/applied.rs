@@ -6,7 +6,7 @@ use axum::response::Response;
 use http::{HeaderName, HeaderValue};
 use muster_api::headers;
 
-use super::App;
+use super::app::App;
 
 /// Adds [`headers::APPLIED`]. The index is at least that of the state which the answer was made from.
 pub(super) async fn show(State(app): State<App>, mut response: Response) -> Response {

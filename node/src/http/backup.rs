@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, Consistency, Params};
 use super::problem::ApiError;
 use super::time::time;
@@ -70,7 +70,7 @@ impl Default for BackupParams {
     responses(
         (
             status = 200,
-            description = "The archive. docs/API.md describes it.",
+            description = "The archive. `muster cluster backup --verify` checks it.",
             content_type = "application/octet-stream",
         ),
         (status = 403),

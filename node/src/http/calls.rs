@@ -18,7 +18,7 @@ use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::async_function::{not_ended, response};
 use super::extract::{Caller, Consistency, NoParams, Params, Path, Read};
 use super::problem::ApiError;

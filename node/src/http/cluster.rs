@@ -9,7 +9,7 @@ use muster_api as api;
 use muster_consensus::TransferError;
 use muster_core::accounts::{Right, SECRET_BYTES};
 use muster_core::ids::{NodeId, TokenId};
-use muster_core::members::{Command as Members, Enrolled, TOKEN_LIFETIME_MAX};
+use muster_core::members::{Command as Members, EnrolledNode, TOKEN_LIFETIME_MAX};
 use muster_core::units::Millis;
 use muster_core::version::Step;
 use muster_core::{Command, Reply, membership};
@@ -17,7 +17,7 @@ use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::nodes::condition;
 use super::problem::ApiError;
@@ -82,7 +82,7 @@ async fn get_cluster(
             }),
         }
     };
-    let enrolled: BTreeMap<NodeId, &Enrolled> = state.members.enrolled().collect();
+    let enrolled: BTreeMap<NodeId, &EnrolledNode> = state.members.enrolled().collect();
     let members = status.members.iter().filter(|(id, _)| !state.members.is_removed(**id));
     let mut nodes: Vec<api::ClusterNode> = members
         .map(|(id, status_of)| {

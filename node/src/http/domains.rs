@@ -9,7 +9,7 @@ use muster_core::accounts::Right;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, Params, Read};
 use super::functions::may_see;
 use super::functions::spec::route_to_api;

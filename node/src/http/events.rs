@@ -15,7 +15,7 @@ use utoipa::openapi::path::Paths;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, NoParams, Params};
 use super::openapi::complete_keyed;
 use super::problem::ApiError;

@@ -20,7 +20,7 @@ use muster_gateway::no_api_key;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::App;
+use super::app::App;
 use super::problem::ApiError;
 
 /// The largest body of an admin request. The texts of a function's spec have at most 24 KiB.

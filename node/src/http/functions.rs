@@ -17,7 +17,7 @@ use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::problem::ApiError;
 use super::time::time;

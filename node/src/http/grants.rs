@@ -12,7 +12,7 @@ use muster_core::ids::AccountName;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path};
 use super::problem::ApiError;
 

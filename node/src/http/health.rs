@@ -1,4 +1,4 @@
-//! Whether the process is alive and whether it can serve; and the API's description.
+//! Whether the process is alive and whether it can serve.
 
 use std::sync::atomic::Ordering;
 
@@ -9,10 +9,10 @@ use muster_core::mutant;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{API, App};
+use super::app::App;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(livez)).routes(routes!(readyz)).routes(routes!(openapi))
+    OpenApiRouter::new().routes(routes!(livez)).routes(routes!(readyz))
 }
 
 /// Whether the process answers. Says nothing about the cluster.
@@ -40,14 +40,4 @@ async fn readyz(State(app): State<App>) -> Response {
         return "ok\n".into_response();
     };
     (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], problem).into_response()
-}
-
-/// This document.
-#[utoipa::path(
-    get,
-    path = "/openapi.json",
-    responses((status = 200, description = "An OpenAPI 3.1 document.", content_type = "application/json"))
-)]
-async fn openapi() -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], API.document.as_str()).into_response()
 }

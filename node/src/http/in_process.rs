@@ -13,7 +13,8 @@ use muster_core::ClusterState;
 use muster_net::ClientConnection;
 use tower::ServiceExt;
 
-use super::{ApiError, App, ClientAddress, answer_call, is_call};
+use super::app::App;
+use super::{ApiError, ClientAddress, answer_call, is_call};
 use crate::secrets::Purpose;
 
 pub(super) struct InProcess {

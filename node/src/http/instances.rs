@@ -12,7 +12,7 @@ use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, Consistency, Params};
 use super::functions::{HIDDEN_REASON, forbidden, may_see};
 use super::problem::ApiError;

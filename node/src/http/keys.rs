@@ -12,8 +12,8 @@ use muster_core::units::Millis;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
 use super::accounts::read;
+use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::problem::ApiError;
 use super::time::time;

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, Consistency, Params, Path, caller_of};
 use super::functions::forbidden;
 use super::problem::{ApiError, limit_error};

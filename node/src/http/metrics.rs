@@ -15,7 +15,7 @@ use prometheus_client::registry::Registry;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use crate::telemetry::Telemetry;
 
 pub(super) fn routes() -> OpenApiRouter<App> {

@@ -7,6 +7,7 @@
 mod account_limits;
 mod accounts;
 mod aliases;
+mod app;
 mod applied;
 mod async_function;
 mod audit;
@@ -42,79 +43,23 @@ mod usage;
 mod usage_webhook;
 mod versions;
 
-use std::ops::Deref;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::body::Body;
+use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
-use http::{Method, Request, Uri};
+use http::{Method, Request, Uri, header};
 use muster_compat::Backend;
-use muster_consensus::Consensus;
-use muster_engine::disk::Disk;
-use muster_gateway::Gateway;
-use tokio_util::sync::CancellationToken;
 use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
-use crate::acme::AcmeConfig;
-use crate::calls::Calls;
-use crate::controller::Controller;
-use crate::images::Images;
-use crate::logs::Logs;
-use crate::oidc::Identities;
-use crate::packages::Packages;
-use crate::secrets::Secrets;
-use crate::telemetry::Telemetry;
+pub(crate) use app::{App, Handles};
 pub(crate) use async_function::{answer_call, is_call, redirect_cancel};
 pub(crate) use extract::ClientAddress;
 pub(crate) use problem::ApiError;
 pub(crate) use time::time;
 pub(crate) use usage::row as usage_row;
-
-/// What handlers need. Clones share the same state.
-#[derive(Clone, Debug)]
-pub(crate) struct App(Arc<Handles>);
-
-impl App {
-    pub(crate) fn new(handles: Handles) -> Self {
-        App(Arc::new(handles))
-    }
-}
-
-impl Deref for App {
-    type Target = Handles;
-
-    fn deref(&self) -> &Handles {
-        &self.0
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct Handles {
-    pub(crate) consensus: Consensus,
-    pub(crate) controller: Controller,
-    pub(crate) gateway: Arc<Gateway>,
-    pub(crate) store: muster_storage::Store,
-    /// The fingerprint of the cluster's certificate authority, which join tokens contain. None in a simulation, where
-    /// nodes have no certificates.
-    pub(crate) authority: Option<muster_tls::Fingerprint>,
-    pub(crate) dashboard: muster_dashboard::Settings,
-    pub(crate) logs: Logs,
-    pub(crate) telemetry: Telemetry,
-    pub(crate) acme: Option<AcmeConfig>,
-    pub(crate) packages: Packages,
-    pub(crate) calls: Calls,
-    pub(crate) images: Images,
-    pub(crate) secrets: Secrets,
-    pub(crate) identities: Identities,
-    /// The disk with the node's own data.
-    pub(crate) disk: Disk,
-    /// False on a founding node until it knows that the cluster was created.
-    pub(crate) is_cluster_created: Arc<AtomicBool>,
-    /// Ends answers that would otherwise never end, such as followed logs.
-    pub(crate) stop: CancellationToken,
-}
 
 /// The routes and their description. Built once; a router is a clone with its state.
 struct Api {
@@ -131,6 +76,7 @@ static API: LazyLock<Api> = LazyLock::new(|| {
         .merge(events::routes())
         .merge(health::routes())
         .merge(metrics::routes())
+        .routes(routes!(openapi_document))
         .split_for_parts();
     let (admin, mut described) = OpenApiRouter::new()
         .merge(account_limits::routes())
@@ -192,4 +138,15 @@ fn api(app: App) -> Router {
             ApiError::method_not_allowed(&method, &uri)
         })
         .with_state(app)
+}
+
+/// This document.
+#[utoipa::path(
+    get,
+    operation_id = "openapi",
+    path = "/openapi.json",
+    responses((status = 200, description = "An OpenAPI 3.1 document.", content_type = "application/json"))
+)]
+async fn openapi_document() -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], API.document.as_str()).into_response()
 }

@@ -13,7 +13,7 @@ use muster_core::{ClusterState, Command};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::blocked;
 use super::problem::ApiError;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::may_see;
 use super::problem::{ApiError, limit_error};

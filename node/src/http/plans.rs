@@ -15,7 +15,7 @@ use muster_core::{ClusterState, Command as Any, Rejection};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::problem::ApiError;
 use super::time::{parse_time, time};

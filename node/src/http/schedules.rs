@@ -5,16 +5,14 @@ use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
 use muster_core::accounts::Action;
-use muster_core::calls::{CatchUp, Command, Overlap, Rule, Run, Schedule, ScheduleCommand, ScheduleKey};
-use muster_core::functions::InvalidSpec;
+use muster_core::calls::{Command, Overlap, Run, Schedule, ScheduleCommand, ScheduleKey};
 use muster_core::ids::FunctionName;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command as Any};
-use serde_json::Value;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::calls::{state_of, status};
 use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::forbidden;
@@ -51,7 +49,7 @@ async fn list_schedules(
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
-    must_manage(state, &caller, &name)?;
+    check_grant(state, &caller, &name)?;
     let function = state.functions.get(name.as_str()).ok_or_else(|| missing(&name, None))?;
     let now = app.consensus.now();
     let schedules = function.current().spec.background.schedules.iter();
@@ -130,13 +128,13 @@ async fn find(app: &App, caller: &Caller, name: &str, schedule: String) -> Resul
     // It may have been deployed through another node a moment ago.
     app.consensus.linearize().await?;
     app.consensus.with_state(|state| {
-        must_manage(state, caller, &key.function)?;
+        check_grant(state, caller, &key.function)?;
         state.schedule(&key).map(drop).ok_or_else(|| missing(&key.function, Some(&key.name)))
     })?;
     Ok(key)
 }
 
-fn must_manage(state: &ClusterState, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
+fn check_grant(state: &ClusterState, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
     match state.allows(&caller.account, Action::Manage, name) {
         true => Ok(()),
         false => Err(forbidden(caller, Action::Manage, name)),
@@ -181,57 +179,5 @@ fn shown(
             .map(time)
             .collect(),
         runs: known.into_iter().flat_map(|known| known.runs.iter().rev().map(run)).collect(),
-    }
-}
-
-pub(super) fn from_api(schedule: api::Schedule) -> Result<Schedule, InvalidSpec> {
-    let rule = Rule { cron: schedule.cron, time_zone: schedule.time_zone };
-    if CronSchedule::parse(&rule)?.next(Timestamp(0)).is_none() {
-        let problem = format!("`{}` is never due: no date matches it", rule.cron);
-        return Err(InvalidSpec { field: "schedules.cron".into(), problem });
-    }
-    let (body, is_json) = match schedule.body {
-        None => (String::new(), false),
-        Some(Value::String(text)) => (text, false),
-        Some(value) => (value.to_string(), true),
-    };
-    Ok(Schedule {
-        name: schedule.name,
-        rule,
-        body,
-        is_json,
-        overlap: match schedule.overlap {
-            api::Overlap::Skip => Overlap::Skip,
-            api::Overlap::Queue => Overlap::Queue,
-            api::Overlap::Allow => Overlap::Allow,
-        },
-        catch_up: match schedule.catch_up {
-            api::CatchUp::None => CatchUp::None,
-            api::CatchUp::One => CatchUp::One,
-            api::CatchUp::All => CatchUp::All,
-        },
-    })
-}
-
-pub(super) fn to_api(schedule: &Schedule) -> api::Schedule {
-    let text = || Value::String(schedule.body.clone());
-    api::Schedule {
-        name: schedule.name.clone(),
-        cron: schedule.rule.cron.clone(),
-        time_zone: schedule.rule.time_zone.clone(),
-        body: match schedule.is_json {
-            true => Some(serde_json::from_str(&schedule.body).unwrap_or_else(|_| text())),
-            false => Some(text()).filter(|_| !schedule.body.is_empty()),
-        },
-        overlap: match schedule.overlap {
-            Overlap::Skip => api::Overlap::Skip,
-            Overlap::Queue => api::Overlap::Queue,
-            Overlap::Allow => api::Overlap::Allow,
-        },
-        catch_up: match schedule.catch_up {
-            CatchUp::None => api::CatchUp::None,
-            CatchUp::One => api::CatchUp::One,
-            CatchUp::All => api::CatchUp::All,
-        },
     }
 }

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, NoParams, Params, Path, Read, read_body};
 use super::problem::ApiError;
 use super::time::time;

@@ -11,7 +11,7 @@ use muster_core::units::Millis;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{ClientAddress, JsonBody, NoParams, Params};
 use super::keys::new_key;
 use super::problem::ApiError;

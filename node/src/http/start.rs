@@ -9,7 +9,7 @@ use muster_core::{ClusterState, Command as Any};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, NoParams, Params, Path};
 use super::functions::{find, must_manage};
 use super::problem::ApiError;

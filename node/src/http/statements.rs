@@ -20,7 +20,7 @@ use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, Consistency, JsonBody, NoParams, Params, Path};
 use super::problem::ApiError;
 use super::time::{month, parse_past_month};

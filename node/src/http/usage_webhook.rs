@@ -13,7 +13,7 @@ use muster_core::units::Millis;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::async_function::web_url;
 use super::extract::{Caller, JsonBody, NoParams, Params, Read};
 use super::problem::ApiError;

@@ -12,7 +12,7 @@ use muster_core::{ClusterState, Command as Any};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::App;
+use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::functions::{find, must_manage, spec, was_public};
 use super::problem::ApiError;

@@ -9,6 +9,7 @@ use futures_util::future;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use muster_core::ids::{FunctionName, InstanceId, NodeId};
 use muster_core::units::Timestamp;
+use muster_core::with_causes;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
@@ -17,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 use super::merge::merged;
 use super::record::{Record, Request, decode, line_of};
 use super::{Logs, OPEN_LIMIT, PEER_PATH};
-use crate::error_text::with_causes;
 
 /// Reading the existing output of a host ends if it sends nothing for this long.
 const STALL: Duration = Duration::from_secs(15);

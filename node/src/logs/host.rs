@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::merge::merged;
 use super::record::{Record, Request};
-use crate::agent::Engines;
+use crate::engines::Engines;
 
 /// The shortest time between two searches for new instances.
 const SEARCH_PAUSE: Duration = Duration::from_millis(50);

@@ -21,11 +21,10 @@ use muster_net::PeerClient;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::Engines;
+use crate::engines::Engines;
 use crate::shares::Shares;
-use record::Request;
-
 pub(crate) use cluster::Query;
+use record::Request;
 pub(crate) use record::{Record, line_of};
 
 /// The path at which another node reads this host's output. It contains the version of the format.

@@ -8,6 +8,7 @@ use anyhow::Context;
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
 use muster_core::units::{Millis, Timestamp};
+use muster_core::with_causes;
 use parking_lot::Mutex;
 use reqwest::Url;
 use serde::de::DeserializeOwned;
@@ -18,7 +19,6 @@ use tokio::time::Instant;
 use super::IdentityError;
 use super::config::{Identity, ProviderConfig, is_on_this_host};
 use super::tokens::OneOrMany;
-use crate::error_text::with_causes;
 
 /// How long the provider may take for an answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);

@@ -8,12 +8,12 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use muster_core::ids::{NodeId, PackageDigest};
+use muster_core::with_causes;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::time::{sleep, timeout};
 
 use super::{FileGuard, Files, Packages, PartialFile};
-use crate::error_text::with_causes;
 
 /// The path at which another node reads a package. It contains the version of the format.
 pub(crate) const READ_PATH: &str = "/peer/packages/1/read";

@@ -21,10 +21,9 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::agent::Engines;
+use crate::engines::Engines;
 use crate::images::ProvisionError;
 use crate::shares::Shares;
-
 pub(crate) use fetch::{COPY_PATH, READ_PATH, request_max};
 pub(crate) use files::{FileGuard, Files, PartialFile, ReceiveError};
 

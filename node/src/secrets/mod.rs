@@ -16,6 +16,7 @@ use bytes::Bytes;
 use muster_consensus::Consensus;
 use muster_core::ids::{AccountName, KeyId, NodeId, SealingKeyId};
 use muster_core::secrets::{Encrypted, Sealed, SecretName};
+use muster_core::with_causes;
 use muster_engine::{SecretValue, SecretValues};
 use muster_net::PeerClient;
 use parking_lot::Mutex;
@@ -23,7 +24,6 @@ use tokio::time::timeout;
 
 use self::sealing::SealingKey;
 use crate::config::Config;
-use crate::error_text::with_causes;
 
 /// The path at which a node asks another one for a key. The request is the id of the key, or empty for the one that
 /// encrypts new secrets.

@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
 use muster_consensus::Consensus;
 use muster_core::ids::InstanceId;
 use muster_core::instances::Instance;
@@ -14,14 +16,14 @@ use muster_engine::logs::Nanos;
 use muster_engine::{Engine, LogRead};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::TelemetryConfig;
 use super::export::{Queue, Receiver};
 use super::log_formats::Entry;
-use crate::agent::Engines;
+use crate::engines::Engines;
 use crate::logs::Record;
-use crate::services::Services;
 
 /// With the longest lines, a batch has 2 MiB, and a queue 16 MiB.
 const BATCH_MAX: usize = 128;
@@ -30,31 +32,25 @@ const SEARCH_EVERY: Duration = Duration::from_millis(500);
 /// How long after its end the output of an instance may still be read.
 const ENDED_LIMIT: Millis = Millis::from_secs(120);
 
-/// Forwards what instances write from now on.
+/// Returns the tasks that forward what instances write from now on, until `stop`.
 pub(crate) fn forward_output(
     config: &TelemetryConfig,
-    services: &Services,
+    consensus: &Consensus,
     engines: &Engines,
-) -> anyhow::Result<()> {
+    dropped: &Arc<AtomicU64>,
+    stop: &CancellationToken,
+) -> anyhow::Result<Vec<BoxFuture<'static, ()>>> {
+    let mut tasks = Vec::new();
     for (&format, endpoint) in &config.logs {
         let (entries, items) = mpsc::channel(QUEUE_MAX);
-        let queue =
-            Queue { items, batch_max: BATCH_MAX, dropped: Arc::clone(&services.telemetry.dropped_lines) };
+        let queue = Queue { items, batch_max: BATCH_MAX, dropped: Arc::clone(dropped) };
         let attributes = config.attributes.clone();
         let encode = move |batch: &[Entry]| format.encode(batch, &attributes);
-        services.spawn_critical(Receiver::new(endpoint, format.media_type())?.export(
-            queue,
-            encode,
-            services.stop.clone(),
-        ));
-        services.spawn_endless(follow_all(
-            services.consensus.clone(),
-            engines.clone(),
-            entries,
-            Nanos::now(),
-        ));
+        tasks.push(Receiver::new(endpoint, format.media_type())?.export(queue, encode, stop.clone()).boxed());
+        let following = follow_all(consensus.clone(), engines.clone(), entries, Nanos::now());
+        tasks.push(stop.clone().run_until_cancelled_owned(following).map(drop).boxed());
     }
-    Ok(())
+    Ok(tasks)
 }
 
 async fn follow_all(consensus: Consensus, engines: Engines, entries: mpsc::Sender<Entry>, after: Nanos) {

@@ -8,29 +8,37 @@
 //! ```
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures_util::future::BoxFuture;
+use muster_consensus::Consensus;
 use muster_core::ClusterState;
-use muster_gateway::{Trace, Tracer};
+use muster_gateway::{Gateway, Trace, Tracer};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use super::TelemetryConfig;
 use super::export::{Queue, Receiver};
 use super::otlp::{self, Span, attribute};
 use crate::random;
-use crate::services::Services;
 
 /// Invocations that wait for their export: 4 MB.
 const QUEUE_MAX: usize = 16_384;
 const BATCH_MAX: usize = 1_024;
 
-/// Turns tracing on, if the configuration names a receiver.
-pub(crate) fn export_traces(config: &TelemetryConfig, services: &Services) -> anyhow::Result<()> {
-    let Some(endpoint) = &config.traces else { return Ok(()) };
-    let (consensus, dropped) = (services.consensus.clone(), Arc::clone(&services.telemetry.dropped_traces));
+/// Turns tracing on, if the configuration names a receiver. Returns the task that exports the traces until `stop`.
+pub(crate) fn export_traces(
+    config: &TelemetryConfig,
+    consensus: Consensus,
+    gateway: &Gateway,
+    dropped: Arc<AtomicU64>,
+    stop: CancellationToken,
+) -> anyhow::Result<Option<BoxFuture<'static, ()>>> {
+    let Some(endpoint) = &config.traces else { return Ok(None) };
     let (finished, items) = mpsc::channel(QUEUE_MAX);
     let (ratio, follows_parent) = (config.sample_ratio.unwrap_or(1.0), !config.ignore_parent);
-    services.gateway.trace_with(Tracer { ratio, follows_parent, finished, dropped: Arc::clone(&dropped) });
+    gateway.trace_with(Tracer { ratio, follows_parent, finished, dropped: Arc::clone(&dropped) });
     let mut resource = config.attributes.clone();
     resource.entry("service.name".into()).or_insert("muster".into());
     resource.entry("service.instance.id".into()).or_insert(consensus.node().to_string());
@@ -39,12 +47,7 @@ pub(crate) fn export_traces(config: &TelemetryConfig, services: &Services) -> an
         vec![otlp::request(&resource, traces.iter().flat_map(|trace| spans(trace, &published.state)))]
     };
     let queue = Queue { items, batch_max: BATCH_MAX, dropped };
-    services.spawn_critical(Receiver::new(endpoint, otlp::MEDIA_TYPE)?.export(
-        queue,
-        encode,
-        services.stop.clone(),
-    ));
-    Ok(())
+    Ok(Some(Box::pin(Receiver::new(endpoint, otlp::MEDIA_TYPE)?.export(queue, encode, stop))))
 }
 
 fn spans(trace: &Trace, state: &ClusterState) -> Vec<Span> {

@@ -4,12 +4,13 @@
 use std::collections::HashMap;
 use std::io;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::StatusCode;
 use muster_runtime::{Failure, Request, Response, read_body};
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::sync::{mpsc, oneshot};
@@ -55,7 +56,7 @@ struct PendingReplyGuard<'w>(&'w PendingReplies, u64);
 
 impl Drop for PendingReplyGuard<'_> {
     fn drop(&mut self) {
-        lock(self.0).as_mut().map(|waiting| waiting.remove(&self.1));
+        self.0.lock().as_mut().map(|waiting| waiting.remove(&self.1));
     }
 }
 
@@ -69,7 +70,7 @@ impl Lines {
             false => matches!(timeout(STARTUP_WAIT, loaded).await, Ok(Err(_))),
         };
         if has_ended {
-            let end = lock(&program.end).take();
+            let end = program.end.lock().take();
             let status = match end {
                 Some(end) => end.await.unwrap_or(1),
                 None => 1,
@@ -81,8 +82,8 @@ impl Lines {
 
     /// Ends the program. Call it when no request is in flight.
     pub(crate) async fn stop(&self) {
-        let program = lock(&self.program).take();
-        let end = program.and_then(|program| lock(&program.end).take());
+        let program = self.program.lock().take();
+        let end = program.and_then(|program| program.end.lock().take());
         if let Some(end) = end {
             let _status = end.await;
         }
@@ -127,15 +128,15 @@ impl Lines {
         id: u64,
         answered: oneshot::Sender<Result<ProgramMessage, String>>,
     ) -> io::Result<Arc<Program>> {
-        let mut current = lock(&self.program);
+        let mut current = self.program.lock();
         if let Some(program) = &*current
-            && let Some(waiting) = lock(&program.waiting).as_mut()
+            && let Some(waiting) = program.waiting.lock().as_mut()
         {
             waiting.insert(id, answered);
             return Ok(Arc::clone(program));
         }
         let (program, _loaded) = Program::start(&self.settings)?;
-        lock(&program.waiting).get_or_insert_default().insert(id, answered);
+        program.waiting.lock().get_or_insert_default().insert(id, answered);
         let program = Arc::new(program);
         *current = Some(Arc::clone(&program));
         Ok(program)
@@ -143,15 +144,11 @@ impl Lines {
 
     /// Gives no further request to a program that hangs. It ends when its other requests are done.
     fn replace(&self, program: &Arc<Program>) {
-        let mut current = lock(&self.program);
+        let mut current = self.program.lock();
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, program)) {
             *current = None;
         }
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Program {
@@ -189,7 +186,7 @@ async fn supervise(
             sleep(END_DEADLINE).await;
         } => {}
     }
-    drop(lock(&waiting).take());
+    drop(waiting.lock().take());
     if timeout(END_DEADLINE, process.ended()).await.is_err() {
         process.terminate();
         let _ended = timeout(END_DEADLINE, process.ended()).await;
@@ -241,7 +238,7 @@ async fn read(stdout: ChildStdout, loaded: oneshot::Sender<()>, waiting: &Pendin
             continue;
         };
         // A late answer has no waiter and is dropped.
-        let waiter = lock(waiting).as_mut().and_then(|waiting| waiting.remove(&id));
+        let waiter = waiting.lock().as_mut().and_then(|waiting| waiting.remove(&id));
         let _sent = waiter.map(|waiter| waiter.send(answer));
     }
 }

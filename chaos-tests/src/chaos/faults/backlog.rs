@@ -1,11 +1,11 @@
 //! `backlog`: a node is killed while the others write specs of the maximum size. After its restart it must catch up over a
 //! slow link, on which one batch of entries takes longer than the interval of the leader's heartbeats.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use super::{Fault, FaultInfo, Layer, Prerequisite, Target, log_growth};
 use crate::Cluster;
@@ -35,7 +35,7 @@ pub(super) struct Backlog {
 
 impl Backlog {
     fn keep(&self, narrow: Option<ImpairmentGuard>) {
-        *self.narrow.lock().unwrap_or_else(PoisonError::into_inner) = narrow;
+        *self.narrow.lock() = narrow;
     }
 }
 

@@ -2,10 +2,10 @@
 //! continues it if it still exists.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::Result;
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use super::{Fault, FaultInfo, Layer, Target, instances};
 use crate::Cluster;
@@ -31,12 +31,12 @@ impl Fault for InstanceHang {
         });
         let frozen = frozen.await?;
         let affected: BTreeSet<u64> = frozen.iter().map(|running| running.node).collect();
-        *self.frozen.lock().unwrap_or_else(PoisonError::into_inner) = frozen;
+        *self.frozen.lock() = frozen;
         Ok(affected.into_iter().collect())
     }
 
     async fn heal(&self, cluster: &Cluster, _target: &Target) -> Result<()> {
-        let frozen = std::mem::take(&mut *self.frozen.lock().unwrap_or_else(PoisonError::into_inner));
+        let frozen = std::mem::take(&mut *self.frozen.lock());
         for running in frozen {
             // The cluster may have removed it already.
             let _there = cluster.signal_instance(&running, InstanceSignal::Thaw).await?;

@@ -1,11 +1,12 @@
 //! `instance-kill`: instances of a node are killed repeatedly with SIGKILL.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -46,12 +47,12 @@ impl Fault for InstanceKill {
             (Arc::clone(&target.context().cluster), target.nodes.clone(), stop.clone());
         let rng = Rng::new(target.choice, STREAM);
         let task = AbortOnDropHandle::new(tokio::spawn(kill_repeatedly(cluster, nodes, rng, token)));
-        *self.killing.lock().unwrap_or_else(PoisonError::into_inner) = Some(KillTask { stop, task });
+        *self.killing.lock() = Some(KillTask { stop, task });
         Ok(affected.into_iter().collect())
     }
 
     async fn heal(&self, _cluster: &Cluster, _target: &Target) -> Result<()> {
-        let killing = self.killing.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let killing = self.killing.lock().take();
         let Some(KillTask { stop, task }) = killing else { return Ok(()) };
         stop.cancel();
         task.await.context("the killing panicked")?

@@ -2,11 +2,11 @@
 //! from or to it was lost or delayed.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Fault, FaultInfo, Impact, Layer, Prerequisite, Target, await_readyz};
 use crate::Cluster;
@@ -85,7 +85,7 @@ impl LinkFault {
     }
 
     fn imposed(&self) -> MutexGuard<'_, Option<ImpairmentGuard>> {
-        self.imposed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.imposed.lock()
     }
 }
 

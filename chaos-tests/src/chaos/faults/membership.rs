@@ -1,11 +1,11 @@
 //! `membership`: a temporary node joins the cluster and is removed later, while quorums grow and shrink. No write may be lost,
 //! and no invocation may fail because of it.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use super::{Fault, FaultInfo, Layer, Target};
 use crate::Cluster;
@@ -25,7 +25,7 @@ pub(super) struct Membership {
 
 impl Membership {
     fn guest(&self) -> Option<u64> {
-        *self.guest.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.guest.lock()
     }
 }
 
@@ -41,7 +41,7 @@ impl Fault for Membership {
                 return Ok(guest);
             }
             let guest = cluster.invite().await?;
-            *self.guest.lock().unwrap_or_else(PoisonError::into_inner) = Some(guest);
+            *self.guest.lock() = Some(guest);
             Ok(guest)
         };
         let Ok(guest) = until("a temporary node has started", JOINS_WITHIN, invited).await else {

@@ -14,10 +14,11 @@ mod tun;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use parking_lot::{Mutex, MutexGuard};
 
 use namespace::Namespace;
 use rules::Rules;
@@ -166,5 +167,5 @@ fn address([a, b, c]: [u8; 3], last: u8) -> Ipv4Addr {
 }
 
 fn locked(rules: &Mutex<Rules>) -> MutexGuard<'_, Rules> {
-    rules.lock().unwrap_or_else(PoisonError::into_inner)
+    rules.lock()
 }

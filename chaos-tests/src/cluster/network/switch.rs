@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::fs::File;
 use std::io::{ErrorKind, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use parking_lot::Mutex;
 
 use super::rules::{Delivery, Link, Rules};
 
@@ -133,8 +134,7 @@ impl PacketForwarder {
         let Some(at) = destination(packet, self.network) else { return Ok(()) };
         let Some((to, _)) = self.stations.get(&at) else { return Ok(()) };
         let (link, now) = (Link { from, to: *to }, Instant::now());
-        let delivery =
-            self.rules.lock().unwrap_or_else(PoisonError::into_inner).delivery(link, packet.len(), now);
+        let delivery = self.rules.lock().delivery(link, packet.len(), now);
         match delivery {
             Delivery::Lost => Ok(()),
             Delivery::Delivered => self.deliver(at, packet),

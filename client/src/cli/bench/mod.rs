@@ -18,7 +18,7 @@ use muster_client::{Client, Options, Request};
 
 use self::measurements::Measurements;
 use self::report::Report;
-use super::Context;
+use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::parse_duration;
 use super::output::note;

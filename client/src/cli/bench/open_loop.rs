@@ -3,12 +3,13 @@
 //! The latency counts from the scheduled start. So a stall of the function shows in every request that it delays, and not
 //! only in the one that was under way ("coordinated omission").
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use muster_client::Client;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -86,7 +87,7 @@ impl Run {
     }
 
     fn measured(&self) -> MutexGuard<'_, Measurements> {
-        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+        self.measured.lock()
     }
 }
 

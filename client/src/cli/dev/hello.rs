@@ -1,5 +1,6 @@
 //! The example function. A node starts it as `muster dev serve-hello`, so it needs no other program and no image.
 
+use muster_core::with_causes;
 use muster_runtime::{Failure as Refusal, Request, read_body};
 
 use super::Failure;
@@ -7,7 +8,7 @@ use super::Failure;
 const BODY_BYTES_MAX: usize = 4096;
 
 pub(super) async fn serve() -> Result<(), Failure> {
-    muster_runtime::serve(greet).await.map_err(|error| Failure::failed(super::failure::chain(&error)))
+    muster_runtime::serve(greet).await.map_err(|error| Failure::failed(with_causes(&error)))
 }
 
 /// Greets the name in the body.

@@ -13,7 +13,7 @@ use muster_client::{Client, Consistency, Options};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Context;
+use super::context::Context;
 use super::failure::Failure;
 use super::output::Terminal;
 use super::terminal::{RawModeGuard, is_quit};

@@ -95,8 +95,7 @@ impl Replica {
 
 /// An error with its causes, or what an operator can do about it if it is a common one.
 fn explain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let text = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+    let text = muster_core::with_causes(error);
     let remedies = [
         (
             "UnknownIssuer",

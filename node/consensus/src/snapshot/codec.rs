@@ -151,7 +151,7 @@ pub(crate) mod tests {
             let command = ledger::Command::RecordUsage { node, incarnation, batch, rows };
             let proposal = ProposalId { node, incarnation, sequence: batch };
             let at = Timestamp(1_440_000_000_000 + batch);
-            state.apply(&Entry { at, proposal, commands: vec![Command::Ledger(command)] });
+            state.apply(&Entry { at, proposal, commands: [Command::Ledger(command)].into() });
         }
         state
     }

@@ -188,7 +188,7 @@ async fn a_log_of_a_later_release_is_distinguished_from_a_damaged_one() {
         let later = Version(version::NEXT_RELEASE.newest.0 + 1);
         let raises = vec![raise(), Command::Version(version::Command::Raise { to: later })];
         let commands = if raised { raises } else { vec![create("a")] };
-        let known = Entry { at: Timestamp(1), proposal: proposal(1), commands };
+        let known = Entry { at: Timestamp(1), proposal: proposal(1), commands: commands.into() };
         let unknown = NewerEntry::Unknown(Timestamp(2), proposal(2), vec![99]);
         let entries = [(1, NewerEntry::Known(known)), (2, unknown)].map(|(behind, entry)| openraft::Entry {
             log_id: LogId::new(last.leader_id, last.index + behind),

@@ -12,16 +12,15 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use crate::ids::{AccountName, FunctionName, KeyId};
+use crate::rejection::{Rejection, ResourceKind};
+use crate::secrets::Encrypted;
+use crate::units::{Hour, Millis, Timestamp};
 pub use budget::*;
 pub use grants::*;
 pub use keys::*;
 pub use limits::*;
 pub use roles::*;
-
-use crate::ids::{AccountName, FunctionName, KeyId};
-use crate::rejection::{Rejection, ResourceKind};
-use crate::secrets::Encrypted;
-use crate::units::{Hour, Millis, Timestamp};
 
 pub const ACCOUNTS_MAX: usize = 100_000;
 pub const KEYS_PER_ACCOUNT_MAX: usize = 100;
@@ -334,7 +333,7 @@ impl Accounts {
         )))
     }
 
-    /// Returns whether the account may have fewer permissions than before.
+    /// Creates the account at its first sign-in.
     pub(crate) fn sign_in(
         &mut self,
         name: &AccountName,
@@ -342,18 +341,17 @@ impl Accounts {
         subject: Option<&str>,
         usage_from: Option<Hour>,
         now: Timestamp,
-    ) -> Result<bool, Rejection> {
+    ) -> Result<(), Rejection> {
         self.check_sign_in(name, subject)?;
         // Only a new account gets the role of its rule. Otherwise an older token would undo what an admin has changed.
         if self.by_name.contains_key(name) {
-            return Ok(false);
+            return Ok(());
         }
         self.create(name, role.unwrap_or(Role::User), usage_from, now)?;
         self.update(name, |account| {
             account.subject = subject.map(Into::into);
             Ok(())
-        })?;
-        Ok(false)
+        })
     }
 
     pub(crate) fn set_limits(&mut self, name: &AccountName, limits: Limits) -> Result<(), Rejection> {

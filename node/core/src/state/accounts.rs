@@ -25,12 +25,8 @@ impl ClusterState {
             Command::SignIn { name, role, subject } => {
                 let is_new = self.accounts.get(name.as_str()).is_none();
                 let usage_from = self.usage_from(name);
-                let revoked =
-                    self.accounts.sign_in(name, *role, subject.as_deref(), usage_from, self.clock)?;
+                self.accounts.sign_in(name, *role, subject.as_deref(), usage_from, self.clock)?;
                 self.begin_plan_again(name, is_new && usage_from.is_some());
-                if revoked {
-                    return Ok(Reply::Revoked);
-                }
             }
             Command::Delete { name } => {
                 if let Some(function) = self.functions.owned_by(name).filter(|_| name.as_str() != ROOT) {

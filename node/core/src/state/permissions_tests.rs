@@ -94,7 +94,7 @@ impl World {
     fn apply(&mut self, command: Command) -> CommandResult {
         self.sequence += 1;
         let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: self.sequence };
-        match self.state.apply(&Entry { at: Timestamp(60_000), proposal, commands: vec![command] }) {
+        match self.state.apply(&Entry { at: Timestamp(60_000), proposal, commands: [command].into() }) {
             Applied::Results(mut answers) => answers.remove(0),
             Applied::Repeated => panic!("each proposal has its own number"),
         }

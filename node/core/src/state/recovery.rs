@@ -75,7 +75,7 @@ mod tests {
         command: Command,
     ) -> CommandResult {
         let proposal = ProposalId { node: NodeId(node), incarnation: Incarnation(incarnation), sequence };
-        let entry = Entry { at: Timestamp(1_000 * sequence), proposal, commands: vec![command] };
+        let entry = Entry { at: Timestamp(1_000 * sequence), proposal, commands: [command].into() };
         match state.apply(&entry) {
             crate::Applied::Results(mut answers) => answers.pop().unwrap(),
             crate::Applied::Repeated => panic!("{proposal:?} counts as repeated"),

@@ -66,7 +66,7 @@ mod tests {
             Command::Accounts(create("ci")),
         ];
         let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: 1 };
-        state.apply(&Entry { at: Timestamp(created_at), proposal, commands });
+        state.apply(&Entry { at: Timestamp(created_at), proposal, commands: commands.into() });
         state
     }
 

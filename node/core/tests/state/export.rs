@@ -15,7 +15,7 @@ use super::generator::{self, Step, drafts};
 fn apply(state: &mut ClusterState, sequence: u64, later: u64, command: Export) {
     let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence };
     let at = Timestamp(state.clock.0 + later);
-    state.apply(&Entry { at, proposal, commands: vec![Command::Ledger(Ledger::Export(command))] });
+    state.apply(&Entry { at, proposal, commands: [Command::Ledger(Ledger::Export(command))].into() });
 }
 
 fn recorded(state: &ClusterState) -> Sums {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use muster_core::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId};
 use muster_core::ledger::{
-    Command as Ledger, Granularity, Period, Retention, RollupScan, SLICES_MAX, Selection, Usage,
+    Command as Ledger, Granularity, Period, Retention, RollupScan, SLICES_MAX, Selection, Sums, Usage,
+    UsageRow,
 };
-use muster_core::ledger::{Sums, UsageRow};
 use muster_core::units::{Day, Hour, Month, Timestamp};
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
 use proptest::prelude::*;
@@ -57,7 +57,7 @@ impl World {
     fn apply(&mut self, command: Ledger) {
         self.sequence += 1;
         let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: self.sequence };
-        let entry = Entry { at: self.now, proposal, commands: vec![Command::Ledger(command)] };
+        let entry = Entry { at: self.now, proposal, commands: [Command::Ledger(command)].into() };
         let Applied::Results(answers) = self.state.apply(&entry) else { panic!("a new entry") };
         assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     }
@@ -211,7 +211,9 @@ fn a_roll_up_is_bounded_and_moves_only_old_rows() {
     let days = vec![slice(today); SLICES_MAX + 1];
     let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: 99 };
     let commands = vec![Command::Ledger(Ledger::RollUp { days, months: Vec::new() })];
-    let Applied::Results(answers) = world.state.apply(&Entry { at: world.now, proposal, commands }) else {
+    let Applied::Results(answers) =
+        world.state.apply(&Entry { at: world.now, proposal, commands: commands.into() })
+    else {
         panic!("a new entry");
     };
     assert!(answers[0].as_ref().is_err_and(|error| error.to_string().contains("at most 128")), "{answers:?}");

@@ -109,7 +109,7 @@ impl World {
     fn apply(&mut self, at: u64, command: Command) -> Reply {
         self.sequence += 1;
         let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: self.sequence };
-        match self.state.apply(&Entry { at: Timestamp(at), proposal, commands: vec![command] }) {
+        match self.state.apply(&Entry { at: Timestamp(at), proposal, commands: [command].into() }) {
             Applied::Results(mut results) => results.pop().unwrap().unwrap(),
             Applied::Repeated => panic!("a new entry"),
         }

@@ -19,9 +19,10 @@ use muster_core::functions::Spec;
 use muster_core::ids::{ClusterId, FunctionName, Generation, InstanceId, NodeId};
 use muster_core::units::Timestamp;
 
+use super::api::docker_status;
 use super::inherited::InheritedSettings;
 use super::namespaces::Namespace;
-use super::{docker_status, pause_image};
+use super::pause_image;
 use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::{Cause, EngineError};

@@ -17,7 +17,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{READ_DEADLINE, container, within};
+use super::api::{READ_DEADLINE, within};
+use super::container;
 
 /// The events that change an instance's state. Others would only cause useless lists, and a program can trigger some of
 /// them often: `oom` is sent for each process that lacks memory.

@@ -10,9 +10,9 @@ use futures_util::TryStreamExt;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::api::{READ_DEADLINE, docker_status, within};
 use super::container::{self, ContainerState, ListedContainer};
 use super::oom::{self, KillCounter};
-use super::{READ_DEADLINE, docker_status, within};
 use crate::engine::OUTPUT_MAX;
 use crate::error::EngineError;
 use crate::instance::{Exit, RunState};

@@ -8,7 +8,9 @@ use bollard::models::ImageInspect;
 use bollard::query_parameters::{RemoveImageOptionsBuilder, TagImageOptionsBuilder};
 use muster_core::functions::{ImageDigest, ImageRef, PinnedImage};
 
-use super::{DockerEngine, READ_DEADLINE, credentials, docker_status, within};
+use super::DockerEngine;
+use super::api::{READ_DEADLINE, docker_status, within};
+use crate::credentials;
 use crate::error::EngineError;
 use crate::images::WantedImage;
 use crate::instance::Progress;

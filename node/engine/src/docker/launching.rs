@@ -10,14 +10,12 @@ use muster_core::functions::EngineKind;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::api::{CREATE_DEADLINE, READ_DEADLINE, docker_status, within};
 use super::container::{self, ContainerState, NetworkSource};
 use super::exits::tail;
 use super::inherited::InheritedSettings;
 use super::load::packaged;
-use super::{
-    CONFLICT_PAUSE, CREATE_DEADLINE, DockerEngine, READ_DEADLINE, docker_status, firewall, missing_image,
-    network, within,
-};
+use super::{CONFLICT_PAUSE, DockerEngine, firewall, missing_image, network};
 use crate::adapter::MountedAdapter;
 use crate::error::EngineError;
 use crate::instance::Launch;
@@ -65,7 +63,7 @@ impl DockerEngine {
             (None, Some(image)) => image.to_string(),
             (None, None) => {
                 let name = source.image().ok_or(EngineError::WrongEngine { engine: EngineKind::Docker })?;
-                super::reference(name)?.to_string()
+                super::api::reference(name)?.to_string()
             }
         };
         let image = image.as_str();

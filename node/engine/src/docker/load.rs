@@ -17,8 +17,9 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::DockerEngine;
+use super::api::{LOAD_DEADLINE, READ_DEADLINE, docker_status, reference, within};
 use super::images::PULLED;
-use super::{DockerEngine, LOAD_DEADLINE, READ_DEADLINE, docker_status, reference, within};
 use crate::error::EngineError;
 use crate::image_archive::ImageArchive;
 use crate::package::PackageError;

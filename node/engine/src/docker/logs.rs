@@ -9,7 +9,8 @@ use futures_util::{StreamExt, TryStreamExt, future, stream};
 use muster_core::ids::{FunctionName, InstanceId};
 use tokio::time::timeout;
 
-use super::{DockerEngine, READ_DEADLINE, container, docker_status, within};
+use super::api::{READ_DEADLINE, docker_status, within};
+use super::{DockerEngine, container};
 use crate::error::EngineError;
 use crate::logs::{Line, LogRead, LogStream, Nanos, Origin, Stream};
 

@@ -1,6 +1,7 @@
 //! Instances as Docker containers. Docker has all information about them: a node that restarts lists its containers
 //! again, and nothing that must survive a restart is kept here.
 //!
+//! * [`api`] has the time limits and errors of requests to Docker;
 //! * [`launching`], [`stopping`] and [`pausing`] start, stop and pause instances;
 //! * [`container`] has the settings of containers and reads Docker's answers about them, [`inherited`] has the settings
 //!   that come from the image, [`users`] checks the image's user files;
@@ -10,6 +11,7 @@
 //! * [`network`] manages the cluster's bridge network, [`namespaces`] prepares network namespaces with the
 //!   [`pause_image`], and [`firewall`] blocks connections from containers to the nodes.
 
+mod api;
 mod container;
 mod events;
 mod exits;
@@ -29,7 +31,6 @@ mod stopping;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
@@ -40,28 +41,26 @@ use bollard::models::ContainerSummary;
 use bollard::query_parameters::ListContainersOptionsBuilder;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use muster_core::functions::{EngineKind, ImageDigest, ImageRef, PinnedImage, Source};
+use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
 use muster_core::ids::{ClusterId, FunctionName, InstanceId, NodeId, PackageDigest};
 use muster_core::units::{Millis, Timestamp};
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
-use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::disk::Disk;
 use crate::engine::Engine;
-use crate::error::{EngineError, status};
+use crate::error::EngineError;
 use crate::images::{ImageRules, WantedImage};
 use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
-use crate::secrets;
-use crate::{adapter, credentials, firewall};
-pub(crate) use inherited::check_image_settings;
-pub use namespaces::PREPARED_MAX;
-
+use crate::{adapter, firewall, secrets};
+use api::{CREATE_DEADLINE, PROBE_DEADLINE, READ_DEADLINE, docker_status, within};
 use container::{ListedContainer, Platform};
 use exits::{Exits, tail};
+pub(crate) use inherited::check_image_settings;
 use load::packaged;
+pub use namespaces::PREPARED_MAX;
 
 /// Containers created at the same time. dockerd starts only a few per second.
 const PARALLEL_CREATES: usize = 4;
@@ -72,13 +71,6 @@ const PARALLEL_READS: usize = 4;
 
 /// The pause between inspections of a container that another call is creating or removing.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
-/// A busy dockerd takes seconds to create a container. One that takes this long hangs.
-const CREATE_DEADLINE: Duration = Duration::from_secs(60);
-const REMOVE_DEADLINE: Duration = Duration::from_secs(60);
-const READ_DEADLINE: Duration = Duration::from_secs(20);
-/// Docker may have to unpack gigabytes.
-const LOAD_DEADLINE: Duration = Duration::from_secs(600);
-const PROBE_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Docker's default data folder.
 const DOCKER_ROOT: &str = "/var/lib/docker";
@@ -440,11 +432,6 @@ impl DockerEngine {
     }
 }
 
-/// Only parsed names may be sent to Docker. It could interpret others as ids or as paths of its API.
-fn reference(image: &str) -> Result<ImageRef, EngineError> {
-    image.parse().map_err(|rule| EngineError::BadImageName { image: image.to_owned(), rule })
-}
-
 fn client(socket: Option<&str>) -> Result<Docker, EngineError> {
     // This timeout covers requests without a deadline here, such as a watch of events that gets no answer.
     let seconds = CREATE_DEADLINE.as_secs();
@@ -453,26 +440,6 @@ fn client(socket: Option<&str>) -> Result<Docker, EngineError> {
         None => Docker::connect_with_unix_defaults().map(|docker| docker.with_timeout(CREATE_DEADLINE)),
     };
     connected.map_err(|error| EngineError::docker("connect to Docker", error))
-}
-
-/// Runs an operation with a deadline. Errors name the operation.
-async fn within<T>(
-    operation: &'static str,
-    deadline: Duration,
-    call: impl Future<Output = Result<T, bollard::errors::Error>>,
-) -> Result<T, EngineError> {
-    match timeout(deadline, call).await {
-        Ok(done) => done.map_err(|error| EngineError::docker(operation, error)),
-        Err(_) => Err(EngineError::Deadline { operation }),
-    }
-}
-
-/// The HTTP status of an error, if Docker answered.
-fn docker_status(error: &EngineError) -> Option<u16> {
-    match error {
-        EngineError::Refused { source: crate::error::Cause::Docker(error), .. } => status(error),
-        _ => None,
-    }
 }
 
 /// Translates a 404 during the use of an image: the image is missing.

@@ -23,10 +23,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    CREATE_DEADLINE, READ_DEADLINE, REMOVE_DEADLINE, container, docker_status, firewall, network,
-    pause_image, within,
-};
+use super::api::{CREATE_DEADLINE, READ_DEADLINE, REMOVE_DEADLINE, docker_status, within};
+use super::{container, firewall, network, pause_image};
 use crate::error::EngineError;
 
 /// The most namespaces that a node may keep ready. Each takes a process and a network device.

@@ -11,7 +11,8 @@ use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptionsBuilde
 use muster_core::ids::ClusterId;
 use tokio::sync::Mutex;
 
-use super::{READ_DEADLINE, container, docker_status, within};
+use super::api::{READ_DEADLINE, docker_status, within};
+use super::container;
 use crate::error::{Cause, EngineError};
 
 /// How often to look for a network that another node is creating. This takes a busy dockerd a second.

@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::api::{READ_DEADLINE, within};
 use super::container::ListedContainer;
-use super::{READ_DEADLINE, within};
 use crate::error::EngineError;
 use crate::instance::RunState;
 use crate::output::{PAUSE_MIN, time_for};

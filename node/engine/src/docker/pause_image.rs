@@ -6,7 +6,7 @@ use bollard::query_parameters::CreateImageOptionsBuilder;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 
-use super::{READ_DEADLINE, docker_status, within};
+use super::api::{READ_DEADLINE, docker_status, within};
 use crate::error::EngineError;
 
 /// The tag is raised with every change of the image.

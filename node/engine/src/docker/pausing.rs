@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use muster_core::ids::InstanceId;
 
-use super::{DockerEngine, container, docker_status, within};
+use super::api::{docker_status, within};
+use super::{DockerEngine, container};
 use crate::error::EngineError;
 
 /// Both take milliseconds, and callers may wait for a paused instance.

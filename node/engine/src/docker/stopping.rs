@@ -10,7 +10,8 @@ use muster_core::ids::InstanceId;
 use muster_core::units::Millis;
 use tokio::time::timeout;
 
-use super::{CONFLICT_PAUSE, DockerEngine, READ_DEADLINE, REMOVE_DEADLINE, container, docker_status, within};
+use super::api::{READ_DEADLINE, REMOVE_DEADLINE, docker_status, within};
+use super::{CONFLICT_PAUSE, DockerEngine, container};
 use crate::error::{EngineError, status};
 
 /// How long a removal waits for launches.

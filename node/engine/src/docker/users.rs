@@ -7,7 +7,8 @@ use bollard::container::PathStatResponse;
 use bollard::query_parameters::ContainerArchiveInfoOptionsBuilder;
 use parking_lot::Mutex;
 
-use super::{DockerEngine, READ_DEADLINE, docker_status, within};
+use super::DockerEngine;
+use super::api::{READ_DEADLINE, docker_status, within};
 use crate::error::EngineError;
 
 const FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];

@@ -19,8 +19,8 @@ use tokio::net::unix::pipe;
 use tokio::time::{sleep, timeout};
 
 use super::cgroups::Cgroups;
+use super::steps::{STEP_LIMIT, blocking, random};
 use super::store::Key;
-use super::{STEP_LIMIT, blocking, random};
 use crate::logs::Origin;
 
 /// The number is the version of the format of the folders in it.

@@ -19,10 +19,11 @@ use tokio::net::UnixStream;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 
+use super::SandboxSettings;
 use super::cgroups::Cgroups;
 use super::folder::{Folder, Outputs};
 use super::network::{self, Network};
-use super::{STEP_LIMIT, SandboxSettings, blocking, random, refused};
+use super::steps::{STEP_LIMIT, blocking, random, refused};
 use crate::error::EngineError;
 
 /// Each sandbox has a user of its own on the host, from this number on. systemd leaves this range unused.
@@ -62,7 +63,7 @@ impl Host {
     pub(super) async fn examine(settings: &SandboxSettings) -> io::Result<Host> {
         let is_root = nix::unistd::geteuid().is_root();
         let network = if is_root {
-            Network::open(settings).await
+            Network::open(settings.network, &settings.folder).await
         } else {
             Err(io::Error::other("the node is not root"))
         };

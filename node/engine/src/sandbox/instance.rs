@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::folder::{Folder, Occupant, Outputs};
-use super::{STEP_LIMIT, refused};
+use super::steps::{STEP_LIMIT, refused};
 use crate::engine::OUTPUT_MAX;
 use crate::error::EngineError;
 use crate::instance::{Exit, Launch, LocalInstance, RunState};

@@ -12,14 +12,15 @@ mod layer;
 mod network;
 mod plan;
 mod registry;
+mod settings;
+mod steps;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
@@ -33,6 +34,8 @@ use self::host::Host;
 use self::instance::Instance;
 pub use self::network::SandboxNetwork;
 use self::plan::Planner;
+pub use self::settings::SandboxSettings;
+use self::steps::{blocking, refused};
 use self::store::{ImageStore, Key};
 use crate::engine::Engine;
 use crate::error::EngineError;
@@ -43,37 +46,6 @@ use crate::logs::{LogRead, LogStream, Origin, Store};
 
 /// The most instances, including ended ones. Each takes three files of the node.
 const SANDBOXES_MAX: usize = 4096;
-/// How long a sandbox may take for a step that needs milliseconds.
-const STEP_LIMIT: Duration = Duration::from_secs(20);
-
-#[derive(Clone, Debug)]
-pub struct SandboxSettings {
-    /// For this engine alone. It also identifies the engine's sandboxes on this host.
-    pub folder: PathBuf,
-    /// A program that calls `muster_sandbox::run_if_asked`.
-    pub program: PathBuf,
-    pub adapter: PathBuf,
-    /// How many sandboxes are prepared for future instances.
-    pub prepared: usize,
-    pub network: SandboxNetwork,
-    /// Folders that programs of the host may read, besides the system's.
-    pub host_paths: Vec<PathBuf>,
-    pub images: ImageRules,
-}
-
-impl SandboxSettings {
-    pub fn new(folder: PathBuf) -> Self {
-        SandboxSettings {
-            folder,
-            program: "/proc/self/exe".into(),
-            adapter: crate::adapter::default_path(),
-            prepared: 0,
-            network: SandboxNetwork::default(),
-            host_paths: Vec::new(),
-            images: ImageRules::default(),
-        }
-    }
-}
 
 #[derive(Debug)]
 pub struct SandboxEngine {
@@ -382,16 +354,4 @@ impl Engine for SandboxEngine {
             .await
             .map_err(refused("remove the sandboxes"))
     }
-}
-
-fn refused(operation: &'static str) -> impl Fn(io::Error) -> EngineError + Copy {
-    move |error| EngineError::Refused { operation, source: error.into() }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await?
-}
-
-fn random() -> u32 {
-    getrandom::u32().expect("the system's random generator works")
 }

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{SandboxSettings, random};
+use super::steps::random;
 use crate::firewall::Firewall;
 
 /// The addresses of sandboxes. All nodes can have the same ones, because they do not leave their host.
@@ -48,8 +48,8 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) async fn open(settings: &SandboxSettings) -> io::Result<Network> {
-        let (SandboxNetwork(range), device) = (settings.network, device(&settings.folder));
+    pub(super) async fn open(SandboxNetwork(range): SandboxNetwork, folder: &Path) -> io::Result<Network> {
+        let device = device(folder);
         let firewall = Arc::new(Firewall::routed(device.clone(), range));
         let network = Network { range, device, _watching: firewall.watch(), firewall };
         create_host_device(&network.device, network.host_address(), range.prefix_len())?;

@@ -12,8 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::cgroups::Cgroups;
+use super::settings::SandboxSettings;
+use super::steps::{blocking, refused};
 use super::store::{Image, ImageStore};
-use super::{SandboxSettings, blocking, layer, network, refused};
+use super::{layer, network};
 use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::EngineError;

@@ -15,8 +15,8 @@ use oci_client::{Client, Reference};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use super::steps::{blocking, refused};
 use super::store::{Image, ImageStore, Key};
-use super::{blocking, refused};
 use crate::credentials;
 use crate::error::EngineError;
 use crate::image_archive::{LAYERS_MAX, TEXT_MAX, uncompressed};

@@ -4,8 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_api::OPENFAAS_NAMESPACE;
@@ -13,7 +13,6 @@ use muster_core::ClusterState;
 use prometheus_client::metrics::MetricType;
 
 use super::{Histogram, MetricWriter, gauge};
-use crate::pool::Pool;
 
 /// The label of the functions without a name. No function can be called this.
 const OTHERS: &str = "(other)";
@@ -159,22 +158,21 @@ impl CodeCount {
     }
 }
 
-/// Writes the metrics of all functions.
-pub(crate) fn encode(
+/// Writes the metrics of all functions. `queues` has the function, its metrics and the waiting requests of each queue.
+pub(crate) fn encode<'a>(
     out: &mut MetricWriter<'_>,
-    pools: &[Arc<Pool>],
-    others: &Counts,
+    queues: impl Iterator<Item = (&'a str, &'a FunctionMetrics, u32)>,
+    others: &'a Counts,
     state: &ClusterState,
 ) -> fmt::Result {
     let mut unnamed = Row { function: OTHERS, counts: others, waiting: 0 };
     let mut by_function = BTreeMap::new();
-    for pool in pools {
-        let function = pool.callee.function.as_str();
-        let row = match pool.function_metrics.named() {
+    for (function, metrics, waiting) in queues {
+        let row = match metrics.named() {
             Some(counts) => by_function.entry(function).or_insert(Row { function, counts, waiting: 0 }),
             None => &mut unnamed,
         };
-        row.waiting += pool.queued();
+        row.waiting += waiting;
     }
     let rows: Vec<Row<'_>> = by_function.into_values().chain([unnamed]).collect();
     let each = || rows.iter().map(|row| ([("function", row.function)], row));

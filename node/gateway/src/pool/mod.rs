@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::queue::{Position, Waiter};
 use self::state::{Member, State};
-use crate::error::{ErrorKind, InvocationError};
+use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::Instance;
 use crate::metrics::Metrics;
 use crate::metrics::functions::{Counts, FunctionMetrics};
@@ -35,8 +35,6 @@ const POLLS_MAX: usize = 1024;
 /// Polls of one node at a time, each for another account. Each occupies a connection. If more accounts wait, they are
 /// next.
 const POLLED_ACCOUNTS_MAX: usize = 8;
-/// `Retry-After` of requests that lose their place in the queue.
-const SOON_S: u64 = 1;
 
 /// The right to send one request to one instance.
 pub(crate) enum Slot {

@@ -12,10 +12,10 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
 use muster_core::ids::NodeId;
 use muster_core::nodes::Condition;
-use muster_core::{ClusterState, mutant};
+use muster_core::{ClusterState, mutant, with_causes};
 use muster_net::http1::{Request, ResponseBody as NodeResponse};
 use muster_net::peers::Peer;
-use muster_net::{BoxError, CallError, PeerClient, SendError, with_causes};
+use muster_net::{BoxError, CallError, PeerClient, SendError};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -234,7 +234,9 @@ impl Cluster {
         let mut state = ClusterState::clone(&published);
         let sequence = self.plane.sequence.fetch_add(1, SeqCst) + 1;
         let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence };
-        let Applied::Results(answers) = state.apply(&Entry { at: now(), proposal, commands }) else {
+        let Applied::Results(answers) =
+            state.apply(&Entry { at: now(), proposal, commands: commands.into() })
+        else {
             panic!("applied twice")
         };
         for answer in answers {

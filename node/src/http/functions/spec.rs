@@ -1,14 +1,15 @@
 //! The spec of a function, between `muster-api` and `muster-core`.
 
 use muster_api as api;
-use muster_core::calls::Retry;
+use muster_core::calls::{CatchUp, Overlap, Retry, Rule, Schedule};
 use muster_core::functions::{
     self, Destination, EventFilter, InvalidSpec, KeepAlive, Program, ScalingPolicy, Source, Spec,
 };
 use muster_core::ids::{InvalidId, PackageDigest};
-use muster_core::units::Millis;
+use muster_core::units::{Millis, Timestamp};
+use serde_json::Value;
 
-use crate::http::schedules;
+use crate::calls::CronSchedule;
 
 pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
     let invalid = |field: &str, problem: &str| InvalidSpec { field: field.into(), problem: problem.into() };
@@ -157,7 +158,7 @@ fn background_from_api(
         },
         on_success: destination(on_success, "on_success")?,
         on_failure: destination(on_failure, "on_failure")?,
-        schedules: schedules.into_iter().map(schedules::from_api).collect::<Result<_, _>>()?,
+        schedules: schedules.into_iter().map(schedule_from_api).collect::<Result<_, _>>()?,
         events: events
             .into_iter()
             .map(|filter| EventFilter { source: filter.source, kind: filter.kind, subject: filter.subject })
@@ -233,7 +234,7 @@ pub(in crate::http) fn to_api(spec: &Spec) -> api::FunctionSpec {
         },
         on_success: spec.background.on_success.as_ref().map(|to| to.as_str().to_owned()),
         on_failure: spec.background.on_failure.as_ref().map(|to| to.as_str().to_owned()),
-        schedules: spec.background.schedules.iter().map(schedules::to_api).collect(),
+        schedules: spec.background.schedules.iter().map(schedule_to_api).collect(),
         events: spec
             .background
             .events
@@ -269,6 +270,58 @@ pub(in crate::http) fn to_api(spec: &Spec) -> api::FunctionSpec {
         },
         labels: spec.labels.clone(),
         annotations: spec.annotations.clone(),
+    }
+}
+
+fn schedule_from_api(schedule: api::Schedule) -> Result<Schedule, InvalidSpec> {
+    let rule = Rule { cron: schedule.cron, time_zone: schedule.time_zone };
+    if CronSchedule::parse(&rule)?.next(Timestamp(0)).is_none() {
+        let problem = format!("`{}` is never due: no date matches it", rule.cron);
+        return Err(InvalidSpec { field: "schedules.cron".into(), problem });
+    }
+    let (body, is_json) = match schedule.body {
+        None => (String::new(), false),
+        Some(Value::String(text)) => (text, false),
+        Some(value) => (value.to_string(), true),
+    };
+    Ok(Schedule {
+        name: schedule.name,
+        rule,
+        body,
+        is_json,
+        overlap: match schedule.overlap {
+            api::Overlap::Skip => Overlap::Skip,
+            api::Overlap::Queue => Overlap::Queue,
+            api::Overlap::Allow => Overlap::Allow,
+        },
+        catch_up: match schedule.catch_up {
+            api::CatchUp::None => CatchUp::None,
+            api::CatchUp::One => CatchUp::One,
+            api::CatchUp::All => CatchUp::All,
+        },
+    })
+}
+
+fn schedule_to_api(schedule: &Schedule) -> api::Schedule {
+    let text = || Value::String(schedule.body.clone());
+    api::Schedule {
+        name: schedule.name.clone(),
+        cron: schedule.rule.cron.clone(),
+        time_zone: schedule.rule.time_zone.clone(),
+        body: match schedule.is_json {
+            true => Some(serde_json::from_str(&schedule.body).unwrap_or_else(|_| text())),
+            false => Some(text()).filter(|_| !schedule.body.is_empty()),
+        },
+        overlap: match schedule.overlap {
+            Overlap::Skip => api::Overlap::Skip,
+            Overlap::Queue => api::Overlap::Queue,
+            Overlap::Allow => api::Overlap::Allow,
+        },
+        catch_up: match schedule.catch_up {
+            CatchUp::None => api::CatchUp::None,
+            CatchUp::One => api::CatchUp::One,
+            CatchUp::All => api::CatchUp::All,
+        },
     }
 }
 

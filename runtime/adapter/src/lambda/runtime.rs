@@ -3,20 +3,20 @@
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, io};
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
 use muster_runtime::{Request, Response, Server, read_body};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::event::Event;
 use super::{FunctionError, PAYLOAD_MAX_BYTES};
-use crate::lines::lock;
 use crate::process::{Group, Process};
 use crate::{Settings, describe};
 
@@ -96,7 +96,7 @@ impl Runtime {
         let mut next = json(StatusCode::OK, payload);
         next.headers_mut().extend(headers);
         let (finish, result) = oneshot::channel();
-        lock(&self.api.waiting).insert(id, finish);
+        self.api.waiting.lock().insert(id, finish);
         let exchange = async {
             self.events.send(next).await.ok()?;
             result.await.ok()
@@ -125,7 +125,7 @@ impl Api {
                 return event.unwrap_or_else(|| refusal(StatusCode::GONE, "InvokeTimeout"));
             }
             ("POST", ["invocation", id, kind @ ("response" | "error")]) => {
-                let Some(finish) = lock(&self.waiting).remove(*id) else {
+                let Some(finish) = self.waiting.lock().remove(*id) else {
                     return refusal(StatusCode::BAD_REQUEST, "InvalidRequestID");
                 };
                 let (reading, read) = oneshot::channel();

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::functions::{EngineKind, KeepAlive, Program, ScalingPolicy, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName, Generation, Incarnation, InstanceId, NodeId};
-use muster_core::instances;
 use muster_core::nodes::{self, Profile, Resources};
 use muster_core::observation::{InstanceLoad, NodeReport, QueueLoad, ReceivedReport, ReceivedReports};
 use muster_core::planner::{self, Memory};
 use muster_core::units::{Millis, Timestamp};
-use muster_core::{Applied, ClusterState, Command, Entry, ProposalId, accounts, functions};
+use muster_core::{Applied, ClusterState, Command, Entry, ProposalId, accounts, functions, instances};
 
 use super::Policy;
 use crate::machine::{Change, Fleet};
@@ -96,7 +95,7 @@ impl Muster {
     fn apply(&mut self, now: u64, commands: Vec<Command>) -> Vec<bool> {
         self.sequence += 1;
         let proposal = ProposalId { node: NodeId(1), incarnation: INCARNATION, sequence: self.sequence };
-        let entry = Entry { at: Timestamp(EPOCH_MS + now), proposal, commands };
+        let entry = Entry { at: Timestamp(EPOCH_MS + now), proposal, commands: commands.into() };
         match self.state.apply(&entry) {
             Applied::Results(answers) => answers.iter().map(Result::is_ok).collect(),
             Applied::Repeated => unreachable!("proposals are numbered"),

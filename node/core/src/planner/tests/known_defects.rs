@@ -15,7 +15,7 @@
 //! | names reused after a crash, so that every launch conflicts | [`no_instance_id_is_used_twice`] |
 //! | scale-down without draining | [`instances_are_drained_before_they_stop`]; no request is lost: `scaling_down_loses_no_request` (gateway) |
 //! | a lock held during container calls | `an_engine_that_hangs_delays_no_other` (muster-node), and the lint `await_holding_lock` |
-//! | the user taken from an unauthenticated header | `headers_that_pass_and_headers_that_do_not` and `who_may_call_what` (gateway) |
+//! | the user taken from an unauthenticated header | `headers_that_are_forwarded_and_headers_that_are_not` and `who_may_call_what` (gateway) |
 //! | no scale to zero | [`scales_to_zero`] |
 
 use super::*;

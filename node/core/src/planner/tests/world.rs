@@ -217,9 +217,9 @@ impl World {
     pub(super) fn apply(&mut self, commands: Vec<Command>) {
         self.sequence += 1;
         let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: self.sequence };
-        let entry = Entry { at: Timestamp(EPOCH + self.elapsed.0), proposal, commands };
+        let entry = Entry { at: Timestamp(EPOCH + self.elapsed.0), proposal, commands: commands.into() };
         let Applied::Results(answers) = self.state.apply(&entry) else { panic!("repeated") };
-        for (answer, command) in answers.iter().zip(&entry.commands) {
+        for (answer, command) in answers.iter().zip(entry.commands.iter()) {
             assert!(CommandResult::is_ok(answer), "{command:?}: {answer:?}");
         }
     }

@@ -1,13 +1,12 @@
-//! Writes the data directories of a cluster with many functions and ledger rows. It applies real commands to the state and saves
-//! it as a real snapshot, but without the log entries. Prints one line of JSON.
+//! Writes the data directories of a cluster with many functions and ledger rows. The real state machine applies real commands
+//! and saves a snapshot, but the log stays empty. Prints one line of JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
-use std::time::Instant;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use muster_consensus::{Member, TypeConfig};
+use muster_consensus::{Machine, Member, TypeConfig, Versions};
 use muster_core::accounts::{self, KeyHash, Role, SECRET_BYTES};
 use muster_core::functions::{self, Program, Spec};
 use muster_core::ids::{
@@ -16,17 +15,10 @@ use muster_core::ids::{
 use muster_core::ledger::{self, ROWS_PER_BATCH_MAX, Usage, UsageRow};
 use muster_core::units::Hour;
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
-use muster_storage::{Options, Store, codec};
-use openraft::storage::RaftLogStorage;
-use openraft::{CommittedLeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
+use muster_storage::{Options, Store};
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use openraft::{CommittedLeaderId, EntryPayload, LogId, Membership, RaftSnapshotBuilder, Vote};
 
-/// The formats of a snapshot's data and metadata in `muster-consensus`.
-const META_FORMAT: u8 = 1;
-const DATA_FORMAT: u8 = 1;
-const CONTENTS_FORMAT: u8 = 101;
-const LEVEL: i32 = 1;
-/// The state was not built from a log, so there is no hash of it.
-const NO_DIGEST: Option<muster_consensus::Digest> = None;
 /// The number of accounts that own the functions.
 const ACCOUNTS: u64 = 1_000;
 /// 2026-01-01T00Z, in hours.
@@ -35,6 +27,8 @@ const FIRST_NODE: NodeId = NodeId(1);
 /// The node's first start gets the next number, so its proposals are not taken for repetitions.
 const INCARNATION: Incarnation = Incarnation(1);
 const STORE: StoreId = StoreId(1);
+
+type LogEntry = openraft::Entry<TypeConfig>;
 
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -56,42 +50,19 @@ struct Arguments {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
-    let mut history = History::default();
-    let began = Instant::now();
+    let mut history = History::new(members(&arguments.members)?);
     let key = history.bootstrap()?;
     history.functions(arguments.functions)?;
     history.usage(arguments.functions, arguments.rows)?;
-    let applied_ms = began.elapsed().as_millis();
-
-    let began = Instant::now();
-    let plain = codec::encode(CONTENTS_FORMAT, &(NO_DIGEST, &history.state))?;
-    let encoded_ms = began.elapsed().as_millis();
-    let began = Instant::now();
-    let data = [&[DATA_FORMAT], &zstd::encode_all(&plain[..], LEVEL)?[..]].concat();
-    let compressed_ms = began.elapsed().as_millis();
-    let began = Instant::now();
-    let (_, decoded): (Option<muster_consensus::Digest>, ClusterState) =
-        codec::decode(&[CONTENTS_FORMAT], codec::DECODE_MAX, &plain)?;
-    let decoded_ms = began.elapsed().as_millis();
-    ensure!(decoded == history.state, "the decoded snapshot differs from the state");
-    drop(decoded);
-
-    let meta = history.meta(&members(&arguments.members)?);
-    let began = Instant::now();
+    let mut snapshot_bytes = 0;
     for number in (1..).take(arguments.members.len()) {
-        save(&arguments.dir, NodeId(number), &meta, &data).await?;
+        snapshot_bytes = save(&arguments.dir, NodeId(number), &history.log).await?;
     }
     std::fs::write(arguments.dir.join("root.key"), format!("{key}\n"))?;
     let report = serde_json::json!({
         "functions": history.state.functions.len(),
         "ledger_rows": history.state.ledger.usage().len(),
-        "snapshot_bytes": data.len(),
-        "apply_ms": applied_ms,
-        "state_bytes": plain.len(),
-        "encode_ms": encoded_ms,
-        "compress_ms": compressed_ms,
-        "decode_ms": decoded_ms,
-        "save_all_nodes_ms": began.elapsed().as_millis(),
+        "snapshot_bytes": snapshot_bytes,
     });
     println!("{report}");
     Ok(())
@@ -105,44 +76,53 @@ fn members(texts: &[String]) -> anyhow::Result<BTreeMap<NodeId, Member>> {
     (1..).zip(texts).map(member).collect()
 }
 
-/// Writes one node's directory: its identity, the snapshot, and a log that begins after it.
-async fn save(
-    dir: &std::path::Path,
-    node: NodeId,
-    meta: &SnapshotMeta<NodeId, Member>,
-    data: &[u8],
-) -> anyhow::Result<()> {
+/// Writes one node's directory: its identity, a snapshot of `entries`, and a log that begins after them. Returns the size of
+/// the snapshot in bytes.
+async fn save(dir: &Path, node: NodeId, entries: &[LogEntry]) -> anyhow::Result<u64> {
     let store = Store::open(&dir.join(format!("node{node}")), Options::default())?;
     store.claim_node(node, STORE)?;
     ensure!(store.begin_incarnation()? == INCARNATION, "{} is not empty", dir.display());
-    store.snapshots().save(&codec::encode(META_FORMAT, meta)?, data).await?;
+    let mut machine = Machine::open(node, INCARNATION, store.snapshots(), Versions::of_release()).await?;
+    machine.apply(entries.iter().cloned()).await?;
+    machine.get_snapshot_builder().await.build_snapshot().await?;
     let mut log = store.log::<TypeConfig>()?;
-    let last = meta.last_log_id.context("no entry was applied")?;
+    let last = entries.last().context("there are no entries")?.log_id;
     log.save_vote(&Vote::new(last.leader_id.term, FIRST_NODE)).await?;
     log.purge(last).await?;
     log.save_committed(Some(last)).await?;
+    let bytes = store.snapshots().current().context("the snapshot was not saved")?.bytes();
     store.close();
-    Ok(())
+    Ok(bytes)
 }
 
-/// A state and the number of entries that were applied to it.
-#[derive(Default)]
+fn log_id(index: u64) -> LogId<NodeId> {
+    LogId::new(CommittedLeaderId::new(1, FIRST_NODE), index)
+}
+
+/// Log entries, and the state that results from them.
 struct History {
+    log: Vec<LogEntry>,
     state: ClusterState,
-    sequence: u64,
 }
 
 impl History {
+    fn new(members: BTreeMap<NodeId, Member>) -> Self {
+        let voters: BTreeSet<NodeId> = members.keys().copied().collect();
+        let payload = EntryPayload::Membership(Membership::new(vec![voters], members));
+        History { log: vec![LogEntry { log_id: log_id(0), payload }], state: ClusterState::default() }
+    }
+
     fn apply(&mut self, commands: Vec<Command>) -> anyhow::Result<()> {
-        self.sequence += 1;
-        let proposal = ProposalId { node: FIRST_NODE, incarnation: INCARNATION, sequence: self.sequence };
-        let entry = Entry { at: Hour(FIRST_HOUR).start(), proposal, commands };
+        let sequence = self.log.len() as u64;
+        let proposal = ProposalId { node: FIRST_NODE, incarnation: INCARNATION, sequence };
+        let entry = Entry { at: Hour(FIRST_HOUR).start(), proposal, commands: commands.into() };
         let Applied::Results(answers) = self.state.apply(&entry) else {
             anyhow::bail!("an entry was taken for a repetition");
         };
         for answer in answers {
             answer?;
         }
+        self.log.push(LogEntry { log_id: log_id(sequence), payload: EntryPayload::Normal(entry) });
         Ok(())
     }
 
@@ -206,17 +186,6 @@ impl History {
             }
         }
         Ok(())
-    }
-
-    fn meta(&self, members: &BTreeMap<NodeId, Member>) -> SnapshotMeta<NodeId, Member> {
-        let id = |index| LogId::new(CommittedLeaderId::new(1, FIRST_NODE), index);
-        let voters: BTreeSet<NodeId> = members.keys().copied().collect();
-        let membership = Membership::new(vec![voters], members.clone());
-        SnapshotMeta {
-            last_log_id: Some(id(self.sequence)),
-            last_membership: StoredMembership::new(Some(id(0)), membership),
-            snapshot_id: format!("filled-{}", self.sequence),
-        }
     }
 }
 

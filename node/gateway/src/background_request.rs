@@ -1,0 +1,43 @@
+//! A request for which no client waits.
+
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+use futures_util::future::{BoxFuture, Shared};
+use http::{HeaderMap, Method, Uri};
+use muster_core::functions::Callee;
+use muster_core::ids::AccountName;
+
+/// A request to a function, without its body.
+#[derive(Clone, Debug)]
+pub struct BackgroundRequest {
+    /// The account that is billed, and whose rights are checked.
+    pub account: AccountName,
+    /// Requests for an alias name one of its versions.
+    pub callee: Callee,
+    pub method: Method,
+    /// Path and query, as the function sees them.
+    pub target: Uri,
+    /// Without the caller's credentials.
+    pub headers: HeaderMap,
+    /// Whether the request had no key, but a signature. The function does not learn an account then.
+    pub is_anonymous: bool,
+}
+
+/// Resolves to whether the request may be sent to the function. First polled when the request has a slot.
+pub type MaySend = Shared<BoxFuture<'static, bool>>;
+
+/// Counts a call in the background while it waits in the queue.
+pub(crate) struct BackgroundWaitGuard<'a>(&'a AtomicU32);
+
+impl<'a> BackgroundWaitGuard<'a> {
+    pub(crate) fn new(count: &'a AtomicU32) -> Self {
+        count.fetch_add(1, Relaxed);
+        BackgroundWaitGuard(count)
+    }
+}
+
+impl Drop for BackgroundWaitGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
