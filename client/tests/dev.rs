@@ -7,10 +7,10 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 const MUSTER: &str = env!("CARGO_BIN_EXE_muster");
 
@@ -73,6 +73,15 @@ fn nodes_of(dir: &Path) -> Vec<String> {
 /// Held by each test. A process that another thread starts keeps this one's listeners open until it runs its program.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
+fn has_node() -> bool {
+    let has_node = Path::new(MUSTER).with_file_name("muster-node").is_file()
+        || std::env::var_os("MUSTER_BIN_DIR").is_some();
+    if !has_node {
+        eprintln!("skipped: there is no muster-node; `cargo build --workspace` builds it");
+    }
+    has_node
+}
+
 /// A port base whose ports for one node are free.
 fn port_base() -> u16 {
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
@@ -83,10 +92,8 @@ fn port_base() -> u16 {
 
 #[test]
 fn it_serves_until_interrupted_and_continues_with_its_state() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    let has_node = Path::new(MUSTER).with_file_name("muster-node").is_file();
-    if !has_node && std::env::var_os("MUSTER_BIN_DIR").is_none() {
-        eprintln!("skipped: there is no muster-node; `cargo build --workspace` builds it");
+    let _alone = ONE_AT_A_TIME.lock();
+    if !has_node() {
         return;
     }
     let parent = tempfile::tempdir().unwrap();
@@ -136,8 +143,34 @@ fn it_serves_until_interrupted_and_continues_with_its_state() {
 }
 
 #[test]
+fn nodes_keep_no_files_of_the_caller_and_are_found_without_their_pid_file() {
+    let _alone = ONE_AT_A_TIME.lock();
+    if !has_node() {
+        return;
+    }
+    let parent = tempfile::tempdir().unwrap();
+    let (dir, base) = (fs::canonicalize(parent.path()).unwrap().join("state"), port_base());
+    let inherited = dir.with_file_name("inherited");
+    let script = format!(r#"exec "$0" dev --port-base {base} up --nodes 1 --engine process 7>"$1""#);
+    let mut up = Command::new("sh");
+    up.args(["-c", &script, MUSTER])
+        .arg(&inherited)
+        .env("MUSTER_LOCAL_DIR", &dir)
+        .env("http_proxy", "http://127.0.0.1:9");
+    let up = up.output().unwrap();
+    let pid = fs::read_to_string(dir.join("node1.pid")).unwrap_or_else(|_| panic!("{up:?}"));
+    let file = fs::read_link(format!("/proc/{}/fd/7", pid.trim())).ok();
+    fs::remove_file(dir.join("node1.pid")).unwrap();
+    assert!(run(&dir, "dev wipe").status.success());
+    assert_eq!(nodes_of(&dir), Vec::<String>::new());
+    assert_ne!(file, Some(inherited));
+    let printed = String::from_utf8_lossy(&up.stdout);
+    assert!(printed.contains(&format!("127.0.0.1:{}", base + 1)) && printed.contains("--noproxy"), "{up:?}");
+}
+
+#[test]
 fn it_says_why_it_cannot_start() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ONE_AT_A_TIME.lock();
     let parent = tempfile::tempdir().unwrap();
     let foreign = parent.path().join("home");
     fs::create_dir(&foreign).unwrap();

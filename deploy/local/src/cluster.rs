@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use crate::config::{self, Address, ROOT_KEY_FILE, SECRET_FILE};
-use crate::error::During;
+use crate::error::IoContext;
+use crate::folder::{CLUSTER_ID_FILE, ENV_FILE, OVERRIDES_FILE, SESSIONS_FILE};
 use crate::process::{self, Process};
-use crate::{Engine, Error, Folder, Settings, docker, find_program, ports, probe, sandbox};
+use crate::{Engine, Error, Folder, NODES_MAX, Settings, docker, find_program, ports, probe, sandbox};
 
-/// The most nodes on one machine. The last digit of a port is the number of its node.
-pub const NODES_MAX: u64 = 9;
 /// Between the port for clients and the port for other nodes.
 const PEER_PORTS: u16 = 1000;
+const NODE_PROGRAM: &str = "muster-node";
 const NODES_DEFAULT: u64 = 3;
 const PORT_BASE_DEFAULT: u16 = 8080;
 /// A debug build on a busy machine takes half of it.
@@ -25,12 +25,6 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
 const LOG_TAIL_LINES: usize = 20;
-/// What every node's configuration gets besides, from [`Requested::config`].
-const OVERRIDES_FILE: &str = "overrides.toml";
-/// The cluster's id, which labels its containers: kept for the time when no node can be asked.
-const CLUSTER_ID_FILE: &str = "cluster_id";
-/// The sessions of all nodes ever started.
-const SESSIONS_FILE: &str = "sessions";
 
 /// What to start; `None` is what the cluster has, or the default.
 #[derive(Clone, Debug, Default)]
@@ -90,22 +84,7 @@ impl Cluster {
         let Some(dir) = dir.ancestors().find_map(resolve) else { return Ok(0) };
         let configs = (1..=NODES_MAX).map(|n| dir.join(format!("node{n}.toml")));
         let deleted: Vec<_> = configs.filter(|config| !config.exists()).collect();
-        let mut nodes = Process::all();
-        nodes.retain(|node| {
-            node.was_started_with(Path::new("--config"))
-                && deleted.iter().any(|config| node.was_started_with(config))
-        });
-        nodes.iter().try_for_each(|node| node.signal(Signal::SIGKILL)).during("kill a node")?;
-        let began = Instant::now();
-        while nodes.iter().any(|node| Process::find(node.pid).is_some()) {
-            if began.elapsed() > STOP_WITHIN {
-                return Err(Error::refused(
-                    "a node of a deleted cluster has not ended after SIGKILL: check its disk",
-                ));
-            }
-            tokio::time::sleep(POLL).await;
-        }
-        Ok(nodes.len())
+        kill_nodes_with(&deleted).await
     }
 
     /// Creates the cluster in a folder, or opens the existing one. Starts nothing.
@@ -113,7 +92,7 @@ impl Cluster {
     /// # Errors
     /// If the request does not fit the existing cluster or this machine.
     pub fn prepare(folder: Folder, requested: &Requested) -> Result<Self, Error> {
-        let program = find_program("muster-node")?;
+        let program = find_program(NODE_PROGRAM)?;
         // Until a node has data, everything can still be chosen.
         let existing = Self::in_folder(folder.clone()).filter(Self::has_data);
         if let Some(cluster) = &existing {
@@ -187,7 +166,7 @@ impl Cluster {
         1..=self.settings.nodes
     }
 
-    /// Where a node serves clients.
+    /// If a node serves clients.
     pub fn http_address(&self, n: u64) -> SocketAddr {
         self.address_at(n, 0)
     }
@@ -217,7 +196,7 @@ impl Cluster {
     /// Notes the cluster's id, by which [`Cluster::down`] finds containers when no node runs.
     ///
     /// # Errors
-    /// Where it cannot be written.
+    /// If it cannot be written.
     pub fn save_id(&self, id: &str) -> Result<(), Error> {
         self.folder.write(CLUSTER_ID_FILE, id)
     }
@@ -251,7 +230,7 @@ impl Cluster {
     /// Starts the nodes that do not run and resumes those that are paused; returns those that it started.
     ///
     /// # Errors
-    /// Where a port is taken, in which case no node is started, or where a process cannot be started.
+    /// If a port is taken, in which case no node is started, or if a process cannot be started.
     pub fn start(&self) -> Result<Vec<u64>, Error> {
         let dead: Vec<u64> = self.numbers().filter(|n| self.process(*n).is_none()).collect();
         dead.iter().try_for_each(|n| self.check_ports(*n))?;
@@ -273,12 +252,18 @@ impl Cluster {
         }
     }
 
+    /// The program of the last `up`, or the installed one if that was moved.
+    fn node_program(&self) -> Result<PathBuf, Error> {
+        let last = self.settings.bin_dir.join(NODE_PROGRAM);
+        if last.is_file() { Ok(last) } else { find_program(NODE_PROGRAM) }
+    }
+
     fn start_node(&self, n: u64) -> Result<(), Error> {
         self.write_config(n)?;
         let path = self.log_file(n);
         let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path);
         let log = log.during(format_args!("open {}", path.display()))?;
-        let program = self.settings.bin_dir.join("muster-node");
+        let program = self.node_program()?;
         let mut command = Command::new(&program);
         command.arg("--config").arg(self.config_file(n)).current_dir(self.folder.path());
         let pid = process::start_detached(&mut command, log);
@@ -324,7 +309,7 @@ impl Cluster {
     /// For a shell: `source env`.
     fn write_env(&self, key: &str) -> Result<(), Error> {
         let urls: Vec<String> = self.numbers().map(|n| self.url(n)).collect();
-        self.folder.write("env", &format!("export MUSTER_URL={} MUSTER_KEY={key}\n", urls.join(",")))
+        self.folder.write(ENV_FILE, &format!("export MUSTER_URL={} MUSTER_KEY={key}\n", urls.join(",")))
     }
 
     async fn await_condition(&self, n: u64, wanted: Condition, began: Instant) -> Result<(), Error> {
@@ -353,6 +338,8 @@ impl Cluster {
     /// # Errors
     /// As [`Cluster::start`] and [`Cluster::await_ready`].
     pub async fn restart(&self, n: u64) -> Result<Condition, Error> {
+        // A node that could not be started again is not stopped.
+        self.node_program()?;
         self.stop(&[n]).await?;
         self.check_ports(n)?;
         self.start_node(n)?;
@@ -367,7 +354,7 @@ impl Cluster {
     /// Stops nodes gracefully, all at the same time, and kills those that do not stop in time.
     ///
     /// # Errors
-    /// Where a node survives that.
+    /// If a node survives that.
     pub async fn stop(&self, nodes: &[u64]) -> Result<(), Error> {
         for process in nodes.iter().filter_map(|n| self.process(*n)) {
             process.signal(Signal::SIGTERM).during("stop a node")?;
@@ -383,7 +370,7 @@ impl Cluster {
     /// Kills nodes and waits until they are gone.
     ///
     /// # Errors
-    /// Where the kernel does not end them.
+    /// If the kernel does not end them.
     pub async fn kill(&self, nodes: &[u64]) -> Result<(), Error> {
         for process in nodes.iter().filter_map(|n| self.process(*n)) {
             process.signal(Signal::SIGKILL).during("kill a node")?;
@@ -408,7 +395,7 @@ impl Cluster {
     /// SIGSTOP: the node keeps its connections and answers nothing.
     ///
     /// # Errors
-    /// Where it does not run.
+    /// If it does not run.
     pub fn pause(&self, n: u64) -> Result<(), Error> {
         self.signal(n, Signal::SIGSTOP)
     }
@@ -416,7 +403,7 @@ impl Cluster {
     /// Ends [`Cluster::pause`].
     ///
     /// # Errors
-    /// Where the node does not run.
+    /// If the node does not run.
     pub fn resume(&self, n: u64) -> Result<(), Error> {
         self.signal(n, Signal::SIGCONT)
     }
@@ -429,17 +416,19 @@ impl Cluster {
     /// Stops all nodes and removes the processes and containers that killed nodes left. State stays.
     ///
     /// # Errors
-    /// Where something cannot be removed; the command can be repeated.
+    /// If something cannot be removed; the command can be repeated.
     pub async fn down(&self) -> Result<(), Error> {
         self.stop(&self.running()).await?;
+        // Nodes whose pid file was deleted.
+        kill_nodes_with(&self.numbers().map(|n| self.config_file(n)).collect::<Vec<_>>()).await?;
         self.end_sessions()?;
         if let Some(id) = self.id().filter(|_| self.settings.engine == Engine::Docker) {
             docker::remove_containers(&id)?;
         }
         for n in self.numbers() {
-            let config = self.folder.file(&format!("node{n}.toml"));
+            let config = self.config_file(n);
             if self.settings.engine == Engine::Sandbox && config.exists() {
-                sandbox::remove_all(&find_program("muster-node")?, &config)?;
+                sandbox::remove_all(&self.node_program()?, &config)?;
             }
             // It may never have been started.
             let _missing = fs::remove_file(self.folder.file(&pid_file(n)));
@@ -452,7 +441,7 @@ impl Cluster {
         self.numbers().all(|n| !self.folder.file(&pid_file(n)).exists())
     }
 
-    /// [`Cluster::down`], then removes the folder.
+    /// [`Cluster::down`], then removes its files.
     ///
     /// # Errors
     /// As [`Cluster::down`].
@@ -478,6 +467,22 @@ impl Cluster {
         }
         self.folder.write(SESSIONS_FILE, "")
     }
+}
+
+/// Kills the nodes with these configurations, which are found by their command lines. Returns their number.
+async fn kill_nodes_with(configs: &[PathBuf]) -> Result<usize, Error> {
+    let mut nodes = Process::all();
+    nodes
+        .retain(|node| node.runs(NODE_PROGRAM) && configs.iter().any(|config| node.was_started_with(config)));
+    nodes.iter().try_for_each(|node| node.signal(Signal::SIGKILL)).during("kill a node")?;
+    let began = Instant::now();
+    while nodes.iter().any(|node| Process::find(node.pid).is_some()) {
+        if began.elapsed() > STOP_WITHIN {
+            return Err(Error::refused("a node has not ended after SIGKILL: check its disk"));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(nodes.len())
 }
 
 fn data_dir(n: u64) -> String {

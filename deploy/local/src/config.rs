@@ -43,7 +43,7 @@ impl FromStr for Engine {
     }
 }
 
-/// Where a node listens.
+/// If a node listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     pub id: u64,

@@ -23,11 +23,11 @@ impl Error {
 }
 
 /// Names the operation that an IO error ended.
-pub(crate) trait During<T> {
+pub(crate) trait IoContext<T> {
     fn during(self, operation: impl Display) -> Result<T, Error>;
 }
 
-impl<T> During<T> for io::Result<T> {
+impl<T> IoContext<T> for io::Result<T> {
     fn during(self, operation: impl Display) -> Result<T, Error> {
         self.map_err(|error| Error::Io { operation: operation.to_string(), source: error })
     }

@@ -1,15 +1,24 @@
-//! The folder of a cluster: who may use it, and files that only its owner can read.
+//! The folder of a cluster. Only its owner can change it or read its files.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::error::During;
+use crate::config::SECRET_FILE;
+use crate::error::IoContext;
 use crate::{Error, Settings};
 
+/// Additional settings for all nodes.
+pub(crate) const OVERRIDES_FILE: &str = "overrides.toml";
+/// The cluster's id, which labels its containers. It is needed when no node runs.
+pub(crate) const CLUSTER_ID_FILE: &str = "cluster_id";
+/// The sessions of all nodes ever started.
+pub(crate) const SESSIONS_FILE: &str = "sessions";
+/// The URLs and the root key, for `source`.
+pub(crate) const ENV_FILE: &str = "env";
 const SETTINGS_FILE: &str = "settings";
 /// The file of another program may have that name too, and any size.
 const SETTINGS_BYTES_MAX: u64 = 16 * 1024;
@@ -33,7 +42,7 @@ impl Folder {
     /// The folder of an existing cluster; `None` where there is no folder or an empty one.
     ///
     /// # Errors
-    /// Where the folder is another user's or holds something else.
+    /// If the folder is another user's or holds something else.
     pub fn find(path: &Path) -> Result<Option<Self>, Error> {
         let path = match fs::canonicalize(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -52,6 +61,11 @@ impl Folder {
         let foreign = format!("{shown} holds files that are not a local cluster's; choose another folder");
         let folder = Folder { path };
         match folder.settings() {
+            // The settings name a program, which another user could replace.
+            Some(_) if metadata.mode() & 0o022 != 0 => Err(Error::refused(format!(
+                "other users can change {}. If you trust its content, run `chmod 700` on it",
+                folder.path.display()
+            ))),
             Some(_) => Ok(Some(folder)),
             None if is_empty => Ok(None),
             None if folder.file("node1.toml").exists() => Err(Error::refused(format!(
@@ -65,14 +79,23 @@ impl Folder {
     /// The same, or a new folder.
     ///
     /// # Errors
-    /// As [`Folder::find`], or where the folder cannot be made.
+    /// As [`Folder::find`], or if the folder cannot be made.
     pub fn find_or_create(path: &Path) -> Result<Self, Error> {
         if let Some(folder) = Self::find(path)? {
             return Ok(folder);
         }
+        if std::path::absolute(path).is_ok_and(|path| path.to_str().is_none()) {
+            return Err(Error::refused(format!(
+                "{} is not valid UTF-8; choose another folder",
+                path.display()
+            )));
+        }
         let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
         made.during(format_args!("make the folder {}", path.display()))?;
         let path = fs::canonicalize(path).during(format_args!("open {}", path.display()))?;
+        // The folder may have existed, with another mode.
+        let private = fs::set_permissions(&path, Permissions::from_mode(0o700));
+        private.during(format_args!("make {} private", path.display()))?;
         Ok(Folder { path })
     }
 
@@ -87,7 +110,10 @@ impl Folder {
     /// `None` before the first start.
     pub fn settings(&self) -> Option<Settings> {
         let mut text = String::new();
-        let file = File::open(self.file(SETTINGS_FILE)).ok()?;
+        let path = self.file(SETTINGS_FILE);
+        // A link would lead to another cluster's settings, and a pipe would block.
+        fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file)?;
+        let file = File::open(path).ok()?;
         file.take(SETTINGS_BYTES_MAX).read_to_string(&mut text).ok()?;
         Settings::parse(&text)
     }
@@ -105,7 +131,7 @@ impl Folder {
     /// Writes a file that only the owner can read. Others see the old content or the new, never a part.
     ///
     /// # Errors
-    /// Where it cannot be written.
+    /// If it cannot be written.
     pub fn write(&self, name: &str, text: &str) -> Result<(), Error> {
         let (path, new) = (self.file(name), self.file(&format!("{name}.new")));
         let write = || {
@@ -118,13 +144,14 @@ impl Folder {
             file.write_all(text.as_bytes())?;
             fs::rename(&new, &path)
         };
-        write().during(format_args!("write {}", path.display()))
+        let written = write().inspect_err(|_| drop(fs::remove_file(&new)));
+        written.during(format_args!("write {}", path.display()))
     }
 
     /// Waits until no other process works on the cluster. `waiting` is called once if it has to wait.
     ///
     /// # Errors
-    /// Where the cluster is removed meanwhile, or the other process does not finish.
+    /// If the cluster is removed meanwhile, or the other process does not finish.
     pub async fn lock(&self, waiting: impl FnOnce()) -> Result<Lock, Error> {
         let shown = self.path.display();
         let began = Instant::now();
@@ -156,14 +183,47 @@ impl Folder {
         }
     }
 
+    /// Removes the cluster's files, and the folder unless it has other files.
     pub(crate) fn remove(self) -> Result<(), Error> {
-        let mut removed = fs::remove_dir_all(&self.path);
-        if removed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-            // The folders of packages are read-only.
-            let _status = Command::new("chmod").args(["-R", "u+w"]).arg(&self.path).status();
-            removed = fs::remove_dir_all(&self.path);
+        let entries = fs::read_dir(&self.path).during(format_args!("read {}", self.path.display()))?;
+        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        // The settings come last, so that a removal that fails can be repeated.
+        let own: Vec<_> = names.filter(|name| self.is_own(name)).chain([SETTINGS_FILE.to_owned()]).collect();
+        for path in own.iter().map(|name| self.file(name)) {
+            remove_all(&path).during(format_args!("remove {}", path.display()))?;
         }
-        removed.during(format_args!("remove {}", self.path.display()))
+        match fs::remove_dir(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+            removed => removed.during(format_args!("remove {}", self.path.display())),
+        }
+    }
+
+    /// Whether the cluster has written this file or folder. The settings do not count.
+    fn is_own(&self, name: &str) -> bool {
+        let of_node =
+            name.strip_prefix("node").and_then(|rest| rest.strip_prefix(|c: char| c.is_ascii_digit()));
+        let is_api_key =
+            || self.file(name).is_file() && self.read(name).is_some_and(|key| key.starts_with("mk_"));
+        let written = name.strip_suffix(".new").unwrap_or(name);
+        of_node.is_some_and(|end| ["", ".toml", ".log", ".pid"].contains(&end.trim_end_matches(".new")))
+            || [CLUSTER_ID_FILE, ENV_FILE, OVERRIDES_FILE, SECRET_FILE, SESSIONS_FILE].contains(&written)
+            || (written != name && written == SETTINGS_FILE)
+            || (written.ends_with(".key") && is_api_key())
+    }
+}
+
+/// Removes a file, a link, or a folder with its content.
+fn remove_all(path: &Path) -> io::Result<()> {
+    if !fs::symlink_metadata(path)?.is_dir() {
+        return fs::remove_file(path);
+    }
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            // The folders of packages are read-only.
+            let _status = Command::new("chmod").args(["-R", "u+w"]).arg(path).status();
+            fs::remove_dir_all(path)
+        }
+        removed => removed,
     }
 }
 
@@ -195,7 +255,42 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_their_owners() {
+    fn a_folder_that_other_users_can_change_is_not_trusted() {
+        let dir = tempfile::tempdir().unwrap();
+        let open_to_all = || fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
+        open_to_all();
+        Folder::find_or_create(dir.path()).unwrap().save(&settings()).unwrap();
+        assert_eq!(fs::metadata(dir.path()).unwrap().mode() & 0o777, 0o700);
+        open_to_all();
+        assert!(Folder::find(dir.path()).unwrap_err().to_string().contains("chmod 700"));
+    }
+
+    #[test]
+    fn a_link_to_the_settings_of_a_cluster_does_not_make_a_cluster() {
+        let [real, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        Folder::find_or_create(real.path()).unwrap().save(&settings()).unwrap();
+        std::os::unix::fs::symlink(real.path().join("settings"), other.path().join("settings")).unwrap();
+        assert!(Folder::find(other.path()).is_err());
+    }
+
+    #[test]
+    fn removal_keeps_the_files_of_the_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::find_or_create(dir.path()).unwrap();
+        folder.save(&settings()).unwrap();
+        let foreign = ["main.py", "node1.js", "node_modules", "server.key"];
+        foreign.iter().for_each(|name| folder.write(name, "work").unwrap());
+        ["env", "node1.toml", "root.key"].iter().for_each(|name| folder.write(name, "mk_1").unwrap());
+        fs::create_dir_all(folder.file("node1/db")).unwrap();
+        folder.remove().unwrap();
+        let mut left: Vec<_> =
+            fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        left.sort();
+        assert_eq!(left, foreign);
+    }
+
+    #[test]
+    fn only_the_owner_can_read_written_files() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::find_or_create(dir.path()).unwrap();
         for text in ["one\n", "two\n"] {
@@ -219,6 +314,7 @@ mod tests {
         waits.await.unwrap();
         drop(lock);
         let lock = other.await.unwrap().unwrap();
+        folder.save(&settings()).unwrap();
         folder.clone().remove().unwrap();
         drop(lock);
         assert!(folder.lock(|| ()).await.is_err(), "it is gone");

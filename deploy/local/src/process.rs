@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use nix::errno::Errno;
+use nix::libc;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -46,6 +47,12 @@ impl Process {
         line.split(|byte| *byte == 0).any(|word| word == path)
     }
 
+    /// Whether it was started from a file with this name.
+    pub fn runs(&self, program: &str) -> bool {
+        let name = fs::read_to_string(format!("/proc/{}/comm", self.pid));
+        name.is_ok_and(|name| name.trim_end() == program)
+    }
+
     /// Whether its environment had this variable when its program started.
     pub fn has_variable(&self, name: &str) -> bool {
         let environment = fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default();
@@ -58,7 +65,7 @@ impl Process {
     /// Sends a signal. A process that has ended meanwhile is no error.
     ///
     /// # Errors
-    /// Where this user may not.
+    /// If this user may not.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         match kill(Pid::from_raw(self.pid), signal) {
             Ok(()) | Err(Errno::ESRCH) => Ok(()),
@@ -71,16 +78,22 @@ impl Process {
 /// leads its own session, by which the processes that it starts can be found.
 pub(crate) fn start_detached(command: &mut Command, log: File) -> io::Result<i32> {
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    lead_session(command);
+    detach(command);
     let child = command.spawn()?;
     Ok(i32::try_from(child.id()).expect("Linux process ids fit an i32"))
 }
 
-#[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it makes one system call")]
-fn lead_session(command: &mut Command) {
-    // SAFETY: between fork and exec only async-signal-safe calls are allowed. `setsid` is one, and its error is a
-    // plain number.
-    unsafe { command.pre_exec(|| nix::unistd::setsid().map(drop).map_err(Into::into)) };
+/// Gives the program its own session, and none of the files that this process has inherited. It would keep a caller's
+/// pipes and locks open for as long as it runs.
+#[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it makes two system calls")]
+fn detach(command: &mut Command) {
+    let detach = || {
+        // SAFETY: the call takes only numbers. Before Linux 5.11 it fails, and the files stay open.
+        unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
+        nix::unistd::setsid().map(drop).map_err(Into::into)
+    };
+    // SAFETY: between fork and exec only async-signal-safe calls are allowed. Both are, and neither allocates.
+    unsafe { command.pre_exec(detach) };
 }
 
 #[cfg(test)]
@@ -98,6 +111,7 @@ mod tests {
         let process = Process::find(pid).unwrap();
         assert_eq!(process.session, pid, "it leads a session");
         assert!(process.was_started_with(&config));
+        assert!(process.runs("sh") && !process.runs("muster-node"));
         assert!(!process.was_started_with(&dir.path().join("a")), "part of a word is no word");
         assert!(!process.was_started_with(&dir.path().join("other.toml")));
         assert!(process.has_variable("MUSTER_FUNCTION") && !process.has_variable("MUSTER"));

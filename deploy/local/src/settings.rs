@@ -4,6 +4,11 @@ use std::path::PathBuf;
 
 use crate::config::Engine;
 
+/// The most nodes on one machine. The last digit of a port is the number of its node.
+pub const NODES_MAX: u64 = 9;
+/// The highest port base that leaves room for the ports of all nodes.
+pub const PORT_BASE_MAX: u16 = 64_000;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub nodes: u64,
@@ -19,9 +24,9 @@ impl Settings {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
         Some(Settings {
-            nodes: value("nodes")?.parse().ok()?,
+            nodes: value("nodes")?.parse().ok().filter(|nodes| (1..=NODES_MAX).contains(nodes))?,
             engine: value("engine")?.parse().ok()?,
-            port_base: value("port_base")?.parse().ok()?,
+            port_base: value("port_base")?.parse().ok().filter(|port| *port <= PORT_BASE_MAX)?,
             bin_dir: value("bin_dir")?.into(),
         })
     }
@@ -42,7 +47,11 @@ mod tests {
     fn settings_are_read_as_they_were_written() {
         let settings =
             Settings { nodes: 3, engine: Engine::Process, port_base: 8080, bin_dir: "/a b/bin".into() };
-        assert_eq!(Settings::parse(&settings.to_string()), Some(settings));
+        let text = settings.to_string();
+        assert_eq!(Settings::parse(&text), Some(settings));
+        for (valid, invalid) in [("nodes=3", "nodes=0"), ("nodes=3", "nodes=70000"), ("8080", "65535")] {
+            assert_eq!(Settings::parse(&text.replace(valid, invalid)), None, "{invalid}");
+        }
         for foreign in ["", "nodes=3", "theme=dark\n", "nodes=x\nengine=process\nport_base=1\nbin_dir=/\n"] {
             assert_eq!(Settings::parse(foreign), None, "{foreign}");
         }

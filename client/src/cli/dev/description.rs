@@ -1,4 +1,4 @@
-//! What `muster dev` tells of the cluster.
+//! What `muster dev` prints about the cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -92,7 +92,13 @@ impl Description {
             vec![format!("export MUSTER_URL={} MUSTER_KEY=\"$(cat {key})\"", self.urls.join(","))];
         if self.has_hello {
             lines.push(format!("{muster} invoke hello -d Ada"));
-            lines.push(format!("curl -d Ada -H \"Authorization: Bearer $MUSTER_KEY\" {last}/function/hello"));
+            // curl would send the key to the proxy, even for this host.
+            let has_proxy =
+                ["http_proxy", "all_proxy", "ALL_PROXY"].iter().any(|name| std::env::var_os(name).is_some());
+            let curl = if has_proxy { "curl --noproxy '*'" } else { "curl" };
+            lines.push(format!(
+                "{curl} -d Ada -H \"Authorization: Bearer $MUSTER_KEY\" {last}/function/hello"
+            ));
         } else {
             lines.push(format!("{muster} functions"));
             lines.push(format!("{muster} cluster status"));

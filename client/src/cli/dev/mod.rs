@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use muster_local::{Cluster, Engine, Folder, Lock, NODES_MAX, Requested};
+use muster_core::with_causes;
+use muster_local::{Cluster, Engine, Folder, Lock, NODES_MAX, PORT_BASE_MAX, Requested};
 
 use super::failure::{self, Failure};
 use super::output::{Output, note};
@@ -43,8 +44,8 @@ struct Start {
     #[arg(long, value_name = "ENGINE")]
     engine: Option<Engine>,
     /// Node N listens at this port + N for clients, and 1000 higher for other nodes [default: 8080]
-    #[arg(long, env = "MUSTER_LOCAL_PORT_BASE", hide_env_values = true, value_name = "PORT",
-        value_parser = clap::value_parser!(u16).range(1..=64_000))]
+    #[arg(long, global = true, env = "MUSTER_LOCAL_PORT_BASE", hide_env_values = true, value_name = "PORT",
+        value_parser = clap::value_parser!(u16).range(1..=i64::from(PORT_BASE_MAX)))]
     port_base: Option<u16>,
     /// TOML file with settings for all nodes, such as `[raft]`
     #[arg(long, value_name = "FILE")]
@@ -96,7 +97,7 @@ struct Node {
 
 impl From<muster_local::Error> for Failure {
     fn from(error: muster_local::Error) -> Self {
-        Failure::failed(failure::chain(&error))
+        Failure::failed(with_causes(&error))
     }
 }
 
@@ -115,9 +116,7 @@ async fn run(output: &Output, arguments: Arguments) -> Result<(), Failure> {
     }
     let dir = dir.filter(|dir| !dir.as_os_str().is_empty()).map_or_else(default_dir, Ok)?;
     if command.is_some() && start.is_given() {
-        return Err(Failure::Usage(
-            "options of the start belong behind `up`: `muster dev up --nodes 3`".into(),
-        ));
+        return Err(Failure::Usage("start options go after `up`: `muster dev up --nodes 3`".into()));
     }
     if matches!(command, None | Some(Command::Up(_) | Command::Down | Command::Wipe))
         && matches!(Folder::find(&dir), Ok(None))
@@ -155,7 +154,8 @@ async fn run(output: &Output, arguments: Arguments) -> Result<(), Failure> {
         Command::Wipe => {
             let removed = cluster.folder().path().to_owned();
             cluster.wipe().await?;
-            note(&format!("removed the cluster in {}", removed.display()));
+            let rest = if removed.exists() { "; the folder stays, because it has other files" } else { "" };
+            note(&format!("removed the cluster in {}{rest}", removed.display()));
         }
         Command::Kill(node) => {
             let n = known(&cluster, &node)?;
@@ -245,7 +245,7 @@ async fn status(output: &Output, cluster: &Cluster) -> Result<(), Failure> {
 }
 
 impl Start {
-    /// Leaves out the port, which may come from the environment.
+    /// Leaves out the port, which is accepted before and after the command.
     fn is_given(&self) -> bool {
         let Start { nodes, engine, config, deploy, account, port_base: _ } = self;
         nodes.is_some() || engine.is_some() || config.is_some() || !deploy.is_empty() || !account.is_empty()
