@@ -2,13 +2,13 @@
 //! seed runs in this process.
 
 use std::process::{Command, ExitCode};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use anyhow::Context;
 use clap::Parser;
 use muster_simulation::run;
+use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 
 /// Simulate whole clusters, each from a seed. `MUSTER_LOG` filters the nodes' logs, which have virtual times
@@ -25,6 +25,9 @@ struct Arguments {
     /// Use disks that lose synced data, to show that the checks find it
     #[arg(long)]
     lying_disks: bool,
+    /// Start no more seeds after one has failed
+    #[arg(long)]
+    fail_fast: bool,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -63,6 +66,9 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (failed, virtual_ms) = (Mutex::new(Vec::new()), AtomicU64::new(0));
     let work = || -> anyhow::Result<()> {
         loop {
+            if arguments.fail_fast && !failed.lock().is_empty() {
+                return Ok(());
+            }
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= arguments.seed + arguments.seeds {
                 return Ok(());
@@ -77,7 +83,7 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             virtual_ms.fetch_add(ran.unwrap_or(0), Ordering::Relaxed);
             if !run.status.success() {
                 println!("{text}{}", String::from_utf8_lossy(&run.stderr));
-                failed.lock().expect("nothing panics with it").push(seed);
+                failed.lock().push(seed);
             }
         }
     };
@@ -86,13 +92,12 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|worker| worker.join().expect("a worker does not panic"))
     })?;
-    let failed = failed.into_inner().expect("nothing panics with it");
+    let (failed, seeds) = (failed.into_inner(), (next.into_inner() - arguments.seed).min(arguments.seeds));
     let (real_ms, virtual_ms) = (begun.elapsed().as_millis().max(1), u128::from(virtual_ms.into_inner()));
     println!(
-        "{} seeds in {real_ms} ms: {} virtual seconds a real second, {} seeds a minute, {} failed {failed:?}",
-        arguments.seeds,
+        "{seeds} seeds in {real_ms} ms: {} virtual seconds a real second, {} seeds a minute, {} failed {failed:?}",
         virtual_ms / real_ms,
-        u128::from(arguments.seeds) * 60_000 / real_ms,
+        u128::from(seeds) * 60_000 / real_ms,
         failed.len(),
     );
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

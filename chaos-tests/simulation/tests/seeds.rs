@@ -31,7 +31,8 @@ fn seeds_pass() {
 
 #[test]
 fn lying_disks_are_detected() {
-    let output = simulate(&["--seed", "1", "--seeds", "6", "--seconds", SECONDS, "--lying-disks"]);
+    let output =
+        simulate(&["--seed", "1", "--seeds", "6", "--seconds", SECONDS, "--lying-disks", "--fail-fast"]);
     assert!(!output.status.success(), "lost writes were not detected");
 }
 

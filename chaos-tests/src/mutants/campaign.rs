@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::programs;
 use super::table::{Mutant, Proof};
-use super::trial::{self, Seen};
+use super::trial::{self, Findings};
 
 /// The result of one mutant.
 #[derive(Clone, Debug)]
@@ -52,23 +52,15 @@ fn with_seconds(proof: Proof, wanted: Option<u64>) -> Proof {
     }
 }
 
+/// The seeds with which a proof is tried. Only chaos runs need several.
+fn seeds(proof: Proof) -> &'static [u64] {
+    if let Proof::Chaos { seeds, .. } = proof { seeds } else { &[0] }
+}
+
 /// Runs the proof without a bug. It must find nothing.
 async fn control(proof: Proof) -> Result<()> {
-    let mut last = Seen::default();
-    let attempts: &[u64] = match proof {
-        Proof::Chaos { seeds, .. } => seeds,
-        Proof::Tests { .. } => {
-            // Compile first, so that a compile error is not taken for a failed test.
-            programs::done(programs::tests().arg("--no-run"))?;
-            &[0]
-        }
-        Proof::Simulation { .. } => &[0],
-        Proof::Cluster { .. } => {
-            programs::done(programs::cluster_tests().arg("--no-run"))?;
-            &[0]
-        }
-    };
-    for seed in attempts {
+    let mut last = Findings::default();
+    for seed in seeds(proof) {
         last = once(None, proof, *seed).await?;
         ensure!(last.violated.is_empty(), "{proof:?} finds {:?} without a bug", last.violated);
         if last.is_green() {
@@ -81,14 +73,13 @@ async fn control(proof: Proof) -> Result<()> {
 }
 
 async fn try_one(mutant: Mutant, proof: Proof) -> Result<Verdict> {
-    let seeds: &[u64] = if let Proof::Chaos { seeds, .. } = proof { seeds } else { &[0] };
     let mut runs = 0;
-    for seed in seeds {
+    for seed in seeds(proof) {
         runs += 1;
-        let seen = once(Some(mutant.name), proof, *seed).await?;
+        let findings = once(Some(mutant.name), proof, *seed).await?;
         // For tests, any failure counts.
         let counts = |name: &str| mutant.catchers.is_empty() || mutant.catchers.contains(&name);
-        let all = seen.violated.iter().chain(&seen.unaffected);
+        let all = findings.violated.iter().chain(&findings.unaffected);
         let (caught, others): (Vec<_>, Vec<_>) = all.partition(|(name, _)| counts(name));
         for (name, violation) in &others {
             eprintln!("{}: {name} is violated, but does not count: {violation}", mutant.name);
@@ -105,14 +96,14 @@ async fn try_one(mutant: Mutant, proof: Proof) -> Result<Verdict> {
     Ok(Verdict { mutant, caught_by: Vec::new(), runs })
 }
 
-async fn once(mutant: Option<&str>, proof: Proof, seed: u64) -> Result<Seen> {
+async fn once(mutant: Option<&str>, proof: Proof, seed: u64) -> Result<Findings> {
     match proof {
         Proof::Chaos { faults, seconds, .. } => {
-            let (seen, dir) = trial::chaos(mutant, faults, seconds, seed).await?;
+            let (findings, dir) = trial::chaos(mutant, faults, seconds, seed).await?;
             eprintln!("{}: {}", mutant.unwrap_or("control"), dir.display());
-            Ok(seen)
+            Ok(findings)
         }
-        Proof::Tests { filter, .. } => trial::tests(mutant, filter).await,
+        Proof::Tests { package, filter } => trial::tests(mutant, package, filter).await,
         Proof::Simulation { seconds, seeds } => trial::simulation(mutant, seconds, seeds).await,
         Proof::Cluster { filter } => trial::cluster(mutant, filter).await,
     }

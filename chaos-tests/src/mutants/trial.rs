@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::programs;
+use super::programs::{self, TestProgram};
 use super::table::{FAULT, RUN};
 use crate::chaos::evidence::Evidence;
 use crate::chaos::report::Report;
@@ -21,7 +21,7 @@ const RECOVERY_BOUND_MS: &str = "15000";
 
 /// The result of a proof.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct Findings {
     /// The violated invariants, each with its first violation.
     pub violated: Vec<(String, String)>,
     /// Why the result is inconclusive, if nothing was found.
@@ -30,7 +30,7 @@ pub struct Seen {
     pub unaffected: Vec<(String, String)>,
 }
 
-impl Seen {
+impl Findings {
     /// Whether nothing was found and enough was tested.
     pub fn is_green(&self) -> bool {
         self.violated.is_empty() && self.too_little.is_empty()
@@ -41,7 +41,12 @@ impl Seen {
 ///
 /// # Errors
 /// If the program cannot be started or its evidence cannot be read.
-pub async fn chaos(mutant: Option<&str>, faults: &str, seconds: u64, seed: u64) -> Result<(Seen, PathBuf)> {
+pub async fn chaos(
+    mutant: Option<&str>,
+    faults: &str,
+    seconds: u64,
+    seed: u64,
+) -> Result<(Findings, PathBuf)> {
     let name = mutant.unwrap_or("control");
     let dir = programs::target_dir().join(format!("reports/{name}-{faults}-{seed}"));
     if dir.exists() {
@@ -62,66 +67,63 @@ pub async fn chaos(mutant: Option<&str>, faults: &str, seconds: u64, seed: u64) 
         Err(_elapsed) => format!("it was still running after {} s", limit.as_secs()),
     };
     let evidence = dir.join("evidence.json");
-    let seen = if evidence.exists() { checked(&evidence)? } else { broken(&dir, &ended)? };
-    Ok((seen, dir))
+    let findings = if evidence.exists() { checked(&evidence)? } else { broken(&dir, &ended)? };
+    Ok((findings, dir))
 }
 
-/// Runs the tests whose names contain `filter`. They must compile.
+/// Runs the tests of a package whose names contain `filter`.
 ///
 /// # Errors
-/// If cargo cannot be started.
-pub async fn tests(mutant: Option<&str>, filter: &str) -> Result<Seen> {
-    test(with(mutant, programs::tests()), filter).await
+/// If they cannot be built or started.
+pub async fn tests(mutant: Option<&str>, package: &str, filter: &str) -> Result<Findings> {
+    let all = programs::package_tests()?;
+    run_tests(mutant, all.iter().filter(|program| program.belongs_to(package)), filter).await
 }
 
 /// Runs the simulation with seeds from 1 to `seeds`.
 ///
 /// # Errors
 /// If it cannot be started.
-pub async fn simulation(mutant: Option<&str>, seconds: u64, seeds: u64) -> Result<Seen> {
+pub async fn simulation(mutant: Option<&str>, seconds: u64, seeds: u64) -> Result<Findings> {
     let program = programs::program_dir().join("muster-simulation");
     let mut command = tokio::process::Command::from(with(mutant, Command::new(program)));
     command.args(["--seed", "1", "--seeds", &seeds.to_string(), "--seconds", &seconds.to_string()]);
+    command.arg("--fail-fast");
     let output = command.output().await.context("cannot run muster-simulation")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let first = text.lines().find_map(|line| line.strip_prefix("VIOLATED "));
-    let last = text.lines().next_back().unwrap_or("no output");
-    let violated = (!output.status.success()).then(|| {
-        let (found, sums) = (first.unwrap_or("it did not finish"), last);
-        (format!("simulation ({})", failed_of(sums)), found.to_owned())
-    });
-    Ok(Seen { violated: violated.into_iter().collect(), ..Seen::default() })
-}
-
-/// The part `N failed` of the simulation's last line.
-fn failed_of(sums: &str) -> String {
-    let failed = sums.split(", ").find(|part| part.contains(" failed"));
-    failed
-        .and_then(|part| part.split(" failed").next())
-        .map_or_else(|| "not through".to_owned(), |count| format!("{count} seeds"))
+    let violated = (!output.status.success())
+        .then(|| ("simulation".to_owned(), first.unwrap_or("it did not finish").to_owned()));
+    Ok(Findings { violated: violated.into_iter().collect(), ..Findings::default() })
 }
 
 /// Runs cluster tests with the programs that have seeded bugs.
 ///
 /// # Errors
-/// If cargo cannot be started.
-pub async fn cluster(mutant: Option<&str>, filter: &str) -> Result<Seen> {
-    let mut command = with(mutant, programs::cluster_tests());
-    command.env("MUSTER_BIN_DIR", programs::program_dir());
-    test(command, filter).await
+/// If they cannot be built or started.
+pub async fn cluster(mutant: Option<&str>, filter: &str) -> Result<Findings> {
+    run_tests(mutant, programs::cluster_tests()?.iter(), filter).await
 }
 
-async fn test(command: Command, filter: &str) -> Result<Seen> {
-    let mut command = tokio::process::Command::from(command);
-    // Failures are expected here, so proptest need not minimize or store them.
-    command.env("PROPTEST_MAX_SHRINK_ITERS", "0").env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "true");
-    let output = command.arg(filter).output().await.context("cannot run cargo")?;
-    let text = String::from_utf8_lossy(&output.stdout);
+async fn run_tests(
+    mutant: Option<&str>,
+    tests: impl Iterator<Item = &TestProgram>,
+    filter: &str,
+) -> Result<Findings> {
+    let mut text = String::new();
+    for program in tests {
+        let mut command = tokio::process::Command::from(with(mutant, program.command()));
+        command.env("MUSTER_BIN_DIR", programs::program_dir());
+        // Failures are expected here, so proptest need not minimize or store them.
+        command.env("PROPTEST_MAX_SHRINK_ITERS", "0").env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "true");
+        let output = command.arg(filter).output().await.context("cannot run the tests")?;
+        text += &String::from_utf8_lossy(&output.stdout);
+    }
     let failed = text.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
     let violated = failed.map(|test| (test.to_owned(), String::new())).collect();
     let passed = text.lines().any(|line| line.starts_with("test result: ok.") && !line.contains(" 0 passed"));
     let too_little = (!passed).then(|| format!("no test with {filter} in its name has passed"));
-    Ok(Seen { violated, too_little: too_little.into_iter().collect(), unaffected: Vec::new() })
+    Ok(Findings { violated, too_little: too_little.into_iter().collect(), unaffected: Vec::new() })
 }
 
 fn with(mutant: Option<&str>, mut command: Command) -> Command {
@@ -132,7 +134,7 @@ fn with(mutant: Option<&str>, mut command: Command) -> Command {
     command
 }
 
-fn checked(evidence: &Path) -> Result<Seen> {
+fn checked(evidence: &Path) -> Result<Findings> {
     let text = fs::read_to_string(evidence).with_context(|| format!("cannot read {}", evidence.display()))?;
     let evidence: Evidence = serde_json::from_str(&text).context("the file is not the evidence of a run")?;
     let report = Report::new(&evidence);
@@ -141,7 +143,7 @@ fn checked(evidence: &Path) -> Result<Seen> {
         .iter()
         .filter_map(|checked| Some((checked.name.to_owned(), checked.finding.violations.first()?.clone())));
     let unaffected = report.too_little.iter().filter(|text| text.contains("only affected"));
-    Ok(Seen {
+    Ok(Findings {
         violated: violated.collect(),
         unaffected: unaffected.map(|text| (FAULT.to_owned(), text.clone())).collect(),
         too_little: report.too_little.clone(),
@@ -149,11 +151,11 @@ fn checked(evidence: &Path) -> Result<Seen> {
 }
 
 /// If a run fails because a node misbehaves, this also counts as a catch.
-fn broken(dir: &Path, ended: &str) -> Result<Seen> {
+fn broken(dir: &Path, ended: &str) -> Result<Findings> {
     let output = fs::read_to_string(dir.join("output.txt")).context("cannot read the output")?;
     let tells = |line: &str| line.starts_with("muster-chaos: ") || line.contains("did not end well: ");
     let reported: Vec<&str> = output.lines().skip_while(|line| !tells(line)).take(2).collect();
     let why =
         if reported.is_empty() { ended.to_owned() } else { reported.join(" ").chars().take(300).collect() };
-    Ok(Seen { violated: vec![(RUN.to_owned(), why)], ..Seen::default() })
+    Ok(Findings { violated: vec![(RUN.to_owned(), why)], ..Findings::default() })
 }
