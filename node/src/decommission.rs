@@ -28,9 +28,9 @@ const GRACE: Millis = Millis(1_000);
 const CLEAR_LIMIT: Duration = Duration::from_secs(60);
 /// Additional time for other tasks, such as answers to other nodes.
 const SLACK: Duration = Duration::from_secs(7);
-/// How long a stopping node may take to remove resources that it prepared for new instances. The next start removes the
-/// rest.
-const RETIRE_LIMIT: Duration = Duration::from_secs(3);
+/// How long a stopping node may take to remove resources that it prepared for new instances. A busy Docker Engine needs
+/// seconds for each container. The next start removes the rest.
+const RETIRE_LIMIT: Duration = Duration::from_secs(15);
 
 /// Resolves once the node is being removed and has no instances left. Never resolves for a forced removal.
 pub(crate) async fn drained(consensus: &Consensus) {

@@ -19,6 +19,8 @@ pub(crate) const CLUSTER_ID_FILE: &str = "cluster_id";
 pub(crate) const SESSIONS_FILE: &str = "sessions";
 /// The URLs and the root key, for `source`.
 pub(crate) const ENV_FILE: &str = "env";
+/// The key that encrypts secrets. The nodes write it beside their configuration.
+const SECRETS_KEY_FILE: &str = "secrets.key";
 const SETTINGS_FILE: &str = "settings";
 /// The file of another program may have that name too, and any size.
 const SETTINGS_BYTES_MAX: u64 = 16 * 1024;
@@ -206,7 +208,8 @@ impl Folder {
             || self.file(name).is_file() && self.read(name).is_some_and(|key| key.starts_with("mk_"));
         let written = name.strip_suffix(".new").unwrap_or(name);
         of_node.is_some_and(|end| ["", ".toml", ".log", ".pid"].contains(&end.trim_end_matches(".new")))
-            || [CLUSTER_ID_FILE, ENV_FILE, OVERRIDES_FILE, SECRET_FILE, SESSIONS_FILE].contains(&written)
+            || [CLUSTER_ID_FILE, ENV_FILE, OVERRIDES_FILE, SECRET_FILE, SECRETS_KEY_FILE, SESSIONS_FILE]
+                .contains(&written)
             || (written != name && written == SETTINGS_FILE)
             || (written.ends_with(".key") && is_api_key())
     }
