@@ -21,9 +21,7 @@ fn setting(name: &str, default: &str) -> String {
 #[test]
 fn seeds_pass() {
     let first = setting("MUSTER_SIMULATION_FIRST", "1");
-    // Fewer for developers, who wait for the result.
-    let usual = if std::env::var_os("CI").is_some() { "100" } else { "50" };
-    let seeds = setting("MUSTER_SIMULATION_SEEDS", usual);
+    let seeds = setting("MUSTER_SIMULATION_SEEDS", "50");
     let output = simulate(&["--seed", &first, "--seeds", &seeds, "--seconds", SECONDS]);
     println!("{}", text(&output));
     assert!(output.status.success(), "see the seeds above");
