@@ -108,7 +108,10 @@ pub(super) async fn wait(context: &Context, function: &Function) -> Result<Funct
     let name = &function.name;
     let startup = Duration::from_millis(function.spec.startup_timeout_ms);
     let within = context.timeout.unwrap_or(startup + WAIT_MARGIN);
-    note(&format!("waiting for {} ready instances", function.spec.scaling.min.max(1)));
+    note(&match function.spec.scaling.min {
+        0 | 1 => "waiting for a ready instance".to_owned(),
+        count => format!("waiting for {count} ready instances"),
+    });
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
     match context.client.wait_ready_observed(name, within, observed).await {
         Err(error @ Error::NotReady { .. }) => Err(Failure::failed(format!(

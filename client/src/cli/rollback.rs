@@ -25,7 +25,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let function = context.client.roll_back(&name, to).await.changing(&doing)?;
     let restored =
         function.restores.map_or("an earlier version".to_owned(), |number| format!("version {number}"));
-    note(&format!("function `{name}` goes back to {restored}, which is now version {}", function.version));
+    note(&format!("function `{name}` goes back: version {} is a copy of {restored}", function.version));
     let changes = changes(&before, &function.spec);
     if !changes.is_empty() {
         note(&format!("  changed: {}", changes.join(", ")));

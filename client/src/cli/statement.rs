@@ -4,7 +4,7 @@ use muster_client::api::Statement;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
-use super::output::Table;
+use super::output::{Table, note};
 
 /// Show what an account pays for a month
 #[derive(clap::Args)]
@@ -40,6 +40,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return output.print(&text);
     }
     let own = client.statement(&account, month.as_deref(), None).await.doing(&read)?;
+    if own.lines.is_empty() && output.is_for_people() {
+        note(
+            "nothing was charged. A function's owner pays for its instances, unless it sets `payer = \"callers\"`",
+        );
+    }
     if !compare {
         return output.show(&own, || text(&own));
     }

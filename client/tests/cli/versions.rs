@@ -52,7 +52,7 @@ fn versions_can_be_listed_restored_and_named() {
     });
     // The command, what it prints, and the body that it sends.
     for (line, printed, sent) in [
-        ("rollback hello", "goes back to version 6, which is now version 9", Some(json!({"to": null}))),
+        ("rollback hello", "version 9 is a copy of version 6", Some(json!({"to": null}))),
         ("rollback hello", "changed: image hello:1, schedules.nightly\nwarning: signatures are not", None),
         ("rollback hello --to 6", "schedule `nightly` is still paused", Some(json!({"to": 6}))),
         ("alias hello", "7=90 8=10", None),
