@@ -44,6 +44,8 @@ pub struct Counters {
     /// Writes, creations and syncs refused because the disk was full.
     pub refused_full: u64,
     pub failed_syncs: u64,
+    /// Those of `failed_syncs` that were an fdatasync.
+    pub failed_data_syncs: u64,
     pub slowed_syncs: u64,
     pub cuts: u64,
     /// Unsynced bytes that power cuts have lost.

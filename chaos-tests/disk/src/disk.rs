@@ -183,7 +183,15 @@ impl Disk {
         Some(Duration::from_millis(sync_ms + jitter_ms))
     }
 
-    /// fsync or fdatasync, which have the same effect here.
+    /// fdatasync. It has the same effect as [`Disk::sync`], but its failures have a counter of their own.
+    pub fn sync_data(&mut self, handle: u64) -> SyscallResult<()> {
+        let before = self.counters.failed_syncs;
+        let synced = self.sync(handle);
+        self.counters.failed_data_syncs += self.counters.failed_syncs - before;
+        synced
+    }
+
+    /// fsync.
     pub fn sync(&mut self, handle: u64) -> SyscallResult<()> {
         let inode = self.opened(handle)?;
         let failed = self.failing_syncs > 0;

@@ -26,6 +26,8 @@ const READ_BYTES: usize = 16 * 1024;
 const ANSWER_MAX_BYTES: usize = 4 << 20;
 /// After this time a slow client continues at full speed, so that its response is due within the deadline.
 const SLOW_FOR: Duration = Duration::from_secs(5);
+/// The same for the head of a request. The node's deadline begins after the head, so this time is taken from the margin.
+const SLOW_HEAD_FOR: Duration = Duration::from_secs(1);
 
 /// How a client misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,16 +114,16 @@ async fn exchange_raw(
     got: &mut Vec<u8>,
 ) -> Result<Option<NodeHttpResponse>> {
     let body = vec![b'x'; request.body_bytes];
-    let slow_until = Instant::now() + SLOW_FOR;
+    let began = Instant::now();
     match request.behavior {
         Behavior::SendsSlowly { piece_bytes, pause } => {
             let all = [head.as_bytes(), &body].concat();
-            for piece in all.chunks(piece_bytes.max(1)) {
+            for (sent, piece) in (0..).step_by(piece_bytes).zip(all.chunks(piece_bytes)) {
                 // A node that has responded early may have closed its side.
                 if stream.write_all(piece).await.is_err() {
                     break;
                 }
-                if Instant::now() < slow_until {
+                if began.elapsed() < if sent + piece.len() < head.len() { SLOW_HEAD_FOR } else { SLOW_FOR } {
                     sleep(pause).await;
                 }
             }
@@ -155,7 +157,7 @@ async fn exchange_raw(
         anyhow::ensure!(read > 0, "the response broke off after {} bytes", got.len());
         match request.behavior {
             Behavior::LeavesInAnswer { read_bytes } if got.len() >= read_bytes => return leave(&stream),
-            Behavior::ReadsSlowly { pause } if Instant::now() < slow_until => sleep(pause).await,
+            Behavior::ReadsSlowly { pause } if began.elapsed() < SLOW_FOR => sleep(pause).await,
             _ => {}
         }
     }
