@@ -78,13 +78,22 @@ pub(super) fn heal(cluster: &Cluster, target: &Target, exit_messages: &[&str]) -
 /// Waits until all nodes are ready. Restarts a node that ended after its disk was healed.
 pub(super) async fn recover(cluster: &Cluster, target: &Target, exit_messages: &[&str]) -> Result<()> {
     for node in &target.nodes {
-        until(&format!("node {node} has recovered"), READY_WITHIN, || async {
-            cluster.revive(*node, exit_messages)?;
-            super::readyz(cluster, *node).await
-        })
-        .await?;
+        revive_until_ready(cluster, *node, exit_messages).await?;
+        if cluster.await_ready(*node).await.is_err() {
+            // A power cut at this moment ends the node with the same message.
+            revive_until_ready(cluster, *node, exit_messages).await?;
+            cluster.await_ready(*node).await?;
+        }
         cluster.allow_exit(*node, false);
-        cluster.await_ready(*node).await?;
     }
     Ok(())
+}
+
+/// Fails if the node has ended without one of `exit_messages`.
+async fn revive_until_ready(cluster: &Cluster, node: u64, exit_messages: &[&str]) -> Result<()> {
+    until(&format!("node {node} has recovered"), READY_WITHIN, || async {
+        cluster.revive(node, exit_messages)?;
+        super::readyz(cluster, node).await
+    })
+    .await
 }
