@@ -48,7 +48,7 @@ bin=$built
 if [[ -n ${MUSTER_BIN_DIR:-} ]]; then
     bin=$(cd "$MUSTER_BIN_DIR" && pwd)
 else
-    [[ -x $bin/muster-node ]] || say "the first build takes 10 to 20 minutes on two cores"
+    [[ -x $bin/muster-node ]] || say "the first build takes 10 to 25 minutes on two cores"
     (cd "$root" && cargo build --release -p muster-node -p muster-client -p muster-adapter -p alpha -p beta)
 fi
 if [[ -z $engine ]]; then

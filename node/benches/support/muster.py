@@ -46,7 +46,7 @@ def bench_binary(name):
 
 def cargo(*words):
     """Runs cargo in the repository, with its progress on stderr, and returns its output."""
-    print(f"cargo {' '.join(words)}; a first build takes 10 to 20 minutes", file=sys.stderr, flush=True)
+    print(f"cargo {' '.join(words)}; a first build takes 10 to 25 minutes", file=sys.stderr, flush=True)
     return subprocess.run(["cargo", *words], cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
