@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Counts the allocations of a node for each warm invocation, and shows whether its memory grows.
 
-The count includes all that the node does meanwhile, such as replication. It needs gcc.
+The count includes all that the node does meanwhile, such as replication. It needs gcc. The node runs with the C library's
+allocator, whose calls can be counted, so its memory differs from that of `muster-node`.
 """
 
 import argparse
@@ -14,10 +15,10 @@ from unittest.mock import patch
 from support import report
 from support.load import wrk
 from support.memory import resident
-from support.muster import binary
+from support.muster import bench_binary, programs_with
 from support.proxies import install
 from support.scope import Scope
-from warm_path import LOCAL, start_routes
+from warm_path import LOCAL, start_muster
 
 CONNECTIONS, STEPS = 32, 5
 
@@ -26,14 +27,14 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--requests", type=int, default=10_000_000)
     arguments = parser.parse_args()
-    install("nginx", "haproxy", "wrk")
-    binary("faulty")
+    install("wrk")
     run, rows, done = report.Run("allocations", arguments), [], 0
     with Scope() as scope:
         source, counter = Path(__file__).parent / "support/count_allocations.c", scope.dir / "count.so"
         subprocess.run(["gcc", "-shared", "-fPIC", "-O2", source, "-o", counter], check=True)
-        with patch.dict(os.environ, LD_PRELOAD=str(counter), ALLOCATIONS_DIR=str(scope.dir)):
-            route = start_routes(scope, "interval")[LOCAL]
+        programs = programs_with(bench_binary("node_with_malloc"), scope.dir)
+        with patch.dict(os.environ, MUSTER_BIN_DIR=programs, LD_PRELOAD=str(counter), ALLOCATIONS_DIR=str(scope.dir)):
+            route = start_muster(scope, "interval")[1][LOCAL]
         (node,) = route.pids
         count = lambda: int.from_bytes((scope.dir / str(node)).read_bytes(), sys.byteorder)
         for _ in range(STEPS):

@@ -151,6 +151,14 @@ def series(name, cluster, request_to, trials, planned=False):
     }
 
 
+def writes_to(muster):
+    """A function that makes the write for the node at an address."""
+    muster.api(1).json("POST", "/v1/accounts", {"name": "bench-0"})
+    # Not a grant: a repeated one counts as a revocation, which waits for the lease of the dead node.
+    path = "/v1/accounts/bench-0/limits"
+    return lambda address: raw_request("PUT", address, path, {"functions": 100}, muster.key)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--trials", type=int, default=20)
@@ -162,10 +170,7 @@ def main():
     results = {}
     with Scope() as scope:
         muster = Muster(scope, extra=arguments.config).start()
-        muster.api(1).json("POST", "/v1/accounts", {"name": "bench-0"})
-        # Not a grant: a repeated one counts as a revocation, which waits for the lease of the dead node.
-        path = "/v1/accounts/bench-0/limits"
-        to_muster = lambda address: raw_request("PUT", address, path, {"functions": 100}, muster.key)
+        to_muster = writes_to(muster)
         results["muster"] = series("muster", muster, to_muster, arguments.trials)
         if arguments.planned_trials:
             results["muster-planned"] = series(

@@ -9,7 +9,6 @@ ratio is the median of the ratios within a round. Missing programs are installed
 import argparse
 import os
 from pathlib import Path
-from unittest.mock import patch
 
 from support import report
 from support.load import cpu_secs, download, upload, wrk
@@ -118,8 +117,8 @@ def instance_port(node_pid):
     return None
 
 
-def start_routes(scope, durability, nginx_headers=False):
-    """A cluster with one instance, and the proxies before the same instance."""
+def start_muster(scope, durability):
+    """A cluster with one instance. Returns the instance's port, and the routes through Muster."""
     muster = Muster(scope, extra=CONFIG).start()
     spec = {
         "command": [str(binary("faulty"))],
@@ -142,9 +141,7 @@ def start_routes(scope, durability, nginx_headers=False):
     remote = next(n for n in muster.ids if n not in (host, leader))
     pid = muster.pid
     path = f"/function/{FUNCTION}"
-    return {
-        NGINX: Route(*start_nginx(scope, upstream, WORKERS, nginx_headers)),
-        HAPROXY: Route(*start_haproxy(scope, upstream, WORKERS)),
+    return upstream, {
         LOCAL: Route(muster.http[host], [pid(host)], path, key),
         REMOTE: Route(muster.http[remote], [pid(host), pid(remote)], path, key),
     }
@@ -165,20 +162,20 @@ def main():
     parser.add_argument("--quick", action="store_true", help="about a minute: 2 rounds of 2 s, bodies of 256 MiB")
     parser.add_argument("--durability", default="interval", choices=["interval", "acknowledged", "replicated"])
     parser.add_argument("--nginx-headers", action="store_true", help="nginx adds headers like Muster's; HAProxy still adds none")
-    parser.add_argument("--beside", metavar="DIR", help="also measure the programs of another build, in this folder")
     arguments = parser.parse_args()
     if arguments.quick:
         arguments.rounds, arguments.seconds, arguments.large_mib = 2, 2, 256
     install("nginx", "haproxy", "wrk", "curl")
-    # Of the nodes; nginx and HAProxy are told in their configurations.
+    # Of the nodes; nginx and HAProxy have it in their configurations.
     os.environ["TOKIO_WORKER_THREADS"] = str(WORKERS)
     run, results = report.Run("warm_path", arguments), Results()
-    with Scope() as scope, Scope() as other_scope:
-        routes = start_routes(scope, arguments.durability, arguments.nginx_headers)
-        if arguments.beside:
-            with patch.dict(os.environ, MUSTER_BIN_DIR=arguments.beside):
-                other = start_routes(other_scope, arguments.durability)
-            routes |= {f"other build: {name}": other[name] for name in (LOCAL, REMOTE)}
+    with Scope() as scope:
+        upstream, through_muster = start_muster(scope, arguments.durability)
+        routes = {
+            NGINX: Route(*start_nginx(scope, upstream, WORKERS, arguments.nginx_headers)),
+            HAPROXY: Route(*start_haproxy(scope, upstream, WORKERS)),
+            **through_muster,
+        }
         file = scope.dir / "large"
         with open(file, "wb") as large:
             large.truncate(arguments.large_mib * 2**20)
@@ -197,9 +194,6 @@ def main():
             [results.row(*measure) for measure in MEASURES],
         )
         print(f"\np50 through another node: {results.verdict('p50_us_1', REMOTE, '<=', REMOTE_MAX, (LOCAL,))}")
-        if arguments.beside:
-            ratios = lambda measure: [f"{results.ratio(measure, name, (f'other build: {name}',)):.2f}" for name in (LOCAL, REMOTE)]
-            report.table("This build ÷ the other", ["", LOCAL, REMOTE], [[title, *ratios(measure)] for title, measure, _ in MEASURES])
         run.finish(scope, results.values)
 
 

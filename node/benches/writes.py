@@ -18,6 +18,12 @@ from support.scope import Scope
 ACCOUNTS = 16
 
 
+def create_accounts(muster):
+    """The accounts whose limits `load` sets."""
+    for number in range(ACCOUNTS):
+        muster.api(1).json("POST", "/v1/accounts", {"name": f"bench-{number}"})
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--clients", default="1,64,256")
@@ -29,8 +35,7 @@ def main():
     run = report.Run("writes", arguments)
     with Scope() as scope:
         muster = Muster(scope, extra=arguments.config).start()
-        for number in range(ACCOUNTS):
-            muster.api(1).json("POST", "/v1/accounts", {"name": f"bench-{number}"})
+        create_accounts(muster)
         etcd = Etcd(scope).start()
         systems = {"muster": (muster, muster.dir / "root.key"), "etcd": (etcd, None)}
         results, rows = {}, []

@@ -17,6 +17,8 @@ PEER_PORTS = 1000
 # What the programs are made of. Built together, as `deploy/local-cluster.sh` builds them, they share dependencies.
 SOURCES = ["Cargo.lock", "Cargo.toml", "client", "deploy/local", "node", "runtime"]
 PACKAGES = ["muster-node", "muster-client", "muster-adapter", "alpha", "beta"]
+# The programs that a benchmark's cluster and its functions need.
+PROGRAMS = ["muster", "muster-node", "muster-adapter", "alpha", "beta", "faulty"]
 
 
 def binary(name):
@@ -42,6 +44,16 @@ def bench_binary(name):
         if message.get("executable") and message["target"]["name"] == name:
             return Path(message["executable"])
     raise RuntimeError(f"cargo did not name the program it built for {name}")
+
+
+def programs_with(node, folder):
+    """A new folder in `folder` with links to the programs of this build, and to the given node."""
+    programs = {name: binary(name) for name in PROGRAMS} | {"load": bench_binary("load"), "muster-node": node}
+    folder = folder / "programs"
+    folder.mkdir()
+    for name, path in programs.items():
+        (folder / name).symlink_to(path.resolve())
+    return str(folder)
 
 
 def cargo(*words):
@@ -80,7 +92,7 @@ class Muster:
         """Starts every node and waits until all are ready. `muster dev` runs until the cluster or the benchmark ends."""
         config = self.scope.dir / f"{self.name}.toml"
         config.write_text(self.extra)
-        options = ["--nodes", len(self.ids), "--engine", self.engine, "--port-base", self.port_base, "--config", config]
+        options = ["--empty", "--nodes", len(self.ids), "--engine", self.engine, "--port-base", self.port_base, "--config", config]
         # It writes this file when all nodes are ready.
         ready = self.dir / "env"
         ready.unlink(missing_ok=True)

@@ -71,6 +71,13 @@ impl Faulty {
         }
     }
 
+    /// Whether the program has installed its handler for SIGTERM: see `SigCgt` in proc(5).
+    fn catches_sigterm(&self) -> bool {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+        u128::from_str_radix(caught.trim(), 16).unwrap() & (1 << (Signal::SIGTERM as i32 - 1)) != 0
+    }
+
     fn terminate(&mut self) -> ExitStatus {
         kill(Pid::from_raw(i32::try_from(self.child.id()).unwrap()), Signal::SIGTERM).unwrap();
         self.wait()
@@ -182,7 +189,7 @@ fn slow_stream_sends_each_chunk_immediately() {
     let mut got = String::new();
     let mut byte = [0; 1];
     while !got.ends_with("chunk 1\n") {
-        assert_eq!(stream.read(&mut byte).unwrap(), 1, "the stream ended: {got}");
+        stream.read_exact(&mut byte).unwrap_or_else(|error| panic!("{error}, after: {got}"));
         got.push(char::from(byte[0]));
     }
 }
@@ -209,7 +216,7 @@ fn hang_never_responds_but_can_be_stopped() {
     let mut stream = faulty.connect();
     ask(&mut stream, "/", "");
     stream.set_read_timeout(Some(SILENCE)).unwrap();
-    let error = stream.read(&mut [0; 1]).expect_err("no answer");
+    let error = stream.read_exact(&mut [0; 1]).expect_err("no answer");
     assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{error}");
     assert_eq!(faulty.terminate().code(), Some(0));
 }
@@ -217,6 +224,11 @@ fn hang_never_responds_but_can_be_stopped() {
 #[test]
 fn never_ready_does_not_listen_but_can_be_stopped() {
     let mut faulty = Faulty::start("never-ready");
+    let deadline = Instant::now() + DEADLINE;
+    while !faulty.catches_sigterm() {
+        assert!(Instant::now() < deadline, "the program does not start");
+        std::thread::park_timeout(POLL);
+    }
     assert_eq!(
         faulty.stderr.recv_timeout(SILENCE),
         Err(mpsc::RecvTimeoutError::Timeout),
