@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -99,6 +99,8 @@ pub struct Services {
     pub(crate) disk: Disk,
     /// False on a founding node until it knows that the cluster was created.
     is_cluster_created: Arc<AtomicBool>,
+    /// Whether this node has started its engines and registered as a host. Not set while it tries.
+    is_host: Arc<OnceLock<bool>>,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
     /// Watches the tasks without which the node cannot work.
@@ -174,6 +176,7 @@ impl Services {
             calls,
             disk,
             is_cluster_created: Arc::new(AtomicBool::new(config.bootstrap.is_none())),
+            is_host: Arc::default(),
             stop,
             tasks,
             critical_tasks,
@@ -257,6 +260,7 @@ impl Services {
             identities: self.identities.clone(),
             disk: self.disk.clone(),
             is_cluster_created: Arc::clone(&self.is_cluster_created),
+            is_host: Arc::clone(&self.is_host),
             stop,
         })
     }
@@ -305,6 +309,7 @@ async fn host_instances(
         tracing::error!("this host runs no instances: {error:#}");
         None
     });
+    services.is_host.get_or_init(|| registered.is_some());
     let Some((cluster, engines)) = registered else {
         // The node may learn that it was removed without ever having registered.
         stop.cancelled().await;

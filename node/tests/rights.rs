@@ -36,6 +36,7 @@ const ALL: &str = "user operator developer invoker billing auditor admin";
 const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/livez", "", ANYONE),
     ("GET", "/readyz", "", ANYONE),
+    ("GET", "/readyz/engine", "", ANYONE),
     ("GET", "/metrics", "", ANYONE),
     ("GET", "/openapi.json", "", ANYONE),
     ("GET", "/v1/sign-in", "", ANYONE),

@@ -228,7 +228,7 @@ macro_rules! name {
         /// Equal names that are decoded one after the other share their text. This saves memory, because most of the
         /// ledger consists of names in order.
         #[derive(Clone, PartialEq, Eq, Hash, Serialize)]
-        #[serde(into = "String")]
+        #[serde(transparent)]
         pub struct $name(Arc<str>);
 
         impl Ord for $name {

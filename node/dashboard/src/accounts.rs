@@ -1,15 +1,13 @@
 //! The accounts, with their roles and grants.
 
-use axum::extract::State;
 use maud::{Markup, html};
 use muster_api::{Account, Action};
 
-use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{page, table, time};
 use crate::visitor::Visitor;
 
-pub(crate) async fn show(State(_): State<Dashboard>, visitor: Visitor) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
     let accounts: Vec<Account> = visitor.get("/v1/accounts").await?;
     let row = |account: &Account| {
         let last_used = account.keys.iter().filter_map(|key| key.last_used_at.as_deref()).max();

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use axum::body::Body;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query};
 use axum::response::Redirect;
 use http::{Method, Request, Response, StatusCode};
 use maud::{Markup, html};
 use muster_api::{CallState, InvocationStatus};
 use serde::Deserialize;
 
-use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{badge, button, duration, live, page, table, time};
 use crate::visitor::{VerifiedForm, Visitor, name, read};
@@ -35,11 +34,7 @@ pub(crate) struct Filter {
     before: String,
 }
 
-pub(crate) async fn list(
-    State(_): State<Dashboard>,
-    visitor: Visitor,
-    Query(filter): Query<Filter>,
-) -> Result<Markup, Failure> {
+pub(crate) async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
     let Filter { function, state, before } = &filter;
     let mut path = "/v1/invocations?limit=100".to_owned();
     for (field, value) in [("function", function), ("state", state), ("before", before)] {
@@ -109,11 +104,7 @@ fn actions(visitor: &Visitor, call: &InvocationStatus) -> Markup {
     }
 }
 
-pub(crate) async fn show(
-    State(_): State<Dashboard>,
-    visitor: Visitor,
-    Path(id): Path<String>,
-) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Markup, Failure> {
     let path = format!("/v1/invocations/{}", name(&id)?);
     let call: InvocationStatus = visitor.get(&path).await?;
     let request = text(visitor.ask(get(&format!("{path}/request"))?).await).await;

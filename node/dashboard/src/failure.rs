@@ -8,7 +8,7 @@ use http::{Response, StatusCode};
 use maud::html;
 use muster_api::Problem;
 
-use crate::layout::document;
+use crate::frame::frame;
 
 pub(crate) enum Failure {
     /// The person has to sign in, perhaps again.
@@ -79,6 +79,6 @@ impl IntoResponse for Failure {
             p { (text) }
             p { a href="/ui/" { "To the dashboard" } }
         };
-        (status, document(&title, None, page)).into_response()
+        (status, frame(&title, None, page)).into_response()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::response::Redirect;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request};
@@ -11,7 +11,6 @@ use maud::{Markup, html};
 use muster_api::{Decision, Function, Instance, Rollback, ScheduleStatus, Usage, Version};
 use serde::Deserialize;
 
-use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{
     badge, bars, button, duration, hours_ago, live, number, page, percent, table, time, token_field,
@@ -22,11 +21,7 @@ use crate::visitor::{VerifiedForm, Visitor, name};
 const DECISIONS_SHOWN: usize = 15;
 const VERSIONS_SHOWN: usize = 10;
 
-pub(crate) async fn show(
-    State(_): State<Dashboard>,
-    visitor: Visitor,
-    Path(function): Path<String>,
-) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Markup, Failure> {
     let path = format!("/v1/functions/{}", name(&function)?);
     let function: Function = visitor.get(&path).await?;
     let name = &function.name;

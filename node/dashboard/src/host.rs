@@ -10,7 +10,6 @@ use http::header::{AUTHORIZATION, HOST, USER_AGENT};
 use http::uri::Authority;
 use http::{HeaderMap, Method, Response, Uri};
 
-use crate::Dashboard;
 use crate::failure::Failure;
 
 /// Browsers connect to their own machine for it, without asking a name server.
@@ -64,12 +63,8 @@ fn is_loopback(name: &str) -> bool {
 
 /// Lets browsers in under the dashboard's own host name only. Programs may use any address of this machine, because no page of a
 /// function runs in them, and any host if they send the key themselves.
-pub(crate) async fn guard(
-    State(dashboard): State<Dashboard>,
-    request: Request,
-    next: Next,
-) -> Response<Body> {
-    let (uri, headers, settings) = (request.uri(), request.headers(), &dashboard.settings);
+pub(crate) async fn guard(State(settings): State<Settings>, request: Request, next: Next) -> Response<Body> {
+    let (uri, headers) = (request.uri(), request.headers());
     let host = host_of(uri, headers);
     let user_agent = headers.get(USER_AGENT).map_or(&b""[..], |agent| agent.as_bytes());
     let is_browser = headers.contains_key(FETCH_SITE) || user_agent.starts_with(b"Mozilla/");

@@ -1,8 +1,9 @@
-//! What all pages share: the frame, and how numbers and times are written.
+//! What all pages share: the menu, buttons and tables, and how numbers and times are written.
 
 use jiff::{SignedDuration, Timestamp};
-use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
+use maud::{Markup, PreEscaped, Render, html};
 
+use crate::frame::frame;
 use crate::visitor::Visitor;
 
 const PAGES: [(&str, &str); 5] = [
@@ -15,42 +16,16 @@ const PAGES: [(&str, &str); 5] = [
 
 /// A page for a person who signed in. `path`: the page in the menu.
 pub(crate) fn page(visitor: &Visitor, path: &str, title: &str, content: Markup) -> Markup {
-    document(title, Some((visitor, path)), content)
-}
-
-pub(crate) fn document(title: &str, signed_in: Option<(&Visitor, &str)>, content: Markup) -> Markup {
-    html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                meta name="color-scheme" content="light dark";
-                title { (title) " · Muster" }
-                link rel="icon" href="/ui/icon.svg";
-                link rel="stylesheet" href="/ui/dashboard.css";
-                @if signed_in.is_some() {
-                    script src="/ui/dashboard.js" defer {}
-                }
-            }
-            body {
-                a.skip href="#content" { "Skip to the content" }
-                header {
-                    a.brand href="/ui/" { "Muster" }
-                    @if let Some((visitor, present)) = signed_in {
-                        nav aria-label="Pages" {
-                            @for (path, name) in PAGES {
-                                a href=(path) aria-current=[(path == present).then_some("page")] { (name) }
-                            }
-                        }
-                        @if let Some(account) = &visitor.account { span.quiet { (account) } }
-                        (button(visitor, "/ui/sign-out", &[], "Sign out"))
-                    }
-                }
-                main #content { (content) }
+    let menu = html! {
+        nav aria-label="Pages" {
+            @for (link, name) in PAGES {
+                a href=(link) aria-current=[(link == path).then_some("page")] { (name) }
             }
         }
-    }
+        @if let Some(account) = &visitor.account { span.quiet { (account) } }
+        (button(visitor, "/ui/sign-out", &[], "Sign out"))
+    };
+    frame(title, Some(menu), content)
 }
 
 /// A button that asks before it changes something.

@@ -7,11 +7,12 @@
 //! * `visitor` knows who sent a request, and asks the API.
 //! * `sign_in` sets and removes the cookie with the key.
 //! * `live` sends a page again when it changes, and the lines of a function's log.
-//! * `layout` is what all pages share. The other modules have one kind of page each.
+//! * `frame` and `layout` are what all pages share. The other modules have one kind of page each.
 
 mod accounts;
 mod calls;
 mod failure;
+mod frame;
 mod functions;
 mod host;
 mod layout;
@@ -19,35 +20,25 @@ mod live;
 mod nodes;
 mod overview;
 mod sign_in;
+mod state;
 mod usage;
 mod visitor;
 
-use std::sync::Arc;
-
-use axum::Router;
 use axum::body::Body;
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::Redirect;
 use axum::routing::{get, post};
-use futures_util::future::BoxFuture;
+use axum::{Extension, Router};
+use http::Response;
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
-use http::{Request, Response};
-use live::Streams;
 
 pub use host::Settings;
-
-/// Answers a request to the node's API.
-pub type Api = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
-
-#[derive(Clone)]
-struct Dashboard {
-    api: Api,
-    settings: Settings,
-    streams: Streams,
-}
+use live::LivePages;
+pub use state::Api;
+use state::Dashboard;
 
 /// No scripts, styles or requests but those of this host, and no page may embed these.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -56,10 +47,18 @@ const OPENER_POLICY: HeaderName = HeaderName::from_static("cross-origin-opener-p
 
 /// The pages under `/ui/`.
 pub fn router(api: Api, settings: Settings) -> Router {
+    let dashboard = Dashboard { api, settings };
+    let pages = guarded(pages(), &dashboard);
+    let live = Router::new()
+        .route("/ui/live", get(live::page).layer(Extension(LivePages::new(pages.clone()))))
+        .route("/ui/live/logs", get(live::logs));
+    pages.merge(guarded(live, &dashboard))
+}
+
+fn pages() -> Router<Dashboard> {
     let file = |kind: &'static str, text: &'static str| {
         get(move || async move { ([(CONTENT_TYPE, kind), (CACHE_CONTROL, "max-age=3600")], text) })
     };
-    let dashboard = Dashboard { api, settings, streams: Streams::default() };
     Router::new()
         .route("/", get(|| async { Redirect::temporary("/ui/") }))
         .route("/ui", get(|| async { Redirect::temporary("/ui/") }))
@@ -74,8 +73,6 @@ pub fn router(api: Api, settings: Settings) -> Router {
         .route("/ui/nodes/{id}", post(nodes::change))
         .route("/ui/usage", get(usage::show))
         .route("/ui/accounts", get(accounts::show))
-        .route("/ui/live", get(live::page))
-        .route("/ui/live/logs", get(live::logs))
         .route("/ui/sign-in", get(sign_in::show).post(sign_in::with_key))
         .route("/ui/sign-in/provider", get(sign_in::at_provider))
         .route("/ui/signed-in", get(sign_in::from_provider))
@@ -83,9 +80,14 @@ pub fn router(api: Api, settings: Settings) -> Router {
         .route("/ui/dashboard.css", file("text/css", include_str!("../assets/dashboard.css")))
         .route("/ui/dashboard.js", file("text/javascript", include_str!("../assets/dashboard.js")))
         .route("/ui/icon.svg", file("image/svg+xml", include_str!("../assets/icon.svg")))
-        .route_layer(from_fn_with_state(dashboard.clone(), host::guard))
+}
+
+/// Adds the check of the host name and the security headers.
+fn guarded(routes: Router<Dashboard>, dashboard: &Dashboard) -> Router {
+    routes
+        .route_layer(from_fn_with_state(dashboard.settings.clone(), host::guard))
         .route_layer(map_response(protect))
-        .with_state(dashboard)
+        .with_state(dashboard.clone())
 }
 
 async fn protect(mut response: Response<Body>) -> Response<Body> {

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::{Extension, Router};
 use futures_util::{Stream, StreamExt, stream};
 use http::Request;
 use http::header::HOST;
@@ -23,7 +24,6 @@ use tower::ServiceExt;
 use crate::failure::Failure;
 use crate::host::host_of;
 use crate::visitor::{Visitor, name, read};
-use crate::{Dashboard, router};
 
 const EVERY: Duration = Duration::from_secs(2);
 /// The browser connects again after the last one. So a connection whose key was revoked does not stay open.
@@ -34,9 +34,22 @@ const LINE_MAX: usize = 1 << 20;
 /// Pages of one person that are kept up to date at the same time. Each of them asks the API every few seconds.
 const STREAMS_MAX: usize = 10;
 
+/// The pages that can be kept up to date, and the streams that do so now.
+#[derive(Clone)]
+pub(crate) struct LivePages {
+    pages: Router,
+    streams: Streams,
+}
+
+impl LivePages {
+    pub(crate) fn new(pages: Router) -> Self {
+        LivePages { pages, streams: Streams::default() }
+    }
+}
+
 /// The number of streams by the token of their key.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Streams(Arc<Mutex<BTreeMap<String, usize>>>);
+struct Streams(Arc<Mutex<BTreeMap<String, usize>>>);
 
 /// Counts a stream towards the limit until it is dropped.
 struct StreamPermit {
@@ -75,7 +88,7 @@ pub(crate) struct PageParams {
 
 /// Sends a page of the dashboard whenever it is different from before.
 pub(crate) async fn page(
-    State(dashboard): State<Dashboard>,
+    Extension(LivePages { pages, streams }): Extension<LivePages>,
     visitor: Visitor,
     Query(PageParams { path }): Query<PageParams>,
     parts: Parts,
@@ -84,11 +97,10 @@ pub(crate) async fn page(
         return Err(Failure::bad_request("`path` must be a page of the dashboard"));
     }
     // Without a permit, the page stays as it is.
-    let Some(permit) = dashboard.streams.take(visitor.token()) else {
+    let Some(permit) = streams.take(visitor.token()) else {
         return Err(Failure::busy("too many pages are kept up to date for this key already"));
     };
     let permit = Arc::new(permit);
-    let pages = router(dashboard.api, dashboard.settings);
     let again = move |(turn, last): (u32, Option<blake3::Hash>)| {
         let (pages, path, parts, permit) = (pages.clone(), path.clone(), parts.clone(), Arc::clone(&permit));
         async move {

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::response::Redirect;
 use http::Method;
 use maud::{Markup, html};
 use muster_api::{Cluster, Node};
 
-use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{badge, button, button_with_question, live, meter, number, page, table};
 use crate::visitor::{VerifiedForm, Visitor};
 
-pub(crate) async fn show(State(_): State<Dashboard>, visitor: Visitor) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
     let nodes: Vec<Node> = visitor.get("/v1/nodes").await?;
     let cluster: Cluster = visitor.get("/v1/cluster").await?;
     let may_change = visitor.manages_nodes().await?;

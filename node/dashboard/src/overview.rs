@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::State;
 use maud::{Markup, html};
 use muster_api::{Cluster, Function, InvocationStatus, Usage};
 
-use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{DOT, badge, duration, hours_ago, live, number, page, percent, table};
 use crate::visitor::Visitor;
@@ -36,7 +34,7 @@ impl UsageTotals {
     }
 }
 
-pub(crate) async fn show(State(_): State<Dashboard>, visitor: Visitor) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
     let functions: Vec<Function> = visitor.get("/v1/functions").await?;
     let usage: Vec<Usage> = visitor.get(&format!("/v1/usage?by=hour&from={}", hours_ago(24))).await?;
     let dead: Vec<InvocationStatus> = visitor.get("/v1/invocations?state=dead&limit=1000").await?;

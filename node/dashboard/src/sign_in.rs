@@ -11,10 +11,10 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use url::Url;
 
-use crate::Dashboard;
 use crate::failure::Failure;
+use crate::frame::frame;
 use crate::host::host_of;
-use crate::layout::document;
+use crate::state::Dashboard;
 use crate::visitor::{ACCOUNT_COOKIE, KEY_COOKIE, VerifiedForm, Visitor, cookie, cookie_name, read};
 
 /// The secret of a sign-in that has begun.
@@ -46,7 +46,7 @@ fn form(has_provider: bool, problem: Option<&str>) -> Markup {
             "The browser keeps the key for 12 hours, or until you sign out. `muster keys create` makes one that you can remove."
         }
     };
-    document("Sign in", None, content)
+    frame("Sign in", None, content)
 }
 
 #[derive(Deserialize)]

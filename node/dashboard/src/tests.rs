@@ -1,5 +1,8 @@
+use std::sync::Arc;
+
 use axum::response::IntoResponse;
 use futures_util::FutureExt;
+use http::Request;
 use http::header::{AUTHORIZATION, COOKIE, HOST, LOCATION, SET_COOKIE};
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt;

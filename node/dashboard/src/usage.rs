@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use maud::{Markup, html};
 use muster_api::{Statement, Usage};
 use serde::Deserialize;
 
-use crate::Dashboard;
 use crate::failure::Failure;
 use crate::layout::{bars, duration, hours_ago, meter, number, page, percent, table};
 use crate::overview::UsageTotals;
@@ -21,11 +20,7 @@ pub(crate) struct UsageFilter {
     account: String,
 }
 
-pub(crate) async fn show(
-    State(_): State<Dashboard>,
-    visitor: Visitor,
-    Query(filter): Query<UsageFilter>,
-) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) -> Result<Markup, Failure> {
     let date = |hours: i64| hours_ago(hours).get(..10).unwrap_or_default().to_owned();
     let (today, yesterday) = (date(0), date(24));
     let day = if filter.day.is_empty() { &today } else { name(&filter.day)? };

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::failure::Failure;
-use crate::{Api, Dashboard};
+use crate::state::{Api, Dashboard};
 
 pub(crate) const KEY_COOKIE: &str = "muster_key";
 pub(crate) const ACCOUNT_COOKIE: &str = "muster_account";

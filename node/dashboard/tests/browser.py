@@ -56,11 +56,16 @@ ATTACKS = {
         frame.src = path;
         document.body.append(frame);
     })""",
-    "opener": """path => new Promise(done => {
+    # Waits until the new window shows the page, or until the browser has separated the two windows.
+    "opener": """path => new Promise((done, fail) => {
         const opened = open(path);
-        setTimeout(() => {
-            try { done(Boolean(opened.document.querySelector('main'))) } catch { done(false) }
-        }, 1500);
+        setInterval(() => {
+            try {
+                if (opened.closed) done(false);
+                else if (opened.document.querySelector('main')) done(true);
+            } catch { done(false) }
+        }, 50);
+        setTimeout(() => fail(new Error(`${path} was not loaded`)), 30000);
     })""",
 }
 WORKER = "path => navigator.serviceWorker.register(path, {scope: '/function/'}).then(() => true, () => false)"

@@ -12,7 +12,7 @@ use httparse::{Header, ParserConfig};
 
 use crate::chunked::Chunked;
 use crate::error::Error;
-use crate::request::{has_token, is_hop_by_hop, is_named_in_connection};
+use crate::headers::{has_token, is_hop_by_hop, is_named_in_connection};
 
 /// As many as hyper accepts.
 pub(crate) const HEADERS_MAX: usize = 100;

@@ -7,7 +7,7 @@ use http_body::Frame;
 
 use crate::answer::{HEADERS_MAX, find_end};
 use crate::error::Error;
-use crate::request::{is_framing, is_hop_by_hop};
+use crate::headers::{is_framing, is_hop_by_hop};
 
 /// A chunk's size with its extensions. The ones in use have a checksum or a signature.
 const SIZE_LINE_MAX_BYTES: usize = 1024;

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::request::{is_framing, is_value};
+use crate::headers::{is_framing, is_value};
 
 /// Valid header lines. None of them changes where a message ends.
 #[derive(Debug, Default)]

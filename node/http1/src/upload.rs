@@ -12,7 +12,8 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::io::AsyncWrite;
 
 use crate::error::{BoxError, Error};
-use crate::request::{Framing, is_framing, is_hop_by_hop, write_header};
+use crate::headers::{is_framing, is_hop_by_hop, write_header};
+use crate::request::Framing;
 
 /// Pieces up to this size are copied behind the head, or into their chunk, which costs less than a write of several
 /// buffers.

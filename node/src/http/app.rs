@@ -1,8 +1,8 @@
 //! The state that all handlers share.
 
 use std::ops::Deref;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use muster_consensus::Consensus;
 use muster_engine::disk::Disk;
@@ -59,6 +59,8 @@ pub(crate) struct Handles {
     pub(crate) disk: Disk,
     /// False on a founding node until it knows that the cluster was created.
     pub(crate) is_cluster_created: Arc<AtomicBool>,
+    /// Whether this node has started its engines and registered as a host. Not set while it tries.
+    pub(crate) is_host: Arc<OnceLock<bool>>,
     /// Ends answers that would otherwise never end, such as followed logs.
     pub(crate) stop: CancellationToken,
 }

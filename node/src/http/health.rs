@@ -1,4 +1,4 @@
-//! Whether the process is alive and whether it can serve.
+//! Whether the process is alive, whether it can serve, and whether it can run instances.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 use super::app::App;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(livez)).routes(routes!(readyz))
+    OpenApiRouter::new().routes(routes!(livez)).routes(routes!(readyz)).routes(routes!(engine_readyz))
 }
 
 /// Whether the process answers. Says nothing about the cluster.
@@ -40,4 +40,29 @@ async fn readyz(State(app): State<App>) -> Response {
         return "ok\n".into_response();
     };
     (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], problem).into_response()
+}
+
+/// Whether the node has started its engines, so that it can run instances.
+///
+/// A node without an engine still votes and forwards invocations, so `/readyz` does not depend on this.
+#[utoipa::path(
+    get,
+    path = "/readyz/engine",
+    responses(
+        (status = 200, description = "The engines have started, and the cluster knows it.", body = String),
+        (status = 500, description = "The start failed. The node does not try again until it is restarted.", body = String),
+        (status = 503, description = "The node waits for an engine or for a quorum.", body = String),
+    )
+)]
+async fn engine_readyz(State(app): State<App>) -> Response {
+    match app.is_host.get() {
+        Some(true) => "ok\n".into_response(),
+        Some(false) => {
+            (StatusCode::INTERNAL_SERVER_ERROR, "this node runs no instances: see its log\n").into_response()
+        }
+        None => {
+            let problem = "this node waits for an engine or for a quorum: see its log\n";
+            (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], problem).into_response()
+        }
+    }
 }

@@ -61,60 +61,66 @@ pub(crate) use problem::ApiError;
 pub(crate) use time::time;
 pub(crate) use usage::row as usage_row;
 
-/// The routes and their description. Built once; a router is a clone with its state.
-struct Api {
-    /// Routes under `/v1`, whose answers depend on the replicated state.
-    admin: Router<App>,
-    /// Routes that need no key.
-    open: Router<App>,
-    /// The OpenAPI document, in JSON.
-    document: String,
-}
+/// Makes the routes of a resource, with their description.
+type Resource = fn() -> OpenApiRouter<App>;
 
-static API: LazyLock<Api> = LazyLock::new(|| {
-    let (open, mut document) = OpenApiRouter::with_openapi(openapi::base())
-        .merge(events::routes())
-        .merge(health::routes())
-        .merge(metrics::routes())
-        .routes(routes!(openapi_document))
-        .split_for_parts();
-    let (admin, mut described) = OpenApiRouter::new()
-        .merge(account_limits::routes())
-        .merge(accounts::routes())
-        .merge(aliases::routes())
-        .merge(audit::routes())
-        .merge(backup::routes())
-        .merge(calls::routes())
-        .merge(cluster::routes())
-        .merge(decisions::routes())
-        .merge(domains::routes())
-        .merge(functions::routes())
-        .merge(grants::routes())
-        .merge(instances::routes())
-        .merge(keys::routes())
-        .merge(logs::routes())
-        .merge(margin::routes())
-        .merge(nodes::routes())
-        .merge(packages::routes())
-        .merge(secrets::routes())
-        .merge(schedules::routes())
-        .merge(start::routes())
-        .merge(plans::routes())
-        .merge(statements::routes())
-        .merge(sign_in::routes())
-        .merge(usage::routes())
-        .merge(usage_webhook::routes())
-        .merge(versions::routes())
-        .split_for_parts();
+/// These need no key.
+const OPEN: &[Resource] = &[events::routes, health::routes, metrics::routes, own_routes];
+
+/// These are under `/v1`, and their answers depend on the replicated state.
+const ADMIN: &[Resource] = &[
+    account_limits::routes,
+    accounts::routes,
+    aliases::routes,
+    audit::routes,
+    backup::routes,
+    calls::routes,
+    cluster::routes,
+    decisions::routes,
+    domains::routes,
+    functions::routes,
+    grants::routes,
+    instances::routes,
+    keys::routes,
+    logs::routes,
+    margin::routes,
+    nodes::routes,
+    packages::routes,
+    plans::routes,
+    schedules::routes,
+    secrets::routes,
+    sign_in::routes,
+    start::routes,
+    statements::routes,
+    usage::routes,
+    usage_webhook::routes,
+    versions::routes,
+];
+
+/// Built once; a node's router is a clone with its state.
+static OPEN_ROUTER: LazyLock<Router<App>> = LazyLock::new(|| undescribed(OPEN));
+static ADMIN_ROUTER: LazyLock<Router<App>> = LazyLock::new(|| undescribed(ADMIN));
+
+/// The OpenAPI document, in JSON. Building it takes 8 MiB for a moment, so that waits for the first request.
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+    let describe = |base: OpenApiRouter<App>, resources: &[Resource]| {
+        resources.iter().fold(base, |all, routes| all.merge(routes())).into_openapi()
+    };
+    let mut document = describe(OpenApiRouter::with_openapi(openapi::base()), OPEN);
+    let mut admin = describe(OpenApiRouter::new(), ADMIN);
     openapi::complete_open(&mut document.paths);
     events::describe(&mut document.paths);
-    openapi::complete_admin(&mut described.paths);
-    openapi::open_to_all(&mut described.paths, sign_in::PATH);
-    document.merge(described);
+    openapi::complete_admin(&mut admin.paths);
+    openapi::open_to_all(&mut admin.paths, sign_in::PATH);
+    document.merge(admin);
     invocations::describe(&mut document.paths);
     openapi::merge_flattened(&mut document);
-    Api { admin, open, document: document.to_json().expect("the document is plain data") }
+    document.to_json().expect("the document is plain data")
 });
+
+fn undescribed(resources: &[Resource]) -> Router<App> {
+    resources.iter().fold(Router::new(), |all, routes| all.merge(Router::from(routes())))
+}
 
 pub(crate) fn router(app: App) -> Router {
     let (settings, api) = (app.dashboard.clone(), api(app.clone()));
@@ -129,15 +135,19 @@ pub(crate) fn router(app: App) -> Router {
 
 fn api(app: App) -> Router {
     let show_applied = axum::middleware::map_response_with_state(app.clone(), applied::show);
-    API.admin
+    ADMIN_ROUTER
         .clone()
         .route_layer(show_applied)
-        .merge(API.open.clone())
+        .merge(OPEN_ROUTER.clone())
         .fallback(|uri: Uri| async move { ApiError::no_such_path(&uri) })
         .method_not_allowed_fallback(|method: Method, uri: Uri| async move {
             ApiError::method_not_allowed(&method, &uri)
         })
         .with_state(app)
+}
+
+fn own_routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(openapi_document))
 }
 
 /// This document.
@@ -148,5 +158,5 @@ fn api(app: App) -> Router {
     responses((status = 200, description = "An OpenAPI 3.1 document.", content_type = "application/json"))
 )]
 async fn openapi_document() -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], API.document.as_str()).into_response()
+    ([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response()
 }

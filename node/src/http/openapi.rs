@@ -228,7 +228,7 @@ mod tests {
     use serde_json::Value;
 
     fn document() -> Value {
-        serde_json::from_str(&super::super::API.document).unwrap()
+        serde_json::from_str(&super::super::DOCUMENT).unwrap()
     }
 
     /// Each operation with its method and path.

@@ -49,9 +49,8 @@ pub enum CodecError {
 /// # Errors
 /// Only if the `Serialize` implementation fails. Derived ones do not.
 pub fn encode<T: Serialize>(format: u8, value: &T) -> Result<Vec<u8>, CodecError> {
-    let mut bytes = Vec::new();
-    encode_to(format, value, &mut bytes)?;
-    Ok(bytes)
+    bincode::serde::encode_to_vec((format, value), configuration())
+        .map_err(|source| CodecError::Encode { of: name::<T>(), source })
 }
 
 /// The length of what [`encode`] returns.

@@ -23,7 +23,8 @@ const BLOCK_BYTES: u64 = 512;
 pub(crate) enum Database {
     Sled {
         db: sled::Db,
-        /// Our own handle on sled's `db` file, to sync it.
+        /// Our own handle on sled's `db` file, to sync it. Linux reports a failed write to each open handle, so the next
+        /// barrier fails also if a sync of sled's own has seen the error first.
         file: Arc<File>,
         sync: SyncPolicy,
     },

@@ -33,6 +33,7 @@ const RESTORING: &str = "restoring";
 
 const FORMAT_PREFIX: &str = "muster-storage ";
 
+const LOCK_FILE: &str = "lock";
 /// How long to wait for sled's file lock after a database was closed in this process. sled closes the file on a thread
 /// of its own, and a child process that is being forked briefly holds a copy of the handle.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -145,8 +146,14 @@ fn create_dir(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     Ok(missing)
 }
 
+/// Whether a process has the store in `dir` open. Creates nothing.
+pub fn is_in_use(dir: &Path) -> bool {
+    let locked = |file: File| file.try_lock().map(|()| DirectoryLock(file));
+    matches!(File::open(dir.join(LOCK_FILE)).map(locked), Ok(Err(TryLockError::WouldBlock)))
+}
+
 fn lock(dir: &Path) -> Result<DirectoryLock, StoreError> {
-    let path = dir.join("lock");
+    let path = dir.join(LOCK_FILE);
     let file = OpenOptions::new()
         .create(true)
         .truncate(false)

@@ -1,17 +1,26 @@
 //! The configuration of a cluster of one node.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use tokio::net::TcpSocket;
+
 pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef";
+
+/// Keeps a port from other tests until the program ends. The socket does not listen, so a node can bind the same port.
+fn reserve_port() -> SocketAddr {
+    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    socket.local_addr().unwrap()
+}
 
 /// Writes a configuration to a folder. Returns the file, and the addresses of the public and the peer listener. `peer`
 /// and `http` are additional settings of these tables. The node writes its root key to `root.key` in the same folder.
 pub(crate) fn configure(dir: &Path, peer: &str, http: &str) -> (PathBuf, SocketAddr, SocketAddr) {
     fs::write(dir.join("peer.secret"), SECRET).unwrap();
-    let free_ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [public, peer_address] = free_ports.each_ref().map(|listener| listener.local_addr().unwrap());
+    let (public, peer_address) = (reserve_port(), reserve_port());
     // Relative paths are relative to the folder of the file.
     let text = format!(
         r#"

@@ -7,7 +7,7 @@ use muster_api::{Alias, PutAlias};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Call;
+use super::call::Call;
 use super::configuration::check_revision;
 use super::signature::sha256;
 use crate::client::{Refusal, encode, function_path, parse};

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use tar::{EntryType, Header};
 use zip::ZipArchive;
 
-use super::Call;
+use super::call::Call;
 use super::signature::sha256;
 use crate::client::Refusal;
 

@@ -9,8 +9,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
+use super::call::{Call, LATEST};
 use super::code::{Code, Source};
-use super::{Call, LATEST};
 use crate::client::Refusal;
 
 /// Settings for which Muster has no field are kept in annotations with this prefix.

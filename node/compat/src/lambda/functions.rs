@@ -7,9 +7,10 @@ use muster_api::{Function, Instance, Version};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::call::{Call, Target};
 use super::configuration::{FunctionFields, defaults, describe, set_code};
 use super::invoke::init_error;
-use super::{Call, Target, aliases, code};
+use super::{aliases, code};
 use crate::client::{Refusal, function_path, parse};
 
 /// How long a change waits until the new version serves. Most do within this time, and waiters would pause for 5 s.

@@ -21,8 +21,10 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::{Call, Error, LATEST, Target, event_stream};
-use crate::DryRun;
+use super::call::{Call, LATEST, Target};
+use super::error::Error;
+use super::event_stream;
+use crate::backend::DryRun;
 use crate::client::Refusal;
 
 pub(super) const PAYLOAD_MAX_BYTES: usize = 6 << 20;

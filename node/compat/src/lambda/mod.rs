@@ -1,10 +1,11 @@
 //! The API of AWS Lambda, as botocore's service model describes it. `docs/FROM_LAMBDA.md` says what differs.
 //!
-//! [`auth`] finds the caller's key and reads the body. Then [`dispatch`] chooses the operation: [`invoke`] calls functions,
+//! [`auth`] finds the caller's key and reads the body, which gives a [`Call`]. Then [`dispatch`] chooses the operation: [`invoke`] calls functions,
 //! [`functions`] creates and changes them, with [`configuration`] and [`code`], and [`aliases`] and [`settings`] do the rest.
 
 mod aliases;
 mod auth;
+mod call;
 mod code;
 mod configuration;
 mod error;
@@ -17,20 +18,19 @@ mod signature;
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::extract::{Request, State};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use axum::routing::any;
-use axum::{Json, Router};
-use bytes::Bytes;
 use http::StatusCode;
-use http::request::Parts;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 
+use self::auth::Authenticator;
+use self::call::{Call, Target, created, no_content, ok};
 use self::error::Error;
-use crate::Backend;
-use crate::client::{Client, Refusal, parameters};
+use crate::backend::Backend;
+use crate::client::Refusal;
 
 /// Each path begins with the date on which AWS has added the operation.
 const DATES: [&str; 13] = [
@@ -48,43 +48,17 @@ const DATES: [&str; 13] = [
     "2021-11-15",
     "2024-08-31",
 ];
-const LATEST: &str = "$LATEST";
-/// Zip files that are converted at the same time. Each takes a thread, and up to 150 MB.
-const CONVERSIONS_MAX: usize = 2;
-
-struct Lambda {
-    backend: Arc<dyn Backend>,
-    memory: Arc<memory::Memory>,
-    conversions: Arc<Semaphore>,
-}
-
-/// An authenticated request.
-struct Call {
-    client: Client,
-    head: Parts,
-    body: Bytes,
-    /// The region that the client has named. ARNs in answers repeat it.
-    region: String,
-    conversions: Arc<Semaphore>,
-}
-
-/// A function, or one of its versions or aliases.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Target {
-    name: String,
-    /// `None` also for `$LATEST`.
-    qualifier: Option<String>,
-}
 
 pub(crate) fn router(backend: Arc<dyn Backend>) -> Router {
-    let lambda =
-        Lambda { backend, memory: Arc::default(), conversions: Arc::new(Semaphore::new(CONVERSIONS_MAX)) };
     let add = |router: Router<_>, date| router.route(&format!("/{date}/{{*path}}"), any(answer));
-    DATES.into_iter().fold(Router::new(), add).with_state(Arc::new(lambda))
+    DATES.into_iter().fold(Router::new(), add).with_state(Arc::new(Authenticator::new(backend)))
 }
 
-async fn answer(State(lambda): State<Arc<Lambda>>, request: Request) -> Result<Response, Error> {
-    dispatch(auth::authenticate(&lambda, request).await?).await
+async fn answer(
+    State(authenticator): State<Arc<Authenticator>>,
+    request: Request,
+) -> Result<Response, Error> {
+    dispatch(authenticator.authenticate(request).await?).await
 }
 
 async fn dispatch(call: Call) -> Result<Response, Error> {
@@ -164,123 +138,4 @@ async fn list_of(
         Err(refusal) => return Err(refusal),
     };
     Ok(ok(json!({ field: items })))
-}
-
-fn ok(body: Value) -> Response {
-    Json(body).into_response()
-}
-
-fn created(body: Value) -> Response {
-    (StatusCode::CREATED, Json(body)).into_response()
-}
-
-fn no_content<T>(_done: T) -> Response {
-    StatusCode::NO_CONTENT.into_response()
-}
-
-impl Call {
-    fn parameter(&self, name: &str) -> Option<String> {
-        parameters(&self.head.uri, name).next()
-    }
-
-    fn header(&self, name: &str) -> Option<&str> {
-        self.head.headers.get(name)?.to_str().ok()
-    }
-
-    fn arn(&self, function: &str) -> String {
-        format!("arn:aws:lambda:{}:000000000000:function:{function}", self.region)
-    }
-
-    /// Uses AWS's wording for a 404, because some tools match on it.
-    fn not_found(&self, target: &Target, refusal: Refusal) -> Refusal {
-        match refusal.status {
-            StatusCode::NOT_FOUND => Refusal::missing(format!(
-                "Function not found: {} ({})",
-                self.arn(&target.called()),
-                refusal.detail
-            )),
-            _ => refusal,
-        }
-    }
-
-    /// The part of a list that `Marker` and `MaxItems` select.
-    fn page(&self, field: &str, items: Vec<Value>) -> Result<Value, Refusal> {
-        let number = |name, default: usize| {
-            let given = self.parameter(name).map_or(Ok(default), |text| text.parse());
-            given.map_err(|_| Refusal::invalid(format!("`{name}` is invalid")))
-        };
-        let first = number("Marker", 0)?.min(items.len());
-        let end = first.saturating_add(number("MaxItems", 50)?.max(1)).min(items.len());
-        Ok(json!({ field: items[first..end], "NextMarker": (end < items.len()).then(|| end.to_string()) }))
-    }
-}
-
-impl Target {
-    /// Parses a name, a partial ARN or an ARN, each with or without a qualifier. `given` is the parameter `Qualifier`.
-    fn parse(text: &str, given: Option<String>) -> Result<Target, Refusal> {
-        let invalid = || {
-            Refusal::invalid(format!(
-                "`{text:.200}` is not the name or ARN of a function, or its qualifier is invalid"
-            ))
-        };
-        let parts: Vec<&str> = text.split(':').collect();
-        let (name, own) = match parts[..] {
-            ["arn", _, "lambda", _, _, "function", name] | [_, "function", name] | [name] => (name, None),
-            ["arn", _, "lambda", _, _, "function", name, own] | [_, "function", name, own] | [name, own] => {
-                (name, Some(own))
-            }
-            _ => return Err(invalid()),
-        };
-        if own.zip(given.as_deref()).is_some_and(|(own, given)| own != given) {
-            return Err(Refusal::invalid(
-                "the function's name has another qualifier than the parameter `Qualifier`",
-            ));
-        }
-        let qualifier = own.map(str::to_owned).or(given).filter(|qualifier| qualifier != LATEST);
-        let is_name = |text: &str| {
-            !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-        };
-        match is_name(name) && qualifier.as_deref().is_none_or(is_name) {
-            true => Ok(Target { name: name.to_owned(), qualifier }),
-            false => Err(invalid()),
-        }
-    }
-
-    /// The path segment after `/function/`: the name, with the qualifier if there is one.
-    fn called(&self) -> String {
-        self.qualifier
-            .as_ref()
-            .map_or_else(|| self.name.clone(), |qualifier| format!("{}:{qualifier}", self.name))
-    }
-
-    fn unqualified(&self) -> Result<&str, Refusal> {
-        match self.qualifier {
-            Some(_) => {
-                Err(Refusal::invalid("this setting belongs to the whole function: leave out the qualifier"))
-            }
-            None => Ok(&self.name),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn forms_of_function_names() {
-        for (text, qualifier, called) in [
-            ("f", Some("$LATEST"), Some("f")),
-            ("f:7", Some("7"), Some("f:7")),
-            ("123456789012:function:f", Some("live"), Some("f:live")),
-            ("arn:aws-cn:lambda:cn-north-1:1:function:f:live", None, Some("f:live")),
-            ("f:7", Some("8"), None),
-            ("f/../g", None, None),
-            ("f", Some("7/admin"), None),
-            ("arn:aws:sqs:us-east-1:1:queue", None, None),
-        ] {
-            let target = Target::parse(text, qualifier.map(str::to_owned));
-            assert_eq!(target.ok().map(|target| target.called()).as_deref(), called, "{text}");
-        }
-    }
 }

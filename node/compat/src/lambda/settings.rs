@@ -9,9 +9,11 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::call::{Call, Target, created, no_content, ok};
 use super::code::{UNZIPPED_MAX_BYTES, ZIP_MAX_BYTES};
 use super::configuration::{annotation, defaults, set_annotation, time};
-use super::{Call, Error, Target, created, functions, no_content, ok, signature};
+use super::error::Error;
+use super::{functions, signature};
 use crate::client::{Refusal, parameters, parse};
 
 /// Reads a function, after a change unless the method is GET. `edit` gets the request's fields, or `None` for DELETE.

@@ -8,7 +8,7 @@ use muster_api::{Function, FunctionSpec, Retry, Scaling, Schedule};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::NAMESPACE;
+use super::namespace::NAMESPACE;
 use crate::client::Refusal;
 
 /// The annotation that keeps [`VerbatimFields`].

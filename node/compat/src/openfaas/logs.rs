@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use muster_api::{LogLine, NDJSON};
 use serde_json::json;
 
-use super::{NAMESPACE, strip_namespace};
+use super::namespace::{NAMESPACE, strip_namespace};
 use crate::client::{Client, Refusal, parameters};
 
 /// The most memory for the last lines. If `tail` asks for more, the oldest are left out.

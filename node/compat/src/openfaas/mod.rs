@@ -2,6 +2,7 @@
 
 mod deployment;
 mod logs;
+mod namespace;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +16,14 @@ use axum::{Json, Router};
 use data_encoding::BASE64;
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, StatusCode};
-use muster_api::{Function, OPENFAAS_NAMESPACE as NAMESPACE, Usage};
+use muster_api::{Function, Usage};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use self::deployment::Deployment;
-use crate::Backend;
+use self::namespace::{NAMESPACE, check_namespace, strip_namespace};
+use crate::backend::Backend;
 use crate::client::{Client, Refusal, encode, function_path, parameters, parse};
 
 const BODY_MAX_BYTES: usize = 256 << 10;
@@ -169,19 +171,6 @@ fn required<T>(field: Option<T>, name: &str) -> Result<T, Refusal> {
 /// Starts an instance, for which `faas-cli ready` waits. Returns a warning if that is not possible.
 async fn start(client: &Client, name: &str) -> String {
     client.start(name).await.err().map(|refusal| refusal.detail).unwrap_or_default()
-}
-
-fn check_namespace(name: &str) -> Result<(), Refusal> {
-    match name {
-        "" | NAMESPACE => Ok(()),
-        _ => Err(Refusal::missing(format!("there is no namespace `{name}`: Muster has only `{NAMESPACE}`"))),
-    }
-}
-
-/// The name of a function without its namespace.
-fn strip_namespace(name: &str) -> Result<&str, Refusal> {
-    let (name, namespace) = name.rsplit_once('.').unwrap_or((name, ""));
-    check_namespace(namespace).map(|()| name)
 }
 
 fn info() -> Value {

@@ -3,7 +3,7 @@
 //! The details name what was changed, and never contain a secret: no key or hash, no value of a function's environment,
 //! and no arguments of its command.
 
-use std::fmt::Write;
+use std::fmt::{self, Write};
 
 use super::{ClusterState, Command, CommandResult, Reply};
 use crate::accounts::{self, Action, Limits};
@@ -245,7 +245,7 @@ fn action_name(action: Action) -> &'static str {
 }
 
 /// The limits that are set, such as `functions 3, instances 10`.
-fn limits_text(limits: &Limits) -> String {
+fn limits_text(limits: &Limits) -> impl fmt::Display {
     let Limits {
         functions,
         spec_bytes,
@@ -269,10 +269,20 @@ fn limits_text(limits: &Limits) -> String {
         ("requests_per_second", requests_per_second),
         ("in_flight", in_flight),
     ];
-    let set = all.iter().filter_map(|(name, limit)| Some(format!("{name} {}", (**limit)?)));
-    let budget = budget.iter().map(|budget| format!("budget {}", budget.amount));
-    let set: Vec<String> = set.chain(budget).collect();
-    if set.is_empty() { "defaults".to_owned() } else { set.join(", ") }
+    fmt::from_fn(move |f| {
+        let mut separator = "";
+        for (name, limit) in all {
+            if let Some(limit) = limit {
+                write!(f, "{separator}{name} {limit}")?;
+                separator = ", ";
+            }
+        }
+        match budget {
+            Some(budget) => write!(f, "{separator}budget {}", budget.amount),
+            None if separator.is_empty() => f.write_str("defaults"),
+            None => Ok(()),
+        }
+    })
 }
 
 /// From when on a change holds, if not from now on.

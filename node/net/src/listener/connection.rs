@@ -21,10 +21,11 @@ use super::client_stream::{ClientStream, Stream};
 use super::client_watch::ClientWatch;
 use super::connection_table::TableEntry;
 use super::graceful_close::CloseState;
+use super::handler::Handler;
 use super::http2::{self, Streams};
 use super::lifetime::{End, Lifetime, shutdown_delay};
 use super::service::{Requests, Service};
-use super::{Handler, Limits, ListenerTls};
+use super::settings::{Limits, ListenerTls};
 use crate::log_limiter::shortened;
 
 /// How long a TLS handshake may take.

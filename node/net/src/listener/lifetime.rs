@@ -10,8 +10,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::Limits;
 use super::connection_table::{ClientTimeout, ConnectionRecord};
+use super::settings::Limits;
 
 /// How long an idle connection is kept after a shutdown began: a request may be in flight. Connections in use close
 /// after their current request.

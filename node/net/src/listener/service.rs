@@ -16,10 +16,10 @@ use super::client::ClientConnection;
 use super::connection_table::ActiveRequest;
 use super::exchange::Stage;
 use super::graceful_close::CloseState;
+use super::handler::{Caller, Handler};
 use super::http2::Streams;
 use super::request_rules;
 use super::response_body::{Framing, ResponseBody};
-use super::{Caller, Handler};
 use crate::body::Body;
 
 /// What all requests of a connection share.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
-use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::TokioExecutor;
 use tokio::sync::mpsc;
 
@@ -14,8 +14,15 @@ use super::*;
 type ClientBody = http_body_util::combinators::UnsyncBoxBody<Bytes, std::convert::Infallible>;
 
 async fn connect(addr: SocketAddr) -> SendRequest<ClientBody> {
+    connect_with_window(addr, None).await
+}
+
+/// `window`: the bytes that the server may send ahead on each stream; `None` for hyper's default.
+async fn connect_with_window(addr: SocketAddr, window: Option<u32>) -> SendRequest<ClientBody> {
     let stream = TokioIo::new(TcpStream::connect(addr).await.unwrap());
-    let (sender, connection) = handshake(TokioExecutor::new(), stream).await.unwrap();
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.initial_stream_window_size(window);
+    let (sender, connection) = builder.handshake(stream).await.unwrap();
     tokio::spawn(connection);
     sender
 }
@@ -123,7 +130,8 @@ async fn an_unread_response_resets_only_its_own_stream() {
     };
     let limits = Limits { unread_timeout: Duration::from_millis(200), ..Limits::for_public(10, 10) };
     tokio::spawn(serve(listener, ListenerTls::None, handler, limits, stop));
-    let mut client = connect(addr).await;
+    // The unread response must block only its stream. If it fills the socket, the kernel may end the whole connection.
+    let mut client = connect_with_window(addr, Some(16 * 1024)).await;
     let mut unread = within(client.send_request(get("/large"))).await.unwrap().into_body();
     within(drops.recv()).await.unwrap();
     let mut read = 0;
