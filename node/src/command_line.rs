@@ -19,7 +19,7 @@ use tracing_subscriber::EnvFilter;
 
 use crate::log_output::LogOutput;
 use crate::offline::{self, StoppedNode};
-use crate::{Config, Node, admin_key, signals};
+use crate::{Config, Node, admin_key, config, signals};
 
 /// How long blocking work, such as a call to a file system that hangs, may delay the end of the process.
 const EXIT_LIMIT: Duration = Duration::from_secs(5);
@@ -130,7 +130,8 @@ pub fn run() -> ExitCode {
     };
     let done = execute(arguments, &log);
     if let Err(error) = &done {
-        log.write(&format!("Error: {error:?}\n"));
+        // Without a backtrace, so that the reason is the last line of the log.
+        log.write(&format!("Error: {error:#}\n"));
     }
     log.flush();
     if done.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -202,11 +203,12 @@ async fn run_command(command: Command) -> anyhow::Result<String> {
                 .join("\nbut "))
         }
         Command::RemoveSandboxes { config } => {
-            let config = Config::load(&config)?;
-            let is_running = std::net::TcpStream::connect_timeout(&config.peer.listen, EXIT_LIMIT).is_ok();
-            anyhow::ensure!(!is_running, "the node still listens at {}: stop it first", config.peer.listen);
-            if config.sandbox_dir().exists() {
-                SandboxEngine::remove_all(&config.sandbox_dir()).await?;
+            let data_dir = config::data_dir_in(&config)?;
+            let is_running = muster_storage::is_in_use(&data_dir);
+            anyhow::ensure!(!is_running, "a node still uses {}: stop it first", data_dir.display());
+            let sandbox_dir = data_dir.join(config::SANDBOX_DIR);
+            if sandbox_dir.exists() {
+                SandboxEngine::remove_all(&sandbox_dir).await?;
             }
             Ok("the node has no sandboxes now".to_owned())
         }

@@ -14,6 +14,7 @@ use muster_core::ledger::Retention;
 use muster_core::plans::Decimal;
 use muster_net::{CONNECTIONS_MAX, Limits};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 pub(crate) use self::capacity::Capacity;
 use crate::acme::AcmeConfig;
@@ -402,16 +403,36 @@ pub struct BootstrapMember {
 
 /// The shortest secret: 128 bits in hexadecimal.
 const SECRET_MIN_CHARS: usize = 32;
+/// Inside of `data_dir`.
+pub(crate) const SANDBOX_DIR: &str = "sandbox";
+
+/// Reads only `data_dir` from a configuration. So cleaning up after a node works also if other settings are invalid.
+pub(crate) fn data_dir_in(path: &Path) -> anyhow::Result<PathBuf> {
+    #[derive(Deserialize)]
+    struct File {
+        data_dir: PathBuf,
+    }
+    let File { data_dir } = parse_file(path)?;
+    Ok(folder_of(path)?.join(data_dir))
+}
+
+fn parse_file<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
+    let text = std::fs::read_to_string(path)
+        .with_context(|| format!("cannot read the configuration {}", path.display()))?;
+    toml::from_str(&text).with_context(|| format!("{} is not a valid configuration", path.display()))
+}
+
+/// The folder to which the paths in a configuration file are relative.
+fn folder_of(path: &Path) -> anyhow::Result<PathBuf> {
+    let path = std::path::absolute(path).context("cannot read the current folder")?;
+    Ok(path.parent().context("the configuration is a folder")?.to_owned())
+}
 
 impl Config {
     pub fn load(path: &Path) -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(path)
-            .with_context(|| format!("cannot read the configuration {}", path.display()))?;
-        let mut config: Config = toml::from_str(&text)
-            .with_context(|| format!("{} is not a valid configuration", path.display()))?;
+        let mut config: Config = parse_file(path)?;
         config.validate().with_context(|| format!("{} is not a valid configuration", path.display()))?;
-        let path = std::path::absolute(path).context("cannot read the current folder")?;
-        config.resolve_paths(path.parent().context("the configuration is a folder")?);
+        config.resolve_paths(&folder_of(path)?);
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         config.telemetry.complete(variables.collect())?;
@@ -564,7 +585,7 @@ impl Config {
     }
 
     pub(crate) fn sandbox_dir(&self) -> PathBuf {
-        self.data_dir.join("sandbox")
+        self.data_dir.join(SANDBOX_DIR)
     }
 
     /// The folder with the node's certificate and key.
@@ -626,6 +647,10 @@ mod tests {
             (format!("{GOOD}\n[controller]\ndown_after_ms = 100"), "controller.down_after_ms"),
             (format!("{GOOD}\n[ledger]\nhours_for_days = 0"), "ledger.hours_for_days"),
             (format!("{GOOD}\n[engine]\nprepared_namespaces = 33"), "engine.prepared_namespaces"),
+            (format!("{GOOD}\n[engine]\nsandbox_network = \"10.1.0.0/24\""), "/12 to /16"),
+            (format!("{GOOD}\n[engine]\nsandbox_network = \"127.1.0.0/16\""), "special use"),
+            (format!("{GOOD}\n[engine]\nsandbox_network = \"0.0.0.0/12\""), "special use"),
+            (format!("{GOOD}\n[engine]\nsandbox_network = \"224.0.0.0/16\""), "special use"),
             (format!("{GOOD}\n[[engine.registries]]\npattern = \"registry.test\""), "has no `/`"),
             (format!("{GOOD}\n[[engine.images]]\npattern = \"acme/*\""), "accounts"),
             (format!("{GOOD}\n[bootstrap]\nmembers = []\nroot_key_file = \"k\""), "bootstrap.members"),

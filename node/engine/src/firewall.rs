@@ -3,8 +3,8 @@
 //! has no settings for this, so the node adds `iptables` rules. Docker itself needs `iptables` as well. The rules
 //! reject:
 //!
-//! * new connections from the cluster's bridge to this host;
-//! * packets from the bridge to link-local addresses or to the port of a node;
+//! * connections from the cluster's bridge to this host, also those that were opened while the rules were missing;
+//! * packets from the bridge to other instances, to link-local addresses or to the port of a node;
 //! * new connections of a container that opens too many.
 //!
 //! Only the port at which instances invoke other functions is open, once an instance needs it.
@@ -14,7 +14,7 @@
 //! then the host needs a firewall of its own.
 //!
 //! Sandboxes have no bridge, but devices whose names share a prefix. For them, the rules also do what Docker does for
-//! its containers: they keep them apart, and let them reach other networks through the host's address.
+//! its containers: they block connections from elsewhere, and let them reach other networks through the host's address.
 //!
 //! The nodes of a cluster on one host share the rules, and other clusters have rules of their own. So a node adds
 //! missing rules and does not move existing ones.
@@ -48,6 +48,8 @@ const LOCK_SECS: &str = "5";
 const FORWARDED: &str = "DOCKER-USER";
 const FORWARD: &str = "FORWARD";
 const RECEIVED: &str = "INPUT";
+/// `-j REJECT` as `iptables` lists it.
+const REJECT: &str = "-j REJECT --reject-with icmp-port-unreachable";
 
 /// New connections of one container per second, and the burst that is allowed before. A function that serves a hundred
 /// requests per second, with a name lookup and a connection for each, opens 300.
@@ -73,7 +75,8 @@ pub(crate) struct Firewall {
     closed: Mutex<BTreeSet<SocketAddr>>,
     /// The ports of this host that containers may connect to.
     open: Mutex<BTreeSet<SocketAddr>>,
-    /// The rules as `iptables` listed them after they were set. `None` before that. Locked while they are set.
+    /// The rules as `iptables` listed them after they were set. `None` before the first attempt, and empty if the last one
+    /// has left them incomplete. Locked while they are set.
     installed: AsyncMutex<Option<BTreeSet<String>>>,
     warned: AtomicBool,
 }
@@ -154,15 +157,31 @@ impl Firewall {
         let mut installed = self.installed.lock().await;
         let ensured = async {
             let table = iptables(&["-S"], &[]).await?;
-            let rules = Rules(&table);
-            let complete = installed.as_ref().is_some_and(|installed| rules.has(installed));
-            match complete && self.jumps().iter().all(|jump| rules.is_first(jump)) {
+            let complete = installed.as_ref().is_some_and(|installed| self.is_complete(&table, installed));
+            match complete && self.has_masquerading().await {
                 true => Ok(None),
                 false => self.set(&table, true).await.map(Some),
             }
         };
         let ensured = ensured.await;
         self.record(&mut installed, ensured);
+    }
+
+    /// Whether the table `filter` has all rules.
+    fn is_complete(&self, table: &str, installed: &BTreeSet<String>) -> bool {
+        let rules = Rules(table);
+        // `installed` lacks a port if another node has replaced the chains before this one listed them.
+        !installed.is_empty()
+            && rules.has(installed)
+            && rules.has(&self.port_rules())
+            && self.jumps().iter().all(|jump| rules.is_first(jump))
+    }
+
+    /// Whether sandboxes have their rule in the table `nat`. Docker sets it for containers.
+    async fn has_masquerading(&self) -> bool {
+        let Some(addresses) = self.routed else { return true };
+        let rule = masquerading(&self.device, addresses);
+        iptables(&["-t", "nat", "-C"], &rule.split(' ').collect::<Vec<_>>()).await.is_ok()
     }
 
     /// Sets all rules again. Without `keep`, ports that are not blocked any more are left out.
@@ -188,8 +207,8 @@ impl Firewall {
                 *installed = set.or_else(|| installed.take());
             }
             Err(why) => {
-                // The next launch must not try again.
-                installed.get_or_insert_default();
+                // The next check tries again, but not the next launch.
+                *installed = Some(BTreeSet::new());
                 if !self.warned.swap(true, Ordering::Relaxed) {
                     tracing::warn!(
                         "containers can connect to this host and to the ports of the nodes, because iptables \
@@ -200,7 +219,7 @@ impl Firewall {
         }
     }
 
-    /// Sets all rules and returns them as `iptables` lists them. `table` has the rules before. With `keep`, ports that
+    /// Sets all rules and returns them as [`Firewall::listed`] does. `table` has the rules before. With `keep`, ports that
     /// other nodes of this cluster have blocked stay blocked.
     async fn set(&self, table: &str, keep: bool) -> Result<BTreeSet<String>, String> {
         let rules = Rules(table);
@@ -212,15 +231,13 @@ impl Firewall {
         if keep {
             kept.extend(rules.of_ports(&self.forwarded()));
         }
-        let restore = async |limited| {
-            let script = self.script(&kept, limited);
-            run("iptables-restore", &["--noflush", "--wait", LOCK_SECS], &script).await
-        };
+        let mut script = self.script(&kept, true);
         // The first attempt may have failed only because another `iptables` held the lock for too long.
-        if restore(true).await.is_err()
-            && let Err(why) = restore(true).await
+        if restore(&script).await.is_err()
+            && let Err(why) = restore(&script).await
         {
-            restore(false).await?;
+            script = self.script(&kept, false);
+            restore(&script).await?;
             // Some kernels lack the modules for the limits.
             tracing::warn!("the number of connections of containers is not limited: {why}");
         }
@@ -228,26 +245,37 @@ impl Firewall {
         for jump in self.jumps() {
             if !rules.is_first(&jump) {
                 let Jump { parent, rule } = &jump;
-                let rule: Vec<&str> = rule.split(' ').collect();
-                let _missing = iptables(&["-D", parent], &rule).await;
-                iptables(&["-I", parent, "1"], &rule).await?;
+                // An existing rule is moved in one step, so that no packet passes without it.
+                let move_up = format!("*filter\n-D {parent} {rule}\n-I {parent} 1 {rule}\nCOMMIT\n");
+                if restore(&move_up).await.is_err() {
+                    iptables(&["-I", parent, "1"], &rule.split(' ').collect::<Vec<_>>()).await?;
+                }
             }
         }
-        for (table, command, rule) in
-            self.routed.iter().flat_map(|addresses| routing(&self.device, *addresses))
-        {
+        for (table, rule) in self.routed.iter().flat_map(|addresses| routing(&self.device, *addresses)) {
             let rule: Vec<&str> = rule.split(' ').collect();
             if iptables(&["-t", table, "-C"], &rule).await.is_err() {
-                iptables(&["-t", table, command], &rule).await?;
+                iptables(&["-t", table, "-A"], &rule).await?;
             }
         }
-        let table = iptables(&["-S"], &[]).await?;
-        let own = [self.forwarded(), self.received()].map(|chain| format!("-A {chain} "));
-        let routed = format!(" {}+ ", self.device);
-        let own = table
-            .lines()
-            .filter(|rule| rule.contains(&routed) || own.iter().any(|own| rule.starts_with(own)));
-        Ok(own.map(str::to_owned).collect())
+        Ok(self.listed(&iptables(&["-S"], &[]).await?, &script))
+    }
+
+    /// The rules of this firewall in `table`, without the jumps. `iptables` lists them in other words than `script`, which
+    /// has set them, so they are only counted. If one is missing, the result is empty: another program has removed it since,
+    /// and later checks must not take the rest for complete.
+    fn listed(&self, table: &str, script: &str) -> BTreeSet<String> {
+        let chains = [self.forwarded(), self.received()].map(|chain| format!("-A {chain} "));
+        let (forward, devices) = (format!("-A {FORWARD} "), format!(" {}+ ", self.device));
+        let is_own = |rule: &&str| {
+            chains.iter().any(|chain| rule.starts_with(chain))
+                || (rule.starts_with(&forward) && rule.contains(&devices))
+        };
+        let listed: BTreeSet<String> = table.lines().filter(is_own).map(str::to_owned).collect();
+        let routing = self.routed.iter().flat_map(|addresses| routing(&self.device, *addresses));
+        let expected =
+            script.lines().filter(is_own).count() + routing.filter(|(table, _)| *table == "filter").count();
+        if listed.len() < expected { BTreeSet::new() } else { listed }
     }
 
     /// Removes the rules, with the network.
@@ -264,14 +292,30 @@ impl Firewall {
         chain(&self.device, RECEIVED)
     }
 
-    /// The rules that send packets to the two chains.
-    fn jumps(&self) -> [Jump; 3] {
+    /// The rules that send packets to the two chains, and the one that blocks connections to sandboxes from elsewhere.
+    fn jumps(&self) -> Vec<Jump> {
+        let device = &self.device;
         let own = |parent: &'static str| {
             let all = if self.routed.is_some() { "+" } else { "" };
-            let rule = format!("-i {}{all} -j {}", self.device, chain(&self.device, parent));
-            Jump { parent, rule }
+            Jump { parent, rule: format!("-i {device}{all} -j {}", chain(device, parent)) }
         };
-        [own(FORWARDED), own(RECEIVED), Jump { parent: FORWARD, rule: format!("-j {FORWARDED}") }]
+        let mut jumps =
+            vec![own(FORWARDED), own(RECEIVED), Jump { parent: FORWARD, rule: format!("-j {FORWARDED}") }];
+        if self.routed.is_some() {
+            // Not in FORWARD, where Docker puts rules that accept at the top for each new network.
+            let rule = format!("-o {device}+ -m conntrack ! --ctstate RELATED,ESTABLISHED {REJECT}");
+            jumps.push(Jump { parent: FORWARDED, rule });
+        }
+        jumps
+    }
+
+    /// The rules for the ports that this node has blocked or opened, as `iptables` lists them.
+    fn port_rules(&self) -> BTreeSet<String> {
+        let (forwarded, received) = (self.forwarded(), self.received());
+        let mut rules: BTreeSet<String> =
+            self.closed.lock().iter().filter_map(|port| close(&forwarded, port)).collect();
+        rules.extend(self.open.lock().iter().map(|port| open(&received, port)));
+        rules
     }
 
     /// Input for `iptables-restore` that replaces both chains atomically.
@@ -283,10 +327,11 @@ impl Firewall {
             rules.extend(
                 ["mu+", "docker0", "br-+"].map(|other| format!("-A {forwarded} -o {other} -j REJECT")),
             );
+        } else {
+            // Other instances. Docker drops such packets too, but does not restore its rule after a reload.
+            rules.push(format!("-A {forwarded} -o mu+ -j DROP"));
         }
-        let mut own: BTreeSet<String> =
-            self.closed.lock().iter().filter_map(|port| close(&forwarded, port)).collect();
-        own.extend(self.open.lock().iter().map(|port| open(&received, port)));
+        let own = self.port_rules();
         rules.extend(kept.iter().filter(|rule| !own.contains(**rule)).map(|rule| (*rule).to_owned()));
         rules.extend(own);
         if limited {
@@ -299,29 +344,25 @@ impl Firewall {
                 "{new} -m connlimit --connlimit-above {CONNECTIONS_MAX} --connlimit-mask 32 -j REJECT"
             ));
         }
-        rules.push(format!("-A {received} -m conntrack --ctstate NEW -j REJECT"));
+        // Only answers to connections of the host pass.
+        rules.push(format!("-A {received} -m conntrack --ctdir ORIGINAL -j REJECT"));
         let rules = rules.join("\n");
         format!("*filter\n:{forwarded} - [0:0]\n:{received} - [0:0]\n{rules}\nCOMMIT\n")
     }
 }
 
-/// The rules that let sandboxes reach other networks, and block connections to them from elsewhere. Each is
-/// a table, a command and a rule. Rules that accept come last, after the operator's own.
-fn routing(device: &str, addresses: Ipv4Net) -> [(&'static str, &'static str, String); 4] {
+/// The rules that let sandboxes reach other networks, each with its table. They come last, after the operator's own.
+fn routing(device: &str, addresses: Ipv4Net) -> [(&'static str, String); 3] {
     [
-        (
-            "filter",
-            "-I",
-            format!("{FORWARD} -o {device}+ -m conntrack ! --ctstate RELATED,ESTABLISHED -j REJECT"),
-        ),
-        (
-            "filter",
-            "-A",
-            format!("{FORWARD} -o {device}+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"),
-        ),
-        ("filter", "-A", format!("{FORWARD} -i {device}+ -s {addresses} -j ACCEPT")),
-        ("nat", "-A", format!("POSTROUTING -s {addresses} ! -d {addresses} ! -o {device}+ -j MASQUERADE")),
+        ("filter", format!("{FORWARD} -o {device}+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT")),
+        ("filter", format!("{FORWARD} -i {device}+ -s {addresses} -j ACCEPT")),
+        ("nat", masquerading(device, addresses)),
     ]
+}
+
+/// The rule that gives packets of sandboxes the host's address.
+fn masquerading(device: &str, addresses: Ipv4Net) -> String {
+    format!("POSTROUTING -s {addresses} ! -d {addresses} ! -o {device}+ -j MASQUERADE")
 }
 
 /// The rule that blocks the port of a node, in the form in which `iptables` lists it. Containers have no IPv6, and
@@ -329,7 +370,7 @@ fn routing(device: &str, addresses: Ipv4Net) -> [(&'static str, &'static str, St
 fn close(chain: &str, port: &SocketAddr) -> Option<String> {
     let (ip, port) = (port.ip(), port.port());
     let to = format!("-A {chain} -d {ip}/32 -p tcp -m tcp --dport {port}");
-    (ip.is_ipv4() && !ip.is_loopback()).then(|| format!("{to} -j REJECT --reject-with icmp-port-unreachable"))
+    (ip.is_ipv4() && !ip.is_loopback()).then(|| format!("{to} {REJECT}"))
 }
 
 /// The rule that lets containers connect to a port of this host, in the same form.
@@ -337,7 +378,7 @@ fn open(chain: &str, port: &SocketAddr) -> String {
     format!("-A {chain} -d {}/32 -p tcp -m tcp --dport {} -j ACCEPT", port.ip(), port.port())
 }
 
-/// A rule that sends packets from an existing chain to another one.
+/// A rule in an existing chain that must come before all rules that accept packets.
 #[derive(Debug)]
 struct Jump {
     parent: &'static str,
@@ -457,6 +498,11 @@ async fn iptables(command: &[&str], rule: &[&str]) -> Result<String, String> {
     run("iptables", &[&["-w", LOCK_SECS], command, rule].concat(), "").await
 }
 
+/// Makes the changes in `script` atomically.
+async fn restore(script: &str) -> Result<String, String> {
+    run("iptables-restore", &["--noflush", "--wait", LOCK_SECS], script).await
+}
+
 async fn run(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
     let spawned = Command::new(program)
         .args(arguments)
@@ -497,12 +543,13 @@ mod tests {
             :mu0123456789abc-out - [0:0]\n\
             :mu0123456789abc-in - [0:0]\n\
             -A mu0123456789abc-out -d 169.254.0.0/16 -j REJECT\n\
+            -A mu0123456789abc-out -o mu+ -j DROP\n\
             -A mu0123456789abc-out -d 10.0.0.2/32 -p tcp -m tcp --dport 9081 -j REJECT --reject-with icmp-port-unreachable\n\
             -A mu0123456789abc-out -m conntrack --ctstate NEW -m hashlimit --hashlimit-above 500/sec \
              --hashlimit-burst 5000 --hashlimit-mode srcip --hashlimit-name mu0123456789abc -j REJECT\n\
             -A mu0123456789abc-out -m conntrack --ctstate NEW -m connlimit --connlimit-above 8192 \
              --connlimit-mask 32 -j REJECT\n\
-            -A mu0123456789abc-in -m conntrack --ctstate NEW -j REJECT\n\
+            -A mu0123456789abc-in -m conntrack --ctdir ORIGINAL -j REJECT\n\
             COMMIT\n";
         assert_eq!(firewall.script(&BTreeSet::new(), true), golden);
 
@@ -520,9 +567,41 @@ mod tests {
         let rules = "-A mu0123456789abc-in -d 172.18.0.1/32 -p tcp -m tcp --dport 28081 -j ACCEPT\n";
         let (before, after) = script.split_once(rules).unwrap();
         assert!(
-            !before.contains("abc-in -m") && after.contains("abc-in -m conntrack --ctstate NEW -j REJECT")
+            !before.contains("abc-in -m") && after.contains("abc-in -m conntrack --ctdir ORIGINAL -j REJECT")
         );
         assert_eq!(Rules(&script).of_ports(&firewall.received()).len(), 1);
+    }
+
+    #[test]
+    fn rules_that_are_removed_before_they_are_listed_are_noticed() {
+        let addresses = "10.1.0.0/24".parse().unwrap();
+        let routing = routing(DEVICE, addresses).into_iter().filter(|(table, _)| *table == "filter");
+        let routing: Vec<String> = routing.map(|(_, rule)| format!("-A {rule}")).collect();
+        for (firewall, more) in
+            [(Firewall::new(DEVICE.into()), &[][..]), (Firewall::routed(DEVICE.into(), addresses), &routing)]
+        {
+            let script = firewall.script(&BTreeSet::new(), true);
+            let mut rules: Vec<&str> = script.lines().filter(|line| line.starts_with("-A ")).collect();
+            rules.extend(more.iter().map(String::as_str));
+            let table = format!("-A INPUT -j ACCEPT\n{}", rules.join("\n"));
+            assert_eq!(firewall.listed(&table, &script).len(), rules.len(), "{table}");
+            for lost in rules {
+                assert_eq!(firewall.listed(&table.replace(lost, ""), &script), BTreeSet::new(), "{lost}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_port_that_another_node_has_left_out_is_noticed() {
+        let firewall = Firewall::new(DEVICE.into());
+        let jumps = firewall.jumps().into_iter().map(|Jump { parent, rule }| format!("-A {parent} {rule}\n"));
+        let script = firewall.script(&BTreeSet::new(), true);
+        let table = jumps.collect::<Vec<_>>().concat() + &script;
+        let installed = firewall.listed(&table, &script);
+        assert!(firewall.is_complete(&table, &installed));
+        assert!(!firewall.is_complete(&table, &BTreeSet::new()), "the last attempt has failed");
+        firewall.open("172.18.0.1:28081".parse().unwrap()).await;
+        assert!(!firewall.is_complete(&table, &installed));
     }
 
     #[test]
@@ -541,7 +620,7 @@ mod tests {
     fn no_earlier_rule_may_accept_packets() {
         let own = "-A INPUT -i mu0123456789abc -j mu0123456789abc-in";
         let other = "-A INPUT -i mu0123456789abd -j mu0123456789abd-in";
-        let [_, received, _] = Firewall::new(DEVICE.into()).jumps();
+        let received = Firewall::new(DEVICE.into()).jumps().remove(1);
         for (table, is_first) in [
             (vec!["-P INPUT ACCEPT", own, "-A INPUT -j ACCEPT"], true),
             (vec![other, own], true),

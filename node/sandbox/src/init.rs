@@ -16,7 +16,8 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
 
-use crate::{CONTROL, ENDED, ExitRecord, OUTPUTS, Request, receive, sys};
+use crate::protocol::{CONTROL, ENDED, ExitRecord, OUTPUTS, Request, receive};
+use crate::sys;
 
 const CAP_KILL: u32 = 1 << 5;
 /// All processes of the namespace but this one.

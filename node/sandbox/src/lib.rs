@@ -20,7 +20,7 @@ mod runner;
 mod seccomp;
 mod sys;
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::process::exit;
@@ -28,8 +28,7 @@ use std::process::exit;
 use anyhow::Context;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, umask};
-use nix::unistd::{getegid, geteuid, setsid};
-use serde::de::DeserializeOwned;
+use nix::unistd::setsid;
 
 pub use protocol::*;
 
@@ -66,7 +65,7 @@ fn build(node: &UnixStream) -> anyhow::Result<Option<init::Init>> {
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
     let cgroups = runner::open_cgroups(&setup)?;
     if setup.host_user.is_none() {
-        enter_user_namespace(0, 0)?;
+        runner::enter_user_namespace(0, 0)?;
     }
     if let Some(link) = &setup.link {
         network::connect(link).context("cannot connect the sandbox to its host")?;
@@ -87,24 +86,4 @@ fn build(node: &UnixStream) -> anyhow::Result<Option<init::Init>> {
             match runner::run(&setup, cgroups, node)? {}
         }
     }
-}
-
-/// The node sends a line only after the answer to the last one, so nothing is left in the buffer.
-fn receive<T: DeserializeOwned>(from: &UnixStream) -> anyhow::Result<T> {
-    let mut line = String::new();
-    BufReader::new(from).read_line(&mut line)?;
-    Ok(serde_json::from_str(&line)?)
-}
-
-/// Enters a new user namespace that has only one user and group: those of this process, under new numbers.
-fn enter_user_namespace(user: u32, group: u32) -> anyhow::Result<()> {
-    let (users, groups) = (format!("{user} {} 1", geteuid()), format!("{group} {} 1", getegid()));
-    unshare(CloneFlags::CLONE_NEWUSER).context("cannot create a user namespace")?;
-    // Otherwise the files below belong to root.
-    nix::sys::prctl::set_dumpable(true)?;
-    for (file, text) in [("setgroups", "deny"), ("uid_map", &users), ("gid_map", &groups)] {
-        std::fs::write(format!("/proc/self/{file}"), text)
-            .with_context(|| format!("cannot write the namespace's {file}"))?;
-    }
-    Ok(())
 }

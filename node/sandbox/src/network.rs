@@ -12,8 +12,8 @@ use nix::libc::{self, IFF_NOARP, IFF_UP, RTM_NEWLINK};
 use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::Link;
 use crate::netlink::{CREATE, Netlink, attribute};
+use crate::protocol::Link;
 
 /// The sandbox's end.
 const DEVICE: &str = "eth0";

@@ -7,9 +7,12 @@
 //! compatible.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The first word of the command line.
@@ -90,4 +93,11 @@ pub enum Request {
 pub struct ExitRecord {
     pub code: Option<i32>,
     pub signal: Option<i32>,
+}
+
+/// The node sends a line only after the answer to the last one, so nothing is left in the buffer.
+pub(crate) fn receive<T: DeserializeOwned>(from: &UnixStream) -> anyhow::Result<T> {
+    let mut line = String::new();
+    BufReader::new(from).read_line(&mut line)?;
+    Ok(serde_json::from_str(&line)?)
 }

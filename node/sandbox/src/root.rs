@@ -12,7 +12,8 @@ use anyhow::Context;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::unistd::pivot_root;
 
-use crate::{Plan, sys};
+use crate::protocol::Plan;
+use crate::sys;
 
 /// Folders in the file system in which the root is put together.
 const TOP: &str = "top";

@@ -11,9 +11,10 @@ use anyhow::Context;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nix::unistd::{setgid, setgroups, sethostname, setuid};
+use nix::unistd::{getegid, geteuid, setgid, setgroups, sethostname, setuid};
 
-use crate::{Plan, Setup, enter_user_namespace, receive, root, seccomp, sys};
+use crate::protocol::{Plan, Setup, receive};
+use crate::{root, seccomp, sys};
 
 /// The most that is read of `/etc/passwd` and `/etc/group`.
 const USERS_MAX_BYTES: u64 = 1 << 20;
@@ -52,6 +53,8 @@ pub(crate) fn run(setup: &Setup, cgroups: Vec<File>, mut node: &UnixStream) -> a
     let open_files = plan.open_files_max.min(getrlimit(Resource::RLIMIT_NOFILE)?.1);
     setrlimit(Resource::RLIMIT_NOFILE, open_files, open_files)?;
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
+    // The node's allocator turns huge pages off, and the function would inherit that.
+    nix::sys::prctl::set_thp_disable(false)?;
     if let Some(id) = setup.host_user {
         // Some hosts let only privileged processes create user namespaces.
         sys::keep_capabilities()?;
@@ -89,4 +92,17 @@ fn field(file: &str, name: &str, index: usize) -> Option<u32> {
         io::read_to_string(File::from(openat2(AT_FDCWD, file, how).ok()?).take(USERS_MAX_BYTES)).ok()?;
     let mut lines = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
     lines.find(|fields| fields[0] == name || fields.get(2) == Some(&name))?.get(index)?.parse().ok()
+}
+
+/// Enters a new user namespace that has only one user and group: those of this process, under new numbers.
+pub(crate) fn enter_user_namespace(user: u32, group: u32) -> anyhow::Result<()> {
+    let (users, groups) = (format!("{user} {} 1", geteuid()), format!("{group} {} 1", getegid()));
+    unshare(CloneFlags::CLONE_NEWUSER).context("cannot create a user namespace")?;
+    // Otherwise the files below belong to root.
+    nix::sys::prctl::set_dumpable(true)?;
+    for (file, text) in [("setgroups", "deny"), ("uid_map", &users), ("gid_map", &groups)] {
+        std::fs::write(format!("/proc/self/{file}"), text)
+            .with_context(|| format!("cannot write the namespace's {file}"))?;
+    }
+    Ok(())
 }

@@ -21,7 +21,6 @@ use muster_core::units::Timestamp;
 
 use super::api::docker_status;
 use super::inherited::InheritedSettings;
-use super::namespaces::Namespace;
 use super::pause_image;
 use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
@@ -156,6 +155,14 @@ pub(super) fn cluster_label(cluster: ClusterId) -> String {
 /// Filters that match only this node's containers.
 pub(super) fn filters(cluster: ClusterId, node: NodeId) -> HashMap<String, Vec<String>> {
     HashMap::from([("label".to_owned(), vec![cluster_label(cluster), format!("{NODE}={node}")])])
+}
+
+/// The network namespace of a pause container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Namespace {
+    /// The id of the pause container.
+    pub(super) holder: String,
+    pub(super) addr: IpAddr,
 }
 
 /// The network namespace of an instance.

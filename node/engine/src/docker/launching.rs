@@ -15,9 +15,10 @@ use super::container::{self, ContainerState, NetworkSource};
 use super::exits::tail;
 use super::inherited::InheritedSettings;
 use super::load::packaged;
-use super::{CONFLICT_PAUSE, DockerEngine, firewall, missing_image, network};
+use super::{CONFLICT_PAUSE, DockerEngine, missing_image, network};
 use crate::adapter::MountedAdapter;
 use crate::error::EngineError;
+use crate::firewall;
 use crate::instance::Launch;
 
 /// For the whole launch, including other attempts that use the same name.

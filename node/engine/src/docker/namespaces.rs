@@ -6,7 +6,6 @@
 //! This only makes launches faster. If no namespace is ready, or the prepared one is gone, the instance gets a new one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,8 +23,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::api::{CREATE_DEADLINE, READ_DEADLINE, REMOVE_DEADLINE, docker_status, within};
-use super::{container, firewall, network, pause_image};
+use super::container::{self, Namespace};
+use super::{network, pause_image};
 use crate::error::EngineError;
+use crate::firewall;
 
 /// The most namespaces that a node may keep ready. Each takes a process and a network device.
 pub const PREPARED_MAX: usize = 32;
@@ -36,14 +37,6 @@ const IDLE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A pause container that is unused for this long is left over from before a restart of the node. New ones are
 /// used or tracked by the pool before then.
 const ORPHAN_AFTER: Duration = Duration::from_secs(30);
-
-/// The network namespace of a pause container.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Namespace {
-    /// The id of the pause container.
-    pub(super) holder: String,
-    pub(super) addr: IpAddr,
-}
 
 /// A namespace that a launch has taken from the pool. After this is dropped, Docker knows whether an instance has
 /// joined the namespace. If none has, the pause container is removed as an orphan.

@@ -2,7 +2,7 @@
 //! thread forks all of them and runs as long as the engine. This also ensures that no instance is started twice.
 
 use std::io::{self, PipeReader};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 use muster_core::functions::EngineKind;
 use nix::errno::Errno;
 use nix::libc::{PR_CAPBSET_DROP, prctl};
-use nix::sys::prctl::set_pdeathsig;
+use nix::sys::prctl::{set_pdeathsig, set_thp_disable};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
+use tokio::net::TcpSocket;
 use tokio::net::unix::pipe;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
@@ -177,7 +178,7 @@ const CAP_DAC_OVERRIDE: nix::libc::c_ulong = 1;
 /// also if it is root: its package is read-only. There are no other limits:
 /// RLIMIT_AS counts address space, which breaks runtimes that reserve far more than they use (Go, Java, V8), and
 /// RLIMIT_NPROC counts all processes of a user.
-#[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it makes six system calls")]
+#[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it makes seven system calls")]
 fn prepare_child(command: &mut Command) {
     let parent = Pid::this();
     let in_child = move || {
@@ -191,6 +192,8 @@ fn prepare_child(command: &mut Command) {
         setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
         // A core dump would write the function's secrets to the host's disk.
         setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
+        // The node's allocator turns huge pages off, and the function would inherit that.
+        set_thp_disable(false)?;
         // SAFETY: it only changes an attribute of this process. Without root it fails and changes nothing.
         let _was_root = unsafe { prctl(PR_CAPBSET_DROP, CAP_DAC_OVERRIDE, 0, 0, 0) };
         Ok(())
@@ -204,7 +207,11 @@ fn prepare_child(command: &mut Command) {
 /// Finds a free port. If another program takes it before the instance does, the instance fails to bind and exits.
 fn free_address(table: &Table) -> io::Result<SocketAddr> {
     for _ in 0..PORT_ATTEMPTS {
-        let addr = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        // It must not listen. A fork in another thread holds a copy for a moment, which would look like a ready instance.
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        let addr = socket.local_addr()?;
         // Another instance may have got the port and not bound it yet.
         if !table.children.lock().values().any(|child| child.addr == addr && child.exit().is_none()) {
             return Ok(addr);

@@ -35,7 +35,15 @@ impl TryFrom<String> for SandboxNetwork {
         let network =
             text.parse::<Ipv4Net>().ok().filter(|network| (12..=16).contains(&network.prefix_len()));
         let invalid = || format!("`{text}` must be an IPv4 network from /12 to /16, such as `10.200.0.0/16`");
-        network.map(|network| SandboxNetwork(network.trunc())).ok_or_else(invalid)
+        let network = network.ok_or_else(invalid)?.trunc();
+        // "This network", loopback and multicast (RFC 6890).
+        if matches!(network.addr().octets(), [0 | 127 | 224..=239, ..]) {
+            return Err(format!(
+                "`{text}` is reserved for special use, so sandboxes cannot have its addresses; use a network such as \
+                 `10.200.0.0/16`"
+            ));
+        }
+        Ok(SandboxNetwork(network))
     }
 }
 

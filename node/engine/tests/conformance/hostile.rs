@@ -271,29 +271,3 @@ async fn an_instance_without_its_pause_container_has_ended() {
     assert_eq!(bench.engine.list().await.unwrap(), []);
     assert_eq!(pause_containers(&bench).await.len(), 1);
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn lost_firewall_rules_are_restored() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: only root can set firewall rules");
-        return;
-    }
-    let Some(bench) = Bench::docker().await else { return };
-    bench.serving("serve").await;
-    let device = format!("mu{}", &bench.cluster.to_string()[5..]);
-    let iptables = |arguments: &str| {
-        let arguments = ["-w", "5"].into_iter().chain(arguments.split(' '));
-        std::process::Command::new("iptables").args(arguments).output().unwrap()
-    };
-    let rules = || {
-        let all = String::from_utf8(iptables("-S").stdout).unwrap();
-        all.lines().filter(|rule| rule.contains(&device)).map(str::to_owned).collect::<BTreeSet<_>>()
-    };
-    let before = rules();
-    assert!(before.len() >= 8, "{before:?}");
-    for loss in [format!("-D INPUT -i {device} -j {device}-in"), format!("-F {device}-out")] {
-        assert!(iptables(&loss).status.success());
-        assert_ne!(rules(), before, "{loss}");
-        until("the rules are restored", async || (rules() == before).then_some(())).await;
-    }
-}

@@ -11,7 +11,9 @@
 
 mod bench;
 mod docker;
+mod firewall;
 mod hostile;
+mod huge_pages;
 mod image;
 mod images;
 mod process;

@@ -30,8 +30,11 @@ pub(crate) async fn serves_from_launch_to_stop(bench: &Bench) {
         paused: false,
     };
     assert_eq!(bench.engine.list().await.unwrap(), [expected]);
-    let output = bench.engine.output(launch.instance).await.unwrap();
-    assert!(String::from_utf8(output).unwrap().contains("listening on"));
+    until("the first line", async || {
+        let output = bench.engine.output(launch.instance).await.unwrap();
+        String::from_utf8(output).unwrap().contains("listening on").then_some(())
+    })
+    .await;
 
     bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
     assert_eq!(bench.engine.list().await.unwrap(), []);
