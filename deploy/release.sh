@@ -55,12 +55,14 @@ build() { # architecture, its name in the archive
     linker=$(linker_of "$1")
     say "building for $2 ($target)"
     variable=CARGO_TARGET_$(tr 'a-z-' 'A-Z_' <<<"$target")_LINKER
-    (cd "$root" && env "$variable=$linker" "CC_${target//-/_}=$linker" RUSTFLAGS='-C target-feature=+crt-static' \
-        cargo build --profile dist --locked --target "$target" -p muster-node -p muster-client -p muster-adapter)
-    folder=${CARGO_TARGET_DIR:-$root/target}/$target/dist
+    # The C compiler has the headers of glibc, so mimalloc would call `backtrace`, which musl does not have.
+    (cd "$root" && env MIMALLOC_DEFINES=MI_HAS_EXECINFOH=0 "$variable=$linker" "CC_${target//-/_}=$linker" RUSTFLAGS='-C target-feature=+crt-static' \
+        cargo build --profile static --locked --target "$target" -p muster-node -p muster-client -p muster-adapter)
+    folder=${CARGO_TARGET_DIR:-$root/target}/$target/static
     name=muster-$version-linux-$2
     mkdir -p "$staging/$name"
     cp "$folder/muster-node" "$folder/muster" "$folder/muster-adapter" "$root/README.md" "$root/LICENSE" "$root/CHANGELOG.md" "$staging/$name/"
+    cp -r "$root/docs" "$staging/$name/"
     tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$epoch" -cf - "$name" \
         | gzip -n >"$out/$name.tar.gz"
     if command -v dpkg-deb >/dev/null; then

@@ -178,9 +178,7 @@ impl Transport {
             Some(limit) => match tokio::time::timeout(limit.min(left), sending).await {
                 Ok(sent) => sent,
                 Err(_elapsed) => {
-                    let why = format!("no response within {} s", limit.as_secs_f32());
-                    let tried = UnreachableNode { url: name.to_owned(), why, unknown_issuer: false };
-                    return Err(Failure::Refused(tried));
+                    return Err(Failure::Broken(Error::Timeout { node: name.to_owned(), source: None }));
                 }
             },
         };
@@ -299,7 +297,7 @@ impl Response {
 
 /// Why an attempt failed.
 enum Failure {
-    /// Nothing was sent, or a streamed read got no response head in time.
+    /// Nothing was sent.
     Refused(UnreachableNode),
     /// The node may have executed the request.
     Broken(Error),

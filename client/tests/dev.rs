@@ -5,7 +5,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
 use nix::sys::signal::{Signal, kill};
@@ -62,6 +62,35 @@ impl Drop for DevProcess {
     }
 }
 
+/// A cluster in the background, wiped if the test fails.
+struct BackgroundCluster(tempfile::TempDir);
+
+impl BackgroundCluster {
+    fn new() -> Self {
+        BackgroundCluster(tempfile::tempdir().unwrap())
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.0.path().join("state")
+    }
+
+    /// Runs a command of `muster dev`, as a Rust developer who has backtraces enabled.
+    fn run(&self, arguments: &str) -> Output {
+        muster(&self.dir()).env("RUST_BACKTRACE", "1").arg("dev").args(arguments.split(' ')).output().unwrap()
+    }
+
+    fn must(&self, arguments: &str) {
+        let ran = self.run(arguments);
+        assert!(ran.status.success(), "{arguments}: {ran:?}");
+    }
+}
+
+impl Drop for BackgroundCluster {
+    fn drop(&mut self) {
+        self.run("wipe");
+    }
+}
+
 /// Processes with a path in that folder on their command line: nodes.
 fn nodes_of(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
@@ -73,9 +102,14 @@ fn nodes_of(dir: &Path) -> Vec<String> {
 /// Held by each test. A process that another thread starts keeps this one's listeners open until it runs its program.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
+fn node_program() -> PathBuf {
+    let named = std::env::var_os("MUSTER_BIN_DIR").map(|dir| Path::new(&dir).join("muster-node"));
+    named.unwrap_or_else(|| Path::new(MUSTER).with_file_name("muster-node"))
+}
+
 fn has_node() -> bool {
-    let has_node = Path::new(MUSTER).with_file_name("muster-node").is_file()
-        || std::env::var_os("MUSTER_BIN_DIR").is_some();
+    // A wrong MUSTER_BIN_DIR must fail the tests, not skip them.
+    let has_node = node_program().is_file() || std::env::var_os("MUSTER_BIN_DIR").is_some();
     if !has_node {
         eprintln!("skipped: there is no muster-node; `cargo build --workspace` builds it");
     }
@@ -88,6 +122,26 @@ fn port_base() -> u16 {
     // Below the ports that the system gives to connections.
     let start = 26_000 + u16::try_from(std::process::id() % 300).unwrap() * 10;
     (start..31_000).step_by(10).find(|base| is_free(base + 1) && is_free(base + 1001)).unwrap()
+}
+
+#[test]
+fn an_empty_cluster_has_a_host_and_no_function() {
+    let _alone = ONE_AT_A_TIME.lock();
+    if !has_node() {
+        return;
+    }
+    let (dir, base) = (tempfile::tempdir().unwrap(), port_base());
+    let (_foreground, reported) =
+        DevProcess::start(dir.path(), &format!("--empty --nodes 1 --port-base {base}"));
+    assert!(!reported.contains("invoke hello"), "{reported}");
+    let list = |what: &str| {
+        let mut list = muster(dir.path());
+        list.env("MUSTER_URL", format!("http://127.0.0.1:{}", base + 1));
+        list.env("MUSTER_KEY_FILE", dir.path().join("root.key")).args([what, "-o", "json"]);
+        serde_json::from_slice::<Vec<serde_json::Value>>(&list.output().unwrap().stdout).unwrap()
+    };
+    assert_eq!(list("nodes").len(), 1, "its engine has started");
+    assert!(list("functions").is_empty());
 }
 
 #[test]
@@ -166,6 +220,125 @@ fn nodes_keep_no_files_of_the_caller_and_are_found_without_their_pid_file() {
     assert_ne!(file, Some(inherited));
     let printed = String::from_utf8_lossy(&up.stdout);
     assert!(printed.contains(&format!("127.0.0.1:{}", base + 1)) && printed.contains("--noproxy"), "{up:?}");
+}
+
+#[test]
+fn the_example_does_not_replace_a_function_of_the_user() {
+    let _alone = ONE_AT_A_TIME.lock();
+    if !has_node() {
+        return;
+    }
+    let (cluster, base) = (BackgroundCluster::new(), port_base());
+    let up = format!("up --nodes 1 --engine process --port-base {base}");
+    let hello = || {
+        let mut get = muster(&cluster.dir());
+        get.env("MUSTER_URL", format!("http://127.0.0.1:{}", base + 1));
+        get.env("MUSTER_KEY_FILE", cluster.dir().join("root.key")).args(["functions", "-o", "json"]);
+        let functions: serde_json::Value = serde_json::from_slice(&get.output().unwrap().stdout).unwrap();
+        (functions[0]["version"].as_u64().unwrap(), functions[0].to_string().contains("/bin/mine"))
+    };
+    cluster.must(&up);
+    cluster.must(&up);
+    assert_eq!(hello(), (1, false));
+    let file = cluster.0.path().join("hello.toml");
+    fs::write(&file, "name = 'hello'\ncommand = ['/bin/mine']").unwrap();
+    cluster.must(&format!("{up} --deploy {}", file.display()));
+    cluster.must(&up);
+    assert_eq!(hello(), (2, true));
+}
+
+#[test]
+fn a_node_whose_engine_does_not_start_is_not_ready() {
+    let _alone = ONE_AT_A_TIME.lock();
+    if !has_node() {
+        return;
+    }
+    let cluster = BackgroundCluster::new();
+    let up = format!("up --empty --nodes 1 --engine process --port-base {}", port_base());
+    cluster.must(&up);
+    // The cluster remembers that the engine of the earlier run worked.
+    cluster.must("kill 1");
+    let instances = cluster.dir().join("node1/instances");
+    fs::remove_dir_all(&instances).unwrap();
+    fs::write(&instances, "").unwrap();
+    for command in [&up, &up, "restart 1"] {
+        let failed = cluster.run(command);
+        assert_eq!(failed.status.code(), Some(1), "{failed:?}");
+        for text in ["node 1 cannot run functions", "cannot start the process engine"] {
+            assert!(errors(&failed).contains(text), "{failed:?}");
+        }
+    }
+    let status = cluster.run("status");
+    assert!(
+        !status.status.success() && String::from_utf8_lossy(&status.stdout).contains("failed"),
+        "{status:?}"
+    );
+    fs::remove_file(&instances).unwrap();
+    cluster.must("restart 1");
+}
+
+/// The kernel may need longer to end a node than the next command needs to start.
+#[test]
+fn a_node_can_be_started_right_after_it_was_killed_or_has_crashed() {
+    let _alone = ONE_AT_A_TIME.lock();
+    if !has_node() {
+        return;
+    }
+    let cluster = BackgroundCluster::new();
+    let up = format!("up --empty --nodes 1 --engine process --port-base {}", port_base());
+    cluster.must(&up);
+    let pid = || fs::read_to_string(cluster.dir().join("node1.pid")).unwrap().trim().parse().unwrap();
+    let cases = [(Signal::SIGKILL, &*up), (Signal::SIGKILL, "restart 1"), (Signal::SIGABRT, "restart 1")];
+    for (signal, command) in cases.repeat(3) {
+        let old = pid();
+        kill(Pid::from_raw(old), signal).unwrap();
+        cluster.must(command);
+        assert_ne!(pid(), old, "{command} after {signal}");
+    }
+}
+
+#[test]
+fn an_invalid_setting_is_named_and_does_not_prevent_wipe() {
+    let _alone = ONE_AT_A_TIME.lock();
+    if !has_node() {
+        return;
+    }
+    let up = format!("up --nodes 1 --port-base {}", port_base());
+    for (has_run, setting, named) in
+        [(false, "data_dir = 5", "data_dir"), (true, "raft.hartbeat_ms = 50", "hartbeat_ms")]
+    {
+        let cluster = BackgroundCluster::new();
+        if has_run {
+            cluster.must(&up);
+            cluster.must("kill 1");
+        }
+        let config = cluster.0.path().join("more.toml");
+        fs::write(&config, setting).unwrap();
+        let failed = cluster.run(&format!("{up} --config {}", config.display()));
+        assert!(!failed.status.success() && errors(&failed).contains(named), "{failed:?}");
+        cluster.must("wipe");
+        assert!(!cluster.dir().exists());
+    }
+}
+
+#[test]
+fn a_cluster_can_be_wiped_while_another_one_uses_its_ports() {
+    let _alone = ONE_AT_A_TIME.lock();
+    if !has_node() {
+        return;
+    }
+    let (old, new) = (BackgroundCluster::new(), BackgroundCluster::new());
+    let up = format!("up --nodes 1 --port-base {}", port_base());
+    old.must(&up);
+    old.must("down");
+    new.must(&up);
+    old.must("wipe");
+    assert!(!old.dir().exists());
+
+    let mut remove = Command::new(node_program());
+    let refused =
+        remove.args(["remove-sandboxes", "--config"]).arg(new.dir().join("node1.toml")).output().unwrap();
+    assert!(!refused.status.success() && errors(&refused).contains("stop it first"), "{refused:?}");
 }
 
 #[test]

@@ -56,6 +56,16 @@ async fn all_nodes_unreachable() {
     assert!(tried.iter().all(|t| t.why.contains("refused")), "{tried:?}");
 }
 
+#[tokio::test]
+async fn a_node_that_accepts_the_connection_but_sends_no_logs_times_out() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", silent.local_addr().unwrap());
+    let options = Options { attempt_timeout: Duration::from_millis(50), ..Options::default() };
+    let client = Client::with_options([&url], None, options).unwrap();
+    let error = client.logs("alpha", &Default::default()).await.map(drop).unwrap_err();
+    assert_eq!(error.to_string(), format!("{url} did not answer in time"));
+}
+
 /// Which requests are retried on the next node after the first one closed the connection.
 #[tokio::test]
 async fn retries_after_a_broken_connection() {

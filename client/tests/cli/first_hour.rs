@@ -1,6 +1,7 @@
 //! What a new user types: `login`, `deploy` in a folder, and names with typing errors.
 
 use std::fs;
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -229,4 +230,13 @@ fn top_once_reports_a_one_second_sample() {
         (&report["functions"][0]["waiting"], &report["nodes"][0]["instances"]),
         (&json!(4), &json!(2))
     );
+
+    // With a terminal only for its output, it cannot read keys, so it prints one sample too.
+    let terminal = nix::pty::openpty(None, None).expect("a terminal");
+    let status = muster(&node.url).arg("top").stdout(terminal.slave).status().expect("the binary starts");
+    let mut shown = Vec::new();
+    // A terminal reports its end as an error.
+    let _end = fs::File::from(terminal.master).read_to_end(&mut shown);
+    let shown = String::from_utf8_lossy(&shown);
+    assert!(status.success() && shown.contains("alpha"), "{shown}");
 }

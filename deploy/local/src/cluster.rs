@@ -48,8 +48,10 @@ pub enum Condition {
     Ready,
     /// It runs, but has no quorum or has not caught up.
     Live,
-    /// It runs and does not answer yet.
+    /// It does not answer yet, or has not started its engine yet.
     Starting,
+    /// It runs, but its engine could not be started.
+    Failed,
     Paused,
     Dead,
 }
@@ -60,6 +62,7 @@ impl std::fmt::Display for Condition {
             Condition::Ready => "ready",
             Condition::Live => "live",
             Condition::Starting => "starting",
+            Condition::Failed => "failed",
             Condition::Paused => "paused",
             Condition::Dead => "dead",
         })
@@ -207,8 +210,20 @@ impl Cluster {
 
     /// A node's process, if it runs.
     pub fn process(&self, n: u64) -> Option<Process> {
-        let pid = self.folder.read(&pid_file(n))?.parse().ok()?;
-        Process::find(pid).filter(|process| process.was_started_with(&self.config_file(n)))
+        self.last_process(n)
+            .filter(|process| process.was_started_with(&self.config_file(n)) && !process.is_ending())
+    }
+
+    /// The process with the id of the node's last start. It may be another program by now.
+    fn last_process(&self, n: u64) -> Option<Process> {
+        Process::find(self.folder.read(&pid_file(n))?.parse().ok()?)
+    }
+
+    /// The processes of these nodes, also those that are ending and still hold their ports and stores.
+    fn processes(&self, nodes: &[u64]) -> Vec<Process> {
+        let ending =
+            |n| self.last_process(n).filter(|process| process.runs(NODE_PROGRAM) && process.is_ending());
+        nodes.iter().filter_map(|n| self.process(*n).or_else(|| ending(*n))).collect()
     }
 
     /// The nodes whose processes run, paused ones included.
@@ -217,12 +232,16 @@ impl Cluster {
     }
 
     pub async fn condition(&self, n: u64) -> Condition {
-        let address = self.http_address(n);
+        let status = |path| probe::status(self.http_address(n), path);
         match self.process(n) {
             None => Condition::Dead,
             Some(process) if process.stopped => Condition::Paused,
-            Some(_) if probe::answers(address, "/readyz").await => Condition::Ready,
-            Some(_) if probe::answers(address, "/livez").await => Condition::Live,
+            Some(_) if status("/readyz").await == Some(200) => match status("/readyz/engine").await {
+                Some(200) => Condition::Ready,
+                Some(500) => Condition::Failed,
+                _ => Condition::Starting,
+            },
+            Some(_) if status("/livez").await == Some(200) => Condition::Live,
             Some(_) => Condition::Starting,
         }
     }
@@ -231,8 +250,11 @@ impl Cluster {
     ///
     /// # Errors
     /// If a port is taken, in which case no node is started, or if a process cannot be started.
-    pub fn start(&self) -> Result<Vec<u64>, Error> {
+    pub async fn start(&self) -> Result<Vec<u64>, Error> {
         let dead: Vec<u64> = self.numbers().filter(|n| self.process(*n).is_none()).collect();
+        if !have_ended(&self.processes(&dead)).await {
+            return Err(Error::refused("a node that was killed or has crashed does not end: check its disk"));
+        }
         dead.iter().try_for_each(|n| self.check_ports(*n))?;
         for process in self.numbers().filter_map(|n| self.process(n)) {
             process.signal(Signal::SIGCONT).during("resume a node")?;
@@ -320,6 +342,7 @@ impl Cluster {
             }
             let problem = match condition {
                 Condition::Dead => "has ended".to_owned(),
+                Condition::Failed => format!("cannot run functions; remove the cause and use `restart {n}`"),
                 _ if began.elapsed() >= READY_WITHIN => {
                     format!("is {condition}, not {wanted}, after {} s", READY_WITHIN.as_secs())
                 }
@@ -356,15 +379,13 @@ impl Cluster {
     /// # Errors
     /// If a node survives that.
     pub async fn stop(&self, nodes: &[u64]) -> Result<(), Error> {
-        for process in nodes.iter().filter_map(|n| self.process(*n)) {
+        let processes = self.processes(nodes);
+        for process in &processes {
             process.signal(Signal::SIGTERM).during("stop a node")?;
             // A paused process acts on the first signal only once it is resumed.
             process.signal(Signal::SIGCONT).during("stop a node")?;
         }
-        if !self.have_ended(nodes, STOP_WITHIN).await {
-            self.kill(nodes).await?;
-        }
-        Ok(())
+        if have_ended(&processes).await { Ok(()) } else { kill(&processes).await }
     }
 
     /// Kills nodes and waits until they are gone.
@@ -372,24 +393,7 @@ impl Cluster {
     /// # Errors
     /// If the kernel does not end them.
     pub async fn kill(&self, nodes: &[u64]) -> Result<(), Error> {
-        for process in nodes.iter().filter_map(|n| self.process(*n)) {
-            process.signal(Signal::SIGKILL).during("kill a node")?;
-        }
-        match self.have_ended(nodes, STOP_WITHIN).await {
-            true => Ok(()),
-            false => Err(Error::refused("a node survives SIGKILL: it hangs in the kernel")),
-        }
-    }
-
-    async fn have_ended(&self, nodes: &[u64], within: Duration) -> bool {
-        let began = Instant::now();
-        while nodes.iter().any(|n| self.process(*n).is_some()) {
-            if began.elapsed() >= within {
-                return false;
-            }
-            tokio::time::sleep(POLL).await;
-        }
-        true
+        kill(&self.processes(nodes)).await
     }
 
     /// SIGSTOP: the node keeps its connections and answers nothing.
@@ -418,7 +422,7 @@ impl Cluster {
     /// # Errors
     /// If something cannot be removed; the command can be repeated.
     pub async fn down(&self) -> Result<(), Error> {
-        self.stop(&self.running()).await?;
+        self.stop(&self.numbers().collect::<Vec<_>>()).await?;
         // Nodes whose pid file was deleted.
         kill_nodes_with(&self.numbers().map(|n| self.config_file(n)).collect::<Vec<_>>()).await?;
         self.end_sessions()?;
@@ -426,14 +430,24 @@ impl Cluster {
             docker::remove_containers(&id)?;
         }
         for n in self.numbers() {
-            let config = self.config_file(n);
-            if self.settings.engine == Engine::Sandbox && config.exists() {
-                sandbox::remove_all(&self.node_program()?, &config)?;
+            if self.may_have_sandboxes(n) {
+                sandbox::remove_all(&self.node_program()?, &self.config_file(n))?;
             }
             // It may never have been started.
             let _missing = fs::remove_file(self.folder.file(&pid_file(n)));
         }
         Ok(())
+    }
+
+    /// A node has none if its configuration names no data folder and the usual one does not exist.
+    fn may_have_sandboxes(&self, n: u64) -> bool {
+        let file = self.config_file(n);
+        let names_data_dir = || {
+            config::read(&file).is_ok_and(|config| config.get("data_dir").is_some_and(toml::Value::is_str))
+        };
+        self.settings.engine == Engine::Sandbox
+            && file.exists()
+            && (names_data_dir() || self.folder.file(&data_dir(n)).exists())
     }
 
     /// Whether [`Cluster::down`] was done since the last start.
@@ -474,15 +488,27 @@ async fn kill_nodes_with(configs: &[PathBuf]) -> Result<usize, Error> {
     let mut nodes = Process::all();
     nodes
         .retain(|node| node.runs(NODE_PROGRAM) && configs.iter().any(|config| node.was_started_with(config)));
+    kill(&nodes).await.map(|()| nodes.len())
+}
+
+async fn kill(nodes: &[Process]) -> Result<(), Error> {
     nodes.iter().try_for_each(|node| node.signal(Signal::SIGKILL)).during("kill a node")?;
+    match have_ended(nodes).await {
+        true => Ok(()),
+        false => Err(Error::refused("a node has not ended after SIGKILL: check its disk")),
+    }
+}
+
+/// Waits by process id, because a process that ends loses its command line before it closes its ports.
+async fn have_ended(nodes: &[Process]) -> bool {
     let began = Instant::now();
     while nodes.iter().any(|node| Process::find(node.pid).is_some()) {
-        if began.elapsed() > STOP_WITHIN {
-            return Err(Error::refused("a node has not ended after SIGKILL: check its disk"));
+        if began.elapsed() >= STOP_WITHIN {
+            return false;
         }
         tokio::time::sleep(POLL).await;
     }
-    Ok(nodes.len())
+    true
 }
 
 fn data_dir(n: u64) -> String {

@@ -207,7 +207,13 @@ impl Folder {
         let is_api_key =
             || self.file(name).is_file() && self.read(name).is_some_and(|key| key.starts_with("mk_"));
         let written = name.strip_suffix(".new").unwrap_or(name);
-        of_node.is_some_and(|end| ["", ".toml", ".log", ".pid"].contains(&end.trim_end_matches(".new")))
+        // A node that is killed while it writes the key leaves it under a name with its process id.
+        let is_partial_key = name
+            .rsplit_once('.')
+            .is_some_and(|(stem, pid)| stem == SECRETS_KEY_FILE && pid.parse::<u32>().is_ok());
+        is_partial_key
+            || of_node
+                .is_some_and(|end| ["", ".toml", ".log", ".pid"].contains(&end.trim_end_matches(".new")))
             || [CLUSTER_ID_FILE, ENV_FILE, OVERRIDES_FILE, SECRET_FILE, SECRETS_KEY_FILE, SESSIONS_FILE]
                 .contains(&written)
             || (written != name && written == SETTINGS_FILE)
@@ -281,9 +287,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::find_or_create(dir.path()).unwrap();
         folder.save(&settings()).unwrap();
-        let foreign = ["main.py", "node1.js", "node_modules", "server.key"];
+        let foreign = ["main.py", "node1.js", "node_modules", "secrets.key.old", "server.key"];
         foreign.iter().for_each(|name| folder.write(name, "work").unwrap());
-        ["env", "node1.toml", "root.key"].iter().for_each(|name| folder.write(name, "mk_1").unwrap());
+        ["env", "node1.toml", "root.key", "secrets.key.4711"]
+            .iter()
+            .for_each(|name| folder.write(name, "mk_1").unwrap());
         fs::create_dir_all(folder.file("node1/db")).unwrap();
         folder.remove().unwrap();
         let mut left: Vec<_> =

@@ -7,17 +7,18 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-const OK: &[u8] = b"HTTP/1.1 200";
+const VERSION: &str = "HTTP/1.1 ";
 
-/// Whether `GET path` is answered with status 200.
-pub(crate) async fn answers(address: SocketAddr, path: &str) -> bool {
+/// The status of the answer to `GET path`; `None` without an answer.
+pub(crate) async fn status(address: SocketAddr, path: &str) -> Option<u16> {
     let ask = async {
         let mut stream = TcpStream::connect(address).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut status = [0; OK.len()];
-        stream.read_exact(&mut status).await?;
-        std::io::Result::Ok(status == OK)
+        let mut start = [0; VERSION.len() + 3];
+        stream.read_exact(&mut start).await?;
+        std::io::Result::Ok(start)
     };
-    matches!(tokio::time::timeout(TIMEOUT, ask).await, Ok(Ok(true)))
+    let start = tokio::time::timeout(TIMEOUT, ask).await.ok()?.ok()?;
+    str::from_utf8(&start).ok()?.strip_prefix(VERSION)?.parse().ok()
 }

@@ -5,11 +5,15 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+
+/// How long the kernel may need to load a program from a slow disk.
+const LOADED_WITHIN: Duration = Duration::from_secs(10);
 
 /// A process that runs or is stopped; one that has ended and only waits for its parent is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +32,9 @@ impl Process {
         let mut fields = fields.split_whitespace();
         let state = fields.next()?;
         let session = fields.nth(2)?.parse().ok()?;
-        let ended = matches!(state, "Z" | "X" | "x");
+        let threads: u32 = fields.nth(13)?.parse().ok()?;
+        // The state is that of the first thread. Ports and locks are held until the last one has ended.
+        let ended = matches!(state, "Z" | "X" | "x") && threads <= 1;
         (!ended).then_some(Process { pid, session, stopped: matches!(state, "T" | "t") })
     }
 
@@ -43,8 +49,29 @@ impl Process {
     /// system gives it to another.
     pub fn was_started_with(&self, path: &Path) -> bool {
         let path = path.as_os_str().as_encoded_bytes();
-        let line = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
-        line.split(|byte| *byte == 0).any(|word| word == path)
+        self.command_line().split(|byte| *byte == 0).any(|word| word == path)
+    }
+
+    /// Empty while the kernel loads the program, and while the process ends.
+    fn command_line(&self) -> Vec<u8> {
+        fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default()
+    }
+
+    /// Whether it was killed, has crashed or is exiting. It holds its ports until it has ended.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.is_killed() || self.status("CoreDumping:") == 1 || self.command_line().is_empty()
+    }
+
+    fn is_killed(&self) -> bool {
+        // The signals that are pending for the whole process, one bit each.
+        self.status("ShdPnd:") & (1 << (libc::SIGKILL - 1)) != 0
+    }
+
+    /// A hexadecimal field of its status, or 0 if there is none: see proc(5).
+    fn status(&self, field: &str) -> u128 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
+        let value = status.lines().find_map(|line| line.strip_prefix(field));
+        value.and_then(|value| u128::from_str_radix(value.trim(), 16).ok()).unwrap_or(0)
     }
 
     /// Whether it was started from a file with this name.
@@ -79,8 +106,14 @@ impl Process {
 pub(crate) fn start_detached(command: &mut Command, log: File) -> io::Result<i32> {
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     detach(command);
-    let child = command.spawn()?;
-    Ok(i32::try_from(child.id()).expect("Linux process ids fit an i32"))
+    let pid = i32::try_from(command.spawn()?.id()).expect("Linux process ids fit an i32");
+    // `spawn` does not promise that the process has its command line yet, by which callers recognize it.
+    let is_loading = || Process::find(pid).is_some_and(|process| process.command_line().is_empty());
+    let began = Instant::now();
+    while is_loading() && began.elapsed() < LOADED_WITHIN {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(pid)
 }
 
 /// Gives the program its own session, and none of the files that this process has inherited. It would keep a caller's
@@ -99,6 +132,43 @@ fn detach(command: &mut Command) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Whether the condition becomes true within 30 s.
+    fn in_time(condition: impl Fn() -> bool) -> bool {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !condition() && Instant::now() < deadline {
+            std::thread::yield_now();
+        }
+        condition()
+    }
+
+    #[test]
+    fn a_process_runs_until_its_last_thread_has_ended() {
+        let script = "import ctypes, threading, time
+threading.Thread(target=time.sleep, args=[600]).start()
+ctypes.CDLL(None).pthread_exit(0)";
+        let mut child = Command::new("python3").args(["-c", script]).spawn().unwrap();
+        let pid = i32::try_from(child.id()).unwrap();
+        let is_zombie = in_time(|| fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(") Z "));
+        let found = Process::find(pid);
+        child.kill().unwrap();
+        let has_ended = in_time(|| Process::find(pid).is_none());
+        child.wait().unwrap();
+        assert!(is_zombie, "its first thread did not end");
+        assert!(found.is_some(), "only its first thread had ended");
+        assert!(has_ended, "it was killed");
+    }
+
+    #[test]
+    fn a_process_counts_as_killed_from_the_signal_on() {
+        let mut child = Command::new("sleep").arg("600").spawn().unwrap();
+        let process = Process::find(i32::try_from(child.id()).unwrap()).unwrap();
+        let before = process.is_killed();
+        child.kill().unwrap();
+        let after = process.is_killed();
+        child.wait().unwrap();
+        assert_eq!((before, after), (false, true));
+    }
 
     #[test]
     fn a_process_is_known_by_its_command_line_too() {

@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 use muster_client::Client;
 use tokio::task::JoinSet;
 
+use super::super::context::Context;
+use super::super::failure::Failure;
+use super::load::{Load, client_starting_at};
 use super::measurements::{Exchange, Measurements};
-use super::{Context, Failure, Load, client_starting_at};
 
 /// Pause of a connection after it found no reachable node.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);

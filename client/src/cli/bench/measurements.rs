@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use muster_client::{Client, Error};
 
-use super::{Failure, RequestTemplate};
+use super::super::failure::Failure;
+use super::load::RequestTemplate;
 
 /// The longest latency that can be recorded, in microseconds. Longer ones count as this long.
 const LATENCY_MAX_US: u64 = 3_600_000_000;

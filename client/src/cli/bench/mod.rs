@@ -4,6 +4,7 @@
 
 mod closed_loop;
 mod histogram;
+mod load;
 mod measurements;
 mod open_loop;
 mod report;
@@ -13,9 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::Method;
-use muster_client::{Client, Options, Request};
 
+use self::load::{Load, RequestTemplate};
 use self::measurements::Measurements;
 use self::report::Report;
 use super::context::Context;
@@ -59,26 +59,8 @@ pub(super) struct Arguments {
     path: String,
 }
 
-/// What to send, and when.
-struct Load {
-    template: RequestTemplate,
-    began: Instant,
-    /// Earlier requests are not counted.
-    measured_from: Instant,
-    /// The run ends when the first of these is reached.
-    until: Option<Instant>,
-    left: Option<AtomicU64>,
-    interrupted: AtomicBool,
-}
-
-struct RequestTemplate {
-    function: String,
-    path: String,
-    data: Option<Bytes>,
-}
-
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let load = Load::new(&arguments);
+    let load = Arc::new(load(&arguments));
     let connections =
         arguments.connections.unwrap_or(if arguments.rate.is_some() { IN_FLIGHT_MAX } else { 1 });
     let running = async {
@@ -97,6 +79,24 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let report = Report::new(&arguments.name, arguments.rate, connections, &measured, elapsed);
     context.output.show(&report, || report.text())?;
     finish(&arguments.name, measured)
+}
+
+fn load(arguments: &Arguments) -> Load {
+    let began = Instant::now();
+    let measured_from = began + arguments.warm_up.unwrap_or_default();
+    let span = arguments.duration.or(arguments.requests.is_none().then_some(DEFAULT_DURATION));
+    Load {
+        template: RequestTemplate {
+            function: arguments.name.clone(),
+            path: arguments.path.clone(),
+            data: arguments.data.clone().map(Bytes::from),
+        },
+        began,
+        measured_from,
+        until: span.map(|span| measured_from + span),
+        left: arguments.requests.map(AtomicU64::new),
+        interrupted: AtomicBool::new(false),
+    }
 }
 
 /// Resolves at the second Ctrl-C. After the first, no more requests are sent.
@@ -128,54 +128,4 @@ fn finish(function: &str, measured: Measurements) -> Result<(), Failure> {
         None if !succeeded => Err(Failure::failed(format!("no request to function `{function}` succeeded"))),
         None => Ok(()),
     }
-}
-
-impl Load {
-    fn new(arguments: &Arguments) -> Arc<Self> {
-        let began = Instant::now();
-        let measured_from = began + arguments.warm_up.unwrap_or_default();
-        let span = arguments.duration.or(arguments.requests.is_none().then_some(DEFAULT_DURATION));
-        Arc::new(Load {
-            template: RequestTemplate {
-                function: arguments.name.clone(),
-                path: arguments.path.clone(),
-                data: arguments.data.clone().map(Bytes::from),
-            },
-            began,
-            measured_from,
-            until: span.map(|span| measured_from + span),
-            left: arguments.requests.map(AtomicU64::new),
-            interrupted: AtomicBool::new(false),
-        })
-    }
-
-    /// Whether another request may start at `start`.
-    fn admits(&self, start: Instant) -> bool {
-        let is_left =
-            |left: &AtomicU64| left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
-        !self.interrupted.load(Relaxed)
-            && self.until.is_none_or(|until| start < until)
-            && (!self.counts(start) || self.left.as_ref().is_none_or(is_left))
-    }
-
-    /// Whether a request that started at `start` is measured.
-    fn counts(&self, start: Instant) -> bool {
-        start >= self.measured_from
-    }
-}
-
-impl RequestTemplate {
-    fn request(&self) -> Request {
-        let method = if self.data.is_some() { Method::POST } else { Method::GET };
-        Request::new(method, self.data.clone().unwrap_or_default().into()).path(&self.path)
-    }
-}
-
-/// A client whose first node depends on `number`. It reports a busy node instead of waiting for it.
-fn client_starting_at(context: &Context, number: usize) -> Result<Client, Failure> {
-    let mut urls = context.urls.clone();
-    let first = number % urls.len();
-    urls.rotate_left(first);
-    let options = Options { wait_and_retry: false, ..context.options.clone() };
-    Client::with_options(&urls, context.key.clone(), options).map_err(|e| Failure::failed(e.to_string()))
 }

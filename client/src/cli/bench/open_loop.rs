@@ -13,8 +13,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use super::super::context::Context;
+use super::super::failure::Failure;
+use super::load::{Load, client_starting_at};
 use super::measurements::{Exchange, Measurements};
-use super::{Context, Failure, Load, client_starting_at};
 
 /// How soon an interrupted run ends while it waits for the next start.
 const SLEEP_MAX: Duration = Duration::from_millis(100);

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_local::{Cluster, Engine};
+use muster_local::Cluster;
 use serde::Serialize;
 
 use super::super::output::Table;
@@ -48,7 +48,7 @@ impl Description {
             root_key_file: cluster.folder().file("root.key"),
             cluster_id: cluster.id(),
             nodes,
-            has_hello: with_example && cluster.settings().engine != Engine::Docker,
+            has_hello: with_example,
         }
     }
 
@@ -104,7 +104,8 @@ impl Description {
             lines.push(format!("{muster} cluster status"));
         }
         if self.nodes.len() > 2 {
-            lines.push(format!("{dev} kill 1 && {muster} cluster status && {dev} restart 1"));
+            let request = if self.has_hello { "invoke hello -d Ada" } else { "functions" };
+            lines.push(format!("{dev} kill 1 && {muster} {request} && {dev} restart 1"));
         }
         let examples = lines.join("\n    ");
         format!(

@@ -53,6 +53,9 @@ struct Start {
     /// Deploy the function in this file in place of the example `hello`; can be repeated
     #[arg(long, value_name = "FILE")]
     deploy: Vec<PathBuf>,
+    /// Do not deploy the example `hello`
+    #[arg(long, conflicts_with = "deploy")]
+    empty: bool,
     /// Create an account that may invoke these functions, with its key in NAME.key; can be repeated
     #[arg(long, value_name = "NAME=FUNCTION,…")]
     account: Vec<Account>,
@@ -225,14 +228,16 @@ async fn up(output: &Output, dir: &Path, start: &Start) -> Result<(), Failure> {
 
 /// Starts what does not run, waits until the cluster is ready, and deploys and creates what was asked for.
 async fn bring_up(cluster: &Cluster, start: &Start) -> Result<Description, Failure> {
-    let started = cluster.start()?;
+    let started = cluster.start().await?;
     if !started.is_empty() {
         let nodes: Vec<String> = started.iter().map(u64::to_string).collect();
         note(&format!("started node {}; waiting until the cluster is ready", nodes.join(", ")));
     }
     cluster.await_ready().await?;
-    populate::populate(cluster, &start.deploy, &start.account).await?;
-    Ok(Description::of(cluster, start.deploy.is_empty()).await)
+    // The example is a program of this host, which containers cannot run.
+    let with_example = !start.empty && start.deploy.is_empty() && cluster.settings().engine != Engine::Docker;
+    populate::populate(cluster, &start.deploy, with_example, &start.account).await?;
+    Ok(Description::of(cluster, with_example).await)
 }
 
 async fn status(output: &Output, cluster: &Cluster) -> Result<(), Failure> {
@@ -247,8 +252,13 @@ async fn status(output: &Output, cluster: &Cluster) -> Result<(), Failure> {
 impl Start {
     /// Leaves out the port, which is accepted before and after the command.
     fn is_given(&self) -> bool {
-        let Start { nodes, engine, config, deploy, account, port_base: _ } = self;
-        nodes.is_some() || engine.is_some() || config.is_some() || !deploy.is_empty() || !account.is_empty()
+        let Start { nodes, engine, config, deploy, empty, account, port_base: _ } = self;
+        nodes.is_some()
+            || engine.is_some()
+            || config.is_some()
+            || !deploy.is_empty()
+            || *empty
+            || !account.is_empty()
     }
 
     fn requested(&self) -> Requested {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use muster_client::api::{Action, CreateKey, FunctionSpec, Role};
+use muster_client::api::{Action, CreateKey, Function, FunctionSpec, Role};
 use muster_client::{Client, Consistency, Error, Key, Options};
 use muster_local::{Cluster, Engine};
 
@@ -16,6 +16,8 @@ use super::Failure;
 /// How long a node may take to apply what another one has accepted.
 const KNOWN_WITHIN: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
+const EXAMPLE: &str = "hello";
+const EXAMPLE_ARGUMENTS: [&str; 2] = ["dev", "serve-hello"];
 
 /// An account and the functions that it may invoke, as `NAME=FUNCTION,…`.
 #[derive(Clone, Debug)]
@@ -38,10 +40,11 @@ impl FromStr for Account {
     }
 }
 
-/// Deploys functions, or the example where there are none, and creates accounts. Returns when every node knows them.
+/// Deploys functions and creates accounts. Returns when every node knows them.
 pub(super) async fn populate(
     cluster: &Cluster,
     functions: &[PathBuf],
+    with_example: bool,
     accounts: &[Account],
 ) -> Result<(), Failure> {
     let root_key = cluster.root_key().unwrap_or_default();
@@ -54,8 +57,8 @@ pub(super) async fn populate(
         let file = function_file::read(file, false)?;
         specs.insert(file.name, file.spec);
     }
-    if functions.is_empty() && cluster.settings().engine != Engine::Docker {
-        specs.insert("hello".to_owned(), hello()?);
+    if with_example && let Some(spec) = example(&client).await? {
+        specs.insert(EXAMPLE.to_owned(), spec);
     }
     for (name, spec) in &specs {
         client.put_function(name, spec).await.changing(format_args!("deploy function `{name}`"))?;
@@ -80,12 +83,24 @@ pub(super) async fn populate(
     Ok(())
 }
 
-/// The program of the example function is this one.
-fn hello() -> Result<FunctionSpec, Failure> {
+/// The example function, whose program is this one. `None` if a function of the user has its name.
+async fn example(client: &Client) -> Result<Option<FunctionSpec>, Failure> {
     let program = std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned));
     let program = program.ok_or_else(|| Failure::failed("cannot tell the path of this program"))?;
-    let spec = serde_json::json!({ "command": [program, "dev", "serve-hello"], "concurrency": 16 });
-    serde_json::from_value(spec).map_err(|error| Failure::failed(error.to_string()))
+    let command: Vec<String> = std::iter::once(program).chain(EXAMPLE_ARGUMENTS.map(str::to_owned)).collect();
+    match client.function(EXAMPLE).await {
+        // The program may have moved. Settings that the user has changed stay.
+        Ok(Function { spec, .. }) => {
+            let is_example =
+                spec.command.as_ref().is_some_and(|command| command.iter().skip(1).eq(EXAMPLE_ARGUMENTS));
+            Ok(is_example.then_some(FunctionSpec { command: Some(command), ..spec }))
+        }
+        Err(error) if error.status() == Some(404) => {
+            let spec = serde_json::json!({ "command": command, "concurrency": 16 });
+            serde_json::from_value(spec).map(Some).map_err(|error| Failure::failed(error.to_string()))
+        }
+        Err(error) => Err(error).doing(format_args!("read function `{EXAMPLE}`")),
+    }
 }
 
 /// Creates an account with a key, if it does not have them, and returns the key.

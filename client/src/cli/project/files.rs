@@ -12,8 +12,9 @@ use ignore::{DirEntry, WalkBuilder};
 use tar::{Builder, EntryType, Header};
 
 use super::super::failure::Failure;
-use super::BUILD_DIR;
 
+/// The folder for build output. It is never packed itself.
+pub(in super::super) const BUILD_DIR: &str = ".muster";
 /// Lists what is not packed, as a `.gitignore` does.
 const IGNORE_FILE: &str = ".musterignore";
 

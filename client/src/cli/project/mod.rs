@@ -11,15 +11,13 @@ use std::path::{Path, PathBuf};
 
 use muster_client::api::FunctionSpec;
 
-pub(super) use files::{Files, State, state};
+pub(super) use files::{BUILD_DIR, Files, State, state};
 pub(super) use tools::prepare;
 
 use super::failure::Failure;
 use super::function_file;
 
 const FUNCTION_FILE: &str = "function.toml";
-/// The folder for build output. It is never packed itself.
-pub(super) const BUILD_DIR: &str = ".muster";
 
 /// A function's folder, with everything that it needs to run.
 pub(super) struct Project {

@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use super::super::failure::Failure;
 use super::super::output::note;
-use super::BUILD_DIR;
+use super::files::BUILD_DIR;
 use super::inputs::{self, NpmInputs};
 
 /// Remembers for which input dependencies were installed.

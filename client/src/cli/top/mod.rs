@@ -42,12 +42,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         // So that it works without a quorum, when it is needed most.
         .with_consistency(Consistency::Local);
     let mut last = read(context, &client).await?;
-    if arguments.once || !io::stdout().is_terminal() || !context.output.is_for_people() {
+    let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
+    if arguments.once || !has_terminal || !context.output.is_for_people() {
         sleep(ONCE).await;
         let report = Report::between(&last, read(context, &client).await?);
         return context.output.show(&report, || screen::text(&report, Terminal::of_stdout().width));
     }
-    // If standard input is not a terminal, raw mode is skipped.
     let _keys = RawModeGuard::begin().ok();
     let mut screen = Screen::begin()?;
     let mut stdin = tokio::io::stdin();
