@@ -103,11 +103,13 @@ async fn rates_are_shared_by_all_nodes() {
     let seconds = 5;
     let limits = Limits { requests_per_second: Some(60), ..Limits::default() };
     admin.set_limits("alice", &limits).await.unwrap();
+    cluster.await_applied().await.unwrap();
     let (served, _) = load(&cluster, &key, "echo", |_, passed| passed >= Duration::from_secs(seconds)).await;
     assert!((270..=330).contains(&served), "{served} calls in {seconds} s, but 60 per second are allowed");
 
     let limits = Limits { in_flight: Some(4), ..Limits::default() };
     admin.set_limits("alice", &limits).await.unwrap();
+    cluster.await_applied().await.unwrap();
     let (served, refused) =
         load(&cluster, &key, "echo?work_ms=200", |_, passed| passed >= Duration::from_secs(2)).await;
     // Each takes at least 200 ms. Those that run at the end are served too.
@@ -119,6 +121,7 @@ async fn rates_are_shared_by_all_nodes() {
     spec.rate = Rate { requests_per_second: Some(40), in_flight: None };
     admin.put_function("echo", &spec).await.unwrap();
     admin.wait_ready("echo", SOON).await.unwrap();
+    cluster.await_applied().await.unwrap();
     let (served, _) = load(&cluster, &key, "echo", |_, passed| passed >= Duration::from_secs(seconds)).await;
     assert!((180..=220).contains(&served), "{served} calls in {seconds} s, but 40 per second are allowed");
 }

@@ -56,8 +56,10 @@ async fn a_rebuilt_image_is_used_after_the_next_deployment() {
         let running = || async {
             let instances = instances();
             ensure!(instances.len() == 1, "{instances:?}");
-            let image = docker(&["inspect", "--format", "{{.Image}}", &instances[0]]);
-            ensure!(image == want, "{image} runs, not {want}");
+            // During a rollout, the container may be gone by now.
+            let found =
+                Command::new("docker").args(["inspect", "--format", "{{.Image}}", &instances[0]]).output()?;
+            ensure!(found.stdout.trim_ascii() == want.as_bytes(), "{want} does not run: {found:?}");
             Ok(())
         };
         until("one instance of the wanted image is running", SOON, running).await.unwrap();

@@ -3,11 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use muster_chaos::cluster::Network;
-use muster_chaos::cluster::network::{CLIENTS, Impairment, Link, unsupported};
+use muster_chaos::cluster::network::{CLIENTS, Impairment, ImpairmentGuard, Link, unsupported};
 
 /// The longest time for anything here.
 const LONG: Duration = Duration::from_secs(20);
@@ -31,22 +31,47 @@ fn socket(network: &Network, station: u64) -> UdpSocket {
     if station == CLIENTS { bind() } else { network.inside(station, bind).unwrap() }
 }
 
+fn until(what: &str, holds: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < LONG, "not in time: {what}");
+        std::thread::park_timeout(Duration::from_millis(1));
+    }
+}
+
+/// Repeats a read that a signal interrupted, and returns `None` if it times out.
+///
+/// Other tests in this program start processes, so SIGCHLD can arrive at any time. The kernel never restarts a read from a
+/// socket that has a timeout: see signal(7).
+fn receive<T>(mut read: impl FnMut() -> std::io::Result<T>) -> Option<T> {
+    loop {
+        match read() {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return None,
+            result => return Some(result.unwrap()),
+        }
+    }
+}
+
 /// Sends a packet that must arrive, and returns its delay.
 fn send(from: &UdpSocket, to: &UdpSocket) -> Duration {
     to.set_read_timeout(Some(LONG)).unwrap();
     let sent = Instant::now();
     from.send_to(b"x", to.local_addr().unwrap()).unwrap();
-    let (_, sender) = to.recv_from(&mut [0; 8]).unwrap();
+    let (_, sender) = receive(|| to.recv_from(&mut [0; 8])).expect("the packet must arrive");
     assert_eq!(sender, from.local_addr().unwrap());
     sent.elapsed()
 }
 
-/// Sends a packet that must be lost.
-fn send_lost(from: &UdpSocket, to: &UdpSocket) {
+/// Sends a packet that `fault` must drop.
+fn send_lost(from: &UdpSocket, to: &UdpSocket, fault: &ImpairmentGuard) {
+    let dropped = || fault.touched().values().sum::<u64>();
+    let before = dropped();
     to.set_read_timeout(Some(SILENCE)).unwrap();
     from.send_to(b"x", to.local_addr().unwrap()).unwrap();
-    let error = to.recv_from(&mut [0; 8]).expect_err("a packet has passed");
-    assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{error}");
+    // Otherwise a slow switch could read the packet only after the fault has ended.
+    until("the switch drops the packet", || dropped() > before);
+    assert_eq!(receive(|| to.recv_from(&mut [0; 8])), None, "a packet has passed");
 }
 
 #[test]
@@ -55,34 +80,29 @@ fn cut_links_lose_all_packets_until_they_are_restored() {
     let [clients, one, two, three] = [CLIENTS, 1, 2, 3].map(|station| socket(&network, station));
     let pairs =
         [(&one, &two), (&two, &one), (&one, &three), (&clients, &one), (&one, &clients), (&one, &one)];
-    let pass = |arrive: [bool; 6]| {
+    let check = |fault: &ImpairmentGuard, arrive: [bool; 6]| {
         for ((from, to), arrives) in pairs.iter().zip(arrive) {
             if arrives {
                 send(from, to);
             } else {
-                send_lost(from, to);
+                send_lost(from, to, fault);
             }
         }
     };
-    pass([true; 6]);
-    {
-        let cut = network.cut(1, 2);
-        pass([false, false, true, true, true, true]);
-        assert_eq!(cut.touched().into_iter().collect::<Vec<_>>(), [(THERE, 1), (BACK, 1)]);
-    }
-    {
-        let _alone = network.isolate(1);
-        pass([false, false, false, true, true, true]);
-    }
-    {
-        let _one_way = network.impose(Impairment::Cut, [THERE], 0);
-        pass([false, true, true, true, true, true]);
-    }
-    {
-        let _clients = network.cut(CLIENTS, 1);
-        pass([true, true, true, false, false, true]);
-    }
-    pass([true; 6]);
+    let all_arrive = || {
+        for (from, to) in pairs {
+            send(from, to);
+        }
+    };
+    all_arrive();
+    let cut = network.cut(1, 2);
+    check(&cut, [false, false, true, true, true, true]);
+    assert_eq!(cut.touched().into_iter().collect::<Vec<_>>(), [(THERE, 1), (BACK, 1)]);
+    drop(cut);
+    check(&network.isolate(1), [false, false, false, true, true, true]);
+    check(&network.impose(Impairment::Cut, [THERE], 0), [false, true, true, true, true, true]);
+    check(&network.cut(CLIENTS, 1), [true, true, true, false, false, true]);
+    all_arrive();
 }
 
 #[test]
@@ -94,12 +114,7 @@ fn packets_are_lost_and_delayed() {
     for _ in 0..packets {
         one.send_to(b"x", two.local_addr().unwrap()).unwrap();
     }
-    let began = Instant::now();
-    let passed = || network.delivered(THERE);
-    while passed() + lossy.touched()[&THERE] < packets {
-        assert!(began.elapsed() < LONG, "{} passed, {:?} lost", passed(), lossy.touched());
-        std::thread::yield_now();
-    }
+    until("the switch reads all packets", || network.delivered(THERE) + lossy.touched()[&THERE] >= packets);
     let lost = lossy.touched()[&THERE];
     assert!((400..600).contains(&lost), "{lost} of {packets} lost");
     drop(lossy);
@@ -128,7 +143,7 @@ fn a_connection_survives_a_short_cut() {
     let cut = network.cut(1, 2);
     client.write_all(b"b").unwrap();
     server.set_read_timeout(Some(SILENCE)).unwrap();
-    assert!(server.read(&mut [0]).is_err(), "data has arrived");
+    assert_eq!(receive(|| server.read(&mut [0])), None, "data has arrived");
     drop(cut);
     server.set_read_timeout(Some(LONG)).unwrap();
     let mut late = [0];
@@ -164,10 +179,13 @@ fn networks_are_independent_and_leave_nothing() {
     send(&socket(&b, 1), &socket(&b, 2));
     // Both belong to this process.
     send(&socket(&b, CLIENTS), &socket(&a, CLIENTS));
-    let address = SocketAddr::from((a.address(CLIENTS), 0));
+    // Another test may reuse the device's name and address at once, but not its index.
+    let device = format!("chaos{}", a.address(CLIENTS).octets()[2]);
+    let index = || nix::net::if_::if_nametoindex(device.as_str()).ok();
+    let before = index().expect("the device exists");
     drop(a);
-    let error = UdpSocket::bind(address).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::AddrNotAvailable, "the device must be removed");
+    // A process that another test starts right now holds the device until it calls exec.
+    until("the device is removed", || index() != Some(before));
 }
 
 /// A connection from node 1 to node 2.

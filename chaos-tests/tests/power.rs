@@ -98,6 +98,27 @@ async fn a_restart_after_a_failed_sync_does_not_trust_the_page_cache() {
     }
 }
 
+/// sled syncs its file in the background after it has shortened it, and may ignore the result.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_ends_if_a_sync_of_its_database_fails_for_someone_else() {
+    if let Some(why) = muster_faultdisk::missing() {
+        eprintln!("skipped: {why}");
+        return;
+    }
+    let cluster = Cluster::start(Settings::default().faulty_disks()).await.unwrap();
+    cluster.allow_exit(1, true);
+    let database = std::fs::File::open(cluster.database_file(1)).unwrap();
+    // The node must not be the one that sees the error first.
+    cluster.pause(1).unwrap();
+    cluster.disk(1).tell(&Command::SyncError { syncs: 1 }).unwrap();
+    database.sync_all().unwrap_err();
+    cluster.resume(1).unwrap();
+    let writes = write(&cluster, 0);
+    cluster.ended(1, SOON).await.unwrap();
+    assert!(cluster.log(1).contains("Input/output error"), "the log has no reason for the end");
+    drop(writes.stop().await);
+}
+
 /// Writers that each write increasing values to their own function.
 fn write(cluster: &Cluster, cut: u64) -> Load<WriterProgress> {
     let client = cluster.client();

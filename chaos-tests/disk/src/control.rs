@@ -13,7 +13,8 @@ pub enum Command {
     /// Refuse writes that need new space with ENOSPC until [`Command::Heal`], and syncs of earlier ones, whose data is lost.
     /// With `overwrites`, refuse all writes, as a copy-on-write file system does.
     Full { overwrites: bool },
-    /// Let this many of the next syncs fail with EIO and lose their data.
+    /// Let this many of the next syncs fail with EIO and lose their data. As on Linux since 4.13, every other handle that is
+    /// open for the same file also gets the error, at its next sync.
     SyncError { syncs: u32 },
     /// Delay each sync by this time until [`Command::Heal`].
     Slow { sync_ms: u64, jitter_ms: u64 },
@@ -44,8 +45,8 @@ pub struct Counters {
     /// Writes, creations and syncs refused because the disk was full.
     pub refused_full: u64,
     pub failed_syncs: u64,
-    /// Those of `failed_syncs` that were an fdatasync.
-    pub failed_data_syncs: u64,
+    /// The inode of the file or directory whose sync failed last.
+    pub failed_inode: u64,
     pub slowed_syncs: u64,
     pub cuts: u64,
     /// Unsynced bytes that power cuts have lost.

@@ -44,6 +44,8 @@ struct Handle {
     inode: u64,
     /// The number of power cuts when it was opened. It becomes invalid with the next one.
     cuts: u64,
+    /// A sync through another handle has failed, and this one has not reported it yet.
+    has_error: bool,
 }
 
 impl Disk {
@@ -131,7 +133,7 @@ impl Disk {
     pub fn open(&mut self, inode: u64) -> SyscallResult<u64> {
         self.inode(inode)?;
         self.next_handle += 1;
-        self.handles.insert(self.next_handle, Handle { inode, cuts: self.counters.cuts });
+        self.handles.insert(self.next_handle, Handle { inode, cuts: self.counters.cuts, has_error: false });
         Ok(self.next_handle)
     }
 
@@ -183,20 +185,21 @@ impl Disk {
         Some(Duration::from_millis(sync_ms + jitter_ms))
     }
 
-    /// fdatasync. It has the same effect as [`Disk::sync`], but its failures have a counter of their own.
-    pub fn sync_data(&mut self, handle: u64) -> SyscallResult<()> {
-        let before = self.counters.failed_syncs;
-        let synced = self.sync(handle);
-        self.counters.failed_data_syncs += self.counters.failed_syncs - before;
-        synced
-    }
-
-    /// fsync.
+    /// fsync or fdatasync, which have the same effect here.
     pub fn sync(&mut self, handle: u64) -> SyscallResult<()> {
         let inode = self.opened(handle)?;
+        if self.handles.get_mut(&handle).is_some_and(|open| std::mem::take(&mut open.has_error)) {
+            return Err(Errno::EIO);
+        }
         let failed = self.failing_syncs > 0;
-        self.failing_syncs = self.failing_syncs.saturating_sub(1);
-        self.counters.failed_syncs += u64::from(failed);
+        if failed {
+            self.failing_syncs -= 1;
+            self.counters.failed_syncs += 1;
+            self.counters.failed_inode = inode;
+            for (number, other) in &mut self.handles {
+                other.has_error |= other.inode == inode && *number != handle;
+            }
+        }
         let full = self.full.is_some();
         match &mut self.inode_mut(inode)?.node {
             // Nothing retries a failed write of the journal, so its changes stay unsynced.

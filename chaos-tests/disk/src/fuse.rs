@@ -46,17 +46,12 @@ impl Fuse {
     }
 
     /// Responds immediately, or after the delay of a slow disk. Each delayed sync has its own thread.
-    fn sync(
-        &self,
-        handle: FileHandle,
-        operation: fn(&mut Disk, u64) -> Result<(), nix::errno::Errno>,
-        reply: ReplyEmpty,
-    ) {
+    fn sync(&self, handle: FileHandle, reply: ReplyEmpty) {
         let disk = Arc::clone(&self.0);
         let delay = self.disk().sync_delay();
         let sync = move || {
             thread::sleep(delay.unwrap_or_default());
-            let synced = operation(&mut lock(&disk), handle.0);
+            let synced = lock(&disk).sync(handle.0);
             empty(synced, reply);
         };
         match delay {
@@ -284,8 +279,8 @@ impl Filesystem for Fuse {
         reply.ok();
     }
 
-    fn fsync(&self, _: &Request, _: INodeNo, handle: FileHandle, only_data: bool, reply: ReplyEmpty) {
-        self.sync(handle, if only_data { Disk::sync_data } else { Disk::sync }, reply);
+    fn fsync(&self, _: &Request, _: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.sync(handle, reply);
     }
 
     fn opendir(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -316,7 +311,7 @@ impl Filesystem for Fuse {
     }
 
     fn fsyncdir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.sync(handle, Disk::sync, reply);
+        self.sync(handle, reply);
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {

@@ -5,7 +5,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
 use std::time::{Duration, Instant};
@@ -194,6 +194,20 @@ fn a_failed_sync_loses_its_data_and_the_next_one_succeeds_without_it() {
     let counters = mount.tell(&CUT).unwrap();
     assert_eq!((counters.failed_syncs, counters.dropped_bytes), (1, 0));
     assert_eq!(fs::read(&path).unwrap(), b"", "the second sync succeeded without writing the data");
+}
+
+#[test]
+fn each_open_handle_reports_a_failed_sync_once() {
+    let Some((mount, _dir)) = mounted() else { return };
+    let (file, path) = file(&mount, "file");
+    let (second, (unrelated, _)) = (File::open(&path).unwrap(), self::file(&mount, "unrelated"));
+    mount.tell(&Command::SyncError { syncs: 1 }).unwrap();
+    assert_eq!(errno(file.sync_all()), Some(Errno::EIO));
+    let later = File::open(&path).unwrap();
+    let errors = [&second, &second, &file, &later, &unrelated].map(|file| errno(file.sync_data()));
+    assert_eq!(errors, [Some(Errno::EIO), None, None, None, None]);
+    let counters = mount.tell(&Command::Counters).unwrap();
+    assert_eq!((counters.failed_syncs, counters.failed_inode), (1, file.metadata().unwrap().ino()));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::catalog::{SCHEDULE, SCHEDULED};
 use super::evidence::LivenessCheck;
-use super::plan::Plan;
+use super::plan::{Plan, Task};
 use super::recorder::TOKEN;
 use super::workload::{RunContext, rest};
 use crate::cluster::send;
@@ -46,8 +46,7 @@ pub struct EchoedRequest {
 
 /// Sends calls until it is stopped.
 pub(super) async fn work(context: RunContext, plan: Plan, stop: CancellationToken) -> Result<()> {
-    // After the workers, the probes, the liveness checks and the deployments.
-    let worker = plan.workers + plan.nodes + 3;
+    let worker = plan.worker(Task::Calls);
     for step in plan.calls(worker) {
         if stop.is_cancelled() {
             break;

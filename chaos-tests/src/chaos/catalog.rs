@@ -81,6 +81,11 @@ pub fn deputy(worker: u64, number: u64) -> String {
     format!("deputy-{worker}-{number}")
 }
 
+/// The label of this admin's only key.
+pub fn deputy_key(worker: u64, number: u64) -> String {
+    format!("admin-key-{worker}-{number}")
+}
+
 /// A function that one worker changes with these admins' keys.
 pub fn ruled(worker: u64) -> String {
     format!("ruled-{worker}")

@@ -12,7 +12,7 @@ use super::evidence::{Bounds, FinalState, FinalView, LivenessCheck};
 use super::execute::{granted, rev};
 use super::execution_log::ExecutionLog;
 use super::op::{Mode, Op, Verdict};
-use super::plan::Plan;
+use super::plan::{Plan, Task};
 use super::workload::RunContext;
 use super::{background, catalog, faults, watch};
 use crate::wait::until;
@@ -40,7 +40,7 @@ const REASON_LINES: usize = 6;
 /// # Errors
 /// If the history cannot be written.
 pub async fn liveness(context: &RunContext, plan: &Plan) -> Result<Vec<LivenessCheck>> {
-    let worker = plan.workers + plan.nodes + 1;
+    let worker = plan.worker(Task::Liveness);
     let mut all = Vec::new();
     let invoked = [catalog::ACKNOWLEDGED, catalog::REPLICATED, catalog::INTERVAL, catalog::COLD];
     for node in 1..=plan.nodes {

@@ -32,6 +32,7 @@ pub mod page;
 pub mod plan;
 pub mod recorder;
 pub mod report;
+mod revocations;
 pub mod rng;
 pub mod run;
 pub mod soak;

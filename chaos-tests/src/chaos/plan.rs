@@ -60,6 +60,16 @@ pub enum Role {
     All,
 }
 
+/// What sends operations besides the workers that follow [`Plan::steps`].
+#[derive(Clone, Copy, Debug)]
+pub enum Task {
+    Probe { node: u64 },
+    Liveness,
+    Deployments,
+    Calls,
+    Revocations,
+}
+
 /// The next operation of a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
@@ -96,6 +106,18 @@ impl Plan {
         let numbers = numbers.into_iter().flat_map(|(name, number)| [name.to_owned(), number.to_string()]);
         let texts = ["--faults".to_owned(), faults, "--engine".to_owned(), engine.to_owned()];
         numbers.chain(texts).collect()
+    }
+
+    /// The worker number of a task in the history.
+    pub fn worker(&self, task: Task) -> u64 {
+        let after_probes = self.workers + self.nodes;
+        match task {
+            Task::Probe { node } => self.workers + node,
+            Task::Liveness => after_probes + 1,
+            Task::Deployments => after_probes + 2,
+            Task::Calls => after_probes + 3,
+            Task::Revocations => after_probes + 4,
+        }
     }
 
     /// All operations of `worker`, without an end.
@@ -319,7 +341,8 @@ impl Steps {
     fn deputy(&mut self) -> Op {
         if let Some((number, key)) = self.deputies.iter_mut().find(|(_, key)| *key == Key::Due) {
             *key = Key::Made;
-            let (account, label) = (catalog::deputy(self.worker, *number), admin_label(self.worker, *number));
+            let (account, label) =
+                (catalog::deputy(self.worker, *number), catalog::deputy_key(self.worker, *number));
             return Op::CreateKey { account, label };
         }
         if self.deputies.len() < DEPUTIES_MAX && (self.deputies.is_empty() || self.rng.chance(50)) {
@@ -331,7 +354,7 @@ impl Steps {
         let (number, _) = self.deputies.remove(0);
         let account = catalog::deputy(self.worker, number);
         match self.rng.chance(50) {
-            true => Op::RevokeKey { account, label: admin_label(self.worker, number) },
+            true => Op::RevokeKey { account, label: catalog::deputy_key(self.worker, number) },
             false => Op::DeleteAdmin { account },
         }
     }
@@ -340,14 +363,10 @@ impl Steps {
     fn administer(&mut self) -> Op {
         let owner = self.rng.below(self.workers);
         let lately = self.rng.below(DEPUTIES_MAX as u64 + 3);
-        let caller = admin_label(owner, (self.deputies_made + 1).saturating_sub(lately));
+        let caller = catalog::deputy_key(owner, (self.deputies_made + 1).saturating_sub(lately));
         let rev = self.rng.chance(50).then(|| self.fresh());
         Op::Administer { caller, name: catalog::ruled(self.worker), rev }
     }
-}
-
-fn admin_label(worker: u64, number: u64) -> String {
-    format!("admin-key-{worker}-{number}")
 }
 
 fn label(worker: u64, number: u64) -> String {

@@ -17,8 +17,8 @@ use super::execute::{Keys, execute};
 use super::history::Recorder;
 use super::instance_counts::{self, InstanceCounts};
 use super::op::{Op, Outcome, Verdict};
-use super::plan::Plan;
-use super::{background, watch};
+use super::plan::{Plan, Task};
+use super::{background, revocations, watch};
 use crate::{Cluster, Engine};
 
 /// Probes write often and with a short timeout, because the gaps between their successful writes are measured.
@@ -97,6 +97,7 @@ impl Workload {
         }
         tasks.spawn(watch::population(context.clone(), Arc::clone(&seen), stop.clone()));
         tasks.spawn(background::work(context.clone(), plan.clone(), stop.clone()));
+        tasks.spawn(revocations::work(context.clone(), plan.clone(), stop.clone()));
         tasks.spawn(redeploy(context.clone(), plan.clone(), stop.clone()));
         Ok(Workload { stop, tasks, seen })
     }
@@ -127,8 +128,7 @@ async fn work(context: RunContext, plan: Plan, worker: u64, stop: CancellationTo
 
 /// Deploys new versions of functions under load. Instances of the old version must finish their requests.
 async fn redeploy(context: RunContext, plan: Plan, stop: CancellationToken) -> Result<()> {
-    // The worker numbers after this one are used by the final liveness checks.
-    let worker = plan.workers + plan.nodes + 2;
+    let worker = plan.worker(Task::Deployments);
     let mut specs = Vec::new();
     for name in REDEPLOYED {
         let deployed: muster_api::Function = context.cluster.get(1, &format!("/v1/functions/{name}")).await?;
@@ -151,7 +151,7 @@ async fn redeploy(context: RunContext, plan: Plan, stop: CancellationToken) -> R
 /// Writes to its own registers through one node and reads each write immediately: locally from the same node, and through
 /// another one.
 async fn probe(context: RunContext, plan: Plan, node: u64, stop: CancellationToken) -> Result<()> {
-    let worker = plan.workers + node;
+    let worker = plan.worker(Task::Probe { node });
     for rev in 1.. {
         if stop.is_cancelled() {
             break;

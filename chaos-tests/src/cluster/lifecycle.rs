@@ -181,6 +181,11 @@ impl Cluster {
         }
     }
 
+    /// The file in which sled keeps the store of a node.
+    pub fn database_file(&self, n: u64) -> PathBuf {
+        self.data_dirs(n).0.join("db")
+    }
+
     pub(super) fn data_dirs(&self, n: u64) -> (PathBuf, PathBuf) {
         let data = self.dir.path().join(data_dir(n, self.disks.contains_key(&n)));
         let aside = data.with_extension("aside");

@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tokio::net::TcpSocket;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -20,6 +21,9 @@ struct Adapter {
     child: Child,
     port: u16,
     log: Receiver<String>,
+    /// Keeps the port from other tests. It does not listen: a process that another test starts holds a copy of it for a
+    /// moment, and would accept the adapter's connections.
+    _reservation: TcpSocket,
 }
 
 /// The status, the head and the body of an answer.
@@ -27,14 +31,17 @@ type ParsedResponse = (u16, String, Vec<u8>);
 
 impl Adapter {
     fn start(protocol: &str, command: &[&str], env: &[(&str, &str)]) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let reservation = TcpSocket::new_v4().unwrap();
+        reservation.set_reuseaddr(true).unwrap();
+        reservation.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let port = reservation.local_addr().unwrap().port();
         let mut adapter = Command::new(env!("CARGO_BIN_EXE_muster-adapter"));
         adapter.arg(protocol).args(command).envs(env.iter().copied()).env("PORT", port.to_string());
         let mut child = adapter.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let (lines, log) = channel();
         let errors = BufReader::new(child.stderr.take().unwrap());
         thread::spawn(move || errors.lines().map_while(Result::ok).try_for_each(|line| lines.send(line)));
-        Adapter { child, port, log }
+        Adapter { child, port, log, _reservation: reservation }
     }
 
     fn ready(self) -> Self {

@@ -78,11 +78,15 @@ pub(super) fn heal(cluster: &Cluster, target: &Target, exit_messages: &[&str]) -
 /// Waits until all nodes are ready. Restarts a node that ended after its disk was healed.
 pub(super) async fn recover(cluster: &Cluster, target: &Target, exit_messages: &[&str]) -> Result<()> {
     for node in &target.nodes {
-        revive_until_ready(cluster, *node, exit_messages).await?;
-        if cluster.await_ready(*node).await.is_err() {
-            // A power cut at this moment ends the node with the same message.
+        let cuts = || cluster.disk(*node).tell(&Command::Counters).map(|counters| counters.cuts);
+        loop {
+            let cuts_before = cuts()?;
             revive_until_ready(cluster, *node, exit_messages).await?;
-            cluster.await_ready(*node).await?;
+            match cluster.await_ready(*node).await {
+                // A power cut at this moment ends the node again. Nothing else may.
+                Err(_) if cuts()? > cuts_before => {}
+                ready => break ready?,
+            }
         }
         cluster.allow_exit(*node, false);
     }

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use async_trait::async_trait;
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use super::{Fault, FaultInfo, Layer, Prerequisite, Target, log_growth};
 use crate::Cluster;
@@ -15,6 +17,7 @@ const BEHIND_ENTRIES: u64 = 1_200;
 /// If other faults prevent writes for this long, nothing is tested.
 const FILLED_WITHIN: Duration = Duration::from_secs(30);
 const STARTS_WITHIN: Duration = Duration::from_secs(20);
+const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 const KILLS: u64 = 3;
 /// The longest time from its first response to the first kill.
 const LIVES_MAX_MS: u64 = 60;
@@ -81,8 +84,12 @@ impl Fault for SnapshotKill {
 /// Writes until the log has grown so much that its present end will be purged.
 async fn fill(cluster: &Cluster, absent: &[u64]) -> Result<()> {
     let present: Vec<u64> = cluster.running().into_iter().filter(|node| !absent.contains(node)).collect();
-    let asked = *present.first().context("no node is running")?;
-    let from = cluster.applied(asked).await?;
-    let enough = || async { Ok(cluster.applied(asked).await? >= from + BEHIND_ENTRIES) };
+    // Other faults may kill or pause any of these nodes meanwhile.
+    let applied = || async {
+        let answers = present.iter().map(|node| timeout(ANSWERS_WITHIN, cluster.applied(*node)));
+        join_all(answers).await.into_iter().flatten().flatten().max()
+    };
+    let from = applied().await.context("no node answers")?;
+    let enough = || async { Ok(applied().await.is_some_and(|index| index >= from + BEHIND_ENTRIES)) };
     log_growth::write_until(cluster, &present, 0, FILLED_WITHIN, enough).await
 }

@@ -1,7 +1,10 @@
 //! `sync-error`: the next sync fails with EIO, and its data is lost. As on Linux, a second sync would succeed without the
-//! data. So if it was a sync of the store, the node must end immediately with a clear message, instead of retrying. If it was
+//! data. So if it was a sync of the store, the node must end with a clear message before it acknowledges anything else. If it was
 //! that of another file, such as the body of a background call, only this file is lost, and another sync is made to fail.
 
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -13,7 +16,7 @@ use super::{Fault, FaultInfo, Layer, Prerequisite, Target, node_exit};
 use crate::Cluster;
 
 const EXIT_MESSAGES: &[&str] = &["Input/output error"];
-/// How long to wait after a failed fsync for the node to end, before another sync is made to fail.
+/// How long to wait after a failed sync of another file for the node to end, before another sync is made to fail.
 const OTHER_EXIT_WITHIN: Duration = Duration::from_secs(2);
 
 const INFO: FaultInfo = FaultInfo::new("sync-error", Layer::Disk, (100, 3_000))
@@ -51,12 +54,17 @@ async fn fail_sync_of_store(cluster: &Cluster, node: u64) -> Result<Option<u64>>
         if !node_exit::grows(cluster, node, before.failed_syncs, left, |c| c.failed_syncs).await? {
             break;
         }
-        // Only the store uses fdatasync.
-        if cluster.disk(node).tell(&Command::Counters)?.failed_data_syncs > before.failed_data_syncs {
+        let failed = cluster.disk(node).tell(&Command::Counters)?.failed_inode;
+        let database = match fs::metadata(cluster.database_file(node)) {
+            // The node's data was wiped.
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            found => Some(found?.ino()),
+        };
+        if database == Some(failed) {
             node_exit::ends(cluster, node).await?;
             return Ok(Some(node));
         }
-        // sled also uses fsync, and a starting node does.
+        // A starting node also ends if it cannot sync another file.
         if cluster.ended(node, OTHER_EXIT_WITHIN).await.is_ok() {
             return Ok(Some(node));
         }

@@ -29,6 +29,9 @@ impl Invariant for Administration {
         let mut disturbed = 0;
         for entry in &run.entries {
             let Op::Administer { caller, .. } = &entry.op else { continue };
+            if entry.outcome().is_some_and(|outcome| outcome.verdict == Verdict::Skipped) {
+                continue;
+            }
             let end = ends.get(caller.as_str()).copied().unwrap_or_default();
             let refused = entry.outcome().is_some_and(|outcome| matches!(outcome.status, Some(401 | 403)));
             let is_admin = entry.end_us().is_some_and(|end_us| end.begun_us.is_none_or(|at| at > end_us));
@@ -152,6 +155,17 @@ mod tests {
                 .views
                 .insert(1, FinalView { begin_us: 0, end_us: 1, registers, keys: BTreeSet::new() });
             assert_eq!(Administration.check(&run).holds(), good, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_request_that_was_not_sent_is_no_fact() {
+        for (verdict, facts) in [(Verdict::Refused, 1), (Verdict::Skipped, 0)] {
+            let mut run = evidence();
+            let revoke = Op::RevokeKey { account: "deputy".into(), label: "admin-key".into() };
+            push(&mut run, 10, Some((11, done())), revoke);
+            push(&mut run, 12, Some((13, Outcome::new(verdict))), rule(None));
+            assert_eq!(Administration.check(&run).examined, facts, "{verdict:?}");
         }
     }
 }

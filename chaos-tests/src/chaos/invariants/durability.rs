@@ -100,10 +100,10 @@ fn keys(run: &Evidence, finding: &mut Finding) {
     for entry in &run.entries {
         let Op::CreateKey { account, label } = &entry.op else { continue };
         let Some(id) = entry.outcome().and_then(|outcome| outcome.key_id.as_ref()) else { continue };
-        let must = match revoked.get(label.as_str()).or_else(|| revoked.get(account.as_str())) {
-            None => true,
-            Some(Verdict::Done) => false,
-            Some(_) => continue,
+        let must = match (revoked.get(label.as_str()), revoked.get(account.as_str())) {
+            (None, None) => true,
+            (Some(Verdict::Done), _) | (_, Some(Verdict::Done)) => false,
+            _ => continue,
         };
         for (node, view) in &run.final_state.views {
             finding.examined += 1;

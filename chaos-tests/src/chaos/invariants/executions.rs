@@ -30,7 +30,8 @@ impl Invariant for Executions {
             if [CRASH, NONSENSE, TRUNCATE].contains(&function.as_str()) {
                 continue;
             }
-            finding.examined += 1;
+            // Revoked keys are refused quickly however slow the instances are, so they would hide that little has run.
+            finding.examined += u64::from(outcome.status != Some(401));
             let times = executions.get(&entry.id).copied().unwrap_or(0);
             let wrong = match outcome.verdict {
                 _ if times > 1 && function != IDEMPOTENT => "not idempotent",
@@ -77,5 +78,17 @@ mod tests {
             assert_eq!(Executions.check(&run).holds(), good, "{function} {outcome:?} {times}");
         }
         assert!(!Executions.check(&evidence()).untested.is_empty(), "untested conditions must be reported");
+    }
+
+    #[test]
+    fn a_refused_key_is_no_fact_but_must_not_run_anything() {
+        for (status, times, facts, good) in [(503, 0, 1, true), (401, 0, 0, true), (401, 1, 0, false)] {
+            let mut run = evidence();
+            let outcome = Outcome::new(Verdict::Refused).status(status);
+            let id = push(&mut run, 0, Some((1, outcome)), invoke("interval", "user-a"));
+            run.final_state.executions = Some(BTreeMap::from([(id, times)]));
+            let finding = Executions.check(&run);
+            assert_eq!((finding.examined, finding.holds()), (facts, good), "{status} {times}");
+        }
     }
 }

@@ -137,7 +137,7 @@ impl UsageComparison {
     }
 }
 
-/// By account and function.
+/// By account and function, without those for which nothing ran and nothing is counted.
 pub fn reconcile(run: &Evidence) -> Vec<UsageComparison> {
     let mut ledger: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     for row in &run.final_state.usage {
@@ -152,7 +152,10 @@ pub fn reconcile(run: &Evidence) -> Vec<UsageComparison> {
         let ExpectedUsage { acknowledged, least, busy_least_ms, .. } = expected;
         UsageComparison { account, function, acknowledged, least, most, counted, busy_ms, busy_least_ms }
     };
-    expected(run).into_iter().map(row).collect()
+    let is_used = |(key, expected): &((&str, &str), ExpectedUsage)| {
+        expected.most > 0 || ledger.get(key).is_some_and(|(counted, _)| *counted > 0)
+    };
+    expected(run).into_iter().filter(is_used).map(row).collect()
 }
 
 /// The accounts of callers that are keys.
@@ -320,6 +323,18 @@ mod tests {
             }
             run.final_state.usage = vec![row(function, counted, 0)];
             assert_eq!(Usage.check(&run).holds(), good, "{name}");
+        }
+    }
+
+    #[test]
+    fn refused_invocations_are_no_fact_unless_they_are_charged() {
+        for (counted, facts, good) in [(0, 0, true), (1, 1, false)] {
+            let mut run = evidence();
+            let refused = Outcome::new(Verdict::Refused).status(401);
+            push(&mut run, 100, Some((110, refused)), invoke("acknowledged", "user-a"));
+            run.final_state.usage = vec![row("acknowledged", counted, 0)];
+            let finding = Usage.check(&run);
+            assert_eq!((finding.examined, finding.holds()), (facts, good), "{counted}");
         }
     }
 

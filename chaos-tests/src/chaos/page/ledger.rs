@@ -43,10 +43,9 @@ pub(super) fn section(to: &mut String, run: &Evidence, _: &Report) -> Result {
     }
     write!(to, "</table>")?;
     rows.sort_by_key(UsageComparison::holds);
-    let is_shown = |row: &&UsageComparison| !row.holds() || row.counted + row.most.unwrap_or(0) > 0;
     let open = if right < rows.len() { " open" } else { "" };
     write!(to, "<details{open}><summary>by account</summary>{HEAD}")?;
-    for row in rows.iter().filter(is_shown).take(ROWS_MAX) {
+    for row in rows.iter().take(ROWS_MAX) {
         line(to, row, row.holds())?;
     }
     writeln!(to, "</table></details></div>")

@@ -102,8 +102,18 @@ impl Cluster {
     }
 
     /// Opens the store of a node that does not run.
-    pub(crate) fn open(&self, id: u64) -> Store {
-        Store::open(self.dirs[&id].path(), Options::default()).unwrap()
+    pub(crate) async fn open(&self, id: u64) -> Store {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            match Store::open(self.dirs[&id].path(), Options::default()) {
+                Ok(store) => return store,
+                // Tasks of the stopped node may still use the store for a moment.
+                Err(StoreError::InUse { .. }) if Instant::now() < deadline => {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                Err(error) => panic!("cannot open the store: {error}"),
+            }
+        }
     }
 
     pub(crate) async fn bring_up(&mut self, id: u64) {
@@ -111,18 +121,7 @@ impl Cluster {
     }
 
     pub(crate) async fn try_bring_up(&mut self, id: u64) -> Result<(), StartError> {
-        let dir = self.dirs[&id].path().to_owned();
-        let deadline = Instant::now() + DEADLINE;
-        let store = loop {
-            match Store::open(&dir, Options::default()) {
-                Ok(store) => break store,
-                // Tasks of the stopped node may still use the store for a moment.
-                Err(StoreError::InUse { .. }) if Instant::now() < deadline => {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-                Err(error) => panic!("cannot open the store: {error}"),
-            }
-        };
+        let store = self.open(id).await;
         let own = store.claim_node(NodeId(id), fresh_store()).unwrap();
         let incarnation = store.begin_incarnation().unwrap();
         let transport = Arc::new(NodeTransport { node: NodeId(id), network: self.network.clone() });

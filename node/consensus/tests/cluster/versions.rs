@@ -61,19 +61,24 @@ async fn a_node_stops_at_a_version_that_it_does_not_support_and_continues_with_t
     cluster.stop().await;
 }
 
+/// Waiting is not enough, because openraft starts a delayed snapshot only with the next entry.
+async fn write_until(cluster: &Cluster, what: &str, holds: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    for turn in (0..).take_while(|_| !holds()) {
+        assert!(Instant::now() < deadline, "not after {turn} entries: {what}");
+        cluster.node(1).propose(create(&format!("a{turn}"))).await.unwrap().unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_does_not_install_a_snapshot_of_a_version_that_it_does_not_support() {
     let mut cluster = with_an_old_node(50).await;
     cluster.take_down(3).await;
     cluster.node(1).propose(raise()).await.unwrap().unwrap();
-    for turn in 0..150 {
-        cluster.node(1).propose(create(&format!("a{turn}"))).await.unwrap().unwrap();
-    }
-    cluster
-        .eventually("the log is purged", || {
-            cluster.nodes().all(|node| node.log_metrics().purged.is_some_and(|purged| purged.index > 60))
-        })
-        .await;
+    write_until(&cluster, "the log is purged", || {
+        cluster.nodes().all(|node| node.log_metrics().purged.is_some_and(|purged| purged.index > 60))
+    })
+    .await;
     cluster.bring_up(3).await;
     stops_at_version_2(&cluster, 3).await;
     cluster.take_down(3).await;
@@ -103,18 +108,10 @@ async fn a_node_does_not_start_on_data_of_a_version_it_does_not_support() {
     cluster.bring_up(1).await;
     cluster.leader().await;
     cluster.node(1).propose(raise()).await.unwrap().unwrap();
-    // openraft starts a delayed snapshot only with the next entry.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    let in_a_snapshot = |cluster: &Cluster| {
+    write_until(&cluster, "the new version is in a snapshot", || {
         cluster.node(1).log_metrics().snapshot.is_some_and(|snapshot| snapshot.index > 20)
-    };
-    for turn in 0.. {
-        cluster.node(1).propose(create(&format!("a{turn}"))).await.unwrap().unwrap();
-        if in_a_snapshot(&cluster) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{turn} more entries are in no snapshot");
-    }
+    })
+    .await;
     cluster.take_down(1).await;
     cluster.set_release(1, version::SUPPORTED);
     let refused = cluster.try_bring_up(1).await.expect_err("version 2 is too new for it");
@@ -181,7 +178,7 @@ async fn a_log_of_a_later_release_is_distinguished_from_a_damaged_one() {
         let mut cluster = Cluster::start_with(1, |config| config.versions = version::NEXT_RELEASE).await;
         cluster.node(1).propose(bootstrap()).await.unwrap().unwrap();
         cluster.take_down(1).await;
-        let store = cluster.open(1);
+        let store = cluster.open(1).await;
         let mut log = store.log::<LaterRelease>().unwrap();
         let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
         let proposal = |sequence| ProposalId { node: NodeId(1), incarnation: Incarnation(99), sequence };
@@ -207,7 +204,7 @@ async fn a_log_of_a_later_release_is_distinguished_from_a_damaged_one() {
         assert_eq!(refused.to_string().contains(&format!("at version {later}")), raised, "{refused}");
 
         // This release cannot recover a cluster from such data either.
-        let store = cluster.open(1);
+        let store = cluster.open(1).await;
         let refused = SurvivingData::open(store.clone(), NodeId(1)).await.expect_err("it cannot be read");
         assert_eq!(matches!(refused, RecoveryError::Version(_)), raised, "{refused:?}");
         assert_eq!(refused.to_string().contains(&format!("at version {later}")), raised, "{refused}");
