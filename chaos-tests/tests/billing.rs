@@ -16,6 +16,8 @@ use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::Client;
 use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 const SOON: Duration = Duration::from_secs(120);
 
@@ -97,19 +99,52 @@ async fn a_budget_stops_calls_through_all_nodes_and_is_on_the_statement() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_first_call_under_a_budget_waits_for_the_usage_of_earlier_calls() {
+    let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
+    let budget = Budget { amount: "1".to_owned(), period: BudgetPeriod::Month, at_end: AtEnd::Stop };
+    let limits = Limits { budget: Some(budget), ..Limits::default() };
+    cluster.client().set_limits("alice", &limits).await.unwrap();
+    let began = Instant::now();
+    assert_eq!(cluster.invoke(2, &key, "echo", "").await.unwrap().status, 200);
+    // The leader counts in whole milliseconds.
+    assert!(began.elapsed() >= Duration::from_millis(299), "{:?}", began.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn broken_uploads_do_not_use_up_a_budget() {
+    let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
+    let budget = Budget { amount: "0.05".to_owned(), period: BudgetPeriod::Month, at_end: AtEnd::Stop };
+    let limits = Limits { budget: Some(budget), ..Limits::default() };
+    cluster.client().set_limits("alice", &limits).await.unwrap();
+    let request = format!(
+        "POST /function/echo HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {key}\r\ncontent-length: 9\r\n\
+         expect: 100-continue\r\n\r\n"
+    );
+    for upload in 1..=10 {
+        let mut stream = TcpStream::connect(cluster.address(1)).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        // The node asks for the body after the call is granted.
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 100", "upload {upload}");
+        stream.shutdown().await.unwrap();
+        let _reset = stream.read_to_end(&mut Vec::new()).await;
+    }
+    assert_eq!(cluster.invoke(1, &key, "echo", "").await.unwrap().status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rates_are_shared_by_all_nodes() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
     let admin = cluster.client();
     let seconds = 5;
     let limits = Limits { requests_per_second: Some(60), ..Limits::default() };
     admin.set_limits("alice", &limits).await.unwrap();
-    cluster.await_applied().await.unwrap();
     let (served, _) = load(&cluster, &key, "echo", |_, passed| passed >= Duration::from_secs(seconds)).await;
     assert!((270..=330).contains(&served), "{served} calls in {seconds} s, but 60 per second are allowed");
 
     let limits = Limits { in_flight: Some(4), ..Limits::default() };
     admin.set_limits("alice", &limits).await.unwrap();
-    cluster.await_applied().await.unwrap();
     let (served, refused) =
         load(&cluster, &key, "echo?work_ms=200", |_, passed| passed >= Duration::from_secs(2)).await;
     // Each takes at least 200 ms. Those that run at the end are served too.

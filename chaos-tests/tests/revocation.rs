@@ -1,11 +1,12 @@
-//! After a revocation is acknowledged, no node accepts the key or grant, not even one that was isolated.
+//! After a revocation is acknowledged, no node accepts the key or grant, not even one that was isolated. The same
+//! holds for a new limit on calls.
 
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
 use std::time::Duration;
 
 use anyhow::ensure;
-use muster_api::{Action, CreateKey};
+use muster_api::{Action, CreateKey, Limits};
 use muster_chaos::cluster::Link;
 use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Settings, functions};
@@ -92,4 +93,28 @@ async fn a_paused_node_refuses_a_revoked_grant() {
     let others = stage.cluster.client_of(&stage.cluster.others(stage.away), stage.cluster.root_key());
     others.delete_grant("bob", FUNCTION).await.unwrap();
     stage.is_refused_everywhere(|cluster| cluster.resume(stage.away).unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_node_admits_no_call_beyond_a_new_limit() {
+    let stage = Setup::set("carol").await;
+    stage.cluster.peer_link(stage.away).set(Link::Silent);
+    let others = stage.cluster.client_of(&stage.cluster.others(stage.away), stage.cluster.root_key());
+    others.set_limits("carol", &Limits { in_flight: Some(0), ..Limits::default() }).await.unwrap();
+    let refused = || async {
+        for node in [stage.away].into_iter().chain(stage.cluster.others(stage.away)) {
+            let status = stage.status(node).await?;
+            ensure!([429, 503].contains(&status), "node {node} answers {status}");
+        }
+        Ok(())
+    };
+    stays("calls are refused", LOOKED_AT, refused).await.unwrap();
+    stage.cluster.peer_link(stage.away).set(Link::Open);
+    let limited = || async {
+        let status = stage.status(stage.away).await?;
+        assert_ne!(status, 200);
+        ensure!(status == 429, "it answers {status}");
+        Ok(())
+    };
+    until("the isolated node knows the limit", SOON, limited).await.unwrap();
 }

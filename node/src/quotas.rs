@@ -88,7 +88,6 @@ impl Quotas {
                     None => return Err(CallLimitError::NoLeader),
                 }
             }
-            permits.iter_mut().for_each(|permit| permit.is_charged = true);
             Ok(Box::new(CallPermits(permits)) as Box<dyn LimitedCall>)
         };
         Some(reserving.boxed())
@@ -201,6 +200,9 @@ impl Quotas {
             if grant.refusal.is_some() {
                 refused.extend(calls.waiting.drain(..));
             }
+            if !calls.waiting.is_empty() {
+                self.0.changed.notify_one();
+            }
         }
         // Without the lock: if the client has gone, the permit is dropped here.
         for waiting in granted {
@@ -296,8 +298,9 @@ impl Drop for CallPermit {
             calls.in_flight = calls.in_flight.saturating_sub(1);
             calls.ended += u64::from(self.is_charged);
         }
-        // Calls of other nodes may need the slot of this one.
-        if self.quotas.0.consensus.with_state(|state| state.call_limits(&self.subject).in_flight.is_some()) {
+        // Calls of other nodes may need the slot of this one. Until its end is reported, a budget may count it twice.
+        let limits = self.quotas.0.consensus.with_state(|state| state.call_limits(&self.subject));
+        if limits.in_flight.is_some() || limits.budget.is_some() {
             self.quotas.0.changed.notify_one();
         }
     }
@@ -306,7 +309,7 @@ impl Drop for CallPermit {
 struct CallPermits(Vec<CallPermit>);
 
 impl LimitedCall for CallPermits {
-    fn cancel(&mut self) {
-        self.0.iter_mut().for_each(|permit| permit.is_charged = false);
+    fn set_charged(&mut self, is_charged: bool) {
+        self.0.iter_mut().for_each(|permit| permit.is_charged = is_charged);
     }
 }

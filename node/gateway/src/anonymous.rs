@@ -12,7 +12,6 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use muster_api::InvocationState;
 use muster_core::ids::FunctionName;
 use muster_net::{Body, network};
 use parking_lot::Mutex;
@@ -184,10 +183,10 @@ pub(crate) struct RequestPermits {
 }
 
 impl RequestPermits {
-    /// A request that did not reach an instance costs nothing.
-    pub(crate) fn cancel_if_not_started(&mut self, error: &InvocationError) {
-        if let Some(limited) = self.limited.as_mut().filter(|_| error.state == InvocationState::NotStarted) {
-            limited.cancel();
+    /// Sets whether the request may have reached an instance. Otherwise it costs nothing, also if its client leaves.
+    pub(crate) fn set_charged(&mut self, is_charged: bool) {
+        if let Some(limited) = &mut self.limited {
+            limited.set_charged(is_charged);
         }
     }
 

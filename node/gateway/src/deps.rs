@@ -62,8 +62,8 @@ pub trait ControlPlane: Send + Sync + 'static {
 
 /// A call that counts towards limits. It is in flight until this is dropped.
 pub trait LimitedCall: Send + Sync {
-    /// The call did not reach an instance, so it costs nothing.
-    fn cancel(&mut self);
+    /// Sets whether the call's usage will be recorded, so that it counts towards a budget after its end. At first it will not.
+    fn set_charged(&mut self, is_charged: bool);
 }
 
 /// Why a limited call was not reserved.

@@ -243,17 +243,16 @@ async fn invoke(
         recording: timer.recording.clone(),
         may_send: None,
     };
-    let mut served = invocation.serve().await;
+    let mut served = invocation.serve(&mut held).await;
     if let (Err(error), Some(alias)) = (&served, &alias)
         && matches!(error.kind, ErrorKind::CrashLoop | ErrorKind::NoFunction)
         && error.state == InvocationState::NotStarted
         && invocation.use_other_version(alias)
     {
         timer.pool = Some(Arc::clone(&invocation.pool));
-        served = invocation.serve().await;
+        served = invocation.serve(&mut held).await;
     }
     let mut response = served.map_err(|error| {
-        held.cancel_if_not_started(&error);
         let caller = invocation.key.as_ref().map(|_| &invocation.account);
         let may_read =
             error.reason.is_some() && manages(&gateway.control.state(), caller, &invocation.callee.function);
@@ -445,8 +444,7 @@ pub(crate) async fn invoke_in_background(
         recording: timer.recording.clone(),
         may_send,
     };
-    let served = invocation.serve().await.map_err(|error| {
-        held.cancel_if_not_started(&error);
+    let served = invocation.serve(&mut held).await.map_err(|error| {
         let may_read =
             error.reason.is_some() && manages(&state, Some(&invocation.account), &invocation.callee.function);
         error.disclosed(may_read)
@@ -573,9 +571,9 @@ enum Route {
 }
 
 impl Invocation<'_> {
-    async fn serve(&self) -> Result<Response<ResponseBody>, InvocationError> {
+    async fn serve(&self, held: &mut RequestPermits) -> Result<Response<ResponseBody>, InvocationError> {
         let mut earlier = None;
-        self.attempt_until_served(&mut earlier).await.map_err(|error| error.after(earlier))
+        self.attempt_until_served(held, &mut earlier).await.map_err(|error| error.after(earlier))
     }
 
     /// Changes to another version of an alias if the present one cannot serve. Returns whether there is one.
@@ -594,6 +592,7 @@ impl Invocation<'_> {
     /// `earlier` is set to the state after attempts that were followed by another.
     async fn attempt_until_served(
         &self,
+        held: &mut RequestPermits,
         earlier: &mut Option<InvocationState>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let mut queued_at = None;
@@ -613,6 +612,7 @@ impl Invocation<'_> {
                 return Err(InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(SOON_S));
             };
             let may_retry = self.spec.idempotent && self.is_replayable() && runs + 1 < RUNS_MAX;
+            held.set_charged(true);
             let error = match self.attempt(route, queued_at, may_retry, body).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
@@ -627,6 +627,7 @@ impl Invocation<'_> {
                     may_retry || mutant!("retry-after-start")
                 }
             };
+            held.set_charged(runs > 0);
             if error.kind != ErrorKind::Broken || !is_safe {
                 return Err(error);
             }

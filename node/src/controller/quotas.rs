@@ -49,7 +49,7 @@ impl Quotas {
         self.by_subject.lock().clear();
     }
 
-    /// `None`: this leader does not grant calls yet.
+    /// `None`: this node does not lead, or has not applied the entries of earlier terms yet.
     pub(super) fn grant(
         &self,
         state: &ClusterState,
@@ -63,16 +63,16 @@ impl Quotas {
         if by_subject.len() > SUBJECTS_MAX {
             by_subject.retain(|_, known| !known.quota.is_idle(now));
         }
-        if Instant::now() < grants_from {
-            for request in requests {
-                by_subject.entry(request.subject.clone()).or_default().quota.note(node, request, now);
-            }
-            return None;
-        }
+        let is_new_leader = Instant::now() < grants_from;
         let grant = |request: &Request| {
             let known = by_subject.entry(request.subject.clone()).or_default();
             let limits = state.call_limits(&request.subject);
             let balance = limits.budget.and_then(|_| known.balance(state, &request.subject, clock));
+            let waits = known.quota.waits_for_earlier_usage(&request.subject, &limits, balance.as_ref(), now);
+            if waits || is_new_leader {
+                known.quota.note(node, request, now);
+                return Grant { subject: request.subject.clone(), calls: 0, refusal: None };
+            }
             if let Some((budget, balance)) = limits.budget.as_ref().zip(balance.as_ref())
                 && let Some(percent) = known.quota.warning(budget, balance)
             {

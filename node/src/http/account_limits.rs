@@ -45,6 +45,7 @@ async fn get_limits(
 /// Sets all limits of an account.
 ///
 /// For admins, and with the role `billing` if only the budget changes. A limit that is left out gets its default. What the account uses already is not taken away.
+/// All nodes know new limits on calls once the answer arrives.
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/limits",
@@ -65,6 +66,10 @@ async fn set_limits(
     }
     let command = Command::SetLimits { name: name.clone(), limits };
     caller.change(&app, Any::Accounts(command)).await?;
+    // A node that does not know of a limit on calls would admit them without asking the leader.
+    if limits.budget.is_some() || limits.requests_per_second.is_some() || limits.in_flight.is_some() {
+        app.consensus.wait_for_revocations().await;
+    }
     present(&app, &name)
 }
 

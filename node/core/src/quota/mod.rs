@@ -22,6 +22,8 @@ const SILENT: Millis = Millis::from_secs(5);
 /// If nothing was recorded and no call has ended for this long, the usage of other calls will probably never be recorded,
 /// for example because their node went down. They count no longer.
 const UNRECORDED_MAX: Millis = Millis::from_secs(5);
+/// How long the nodes need to learn of a new budget, and to record the calls that they admitted without it.
+const NEW_BUDGET_DELAY: Millis = Millis(300);
 /// A node gets calls for requests that have not arrived yet only if this many times more are left.
 const AHEAD_IF_LEFT: u64 = 8;
 /// Calls per second after the end of a budget that throttles.
@@ -62,7 +64,7 @@ pub struct Request {
 pub struct Grant {
     pub subject: Subject,
     pub calls: u32,
-    /// Why not all waiting calls are granted.
+    /// Why not all waiting calls are granted. Without a refusal, the others wait and the node asks again.
     pub refusal: Option<Refusal>,
 }
 
@@ -114,6 +116,8 @@ pub struct Quota {
     /// [`Balance::recorded`] at the last request, and when it or the ended calls changed.
     recorded: Option<u64>,
     changed_at: Millis,
+    /// When the first request under the present budget arrived.
+    budget_since: Option<Millis>,
     /// The last entry of [`WARN_AT`] that was reached.
     warned: u8,
 }
@@ -152,8 +156,7 @@ impl Quota {
             }
         };
         if let Some(max) = limits.in_flight {
-            let taken: u64 = self.nodes.values().map(|share| share.taken).sum();
-            restrict(max.saturating_sub(taken), Limit::InFlight(max), SOON);
+            restrict(max.saturating_sub(self.taken()), Limit::InFlight(max), SOON);
         }
         let mut rate = limits.per_second.map(|per_second| (per_second, Limit::PerSecond(per_second)));
         if let Some((budget, balance)) = limits.budget.as_ref().zip(balance) {
@@ -180,6 +183,30 @@ impl Quota {
         }
         let refusal = refusal.filter(|_| calls < waiting);
         Grant { subject: request.subject.clone(), calls: u32::try_from(calls).unwrap_or(u32::MAX), refusal }
+    }
+
+    /// Whether calls must wait because the subject's budget is new to this leader.
+    ///
+    /// Calls from before the budget were not granted. If their usage arrived after the first grant, it would pass for the
+    /// usage of granted calls, and the budget would be exceeded by as many calls.
+    pub fn waits_for_earlier_usage(
+        &mut self,
+        subject: &Subject,
+        limits: &Limits,
+        balance: Option<&Balance>,
+        now: Millis,
+    ) -> bool {
+        let limits_calls = limits.budget.is_some_and(|budget| budget.at_end != AtEnd::Warn);
+        if !limits_calls || !matches!(subject, Subject::Caller(_)) {
+            self.budget_since = None;
+            return false;
+        }
+        // Usage arrived while no node asked for calls, so the budget was removed and set again.
+        if self.is_idle(now) && self.recorded != balance.map(|balance| balance.recorded) {
+            (self.budget_since, self.recorded) = (None, None);
+        }
+        let since = *self.budget_since.get_or_insert(now);
+        now.0.saturating_sub(since.0) < NEW_BUDGET_DELAY.0
     }
 
     /// The share of the budget, in percent, that was reached since the last call.
@@ -222,7 +249,10 @@ impl Quota {
         if balance.recorded != before {
             // A new month begins with none.
             let new = balance.recorded.saturating_sub(before);
-            self.unrecorded = self.unrecorded.saturating_sub_unsigned(new);
+            // Only calls in flight can be recorded before their end is reported. More usage comes from calls that were
+            // not granted, or whose node is down, and no report will follow.
+            let least = 0_i64.saturating_sub_unsigned(self.taken());
+            self.unrecorded = self.unrecorded.saturating_sub_unsigned(new).max(least);
             self.changed_at = now;
         } else if now.0.saturating_sub(self.changed_at.0) >= UNRECORDED_MAX.0 {
             self.unrecorded = 0;
@@ -240,9 +270,13 @@ impl Quota {
             Some(price) if price.is_zero() => return u64::MAX,
             Some(price) => left / price.trillionths(),
         };
-        let taken: u64 = self.nodes.values().map(|share| share.taken).sum();
         let unrecorded = u64::try_from(self.unrecorded).unwrap_or_default();
-        u64::try_from(calls).unwrap_or(u64::MAX).saturating_sub(unrecorded + taken)
+        u64::try_from(calls).unwrap_or(u64::MAX).saturating_sub(unrecorded + self.taken())
+    }
+
+    /// The calls of all nodes that are in flight, or are granted and may still begin.
+    fn taken(&self) -> u64 {
+        self.nodes.values().map(|share| share.taken).sum()
     }
 }
 

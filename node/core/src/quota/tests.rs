@@ -85,6 +85,88 @@ fn a_budget_ends_exactly() {
     assert!(refused > 1000, "{refused}");
 }
 
+/// A budget of 1,000 calls.
+fn thousand_calls() -> Limits {
+    let budget = Budget { amount: "10".parse().unwrap(), at_end: AtEnd::Stop };
+    Limits { budget: Some(budget), ..Limits::default() }
+}
+
+fn balance_after(calls: u64) -> Balance {
+    let price: Decimal = "0.01".parse().unwrap();
+    let spent = Decimal::from_trillionths(price.trillionths() * u128::from(calls));
+    Balance { spent, per_call: Some(price), recorded: calls, ..Balance::default() }
+}
+
+#[test]
+fn a_new_budget_counts_earlier_calls_that_are_not_recorded_yet() {
+    let (limits, mut quota) = (thousand_calls(), Quota::default());
+    let alice = Subject::Caller(AccountName::new("alice").unwrap());
+    let earlier = 80;
+    let (mut ended, mut recorded) = (0, 0);
+    for now in (1..3_000).map(Millis) {
+        if now.0 % 100 == 0 {
+            recorded = earlier + ended;
+        }
+        let (balance, request) = (balance_after(recorded), request(3, 0, ended));
+        match quota.waits_for_earlier_usage(&alice, &limits, Some(&balance), now) {
+            true => quota.note(NodeId(1), &request, now),
+            false => ended += u64::from(quota.grant(&limits, Some(&balance), NodeId(1), &request, now).calls),
+        }
+    }
+    assert_eq!(earlier + ended, 1000);
+}
+
+#[test]
+fn calls_wait_once_and_only_for_a_budget_that_can_refuse_them() {
+    let name = AccountName::new("alice").unwrap();
+    let (caller, owner) = (Subject::Caller(name.clone()), Subject::Owner(name));
+    let stops = thousand_calls();
+    let warns =
+        Limits { budget: stops.budget.map(|budget| Budget { at_end: AtEnd::Warn, ..budget }), ..stops };
+    assert!(!Quota::default().waits_for_earlier_usage(&owner, &stops, Some(&balance_after(0)), Millis(0)));
+    let mut quota = Quota::default();
+    for (at, limits, recorded, waits) in [
+        (0, limits(Some(5), Some(5)), 0, false),
+        (500, warns, 0, false),
+        (1_000, stops, 0, true),
+        (1_299, stops, 5, true),
+        (1_300, stops, 5, false),
+        (1_400, stops, 6, false),
+        // A pause is no reason to wait.
+        (900_000, stops, 6, false),
+        (900_001, Limits::default(), 6, false),
+        (900_002, stops, 6, true),
+        (900_302, stops, 6, false),
+        // During this pause there were calls without a budget.
+        (990_000, stops, 70, true),
+        (990_300, stops, 80, false),
+    ] {
+        let (balance, now) = (limits.budget.map(|_| balance_after(recorded)), Millis(at));
+        assert_eq!(quota.waits_for_earlier_usage(&caller, &limits, balance.as_ref(), now), waits, "at {at}");
+        match waits {
+            true => quota.note(NodeId(1), &request(1, 0, 0), now),
+            false => drop(quota.grant(&limits, balance.as_ref(), NodeId(1), &request(1, 0, 0), now)),
+        }
+    }
+}
+
+#[test]
+fn usage_of_calls_that_were_not_granted_does_not_extend_a_budget() {
+    let (limits, mut quota) = (thousand_calls(), Quota::default());
+    for (at, recorded, waiting, ended, granted) in [
+        (0, 0, 0, 0, 0),
+        // For example long calls that began before the budget was set.
+        (100, 900, 0, 0, 0),
+        (101, 900, 60, 0, 60),
+        (102, 900, 60, 60, 40),
+        (103, 900, 60, 100, 0),
+    ] {
+        let (balance, request) = (balance_after(recorded), request(waiting, 0, ended));
+        let grant = quota.grant(&limits, Some(&balance), NodeId(1), &request, Millis(at));
+        assert_eq!(grant.calls, granted, "at {at}");
+    }
+}
+
 /// Before it grants calls, a new leader gets reports of ended calls. Their usage is recorded already.
 #[test]
 fn a_new_leader_grants_the_rest_of_a_budget() {

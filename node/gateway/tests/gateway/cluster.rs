@@ -26,7 +26,9 @@ use muster_core::nodes::{self, Profile, Resources};
 use muster_core::secrets::SecretName;
 use muster_core::units::{Hour, Millis, Timestamp};
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
-use muster_gateway::{BoxFuture, Config, ControlPlane, Gateway, Meter, MeterError, ReadyInstance};
+use muster_gateway::{
+    BoxFuture, CallLimitError, Config, ControlPlane, Gateway, LimitedCall, Meter, MeterError, ReadyInstance,
+};
 use muster_net::{CONNECTIONS_MAX, Caller, Limits, ListenerTls, LogLimiter, serve};
 use muster_tls::{Authority, Credentials, PeerTls, Validity};
 use tokio::net::{TcpListener, TcpStream};
@@ -44,6 +46,27 @@ pub(crate) struct TestControlPlane {
     sequence: AtomicU64,
     pub(crate) quorum: AtomicBool,
     pub(crate) lease: AtomicBool,
+    /// Whether calls are reserved, like those of an account with a budget.
+    pub(crate) limits_calls: AtomicBool,
+    /// For each reserved call that has ended, whether it was charged.
+    pub(crate) charged: Arc<Mutex<Vec<bool>>>,
+}
+
+struct ReservedCall {
+    is_charged: bool,
+    ended: Arc<Mutex<Vec<bool>>>,
+}
+
+impl LimitedCall for ReservedCall {
+    fn set_charged(&mut self, is_charged: bool) {
+        self.is_charged = is_charged;
+    }
+}
+
+impl Drop for ReservedCall {
+    fn drop(&mut self) {
+        self.ended.lock().unwrap().push(self.is_charged);
+    }
 }
 
 impl ControlPlane for TestControlPlane {
@@ -65,6 +88,17 @@ impl ControlPlane for TestControlPlane {
 
     fn may_admit(&self) -> bool {
         self.lease.load(SeqCst)
+    }
+
+    fn reserve(
+        &self,
+        _: &AccountName,
+        _: &FunctionName,
+    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, CallLimitError>>> {
+        self.limits_calls.load(SeqCst).then(|| {
+            let call = ReservedCall { is_charged: false, ended: Arc::clone(&self.charged) };
+            std::future::ready(Ok(Box::new(call) as _)).boxed()
+        })
     }
 
     fn secret(&self, _: &AccountName, _: &SecretName) -> BoxFuture<'_, Result<Vec<u8>, String>> {
@@ -151,6 +185,8 @@ impl Cluster {
             sequence: AtomicU64::new(0),
             quorum: AtomicBool::new(true),
             lease: AtomicBool::new(true),
+            limits_calls: AtomicBool::new(false),
+            charged: Arc::default(),
         });
         let stop = CancellationToken::new();
         let mut cluster = Cluster { plane, nodes: Vec::new(), stop, instances: AtomicU64::new(0) };

@@ -68,6 +68,26 @@ async fn a_request_to_a_full_queue_gets_a_429() {
 }
 
 #[tokio::test]
+async fn a_request_whose_client_leaves_the_queue_is_not_charged_to_a_budget() {
+    let cluster = Cluster::start(1).await;
+    cluster.plane.limits_calls.store(true, SeqCst);
+    let charged = || cluster.plane.charged.lock().unwrap().clone();
+    let alpha = Function::start().await;
+    cluster.deploy("alpha", |_| ());
+    cluster.run(0, "alpha", alpha.addr);
+    let held = spawn(request(&cluster.url(0, "alpha/hold"), ""));
+    until(|| cluster.in_flight() == 1).await;
+    let waiting = spawn(request(&cluster.url(0, "alpha"), ""));
+    until(|| cluster.waiting(0) == 1).await;
+    waiting.abort();
+    until(|| charged().len() == 1).await;
+    alpha.gate.add_permits(1);
+    assert_eq!(read(within(held).await.unwrap()).await.0.status, 200);
+    until(|| charged().len() == 2).await;
+    assert_eq!(charged(), [false, true]);
+}
+
+#[tokio::test]
 async fn a_single_queued_request_is_served_when_an_instance_is_ready() {
     let cluster = Cluster::start(1).await;
     let alpha = Function::start().await;
