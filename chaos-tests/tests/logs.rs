@@ -166,6 +166,11 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
     let host = cluster.instances_ever("brief").await.unwrap()[0].node;
     let asked = *cluster.others(host).first().unwrap();
     let mut follower = cluster.client_at(asked).logs("brief", &following).await.unwrap();
+    // Lines that are not read before the kill would arrive after the restart.
+    for text in ["first", "first", "second", "second"] {
+        let line = next(&mut follower).await;
+        assert!(line.text.starts_with(text), "{line:?}");
+    }
     cluster.kill(host).unwrap();
     let named = || async {
         let lines = all(&cluster.client_at(asked), "brief", LogQuery::default()).await?;
@@ -186,7 +191,8 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
     // The stream continues with lines of the other nodes, and of this one after its restart.
     cluster.restart(host).await.unwrap();
     print(&cluster, asked, "brief", "third").await;
-    assert!(next(&mut follower).await.text.starts_with("third on"));
+    let line = next(&mut follower).await;
+    assert!(line.text.starts_with("third on"), "{line:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
