@@ -12,7 +12,9 @@ use super::output::{Table, note};
 
 /// Show or set an account's limits
 #[derive(clap::Args)]
-#[command(after_help = "Without options, the limits are shown. Options take a number or `default`.")]
+#[command(
+    after_help = "Without options, the limits are shown. For a number, `default` restores the default."
+)]
 pub(super) struct Arguments {
     #[arg(add = completion::accounts())]
     account: String,

@@ -42,7 +42,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let own = client.statement(&account, month.as_deref(), None).await.doing(&read)?;
     if own.lines.is_empty() && output.is_for_people() {
         note(
-            "nothing was charged. A function's owner pays for its instances, unless it sets `payer = \"callers\"`",
+            "nothing was charged. If a plan charges for the time of instances, their function's owner pays, unless the \
+             function sets `payer = \"callers\"`",
         );
     }
     if !compare {
