@@ -190,7 +190,8 @@ pub const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "journal-not-replayed",
         wrong: "usage in the journal is lost in a crash",
-        proof: Proof::Cluster { filter: "a_killed_node_loses_and_duplicates_no_usage" },
+        // `a_killed_node_loses_and_duplicates_no_usage` finds it only if the kill comes before the last batch is committed.
+        proof: tests("muster-storage", "records_stay_until_they_are_removed"),
         catchers: &[],
     },
     Mutant {
