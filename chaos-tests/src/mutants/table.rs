@@ -190,8 +190,7 @@ pub const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "journal-not-replayed",
         wrong: "usage in the journal is lost in a crash",
-        // `a_killed_node_loses_and_duplicates_no_usage` finds it only if the kill comes before the last batch is committed.
-        proof: tests("muster-storage", "records_stay_until_they_are_removed"),
+        proof: Proof::Cluster { filter: "a_killed_node_loses_and_duplicates_no_usage" },
         catchers: &[],
     },
     Mutant {
