@@ -1,4 +1,4 @@
-# For one cluster. docs/OPERATIONS.md explains the metrics.
+# For one cluster. docs/MONITORING.md explains the metrics.
 groups:
   - name: muster
     rules:
