@@ -1,9 +1,12 @@
 //! The tests of whole clusters. They are one program: it is linked once, and tests of different files run at the same time.
 
+mod backups;
 mod billing;
 mod calls;
 mod clock;
+mod defaults;
 mod deploy;
+mod drill;
 mod failover;
 mod faults;
 mod function_calls;
@@ -18,13 +21,19 @@ mod membership;
 mod network;
 mod packages;
 mod partition;
+mod paused;
 mod power;
 mod recovery;
+mod rejoin;
+mod releases;
 mod requests;
 mod revocation;
 mod scaling;
 mod secrets;
+mod slow;
+mod status;
 mod tenants;
 mod upgrade;
 mod usage;
 mod versions;
+mod without_quorum;

@@ -1,0 +1,1 @@
+//! Backups hold everything that was acknowledged.

@@ -1,0 +1,1 @@
+//! Behaviours whose other tests override a setting, with the default settings.

@@ -1,0 +1,1 @@
+//! The disaster drill, with the configuration that `muster-node install` writes.

@@ -1,0 +1,1 @@
+//! A cluster that was restored with `--paused`.

@@ -1,0 +1,1 @@
+//! Restored and recovered clusters grow to full size.

@@ -1,0 +1,1 @@
+//! Slow disks and links with the default settings.

@@ -1,0 +1,1 @@
+//! What the status of a cluster says while nodes are down.

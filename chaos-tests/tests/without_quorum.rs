@@ -1,0 +1,1 @@
+//! Functions with `serve_without_quorum`.

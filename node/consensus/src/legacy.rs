@@ -1,0 +1,1 @@
+//! Reads the backups of release 36a0362.
