@@ -1,8 +1,13 @@
 """Tests of real clusters with the programs of others: AWS clients, Prometheus, an ACME server. `run.sh` starts them."""
 
+import os
+
 import pytest
 
 from support import Cluster
+
+# Without credentials, AWS clients would ask the cloud's metadata service. `run.sh` has downloaded what pip and cargo need.
+os.environ.update(AWS_EC2_METADATA_DISABLED="true", PIP_NO_INDEX="1", CARGO_NET_OFFLINE="true")
 
 
 def pytest_configure(config):

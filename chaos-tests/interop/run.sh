@@ -5,5 +5,9 @@ cd "$(dirname "$0")"
 venv=${MUSTER_INTEROP_VENV:-$HOME/.cache/muster-ci/interop}
 [ -x "$venv/bin/pip" ] || python3 -m venv "$venv"
 "$venv/bin/pip" install --quiet --disable-pip-version-check -r requirements.txt
+# What the tests pack into functions. The tests themselves download nothing.
+"$venv/bin/pip" download --quiet --disable-pip-version-check --dest "$venv/wheels" functions-framework==3.10.2
+export PIP_FIND_LINKS=$venv/wheels
+(cd rust && cargo fetch --quiet --locked)
 [ -n "${MUSTER_BIN_DIR:-}" ] || (cd ../.. && cargo build --workspace)
 PYTHONDONTWRITEBYTECODE=1 exec "$venv/bin/pytest" -p no:cacheprovider -q -rfEs -m 'not slow' "$@"

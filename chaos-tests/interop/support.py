@@ -85,8 +85,8 @@ def zip_of(files):
 class Cluster:
     def __init__(self, folder, config="", nodes=3, engine=None):
         self.folder, self.base = folder, free_port([1, 2, 3, 1001, 1002, 1003])
-        # So that no node is taken for dead on a busy machine.
-        (folder / "more.toml").write_text("controller.down_after_ms = 10000\n" + config)
+        # So that no node is taken for dead on a busy machine, and none asks a public registry for an image.
+        (folder / "more.toml").write_text("controller.down_after_ms = 10000\nengine.pull_images = false\n" + config)
         self.options = ["--nodes", nodes, "--port-base", self.base, "--config", folder / "more.toml"]
         self.options += ["--engine", engine] if engine else []
 

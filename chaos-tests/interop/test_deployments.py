@@ -13,7 +13,8 @@ import yaml
 from support import BIN, ROOT, free_port, need_docker, run, tool, until
 
 DEPLOY = ROOT / "deploy"
-DEBIAN, NODE = "muster-interop/debian:bookworm", "muster-interop/node:latest"
+# Docker pulls an image that it lacks. Nothing can listen at port 0, whereas a name without a host means a public registry.
+DEBIAN, NODE = "127.0.0.1:0/muster-interop/debian:bookworm", "127.0.0.1:0/muster-interop/node:latest"
 USE = """export MUSTER_URL=%s MUSTER_KEY=$(cat /var/lib/muster/root.key); cd $(mktemp -d)
     test $(muster nodes | grep -c ready) = %d; test -z "$(muster nodes 2>&1 | grep -e 'no limit' -e share)"
     muster new hi --lang python; muster up hi; muster invoke hi -d Ada | grep Ada"""

@@ -4,6 +4,7 @@ import sys
 
 import pytest
 
+from offline import offline
 from support import Cluster, run, tool
 
 
@@ -28,7 +29,8 @@ def test_schemathesis_finds_nothing(tmp_path):
         [[operations]]
         include-tag = "invocations"
         checks.unsupported_method.enabled = false  # functions get every method""")
-    with Cluster(tmp_path, nodes=1) as cluster:
+    # The fuzzer invents image names and the URLs of callbacks and webhooks.
+    with offline(), Cluster(tmp_path, nodes=1) as cluster:
         # The operations that can end the fuzzer's own key come last.
         for choice in ["exclude", "include"]:
             run(tool("schemathesis"), "run", cluster.url() + "/openapi.json", "-H", f"Authorization: Bearer {cluster.key}",

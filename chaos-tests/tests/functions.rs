@@ -41,6 +41,14 @@ fn shell(dir: &Path, line: &str) -> Command {
     for variable in ["MUSTER_URL", "MUSTER_KEY", "MUSTER_KEY_FILE"] {
         command.env_remove(variable);
     }
+    // The tools that `muster up` runs must not download anything.
+    command.envs([
+        ("CARGO_NET_OFFLINE", "true"),
+        ("GOPROXY", "off"),
+        ("GOTOOLCHAIN", "local"),
+        ("PIP_NO_INDEX", "1"),
+        ("npm_config_offline", "true"),
+    ]);
     command
 }
 
@@ -88,15 +96,18 @@ async fn create_deploy_and_invoke(engine: Engine) {
         assert!(again.contains("unchanged: version 1"), "{again}");
     }
     if engine == Engine::Docker && is_installed(dir.path(), "python3") {
-        // The template's own image is in a registry, which tests do not need. That of another function stands in for it.
+        // The template's base image is in a public registry, so the image of another function replaces it. A builder may
+        // look up the base in its registry; nothing can listen at port 0.
         let line = format!(
-            "image=$(docker ps --filter label=muster.cluster={} --filter label=muster.function=hello-python \
+            "image=$(docker ps --filter label=muster.cluster={id} --filter label=muster.function=hello-python \
              --format '{{{{.Image}}}}' | head -n 1)
             muster new hello-docker --lang docker >&2
-            sed -i \"s|^FROM .*|FROM $image|\" hello-docker/Dockerfile
+            base=127.0.0.1:0/muster-base:{id}
+            docker tag $image $base
+            sed -i \"s|^FROM .*|FROM $base|\" hello-docker/Dockerfile
             muster up hello-docker | sh
-            docker rmi --force function-hello-docker >&2",
-            cluster.id()
+            docker rmi --force function-hello-docker $base >&2",
+            id = cluster.id()
         );
         assert_eq!(done(&run(&cluster, dir.path(), &line)).0, "Hello, Ada!\n".repeat(2));
     }

@@ -24,7 +24,7 @@ struct TemporaryTag(String);
 impl TemporaryTag {
     /// Tags a new, unique image and returns its id.
     fn build(&self, from: &str, variable: &str) -> String {
-        let container = docker(&["create", from]);
+        let container = docker(&["create", "--pull=never", from]);
         let id = docker(&["commit", "--change", &format!("ENV {variable}"), &container, &self.0]);
         docker(&["rm", &container]);
         id

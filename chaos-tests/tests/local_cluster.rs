@@ -137,7 +137,10 @@ fn key(dir: &Path, name: &str) -> String {
 
 /// Tests all commands of the script except `down` and `wipe`.
 fn use_all_commands(local: &ScriptCluster, engine: &str) {
-    let reported = local.run(&format!("up --nodes 3 --engine {engine}"));
+    // The names of the example images have no host, so a node that lacks one would ask a public registry.
+    let config = local.dir.with_file_name("more.toml");
+    fs::write(&config, "engine.pull_images = false").unwrap();
+    let reported = local.run(&format!("up --nodes 3 --engine {engine} --config {}", config.display()));
     assert!(reported.contains("alice") && reported.contains(&format!("{}", local.base + 2)), "{reported}");
     for node in 1..=3 {
         local.invoke_as_in_the_readme(node);

@@ -90,9 +90,11 @@ async fn is_kept_secret(cluster: &Cluster, image: Option<&str>) {
         shown.push_str(&String::from_utf8_lossy(&answer.body));
     }
     assert!(shown.contains("db-password"), "{shown}");
-    for container in cluster.containers().unwrap() {
-        let reported = Command::new("docker").args(["inspect", &container]).output().unwrap();
-        shown.push_str(&String::from_utf8_lossy(&reported.stdout));
+    if image.is_some() {
+        for container in cluster.containers().unwrap() {
+            let reported = Command::new("docker").args(["inspect", &container]).output().unwrap();
+            shown.push_str(&String::from_utf8_lossy(&reported.stdout));
+        }
     }
     for running in cluster.running_instances().await.unwrap() {
         if let muster_chaos::cluster::InstanceHandle::Process(pid) = running.kind {

@@ -39,8 +39,8 @@ impl From<Engine> for muster_local::Engine {
     }
 }
 
-/// What kind of cluster to start. The defaults suit correctness tests on a small machine: timings
-/// that a busy disk or a debug build do not upset.
+/// What kind of cluster to start. [`Settings::shipped`] leaves the nodes their defaults. [`Settings::default`] has
+/// timings that several clusters of debug builds on one small machine do not upset.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub(super) nodes: u64,
@@ -58,7 +58,19 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        let settings = Settings {
+        Settings::shipped()
+            .set("raft.heartbeat_ms", 100)
+            .set("raft.election_min_ms", 300)
+            .set("raft.election_max_ms", 600)
+            .set("agent.report_every_ms", 100)
+            .set("agent.stop_grace_ms", 2_000)
+    }
+}
+
+impl Settings {
+    /// Three nodes with the settings that Muster ships with.
+    pub fn shipped() -> Self {
+        Settings {
             nodes: 3,
             engine: Engine::default(),
             proxied: false,
@@ -70,17 +82,9 @@ impl Default for Settings {
             log: "info,openraft=off".into(),
             versions: None,
             overrides: Table::new(),
-        };
-        settings
-            .set("raft.heartbeat_ms", 100)
-            .set("raft.election_min_ms", 300)
-            .set("raft.election_max_ms", 600)
-            .set("agent.report_every_ms", 100)
-            .set("agent.stop_grace_ms", 2_000)
+        }
     }
-}
 
-impl Settings {
     /// How many nodes, all of them voters; 3 by default.
     #[must_use]
     pub fn nodes(mut self, nodes: u64) -> Self {
@@ -88,9 +92,20 @@ impl Settings {
         self
     }
 
+    /// An engine that runs images pulls none: an image name without a host means a public registry.
     #[must_use]
     pub fn engine(mut self, engine: Engine) -> Self {
         self.engine = engine;
+        if engine == Engine::Process { self } else { self.set("engine.pull_images", false) }
+    }
+
+    /// Lets the nodes pull images, which is their default. All image names of the test must begin with the address of a
+    /// registry that it runs itself. Call this after [`engine`](Self::engine).
+    #[must_use]
+    pub fn with_own_registry(mut self) -> Self {
+        if let Some(engine) = self.overrides.get_mut("engine").and_then(Value::as_table_mut) {
+            engine.remove("pull_images");
+        }
         self
     }
 
@@ -217,6 +232,20 @@ mod tests {
     fn address(id: u64) -> Address {
         let at = |port: u64| format!("127.0.0.1:{}", port + id);
         Address { id, http: at(8080), peer: at(9080), peer_advertised: at(10_080) }
+    }
+
+    #[test]
+    fn no_node_pulls_images_unless_the_test_has_a_registry() {
+        for engine in [Engine::Sandbox, Engine::Docker] {
+            let settings = Settings::shipped().engine(engine);
+            for (settings, pulls) in [(settings.clone(), Some(false)), (settings.with_own_registry(), None)] {
+                let founding = settings.config(Path::new("/x"), &address(1), &[address(1)]).unwrap();
+                for text in [founding, settings.joining(&address(2), &[], "token")] {
+                    let config: Table = text.parse().unwrap();
+                    assert_eq!(config["engine"].get("pull_images").and_then(Value::as_bool), pulls, "{text}");
+                }
+            }
+        }
     }
 
     #[test]

@@ -91,7 +91,8 @@ class Muster:
     def start(self):
         """Starts every node and waits until all are ready. `muster dev` runs until the cluster or the benchmark ends."""
         config = self.scope.dir / f"{self.name}.toml"
-        config.write_text(self.extra)
+        # The images of benchmarks are local, and their names would mean a public registry.
+        config.write_text("engine.pull_images = false\n" + self.extra)
         options = ["--empty", "--nodes", len(self.ids), "--engine", self.engine, "--port-base", self.port_base, "--config", config]
         # It writes this file when all nodes are ready.
         ready = self.dir / "env"

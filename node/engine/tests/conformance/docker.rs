@@ -14,6 +14,7 @@ use muster_engine::{DockerEngine, Engine, EngineError, Launch, LogRead, RunState
 
 use crate::bench::{Bench, Leftovers, NO_GRACE, NODE, client, get, logs_in, ready, until, wanted};
 use crate::image::{Image, has_pause_program, native};
+use crate::stand_in::StandIn;
 use crate::suite::ended;
 
 pub(crate) async fn inspect(launch: &Launch) -> ContainerInspectResponse {
@@ -106,12 +107,13 @@ async fn is_hardened(bench: &Bench) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_cannot_connect_to_the_host_the_nodes_or_credentials() {
+async fn containers_cannot_connect_to_the_host_or_to_link_local_addresses() {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("skipped: only root can set firewall rules");
         return;
     }
     let Some(mut bench) = Bench::docker().await else { return };
+    let Some(link_local) = StandIn::link_local() else { return };
     // Like a node, this listens on all addresses of the host.
     let listener = tokio::net::TcpListener::bind("0.0.0.0:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -123,7 +125,7 @@ async fn containers_cannot_connect_to_the_host_the_nodes_or_credentials() {
         };
         let (launch, addr) = bench.serving("serve").await;
         let gateway = gateway(&bench).await;
-        for target in [format!("{gateway}:{port}"), "169.254.169.254:80".to_owned()] {
+        for target in [format!("{gateway}:{port}"), link_local.address.to_string()] {
             let reached = get(addr, &format!("/connect/{target}")).await;
             assert_eq!(reached, "ConnectionRefused", "{target}");
         }

@@ -1,7 +1,8 @@
-//! Another program removes firewall rules, as a reload of the host's firewall does. Each test changes only the rules of its own
-//! devices.
+//! What firewall rules block, and what happens if another program removes them, as a reload of the host's firewall does.
+//! Each test changes only the rules of its own devices.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::bench::{Bench, get, until};
+use crate::stand_in::StandIn;
 
 fn iptables(arguments: &str) -> Output {
     Command::new("iptables").args(["-w", "5"]).args(arguments.split(' ')).output().unwrap()
@@ -54,6 +56,39 @@ async fn docker() -> Option<(Bench, String)> {
     Some((bench, device))
 }
 
+/// The prefix of the devices of a sandbox engine, from the address of one of its sandboxes.
+fn sandbox_device(sandbox: SocketAddr) -> String {
+    let route = Command::new("ip").args(["route", "get", &sandbox.ip().to_string()]).output().unwrap();
+    String::from_utf8(route.stdout).unwrap().split_once(" dev ").unwrap().1[..10].to_owned()
+}
+
+/// The instance cannot connect to a link-local stand-in, but can once the engine's rules exempt it.
+async fn assert_link_local_is_blocked(instance: SocketAddr, device: &str) {
+    let Some(stand_in) = StandIn::link_local() else { return };
+    let connect = format!("/connect/{}", stand_in.address);
+    assert_ne!(get(instance, &connect).await, "connected");
+    // Repeated, because the engine may replace its chain at any time.
+    until("the instance connects without the rule", async || {
+        change(&format!("-I {device}-out -d {} -j RETURN", stand_in.address.ip()));
+        (get(instance, &connect).await == "connected").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rules_block_link_local_addresses_for_containers() {
+    let Some((bench, device)) = docker().await else { return };
+    let (_, addr) = bench.serving("serve").await;
+    assert_link_local_is_blocked(addr, &device).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rules_block_link_local_addresses_for_sandboxes() {
+    let Some(bench) = Bench::sandbox().await else { return };
+    let (_, addr) = bench.serving("serve").await;
+    assert_link_local_is_blocked(addr, &sandbox_device(addr)).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_rules_of_containers_are_restored() {
     let Some((bench, device)) = docker().await else { return };
@@ -69,10 +104,7 @@ async fn lost_rules_of_containers_are_restored() {
 async fn lost_rules_of_sandboxes_are_restored() {
     let Some(bench) = Bench::sandbox().await else { return };
     let (_, addr) = bench.serving("serve").await;
-    let route = Command::new("ip").args(["route", "get", &addr.ip().to_string()]).output().unwrap();
-    let route = String::from_utf8(route.stdout).unwrap();
-    // The devices of an engine share the first ten characters.
-    let device = &route.split_once(" dev ").unwrap().1[..10];
+    let device = &sandbox_device(addr);
     let rules = rules_of(device);
     let losses = ["-A POSTROUTING ", "-A DOCKER-USER -o "].map(|start| {
         let (table, rule) = rules.iter().find(|(_, rule)| rule.starts_with(start)).expect(start);

@@ -20,6 +20,7 @@ mod process;
 mod program;
 mod registry;
 mod sandbox;
+mod stand_in;
 mod suite;
 
 /// Defines each test of the suite for all engines.

@@ -18,6 +18,7 @@ use crate::bench::{Bench, NO_GRACE, get, ready, sandbox_engine, try_get, until, 
 use crate::image::{Image, native, tar_of};
 use crate::program;
 use crate::registry::{LOGIN, Registry};
+use crate::stand_in::StandIn;
 use crate::suite::ended;
 
 /// What a shell script prints in a sandbox.
@@ -174,35 +175,10 @@ async fn a_function_reaches_other_hosts_but_not_its_host_nodes_or_instances() {
     bench.engine.open_port(host).await;
     assert!(connect(host).await);
 
-    let [a, b, ..] = crate::bench::random().to_le_bytes();
-    let ((remote, _one), (link_local, _two)) =
-        (another_host([10, 253, a, b]), another_host([169, 254, a, b]));
-    ready(link_local).await;
-    assert!(connect(remote).await && !connect(link_local).await);
-    bench.engine.close_ports([remote.to_string()].into()).await;
-    assert!(!connect(remote).await);
-}
-
-/// A listener in a network namespace of its own, which knows no route to sandboxes. The namespace ends with it.
-fn another_host([a, b, c, d]: [u8; 4]) -> (SocketAddr, TcpListener) {
-    let [near, far] = [d & !3 | 1, d & !3 | 2].map(|last| std::net::Ipv4Addr::new(a, b, c, last));
-    let run = |script: String| {
-        assert!(std::process::Command::new("sh").args(["-ec", &script]).status().unwrap().success())
-    };
-    let (device, pid) = (format!("far{:x}", far.to_bits()), std::process::id());
-    let inside = format!(
-        "ip link add own type veth peer name {device} netns {pid}; ip addr add {far}/30 dev own; ip link set own up"
-    );
-    let listening = std::thread::spawn(move || {
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-        run(inside);
-        TcpListener::bind((far, 0)).unwrap()
-    });
-    let listener = listening.join().unwrap();
-    run(format!("ip addr add {near}/30 dev {device}; ip link set {device} up"));
-    // The first connection waits until the devices are up.
-    std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    (listener.local_addr().unwrap(), listener)
+    let Some(remote) = StandIn::remote() else { return };
+    assert!(connect(remote.address).await);
+    bench.engine.close_ports([remote.address.to_string()].into()).await;
+    assert!(!connect(remote.address).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,63 @@
+//! A stand-in for another host: a listener in a network namespace that the test has made. Tests of the firewall connect
+//! to nothing else outside this host, so a missing rule cannot let them reach a real service.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+
+use nix::sched::{CloneFlags, unshare};
+
+use crate::bench::random;
+
+/// The namespace, its device and the host's route to it end with this value. It has no route to instances.
+pub(crate) struct StandIn {
+    pub address: SocketAddr,
+    _listener: TcpListener,
+}
+
+impl StandIn {
+    /// An ordinary host.
+    pub(crate) fn remote() -> Option<StandIn> {
+        let [c, d, ..] = random().to_le_bytes();
+        StandIn::start([10, 253, c, d])
+    }
+
+    /// A link-local host in 169.254.64.0/18, where no cloud has its metadata service.
+    pub(crate) fn link_local() -> Option<StandIn> {
+        let [c, d, ..] = random().to_le_bytes();
+        StandIn::start([169, 254, 64 + c % 64, d])
+    }
+
+    /// Uses the /30 network around the address. `None`, with a message, if no namespace can be made.
+    fn start([a, b, c, d]: [u8; 4]) -> Option<StandIn> {
+        let probe = Command::new("unshare").args(["--net", "ip", "link"]).output();
+        if !probe.is_ok_and(|probe| probe.status.success()) {
+            eprintln!("skipped: a stand-in for another host needs network namespaces and `ip`");
+            return None;
+        }
+        let [near, far] = [d & !3 | 1, d & !3 | 2].map(|last| Ipv4Addr::new(a, b, c, last));
+        let (device, pid) = (format!("far{:x}", far.to_bits()), std::process::id());
+        let inside = format!(
+            "ip link add own type veth peer name {device} netns {pid}; ip addr add {far}/30 dev own; ip link set own up"
+        );
+        // A namespace belongs to a thread.
+        let listening = std::thread::spawn(move || {
+            unshare(CloneFlags::CLONE_NEWNET).unwrap();
+            shell(&inside);
+            TcpListener::bind((far, 0)).unwrap()
+        });
+        let listener = listening.join().unwrap();
+        shell(&format!("ip addr add {near}/30 dev {device}; ip link set {device} up"));
+        let route = shell(&format!("ip route get {far}"));
+        assert!(route.contains(&format!(" dev {device} ")), "packets would miss the stand-in: {route}");
+        let address = listener.local_addr().unwrap();
+        // The first connection waits until the devices are up.
+        TcpStream::connect(address).unwrap();
+        Some(StandIn { address, _listener: listener })
+    }
+}
+
+fn shell(script: &str) -> String {
+    let ran = Command::new("sh").args(["-ec", script]).output().unwrap();
+    assert!(ran.status.success(), "{script}: {ran:?}");
+    String::from_utf8(ran.stdout).unwrap()
+}
