@@ -12,6 +12,7 @@
 //! * `images` and `packages` provide what functions are deployed from; `logs` reads what instances write.
 //! * `secrets` encrypts what functions must keep secret; `function_calls` lets instances invoke other functions.
 //! * `bootstrap` creates a cluster, `join` adds this node to one, and `decommission` removes it.
+//! * `copies` keeps packages, request bodies and keys for secrets on every voter.
 //! * `listeners`, `peer` and `credentials` connect the node with clients and other nodes.
 //! * `acme` obtains certificates for host names; `telemetry` exports traces and the output of functions.
 //! * `disk` and `open_files` reserve resources for the node itself.
@@ -29,6 +30,7 @@ pub mod command_line;
 mod config;
 mod control_plane;
 mod controller;
+mod copies;
 mod credentials;
 mod decommission;
 mod disk;

@@ -33,6 +33,7 @@ use crate::calls::Calls;
 use crate::config::Config;
 use crate::control_plane::ReplicatedControlPlane;
 use crate::controller::{Controller, REPORT_PREFIX};
+use crate::copies::Copies;
 use crate::disk::Disk;
 use crate::engines::EngineConnector;
 use crate::function_calls::FunctionCalls;
@@ -194,11 +195,21 @@ impl Services {
         services.spawn_endless(services.calls.clone().dispatch());
         services.spawn_endless(services.calls.clone().schedule());
         services.spawn_endless(services.calls.clone().send_usage());
-        services.spawn_endless(services.calls.contents.clone().maintain());
+        services.spawn_endless(services.calls.contents.clone().remove_unused());
+        services.spawn_endless(services.copies().keep());
         services.spawn_endless(key_uses::report(Arc::clone(&services.gateway), services.consensus.clone()));
         let startup = StartupState { previous_run, store, cluster, authority };
         services.spawn_critical(host_instances(config, identity, startup, services.clone(), engines));
         Ok(services)
+    }
+
+    fn copies(&self) -> Copies {
+        Copies {
+            consensus: self.consensus.clone(),
+            secrets: self.secrets.clone(),
+            packages: self.packages.clone(),
+            contents: self.calls.contents.clone(),
+        }
     }
 
     /// Spawns a task that runs until the node stops. The node ends if the task panics.
@@ -388,6 +399,8 @@ async fn register_host(
     {
         propose_until_committed(consensus, Command::SetAuthority { seed }).await?;
     }
+    // The leader gives votes only to registered nodes.
+    services.copies().fetch_before_voting(config.raft.voters_max).await;
     let engines = engines.connect(cluster).await?;
     if let Some(run) = startup.previous_run {
         let Identity { node, incarnation, .. } = identity;
@@ -398,8 +411,8 @@ async fn register_host(
     Ok((cluster, engines))
 }
 
-/// The cluster's id, once this node has read it from its log. A node that remembers its cluster waits for that id:
-/// before the log is read, the state may be that of a cluster from which this one was restored.
+/// The cluster's id, once this node has read it from its log. A node that remembers its cluster waits for that id: at
+/// the first start after a restore or recovery, the state is still that of the lost cluster.
 async fn cluster_id(consensus: &Consensus, remembered: Option<ClusterId>) -> anyhow::Result<ClusterId> {
     let mut changes = consensus.changes();
     loop {

@@ -10,10 +10,13 @@
 //!
 //! A new node is not in the replicated state until its store id is committed. Until then only its node id is checked.
 
+mod stored_cluster;
+
 use std::sync::Arc;
 
 use muster_core::ids::{ClusterId, Incarnation, NodeId, StoreId};
 use muster_core::mutant;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -45,7 +48,7 @@ pub(crate) struct Header {
 pub(crate) struct Identities {
     own: Identity,
     /// The cluster id in the local store. After a start the applied state may be older.
-    stored_cluster: Option<ClusterId>,
+    stored_cluster: Arc<Mutex<Option<ClusterId>>>,
     state: SharedState,
     /// Why this node must stop, once it has found out that its data must not be used.
     stop_reason: Arc<watch::Sender<Option<String>>>,
@@ -53,11 +56,12 @@ pub(crate) struct Identities {
 
 impl Identities {
     pub(crate) fn new(own: Identity, stored_cluster: Option<ClusterId>, state: SharedState) -> Self {
+        let stored_cluster = Arc::new(Mutex::new(stored_cluster));
         Identities { own, stored_cluster, state, stop_reason: Arc::new(watch::Sender::new(None)) }
     }
 
     fn cluster(&self, applied: &AppliedState) -> Option<ClusterId> {
-        self.stored_cluster.or(applied.state.cluster)
+        self.stored_cluster.lock().or(applied.state.cluster)
     }
 
     pub(crate) fn own(&self) -> Identity {
@@ -205,8 +209,8 @@ mod tests {
     #[test]
     fn requests_of_another_cluster_are_refused_and_do_not_stop_the_node() {
         let in_cluster = |node, store, cluster: Option<u64>| {
-            let mut identities = identities(identity(node, store, 9));
-            identities.stored_cluster = cluster.map(ClusterId);
+            let identities = identities(identity(node, store, 9));
+            *identities.stored_cluster.lock() = cluster.map(ClusterId);
             identities
         };
         for (name, theirs, own, accepted) in [

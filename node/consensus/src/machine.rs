@@ -1,5 +1,9 @@
 //! The state machine: applies committed log entries to the cluster state, publishes the new state, and hands the answers
 //! to the proposer.
+//!
+//! A joining node publishes an empty state until it has applied the entry that makes it a member. The history before that
+//! entry may be that of a lost cluster, from which this one was restored or recovered: it has another cluster id, and
+//! other stores, addresses and removals under the same node ids.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,6 +84,8 @@ pub struct Machine {
     membership: StoredMembership,
     /// The voters and learners in `membership`.
     members: Arc<BTreeSet<NodeId>>,
+    /// Whether the applied history has made this node a member.
+    has_joined: bool,
     snapshots: Arc<StateSnapshots>,
     published: SharedState,
     applied_index: watch::Sender<u64>,
@@ -106,6 +112,7 @@ impl Machine {
             digest: Some(Digest::default()),
             membership: StoredMembership::default(),
             members: Arc::default(),
+            has_joined: false,
             snapshots: Arc::new(StateSnapshots::new(store)),
             published: SharedState::default(),
             applied_index: watch::Sender::new(0),
@@ -159,12 +166,18 @@ impl Machine {
     fn set_membership(&mut self, membership: StoredMembership) {
         self.members = Arc::new(membership.membership().nodes().map(|(id, _)| *id).collect());
         self.membership = membership;
+        let (node, _) = self.origin;
+        // A snapshot may cover both the node's joining and its removal.
+        self.has_joined |= self.members.contains(&node) || self.state.members.is_removed(node);
     }
 
     fn publish(&self) {
-        let clock_seen = self.clock_seen();
+        let (state, clock_seen) = match self.has_joined {
+            true => (Arc::new(self.state.clone()), self.clock_seen()),
+            false => (Arc::default(), None),
+        };
         self.published.store(Arc::new(AppliedState {
-            state: Arc::new(self.state.clone()),
+            state,
             applied: self.applied,
             members: Arc::clone(&self.members),
             digest: self.digest,

@@ -1,6 +1,7 @@
 //! Secrets of accounts: values that functions read from files. The state contains them only encrypted, and never the
 //! key.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -161,6 +162,11 @@ impl Secrets {
 
     pub fn key(&self) -> Option<SealingKeyId> {
         self.key
+    }
+
+    /// The keys with which the secrets are encrypted.
+    pub fn keys(&self) -> BTreeSet<SealingKeyId> {
+        self.by_name.values().map(|secret| secret.key).collect()
     }
 
     pub(crate) fn begin(

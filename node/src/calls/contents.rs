@@ -1,18 +1,22 @@
-//! Keeps requests and answers: small ones in the replicated state, others as files on the disks of a majority.
+//! Keeps requests and answers: small ones in the replicated state, others as files. A file is sent to all voters, and
+//! counts as stored once a majority has it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use muster_consensus::Consensus;
 use muster_core::calls::Content;
 use muster_core::ids::{NodeId, PackageDigest};
+use muster_core::nodes::Condition;
 use muster_core::with_causes;
 use muster_net::PeerClient;
 use sha2::{Digest, Sha256};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::bundles::{self, Bundles};
@@ -26,8 +30,10 @@ const COPY_LIMIT: Duration = Duration::from_secs(10);
 /// How long a file is kept that no call needs. Its call may be about to be committed.
 const KEEP_UNKNOWN: Duration = Duration::from_secs(600);
 const REMOVE_EVERY: Duration = Duration::from_secs(30);
-/// The pause before a new node asks for missing files again.
-const COPY_PAUSE: Duration = Duration::from_secs(5);
+/// The memory for copies that a majority does not need. A voter that hangs holds it, and fetches the files later.
+const SPARE_COPIES_MAX_BYTES: usize = 32 << 20;
+/// The most missing files that are fetched at the same time.
+const FETCHES_MAX: usize = 4;
 
 /// Clones share the same state.
 #[derive(Clone, Debug)]
@@ -37,6 +43,8 @@ pub(crate) struct Contents {
     /// `None` in a simulation, where nodes keep no files.
     files: Option<Files>,
     bundles: Bundles<StoredFile>,
+    /// One permit for each byte of [`SPARE_COPIES_MAX_BYTES`].
+    spare_copies: Arc<Semaphore>,
 }
 
 /// A file that a majority of the nodes has. It is not removed before `FileGuard` is dropped.
@@ -44,7 +52,8 @@ type StoredFile = Result<(PackageDigest, Arc<FileGuard>), String>;
 
 impl Contents {
     pub(crate) fn new(consensus: Consensus, peers: PeerClient, files: Option<Files>) -> Self {
-        Contents { consensus, peers, files, bundles: Bundles::default() }
+        let spare_copies = Arc::new(Semaphore::new(SPARE_COPIES_MAX_BYTES));
+        Contents { consensus, peers, files, bundles: Bundles::default(), spare_copies }
     }
 
     fn files(&self) -> Result<&Files, String> {
@@ -88,7 +97,7 @@ impl Contents {
         writing.await.map_err(|panicked| panicked.to_string())?
     }
 
-    /// Stores a file on enough other nodes for a majority to have it.
+    /// Sends a file to the other voters, so that any of them can recover the cluster. Returns once a majority has it.
     async fn copy(&self, bytes: &Bytes) -> Result<(), String> {
         let status = self.consensus.status();
         let voters = status.members.iter().filter(|(_, member)| member.voter);
@@ -101,12 +110,14 @@ impl Contents {
             return Ok(());
         }
         let mut problem = "there are too few other nodes".to_owned();
-        let mut copies = stream::iter(others)
-            .map(|(node, address)| async move {
-                let stored = self.call(node, &address, KEEP_PATH, bytes.clone()).await;
+        let copy = |(node, address): (NodeId, String)| {
+            let (contents, bytes) = (self.clone(), bytes.clone());
+            async move {
+                let stored = contents.call(node, &address, KEEP_PATH, bytes).await;
                 stored.map_err(|why| format!("node {node}: {why}"))
-            })
-            .buffer_unordered(needed);
+            }
+        };
+        let mut copies: FuturesUnordered<_> = others.into_iter().map(copy).collect();
         let mut stored = 0;
         while let Some(copy) = copies.next().await {
             match copy {
@@ -114,6 +125,14 @@ impl Contents {
                 Err(why) => problem = why,
             }
             if stored == needed {
+                // Each copy also holds a connection, so small files count as a full bundle.
+                let size = u32::try_from(bytes.len().max(bundles::FILE_MAX)).unwrap_or(u32::MAX);
+                if let Ok(memory) = Arc::clone(&self.spare_copies).try_acquire_many_owned(size) {
+                    tokio::spawn(async move {
+                        copies.count().await;
+                        drop(memory);
+                    });
+                }
                 return Ok(());
             }
         }
@@ -143,14 +162,28 @@ impl Contents {
         part.ok_or_else(|| "the body is not in its file".to_owned())
     }
 
-    async fn read_file(&self, digest: PackageDigest) -> Result<Bytes, String> {
+    /// A whole file, if necessary from another node.
+    pub(crate) async fn read_file(&self, digest: PackageDigest) -> Result<Bytes, String> {
         if let Some(bytes) = self.read_own(digest).await? {
             return Ok(bytes);
         }
-        let nodes = self.consensus.with_state(|state| {
-            let all = state.nodes.iter().map(|(id, node)| (id, node.profile.peer.clone()));
-            all.filter(|(id, _)| *id != self.consensus.node()).collect::<Vec<_>>()
-        });
+        self.read_from(digest, self.other_nodes(false).into_iter().chain(self.other_nodes(true))).await
+    }
+
+    /// The other nodes that are down, or those that are not, with their addresses.
+    fn other_nodes(&self, down: bool) -> Vec<(NodeId, String)> {
+        self.consensus.with_state(|state| {
+            let others = state.nodes.iter().filter(|(id, _)| *id != self.consensus.node());
+            let wanted = others.filter(|(_, node)| (node.condition == Condition::Down) == down);
+            wanted.map(|(id, node)| (id, node.profile.peer.clone())).collect()
+        })
+    }
+
+    async fn read_from(
+        &self,
+        digest: PackageDigest,
+        nodes: impl IntoIterator<Item = (NodeId, String)>,
+    ) -> Result<Bytes, String> {
         let mut problem = "no other node has it".to_owned();
         for (node, address) in nodes {
             match self.call(node, &address, READ_PATH, Bytes::from(digest.hex())).await {
@@ -182,40 +215,32 @@ impl Contents {
         self.read_own(digest.ok_or("the request has no digest")?).await
     }
 
-    /// Copies missing files and removes unused ones. Never returns.
-    pub(crate) async fn maintain(self) {
-        tokio::join!(self.copy_to_new_node(), self.remove_unused());
-    }
-
-    /// Gives a new node the files that calls need. The node that it replaces may have had one of few copies.
-    async fn copy_to_new_node(&self) {
-        let Some(files) = &self.files else { return };
-        while !files.are_copied() {
-            if let Err(problem) = self.copy_missing(files).await {
-                tracing::debug!(problem, "this node does not have all bodies of calls yet");
-                sleep(COPY_PAUSE).await;
+    /// Fetches the files that calls need and this node lacks. Tries all of them, and returns the first problem.
+    pub(crate) async fn fetch_missing(&self) -> Result<(), String> {
+        let Some(files) = self.files.clone() else { return Ok(()) };
+        let state = self.consensus.cluster_state();
+        let listing = tokio::task::spawn_blocking(move || {
+            let present: BTreeSet<PackageDigest> = files.list()?.into_iter().collect();
+            std::io::Result::Ok(
+                state.calls.files().filter(|file| !present.contains(file)).collect::<Vec<_>>(),
+            )
+        });
+        let missing = listing.await.map_err(|panicked| panicked.to_string())?;
+        let fetch = |digest| async move {
+            // It may have arrived, or may no longer be needed.
+            if self.files()?.has(digest) || !self.consensus.with_state(|state| state.calls.needs_file(digest))
+            {
+                return Ok(());
             }
-        }
-    }
-
-    async fn copy_missing(&self, files: &Files) -> Result<(), String> {
-        self.consensus.linearize().await.map_err(|error| with_causes(&error))?;
-        let needed: Vec<PackageDigest> = self.consensus.with_state(|state| state.calls.files().collect());
-        let mut result = Ok(());
-        for digest in needed.into_iter().filter(|digest| !files.has(*digest)) {
-            let copied = match self.read_file(digest).await {
-                Ok(file) => self.write(file).await.map(drop),
-                Err(problem) => Err(problem),
-            };
-            // After a failure the other files are still copied. This one may not be needed any more.
-            result = result.and(copied);
-        }
-        result?;
-        files.set_copied().map_err(|error| with_causes(&error))
+            self.files()?.room_for(0).map_err(|full| full.to_string())?;
+            self.write(self.read_from(digest, self.other_nodes(false)).await?).await.map(drop)
+        };
+        let fetches = stream::iter(missing.map_err(|error| with_causes(&error))?).map(fetch);
+        fetches.buffer_unordered(FETCHES_MAX).fold(Ok(()), |all, one| std::future::ready(all.and(one))).await
     }
 
     /// Removes files that no call needs. Never returns.
-    async fn remove_unused(&self) {
+    pub(crate) async fn remove_unused(self) {
         let Some(files) = &self.files else { return std::future::pending().await };
         let mut unused: BTreeMap<PackageDigest, Instant> = BTreeMap::new();
         loop {

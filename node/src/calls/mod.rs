@@ -45,7 +45,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 pub(crate) use awaited::IdempotentAnswer;
-pub(crate) use contents::{KEEP_PATH, READ_PATH};
+pub(crate) use contents::{Contents, KEEP_PATH, READ_PATH};
 pub(crate) use cron::CronSchedule;
 pub(crate) use memory::NoMemory;
 pub(crate) use message::{AnswerHead, RequestHead};
@@ -55,7 +55,6 @@ use crate::http::ApiError;
 use crate::packages::Files;
 use crate::random;
 use attempts::Attempts;
-use contents::Contents;
 use memory::{LONG_WAIT, Memory, PerAccount, ReadError, SHORT_WAIT};
 use message::{Headers, decode, encode};
 

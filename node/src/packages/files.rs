@@ -16,8 +16,6 @@ use crate::random;
 
 const COMPLETE: &str = ".package";
 const PARTIAL: &str = ".partial";
-/// An empty file that says that a new node has got the files of others.
-const COPIED: &str = "copied";
 
 /// Clones share the same state.
 #[derive(Clone, Debug)]
@@ -67,16 +65,6 @@ impl Files {
             packages.extend(digits.and_then(PackageDigest::from_hex));
         }
         Ok(packages)
-    }
-
-    /// Whether [`Files::set_copied`] was called, now or before a restart.
-    pub(crate) fn are_copied(&self) -> bool {
-        self.0.dir.join(COPIED).exists()
-    }
-
-    pub(crate) fn set_copied(&self) -> io::Result<()> {
-        File::create(self.0.dir.join(COPIED))?;
-        sync_folder(&self.0.dir)
     }
 
     /// Prevents the removal of a package until the returned value is dropped.

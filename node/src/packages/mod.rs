@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use muster_consensus::Consensus;
+use muster_consensus::{Consensus, packages_in_use};
 use muster_core::functions::Source;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_engine::Engine;
@@ -112,6 +112,17 @@ impl Packages {
         let bytes = known.ok_or_else(|| format!("the cluster has no package {package}"))?;
         let _permit = self.fetches.acquire().await.expect("the semaphore is never closed");
         self.fetch(package, bytes, self.other_nodes(package)).await
+    }
+
+    /// Fetches the packages that are in use and that this node lacks. Tries all of them, and returns the first problem.
+    pub(crate) async fn fetch_missing(&self) -> Result<(), String> {
+        let Some(files) = &self.files else { return Ok(()) };
+        let used: Vec<_> = self.consensus.with_state(|state| packages_in_use(state).collect());
+        let mut result = Ok(());
+        for (package, _bytes) in used.into_iter().filter(|(package, _)| !files.has(*package)) {
+            result = result.and(self.obtain(package).await.map(drop));
+        }
+        result
     }
 
     /// Fetches a function's package and has the engine unpack or load it, unless that was done. Does nothing for a

@@ -43,6 +43,7 @@ struct Inner {
     node: NodeId,
     file: Option<PathBuf>,
     keys: Mutex<Vec<SealingKey>>,
+    saving: tokio::sync::Mutex<()>,
     consensus: Consensus,
     peers: PeerClient,
 }
@@ -85,7 +86,8 @@ impl Secrets {
         {
             keys.push(derived);
         }
-        let inner = Inner { node: consensus.node(), file, keys: Mutex::new(keys), consensus, peers };
+        let (keys, saving) = (Mutex::new(keys), tokio::sync::Mutex::default());
+        let inner = Inner { node: consensus.node(), file, keys, saving, consensus, peers };
         Ok(Secrets(Arc::new(inner)))
     }
 
@@ -93,17 +95,36 @@ impl Secrets {
     pub(crate) async fn keep_key(self) {
         let mut saved = None;
         loop {
-            if let Some(key) = self.current().await
-                && saved != Some(key.id())
-            {
-                self.save().await;
-                saved = Some(key.id());
+            if self.current().await.is_some() {
+                // Keys are only added.
+                let count = self.0.keys.lock().len();
+                if saved.replace(count) != Some(count) {
+                    self.save().await;
+                }
             }
             tokio::time::sleep(CHECK_EVERY).await;
         }
     }
 
+    /// Fetches and saves the keys of all secrets. There are several if secrets were set after a restore without the old key.
+    pub(crate) async fn fetch_missing(&self) -> Result<(), String> {
+        let (used, count) = (self.0.consensus.cluster_state().secrets.keys(), self.0.keys.lock().len());
+        let mut result = Ok(());
+        for id in used {
+            if self.key(Some(id)).await.is_none() {
+                result = Err(format!("no node has the key {id} for secrets in its `secrets.key_file`"));
+            }
+        }
+        self.current().await;
+        if self.0.keys.lock().len() > count {
+            self.save().await;
+        }
+        result
+    }
+
     async fn save(&self) {
+        // Two writers would use the same temporary file.
+        let _alone = self.0.saving.lock().await;
         let (file, keys) = (self.0.file.clone(), self.0.keys.lock().clone());
         let Some(file) = file else { return };
         let saving = tokio::task::spawn_blocking(move || key_file::add(&file, &keys)).await;
@@ -189,7 +210,7 @@ impl Secrets {
             Some(latest) => match self.key(Some(latest)).await {
                 Some(key) => Some(key),
                 // After a restore on new machines. New secrets can still be set.
-                None => self.known(None),
+                None => self.key(None).await,
             },
             None => self.key(None).await,
         }

@@ -273,6 +273,18 @@ impl Store {
         Ok(())
     }
 
+    /// Removes the stored cluster id.
+    ///
+    /// # Errors
+    /// [`StoreError::Closed`].
+    pub fn forget_cluster(&self) -> Result<(), StoreError> {
+        self.change_identity(|identity| {
+            identity.cluster = None;
+            Ok(())
+        })?;
+        Ok(())
+    }
+
     /// Makes the next incarnation greater than this one, for the new store of a node that had another one before.
     ///
     /// # Errors

@@ -1,0 +1,100 @@
+//! Keeps a copy of everything that lives beside the log on every voter: packages, large requests and responses of async
+//! invocations, and the keys for secrets. So hosts can be replaced one after another, and any voter can recover the cluster.
+//!
+//! A new node fetches its copies before it gets a vote. Afterwards a voter is sent new files as they are stored, and
+//! regularly fetches those that it missed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_consensus::Consensus;
+use muster_core::ids::NodeId;
+use tokio::time::{Instant, sleep};
+
+use crate::calls::Contents;
+use crate::packages::Packages;
+use crate::secrets::Secrets;
+
+/// With fewer voters, learners keep copies too, because they take over when a voter leaves.
+const HOLDERS_MIN: usize = 3;
+/// How often a node checks whether the holders have changed, or whether it was cut off.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// How often it looks for missing files otherwise. That reads whole directories.
+const FETCH_EVERY: Duration = Duration::from_secs(30);
+/// How often a new node tries. A file that was lost with its cluster must not keep it from joining.
+const JOIN_ATTEMPTS: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(crate) struct Copies {
+    pub(crate) consensus: Consensus,
+    pub(crate) secrets: Secrets,
+    pub(crate) packages: Packages,
+    pub(crate) contents: Contents,
+}
+
+impl Copies {
+    /// Fetches all copies if this node is new and is about to get a vote.
+    pub(crate) async fn fetch_before_voting(&self, voters_max: usize) {
+        let node = self.consensus.node();
+        let enrolled = self.consensus.with_state(|state| {
+            let (_, enrolled) = state.members.enrolled().find(|(id, _)| *id == node)?;
+            state.nodes.get(node).is_none().then_some(enrolled.replaces.is_some())
+        });
+        let Some(replaces) = enrolled else { return };
+        let voters = self.consensus.status().members.values().filter(|member| member.voter).count();
+        if !replaces && voters >= voters_max {
+            return;
+        }
+        for attempt in 1..=JOIN_ATTEMPTS {
+            while self.consensus.linearize().await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+            match self.fetch_missing().await {
+                Ok(()) => return,
+                Err(_) if attempt < JOIN_ATTEMPTS => sleep(RETRY_PAUSE).await,
+                Err(problem) => tracing::warn!(problem, "this node joins without a copy of everything"),
+            }
+        }
+    }
+
+    /// Fetches missing copies whenever this node is a holder. Never returns.
+    pub(crate) async fn keep(self) {
+        let mut last: Option<(BTreeSet<NodeId>, Instant)> = None;
+        let mut is_complete = true;
+        loop {
+            sleep(CHECK_EVERY).await;
+            let (node, holders) = (self.consensus.node(), self.holders());
+            let is_registered = self.consensus.with_state(|state| state.nodes.get(node).is_some());
+            if !is_registered || !holders.contains(&node) || !self.consensus.has_quorum() {
+                last = None;
+                continue;
+            }
+            if last.as_ref().is_some_and(|(known, at)| *known == holders && at.elapsed() < FETCH_EVERY) {
+                continue;
+            }
+            let fetched = self.fetch_missing().await;
+            if let (Err(problem), true) = (&fetched, is_complete) {
+                tracing::warn!(problem, "this node does not have a copy of everything, and keeps trying");
+            }
+            (last, is_complete) = (Some((holders, Instant::now())), fetched.is_ok());
+        }
+    }
+
+    async fn fetch_missing(&self) -> Result<(), String> {
+        let (keys, packages, contents) = tokio::join!(
+            self.secrets.fetch_missing(),
+            self.packages.fetch_missing(),
+            self.contents.fetch_missing()
+        );
+        keys.and(packages).and(contents)
+    }
+
+    /// The nodes that keep copies.
+    fn holders(&self) -> BTreeSet<NodeId> {
+        let members = self.consensus.status().members;
+        let with_vote = |vote| members.iter().filter(move |(_, it)| it.voter == vote).map(|(id, _)| *id);
+        let count = with_vote(true).count().max(HOLDERS_MIN);
+        with_vote(true).chain(with_vote(false)).take(count).collect()
+    }
+}
