@@ -17,6 +17,8 @@ use crate::secrets::Secrets;
 
 /// How long the gateway waits for a newer state before it refuses a caller.
 const REFRESH_LIMIT: Duration = Duration::from_millis(500);
+/// The same while a quorum answers, so that the state will arrive once a slow disk has synced it.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 pub(crate) struct ReplicatedControlPlane {
@@ -65,7 +67,11 @@ impl ControlPlane for ReplicatedControlPlane {
     fn refresh(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             // Without a quorum the gateway decides by the state that this node has.
-            let _refreshed = tokio::time::timeout(REFRESH_LIMIT, self.consensus.linearize()).await;
+            let mut refreshed =
+                std::pin::pin!(tokio::time::timeout(CATCH_UP_LIMIT, self.consensus.linearize()));
+            while tokio::time::timeout(REFRESH_LIMIT, &mut refreshed).await.is_err()
+                && self.consensus.is_catching_up()
+            {}
         })
     }
 }

@@ -28,8 +28,9 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// How long a call waits for the leader before it is refused. An election takes less. Without a leader for longer, the
 /// permission leases end, and then no calls are admitted at all.
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// How long a new leader may need to record the usage of earlier calls.
-const SETTLE_MAX: Duration = Duration::from_secs(1);
+/// How long a new leader may need to record the usage of earlier calls. Enough for slow disks, because each attempt
+/// also waits for the usage since the last one.
+const SETTLE_MAX: Duration = Duration::from_secs(10);
 /// Granted calls that were not used for this long are returned to the leader.
 const UNUSED_MAX: Duration = Duration::from_millis(500);
 /// How long a refusal is reused for further calls, without a request to the leader.

@@ -7,7 +7,8 @@
 //! below the admin API's router, sled, real containers, and invocations beyond the usage that they leave.
 //!
 //! Reading order: [`run`] is a run from boot to verdict; [`host`] one simulated host; [`faults`] the
-//! injected faults; [`workload`] what clients do and what the responses guarantee, [`admin`] the part of it that
+//! injected faults; [`slowness`] the slow links and disks that the cluster must work with;
+//! [`workload`] what clients do and what the responses guarantee, [`admin`] the part of it that
 //! goes through the admin API; [`checks`] what must hold at every moment.
 //!
 //! **Invariant.** A seed always gives exactly the same run. There is a single thread, no real clock, and no randomness except the
@@ -21,6 +22,7 @@ pub mod faults;
 pub mod host;
 pub mod network;
 pub mod run;
+pub mod slowness;
 pub mod system;
 pub mod trace;
 pub mod workload;

@@ -25,6 +25,9 @@ struct Arguments {
     /// Use disks that lose synced data, to show that the checks find it
     #[arg(long)]
     lying_disks: bool,
+    /// Give every seed slow links or disks. Otherwise a fifth of them has these
+    #[arg(long)]
+    slow: bool,
     /// Start no more seeds after one has failed
     #[arg(long)]
     fail_fast: bool,
@@ -40,19 +43,30 @@ fn main() -> anyhow::Result<ExitCode> {
 fn one(arguments: &Arguments) -> ExitCode {
     let filter = EnvFilter::try_from_env("MUSTER_LOG").unwrap_or_else(|_| EnvFilter::new("off"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
-    let outcome = run::run(arguments.seed, arguments.seconds, arguments.lying_disks);
-    let run::Outcome { nodes, virtual_ms, entries, instances, figures, faults, fingerprint, violation } =
-        outcome;
+    let outcome = run::run(arguments.seed, arguments.seconds, arguments.lying_disks, arguments.slow);
+    let run::Outcome {
+        nodes,
+        slowness,
+        virtual_ms,
+        entries,
+        instances,
+        figures,
+        faults,
+        fingerprint,
+        violation,
+    } = outcome;
     println!(
         "seed {}: {nodes} nodes, {virtual_ms} virtual ms, {entries} entries, {instances} instances, \
-         {figures:?}, {faults:?}, fingerprint {fingerprint:016x}",
+         {figures:?}, {faults:?}, {slowness:?}, fingerprint {fingerprint:016x}",
         arguments.seed
     );
     match violation {
         Some(what) => {
             println!(
-                "VIOLATED {what}\nto repeat: cargo run -p muster-simulation -- --seed {} --seconds {}",
-                arguments.seed, arguments.seconds
+                "VIOLATED {what}\nto repeat: cargo run -p muster-simulation -- --seed {} --seconds {}{}",
+                arguments.seed,
+                arguments.seconds,
+                if arguments.slow { " --slow" } else { "" }
             );
             ExitCode::FAILURE
         }
@@ -77,6 +91,7 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let mut run = Command::new(&program);
             run.args(["--seed", &number, "--seconds", &seconds]);
             run.args(arguments.lying_disks.then_some("--lying-disks"));
+            run.args(arguments.slow.then_some("--slow"));
             let run = run.output()?;
             let text = String::from_utf8_lossy(&run.stdout).into_owned();
             let ran = text.split(" virtual ms").next().and_then(|head| head.rsplit(' ').next()?.parse().ok());

@@ -1,4 +1,6 @@
 //! One run: the start, a phase with faults in which safety is checked, and a phase without faults in which liveness is checked.
+//!
+//! A run with [`Slowness`] must also be steady before the faults, and has its slowness while liveness is checked.
 
 use std::collections::BTreeMap;
 use std::panic;
@@ -22,6 +24,7 @@ use crate::checks::{self, Checks};
 use crate::faults::{Faults, keeps_time};
 use crate::host::{Host, Settings};
 use crate::network::{Network, address};
+use crate::slowness::{Slowness, steady_term};
 use crate::trace::Trace;
 use crate::workload::{FUNCTIONS, Figures, History, Workload, call, prove_alive};
 use crate::{background, system};
@@ -36,6 +39,10 @@ const CONVERGED_LIMIT_MS: u64 = 150_000;
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 /// The speed of a slow connection: 57 ms for one large spec, so that openraft's call with it always ends in time.
 const SLOW_LINE_BYTES_PER_MS: u64 = 400;
+/// How long a slow cluster works without faults.
+const STEADY_MS: u64 = 10_000;
+/// A slow cluster replaces its leader within this time, until every node has a permission lease from the new one.
+const FAILOVER_LIMIT_MS: u64 = 8_000;
 /// Time for the last entries to reach the disks.
 const QUIET_MS: u64 = 3_000;
 
@@ -46,6 +53,7 @@ static PANIC: Mutex<Option<String>> = Mutex::new(None);
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub nodes: u64,
+    pub slowness: Option<Slowness>,
     pub violation: Option<String>,
     pub fingerprint: u64,
     pub virtual_ms: u64,
@@ -60,6 +68,7 @@ struct World {
     hosts: Vec<Host>,
     /// The number of first members; the other nodes join later.
     founders: u64,
+    slowness: Option<Slowness>,
     network: Network,
     checks: Checks,
     history: History,
@@ -70,15 +79,16 @@ struct World {
 
 /// Runs a seed with `seconds` of faults. Call it only once per process.
 ///
-/// With `lying_disks`, disks lose synced data, to show that the checks find it.
-pub fn run(seed: u64, seconds: u64, lying_disks: bool) -> Outcome {
+/// With `lying_disks`, disks lose synced data, to show that the checks find it. With `slow`, the run has slow links or disks,
+/// whatever its seed.
+pub fn run(seed: u64, seconds: u64, lying_disks: bool, slow: bool) -> Outcome {
     // In a new thread, because the standard library chooses the keys of a thread's hash maps only once, and they must depend on
     // the seed.
-    let thread = std::thread::spawn(move || run_here(seed, seconds, lying_disks));
+    let thread = std::thread::spawn(move || run_here(seed, seconds, lying_disks, slow));
     thread.join().expect("panics are part of the outcome")
 }
 
-fn run_here(seed: u64, seconds: u64, lying_disks: bool) -> Outcome {
+fn run_here(seed: u64, seconds: u64, lying_disks: bool, slow: bool) -> Outcome {
     system::take_over(seed);
     panic::set_hook(Box::new(|info| {
         eprintln!("{info}");
@@ -100,6 +110,7 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool) -> Outcome {
         now_ms: 0,
         hosts: (1..=settings.nodes + joiners).map(host).collect(),
         founders: settings.nodes,
+        slowness: Slowness::of(seed, settings.nodes, slow),
         network: network.clone(),
         checks: Checks::default(),
         history: History::new(keeps_time(seed)),
@@ -113,6 +124,7 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool) -> Outcome {
     let state = world.hosts[0].services().map(|services| services.consensus.state());
     Outcome {
         nodes: settings.nodes + joiners,
+        slowness: world.slowness,
         violation: verdict.err().map(|what| format!("after {} virtual ms: {what}", world.now_ms)),
         fingerprint: trace.fingerprint(),
         virtual_ms: world.now_ms,
@@ -172,13 +184,16 @@ impl World {
 
     fn play(&mut self, seed: u64, seconds: u64, rng: &mut Rng, faults: &mut Faults) -> Result<(), String> {
         self.boot()?;
+        let mut workload = Workload::new(seed, self.history.clone(), self.trace.clone());
+        if let Some(slowness) = self.slowness {
+            self.prove_steady(slowness, &mut workload, rng)?;
+        }
         *faults = Faults::new(seed, self.now_ms);
         // This is no fault that is healed: the node must keep up anyway.
         let mut lines = Rng::new(seed, 9_001);
         if lines.chance(50) {
             self.network.slow_down(lines.between(1, self.hosts.len() as u64), SLOW_LINE_BYTES_PER_MS);
         }
-        let mut workload = Workload::new(seed, self.history.clone(), self.trace.clone());
         let pause_ms = *rng.pick(&[5, 20, 50, 150]);
         let mut step_ms = self.now_ms;
         let until = self.now_ms + seconds * 1_000;
@@ -202,7 +217,48 @@ impl World {
         checks::launched_once(&self.hosts)?;
         self.upgrade(u64::MAX);
         faults.heal(self.now_ms, &mut self.hosts, &self.network, &mut self.checks);
+        if let Some(slowness) = self.slowness {
+            slowness.impose(&self.hosts, &self.network);
+        }
         self.prove_liveness()
+    }
+
+    /// Under load, slowness alone causes no election, ends no permission lease, and makes no node count as down. Then the
+    /// leader fails and is replaced.
+    fn prove_steady(
+        &mut self,
+        slowness: Slowness,
+        workload: &mut Workload,
+        rng: &mut Rng,
+    ) -> Result<(), String> {
+        let founders = usize::try_from(self.founders).expect("few hosts");
+        let steady = |world: &World| steady_term(&world.hosts[..founders], world.now_ms);
+        self.until(BOOT_LIMIT_MS, "all founders admit callers", |world| steady(world).is_ok())?;
+        let (term, until) = (steady(self)?, self.now_ms + STEADY_MS);
+        slowness.impose(&self.hosts, &self.network);
+        while self.now_ms < until {
+            if rng.chance(2) {
+                workload.step(rng.pick(&self.hosts[..founders]));
+            }
+            self.tick()?;
+            if steady(self).map_err(|what| format!("without a fault, {what}"))? != term {
+                return Err("without a fault, there was an election".to_owned());
+            }
+        }
+        let leader = self.hosts.iter().position(Host::leads).ok_or("no node leads")?;
+        self.hosts[leader].crash(self.now_ms);
+        self.checks.forget(self.hosts[leader].id);
+        let done = Arc::new(AtomicUsize::new(0));
+        for host in &self.hosts[..founders] {
+            let (Some(services), done) = (host.services().cloned(), Arc::clone(&done)) else { continue };
+            host.spawn(async move {
+                while services.consensus.linearize().await.is_err() {}
+                done.fetch_add(1, Relaxed);
+            });
+        }
+        self.until(FAILOVER_LIMIT_MS, "the leader is replaced", |_| done.load(Relaxed) == founders - 1)?;
+        self.hosts[leader].start(self.now_ms);
+        Ok(())
     }
 
     /// Bootstraps the cluster and creates accounts and functions.
@@ -210,6 +266,9 @@ impl World {
         for host in &mut self.hosts {
             host.disk.set_barrier(Duration::from_millis(1));
             host.start(0);
+        }
+        if let Some(slowness) = self.slowness.filter(|slowness| slowness.from_start) {
+            slowness.impose(&self.hosts, &self.network);
         }
         self.until(BOOT_LIMIT_MS, "the nodes start", |world| {
             world.hosts.iter().all(|host| host.services().is_some())

@@ -1,4 +1,6 @@
-//! Settings of the replicated log: the `[raft]` section of the node's configuration. The defaults suit a LAN.
+//! Settings of the replicated log: the `[raft]` section of the node's configuration.
+//!
+//! The defaults fail over quickly on a LAN, and also work with round trips of 150 ms and syncs of 500 ms.
 
 use std::sync::Arc;
 
@@ -8,10 +10,10 @@ use serde::Deserialize;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The interval of the leader's heartbeats, and the time limit of each. Entries have a longer limit.
+    /// The interval of the leader's heartbeats.
     pub heartbeat_ms: u64,
     /// A node starts an election after it has received nothing from a leader for `election_max_ms` plus a random time
-    /// between `election_min_ms` and `election_max_ms`.
+    /// between `election_min_ms` and `election_max_ms`, if a majority has received nothing for `election_max_ms`.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     /// A snapshot is built after this many entries.
@@ -92,6 +94,8 @@ impl Config {
             heartbeat_interval: self.heartbeat_ms,
             election_timeout_min: self.election_min_ms,
             election_timeout_max: self.election_max_ms,
+            // `crate::election` starts elections.
+            enable_elect: false,
             max_payload_entries: 300,
             // A follower that lags by more entries than this gets a snapshot. Must exceed the snapshot interval, or each
             // new snapshot would be sent to every follower that lags a little.

@@ -19,6 +19,7 @@ use crate::applied_state::AppliedState;
 use crate::clock::ClusterClock;
 use crate::config::Config;
 use crate::critical_task::CriticalTasks;
+use crate::election::ElectionTimer;
 use crate::error::{ProposeError, ReadError, RpcError, StartError};
 use crate::identities::{Identities, Identity};
 use crate::leases::{LeaseTable, margin};
@@ -33,6 +34,7 @@ use crate::proposer::Proposer;
 use crate::reads::Reads;
 use crate::replica::Replica;
 use crate::replication::NetworkFactory;
+use crate::replication::leader_durability::STALLED_LIMIT_MIN;
 use crate::replication::lost_entries::LostEntriesDetector;
 use crate::rpc;
 use crate::snapshot::receive::SnapshotReceiver;
@@ -41,7 +43,7 @@ use crate::types::{Member, Raft, TypeConfig};
 use crate::versions::{Versions, find_too_new_version};
 
 /// The time limit for a transfer of the leadership that another node carries out.
-const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
+const TRANSFER_LIMIT: Duration = Duration::from_secs(15);
 const PANICKED: &str = "one of its tasks panicked";
 
 /// One node's part of the replicated log. Clones share their state.
@@ -111,9 +113,10 @@ impl Consensus {
             let network = NetworkFactory {
                 peers: peers.clone(),
                 durable: durable.clone(),
-                stalled_limit: Duration::from_millis(config.election_max_ms),
+                stalled_limit: Duration::from_millis(config.election_max_ms).max(STALLED_LIMIT_MIN),
                 lost_entries: LostEntriesDetector::default(),
             };
+            let election = ElectionTimer::new(Arc::clone(&raft_config));
             let raft = start_raft(node, raft_config, network, log, machine, &versions).await?;
             let replica = Replica {
                 raft,
@@ -123,12 +126,14 @@ impl Consensus {
                 state,
                 applied_index,
                 durable,
+                election,
                 leases: LeaseTable::new(Duration::from_millis(config.permission_lease_ms)),
                 transfer: TransferState::default(),
                 versions: versions.clone(),
                 snapshot_receiver: SnapshotReceiver::new(store.snapshots()),
                 arrivals: store.snapshots().arrivals(),
             };
+            critical.spawn(replica.clone().run_election_timer());
             let propose_timeout = Duration::from_millis(config.propose_timeout_ms);
             let read_timeout = Duration::from_millis(config.read_timeout_ms);
             let proposer = Proposer::spawn(replica.clone(), pending, propose_timeout, &critical);
@@ -202,7 +207,6 @@ impl Consensus {
                 Err(error) => tracing::info!(%error, "the leadership was not transferred"),
             }
         }
-        self.replica.raft.runtime_config().elect(false);
     }
 
     /// Stops this node's part in the Raft group. The caller closes the store afterwards.
@@ -281,9 +285,20 @@ impl Consensus {
 
 /// Quorum and permission leases.
 impl Consensus {
-    /// Whether this node has recently (`quorum_fresh_ms`) caught up with a quorum.
+    /// Whether a quorum has recently (`quorum_fresh_ms`) answered this node, and the node holds a permission lease.
     pub fn has_quorum(&self) -> bool {
-        self.had_quorum_within(self.quorum_fresh)
+        self.reached_quorum_within(self.quorum_fresh)
+    }
+
+    /// Whether a quorum has confirmed a read that began at most `age` ago, and this node holds a permission lease. With a
+    /// slow disk, the node may still be applying the entries before that read.
+    pub fn reached_quorum_within(&self, age: Duration) -> bool {
+        self.reads.confirmation_age().is_some_and(|confirmed| confirmed <= age) && self.holds_lease()
+    }
+
+    /// Whether a quorum has answered within the last second, so that a waiting read only needs this node to catch up.
+    pub fn is_catching_up(&self) -> bool {
+        self.reads.confirmation_age().is_some_and(|confirmed| confirmed <= Duration::from_secs(1))
     }
 
     /// Whether this node has applied everything that was acknowledged up to `age` ago, as a quorum has confirmed.
@@ -310,6 +325,19 @@ impl Consensus {
     }
 }
 
+/// Measured delays.
+impl Consensus {
+    /// The round trip to each other member that has answered in the last seconds.
+    pub fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        self.peers.round_trips.all()
+    }
+
+    /// The duration of this node's last sync, or of the present one if that is longer already.
+    pub fn sync_time(&self) -> Duration {
+        self.replica.durable.sync_time()
+    }
+}
+
 /// Members and leadership.
 impl Consensus {
     pub fn node(&self) -> NodeId {
@@ -325,6 +353,11 @@ impl Consensus {
     pub fn leader(&self) -> Option<(NodeId, Member)> {
         let (leader, member) = self.replica.leader()?;
         Some((leader, member?))
+    }
+
+    /// Waits for a request to `leader`. Returns `None` as soon as this node no longer takes that node for the leader.
+    pub async fn while_leader<T>(&self, leader: NodeId, request: impl Future<Output = T>) -> Option<T> {
+        self.replica.while_leader(leader, request).await
     }
 
     /// Carries the leader and the term, among others.

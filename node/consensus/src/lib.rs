@@ -20,7 +20,9 @@
 //! | `machine`, `applied_state`, `digest` | the state machine, its published state, and a hash to compare replicas |
 //! | `clock` | the cluster clock, which all timestamps in the state use |
 //! | `snapshot` | `codec` encodes the state, `store` keeps it, `send` and `receive` transfer it |
-//! | `replication` | sends log entries to followers |
+//! | `replication`, `runtime` | sends log entries and votes, with time limits that suit slow links and disks |
+//! | `election` | decides when this node starts an election |
+//! | `presence`, `round_trips` | which members respond, and how fast |
 //! | `membership` | voters, learners, leadership, and addresses |
 //! | `recovery`, `archive` | a new cluster from a backup or from the data of one node |
 //! | `rpc`, `peers`, `messages`, `transport`, `identities` | requests between nodes |
@@ -49,6 +51,7 @@ mod config;
 mod consensus;
 mod critical_task;
 mod digest;
+mod election;
 mod error;
 #[cfg(test)]
 mod fuzz;
@@ -66,7 +69,9 @@ mod recovery;
 mod replica;
 mod replication;
 mod revocation;
+mod round_trips;
 mod rpc;
+mod runtime;
 mod snapshot;
 mod transport;
 mod types;

@@ -9,9 +9,11 @@ use openraft::error::{NetworkError, RPCError, RaftError, RemoteError, Unreachabl
 use openraft::network::RPCOption;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use crate::identities::Identities;
 use crate::membership::address_book::AddressBook;
+use crate::round_trips::RoundTrips;
 use crate::transport::{CallError, Transport};
 use crate::types::Member;
 use crate::versions::VersionPoll;
@@ -26,11 +28,12 @@ pub(crate) struct Peers {
     transport: Arc<dyn Transport>,
     identities: Identities,
     pub(crate) addresses: Arc<AddressBook>,
+    pub(crate) round_trips: RoundTrips,
 }
 
 impl Peers {
     pub(crate) fn new(transport: Arc<dyn Transport>, identities: Identities) -> Self {
-        Peers { transport, identities, addresses: Arc::default() }
+        Peers { transport, identities, addresses: Arc::default(), round_trips: RoundTrips::default() }
     }
 
     /// Calls a member. `address` is its committed address; if it was found at another one, that is used instead.
@@ -60,6 +63,14 @@ impl Peers {
         let path = format!("{RPC_PREFIX}{method}");
         let bytes = self.transport.call(target, address, &path, body, limit).await?;
         messages::decode(&bytes).map_err(|error| CallError::Codec(error.into()))
+    }
+
+    /// Checks that a member answers, and measures the round trip. The answer waits for neither its disk nor its log.
+    pub(crate) async fn ping(&self, target: NodeId, address: &str, limit: Duration) -> Result<(), CallError> {
+        let began = Instant::now();
+        let _always: bool = self.call(target, address, "applied", &0_u64, limit).await?;
+        self.round_trips.record(target, began.elapsed());
+        Ok(())
     }
 
     /// Asks a member which versions it supports, and sends it what the other members support.

@@ -38,8 +38,8 @@ const BYTES_MAX: usize = 48 * 1024;
 const QUEUE_MAX: usize = 10_000;
 /// The pause before a proposal is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// The time limit of one attempt. Shorter than that of the whole proposal, because a hanging leader may be replaced.
-const ATTEMPT_LIMIT: Duration = Duration::from_millis(1_000);
+/// The time limit of one attempt, enough for a commit on slow disks. An attempt also ends when the leader changes.
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(3);
 
 type AnswerSender = oneshot::Sender<Result<CommandResult, ProposeError>>;
 type AnswerReceiver = oneshot::Receiver<Result<CommandResult, ProposeError>>;
@@ -237,7 +237,10 @@ impl ProposeTask {
         // arrives, and a cancelled call would close its connection.
         let call =
             tokio::spawn(async move { peers.call(leader, &member.peer, "propose", &*proposal, limit).await });
-        match call.await {
+        let Some(called) = self.replica.while_leader(leader, call).await else {
+            return ProposeResponse::Unknown;
+        };
+        match called {
             Ok(Ok(response)) => response,
             Ok(Err(CallError::Unreachable(_))) => ProposeResponse::NotLeader,
             Ok(Err(error)) => {

@@ -1,5 +1,6 @@
 //! Linearizable reads. One round trip to a quorum serves all reads that were waiting when it began (read index, section
-//! 6.4 of the Raft dissertation).
+//! 6.4 of the Raft dissertation). The next round does not wait until this node has caught up with the last one, so that a
+//! slow disk delays permission leases only once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,8 +16,9 @@ use crate::replica::Replica;
 
 /// The maximum number of reads that wait for the next round.
 const WAITING_MAX: usize = 100_000;
-/// The time limit of one attempt. Shorter than that of the whole read, because a hanging leader may be replaced.
-const ATTEMPT_LIMIT: Duration = Duration::from_millis(500);
+/// The time limit of one attempt: two round trips, each perhaps over a new connection. An attempt also ends when the leader
+/// changes.
+const ATTEMPT_LIMIT: Duration = Duration::from_millis(1_500);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The interval of reads that only check the quorum.
 const PROBE_EVERY: Duration = Duration::from_millis(300);
@@ -26,18 +28,31 @@ type Waiter = oneshot::Sender<Result<(), ReadError>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Reads {
     queue: mpsc::Sender<Waiter>,
-    last_confirmed: Arc<LastConfirmedRead>,
+    progress: Arc<Progress>,
 }
 
-/// The start of the last read that a quorum confirmed and that this node has caught up with.
+/// The last reads that came with a permission lease.
 #[derive(Debug)]
-struct LastConfirmedRead {
+struct Progress {
+    /// The last one that a quorum confirmed.
+    confirmed: LastRead,
+    /// The last one that this node has also caught up with.
+    caught_up: LastRead,
+}
+
+/// The start of a read.
+#[derive(Debug)]
+struct LastRead {
     epoch: Instant,
     /// Milliseconds since `epoch`, plus one; 0 if there was no such read.
     at: AtomicU64,
 }
 
-impl LastConfirmedRead {
+impl LastRead {
+    fn new() -> Self {
+        LastRead { epoch: Instant::now(), at: AtomicU64::new(0) }
+    }
+
     fn set(&self, at: Instant) {
         let millis = at.saturating_duration_since(self.epoch).as_millis();
         self.at.fetch_max(u64::try_from(millis).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
@@ -52,12 +67,9 @@ impl LastConfirmedRead {
 impl Reads {
     pub(crate) fn spawn(replica: Replica, timeout: Duration, critical: &CriticalTasks) -> Self {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        let last_confirmed = Arc::new(LastConfirmedRead { epoch: Instant::now(), at: AtomicU64::new(0) });
-        let task = ReadTask { replica, timeout, last_confirmed: Arc::clone(&last_confirmed) };
-        critical.spawn(task.run(waiting));
-        let reads = Reads { queue, last_confirmed };
-        critical.spawn(probe(reads.clone()));
-        reads
+        let progress = Arc::new(Progress { confirmed: LastRead::new(), caught_up: LastRead::new() });
+        critical.spawn(ReadTask { replica, timeout, progress: Arc::clone(&progress) }.run(waiting));
+        Reads { queue, progress }
     }
 
     /// Returns once this node has applied everything that was acknowledged before the call.
@@ -70,76 +82,108 @@ impl Reads {
     /// The age of this node's data: it has applied everything that was acknowledged before that time. `None` if no
     /// quorum has confirmed a read yet.
     pub(crate) fn quorum_age(&self) -> Option<Duration> {
-        self.last_confirmed.age()
+        self.progress.caught_up.age()
     }
-}
 
-/// Reads at regular intervals, so that [`Reads::quorum_age`] is right also without other reads.
-async fn probe(reads: Reads) {
-    loop {
-        if let Err(ReadError::Stopping) = reads.linearize().await {
-            return;
-        }
-        sleep(PROBE_EVERY).await;
+    /// The age of the last read that a quorum has confirmed, even if this node has not caught up with it yet.
+    pub(crate) fn confirmation_age(&self) -> Option<Duration> {
+        self.progress.confirmed.age()
     }
 }
 
 struct ReadTask {
     replica: Replica,
     timeout: Duration,
-    last_confirmed: Arc<LastConfirmedRead>,
+    progress: Arc<Progress>,
+}
+
+/// A read that a quorum has confirmed.
+#[derive(Clone, Copy)]
+struct Confirmed {
+    /// The read must wait until this entry is applied.
+    index: u64,
+    /// When the read began, if it comes with a permission lease.
+    leased_at: Option<Instant>,
 }
 
 impl ReadTask {
+    /// Reads at regular intervals even if nobody waits, so that the ages are always right.
     async fn run(self, mut queue: mpsc::Receiver<Waiter>) {
-        let mut waiters: Vec<Waiter> = Vec::new();
-        while queue.recv_many(&mut waiters, WAITING_MAX).await > 0 {
-            let result = self.read().await;
-            for waiter in waiters.drain(..) {
-                // Fails if the reader was cancelled.
-                let _cancelled = waiter.send(result.clone());
+        let mut next_probe = Instant::now();
+        loop {
+            let mut waiters: Vec<Waiter> = Vec::new();
+            if timeout_at(next_probe, queue.recv_many(&mut waiters, WAITING_MAX)).await == Ok(0) {
+                return;
+            }
+            let deadline = Instant::now() + self.timeout;
+            next_probe = Instant::now() + PROBE_EVERY;
+            let Ok(read) = timeout_at(deadline, self.confirm()).await else {
+                answer(waiters, &Err(ReadError::NoQuorum));
+                continue;
+            };
+            read.leased_at.inspect(|at| self.progress.confirmed.set(*at));
+            let is_applied = *self.replica.applied_index.borrow() >= read.index;
+            let catching_up = self.catch_up(read, deadline, waiters);
+            if is_applied {
+                catching_up.await;
+            } else {
+                tokio::spawn(catching_up);
             }
         }
     }
 
-    async fn read(&self) -> Result<(), ReadError> {
-        let deadline = Instant::now() + self.timeout;
-        let mut applied_index = self.replica.applied_index.clone();
-        while Instant::now() < deadline {
+    /// Asks the leader until a quorum confirms a read.
+    async fn confirm(&self) -> Confirmed {
+        loop {
             let began = Instant::now();
-            let attempt = timeout_at((began + ATTEMPT_LIMIT).min(deadline), self.read_index());
-            if let Ok(Some((index, leased))) = attempt.await {
-                let caught_up = applied_index.wait_for(|applied| *applied >= index);
-                return match timeout_at(deadline, caught_up).await {
+            match timeout_at(began + ATTEMPT_LIMIT, self.read_index()).await.ok().flatten() {
+                Some(ReadIndexResponse::At(index)) => return Confirmed { index, leased_at: Some(began) },
+                Some(ReadIndexResponse::Unleased(index)) => return Confirmed { index, leased_at: None },
+                Some(ReadIndexResponse::NotLeader | ReadIndexResponse::NoQuorum) | None => {
+                    sleep(RETRY_PAUSE).await
+                }
+            }
+        }
+    }
+
+    async fn read_index(&self) -> Option<ReadIndexResponse> {
+        let (leader, member) = self.replica.leader()?;
+        let asking = async {
+            if leader == self.replica.node() {
+                return Some(self.replica.read_index(leader).await);
+            }
+            self.replica.peers.call(leader, &member?.peer, "read-index", &(), ATTEMPT_LIMIT).await.ok()
+        };
+        self.replica.while_leader(leader, asking).await?
+    }
+
+    /// Answers the waiters once this node has applied the log up to the read.
+    fn catch_up(
+        &self,
+        read: Confirmed,
+        deadline: Instant,
+        waiters: Vec<Waiter>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (mut applied_index, progress) = (self.replica.applied_index.clone(), Arc::clone(&self.progress));
+        async move {
+            let result =
+                match timeout_at(deadline, applied_index.wait_for(|applied| *applied >= read.index)).await {
                     Ok(Ok(_)) => {
                         // Not before the node has caught up: until then it may not know of revoked permissions.
-                        if leased {
-                            self.last_confirmed.set(began);
-                        }
+                        read.leased_at.inspect(|at| progress.caught_up.set(*at));
                         Ok(())
                     }
                     Ok(Err(_closed)) => Err(ReadError::Stopping),
                     Err(_elapsed) => Err(ReadError::NoQuorum),
                 };
-            }
-            sleep(RETRY_PAUSE).await;
+            answer(waiters, &result);
         }
-        Err(ReadError::NoQuorum)
     }
+}
 
-    /// Asks the leader for the index that a read must wait for, and whether it comes with a permission lease.
-    async fn read_index(&self) -> Option<(u64, bool)> {
-        let (leader, member) = self.replica.leader()?;
-        let response = if leader == self.replica.node() {
-            self.replica.read_index(leader).await
-        } else {
-            let peers = &self.replica.peers;
-            peers.call(leader, &member?.peer, "read-index", &(), ATTEMPT_LIMIT).await.ok()?
-        };
-        match response {
-            ReadIndexResponse::At(index) => Some((index, true)),
-            ReadIndexResponse::Unleased(index) => Some((index, false)),
-            ReadIndexResponse::NotLeader | ReadIndexResponse::NoQuorum => None,
-        }
+fn answer(waiters: Vec<Waiter>, result: &Result<(), ReadError>) {
+    for waiter in waiters {
+        // Fails if the reader was cancelled.
+        let _cancelled = waiter.send(result.clone());
     }
 }

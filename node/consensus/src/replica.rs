@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::applied_state::SharedState;
 use crate::clock::ClusterClock;
+use crate::election::ElectionTimer;
 use crate::identities::Identities;
 use crate::leases::{LeaseHolder, LeaseTable};
 use crate::membership::transfer_state::TransferState;
@@ -32,6 +33,7 @@ pub(crate) struct Replica {
     pub(crate) applied_index: watch::Receiver<u64>,
     /// Which log entries are durable on this node.
     pub(crate) durable: DurabilityWatch<TypeConfig>,
+    pub(crate) election: ElectionTimer,
     pub(crate) leases: LeaseTable,
     pub(crate) transfer: TransferState,
     pub(crate) versions: Versions,
@@ -55,6 +57,23 @@ impl Replica {
             let leader = metrics.current_leader?;
             Some((leader, metrics.membership_config.membership().get_node(&leader).cloned()))
         })
+    }
+
+    /// Waits for a request to `leader`. Returns `None` as soon as this node no longer takes that node for the leader, so
+    /// that requests can have long time limits although a leader may hang.
+    pub(crate) async fn while_leader<T>(
+        &self,
+        leader: NodeId,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut server = self.raft.server_metrics();
+        let replaced =
+            async { server.wait_for(|server| server.current_leader != Some(leader)).await.is_ok() };
+        tokio::select! {
+            biased;
+            response = request => Some(response),
+            _replaced_or_stopped = replaced => None,
+        }
     }
 
     /// All voters and learners that this node knows, itself included.

@@ -54,6 +54,7 @@ pub(crate) async fn handle(
             check_caller(caller, request.vote.leader_id.node_id)?;
             encode(&raft.vote(request).await)
         }
+        "pre-vote" => encode(&replica.answer_pre_vote(decode(identities, caller, body)?).await),
         "snapshot-held" => {
             let offer: SnapshotOffer = decode(identities, caller, body)?;
             check_caller(caller, offer.vote.leader_id.node_id)?;

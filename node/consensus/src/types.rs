@@ -7,6 +7,7 @@ use muster_core::ids::NodeId;
 use openraft::{AnyError, StorageIOError};
 use serde::{Deserialize, Serialize};
 
+use crate::runtime::Runtime;
 use crate::snapshot::data::SnapshotData;
 
 openraft::declare_raft_types!(
@@ -18,6 +19,7 @@ openraft::declare_raft_types!(
         NodeId = NodeId,
         Node = Member,
         SnapshotData = SnapshotData,
+        AsyncRuntime = Runtime,
 );
 
 /// The addresses of a cluster member, as stored in Raft's membership.

@@ -10,8 +10,8 @@ use muster_core::version::{self, Range, Step, Version};
 use crate::Consensus;
 use crate::versions::{MemberSupport, VersionPoll};
 
-/// The time limit for one member's answer.
-const ASK_LIMIT: Duration = Duration::from_millis(500);
+/// The time limit for one member's answer, over a slow link and a new connection.
+const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 impl Consensus {
     /// The version in effect, as far as this node has applied.

@@ -1,6 +1,6 @@
 //! The leader changes Raft's membership, one step at a time. `muster_core::membership` decides which step is next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use muster_consensus::{Consensus, Member};
@@ -14,12 +14,14 @@ use tokio::time::{Instant, timeout};
 const CHANGE_LIMIT: Duration = Duration::from_secs(10);
 /// How often the leader checks whether a change is due.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// A member counts as caught up if it lags by at most this time. Under load, one with a slow disk always lags by a few syncs.
+const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// What the leader remembers between checks, for one term.
 #[derive(Debug, Default)]
 pub(super) struct MembershipManager {
-    /// The last log index at the previous check.
-    round: Option<u64>,
+    /// The last log index at the previous check, and at the others within [`LAG_MAX`]; the oldest first.
+    rounds: VecDeque<(Instant, u64)>,
     refused: BTreeMap<NodeId, Instant>,
     expelled: BTreeMap<NodeId, Instant>,
 }
@@ -46,11 +48,18 @@ impl MembershipManager {
     }
 
     fn next_step(&mut self, consensus: &Consensus, limits: &Limits) -> Option<Step> {
-        let round = self.round.replace(consensus.last_index())?;
-        let view = consensus.membership(round)?;
+        let now = Instant::now();
+        let previous = self.rounds.back().map(|(_, index)| *index);
+        self.rounds.retain(|(at, _)| now - *at <= LAG_MAX);
+        let oldest = self.rounds.front().map(|(_, index)| *index).or(previous);
+        self.rounds.push_back((now, consensus.last_index()));
+        let (mut view, lagging) = (consensus.membership(previous?)?, consensus.membership(oldest?)?);
         let published = consensus.state();
         let members = &published.state.members;
-        let now = Instant::now();
+        // A removed node must have the entry that removes it.
+        for (node, member) in view.members.iter_mut().filter(|(node, _)| !members.is_removed(**node)) {
+            member.caught_up = lagging.members.get(node).is_some_and(|member| member.caught_up);
+        }
         let due = members.removing().filter(|(_, removal)| removal.is_due()).map(|(node, _)| node);
         track_since(&mut self.refused, due, now);
         let expelled = view.members.keys().copied().filter(|node| members.is_removed(*node));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_consensus::{CallError, Transport};
+use muster_consensus::{CallError, Consensus, Transport};
 use muster_core::ids::NodeId;
 use muster_core::observation::NodeReport;
 use muster_core::quota::{Grant, Request};
@@ -14,8 +14,9 @@ use serde::de::DeserializeOwned;
 use super::{Controller, LeaderView};
 
 pub(crate) const REPORT_PREFIX: &str = "/peer/controller/";
-/// Each call may take this long. After that the next report replaces a lost one.
-const LIMIT: Duration = Duration::from_millis(500);
+/// Each call may take this long, enough for a new connection over a slow link. After that the next report replaces a lost
+/// one. A call also ends when the leader changes.
+const LIMIT: Duration = Duration::from_secs(1);
 /// The largest message: a report with tens of thousands of instances.
 const MESSAGE_MAX: usize = 8 * 1024 * 1024;
 const FORMAT: u8 = 1;
@@ -72,11 +73,12 @@ impl Controller {
 #[derive(Debug)]
 pub(super) struct LeaderClient {
     transport: Arc<dyn Transport>,
+    consensus: Consensus,
 }
 
 impl LeaderClient {
-    pub(super) fn new(transport: Arc<dyn Transport>) -> Self {
-        LeaderClient { transport }
+    pub(super) fn new(transport: Arc<dyn Transport>, consensus: Consensus) -> Self {
+        LeaderClient { transport, consensus }
     }
 
     pub(super) async fn submit(
@@ -110,7 +112,8 @@ impl LeaderClient {
     ) -> Result<A, ReportError> {
         let path = format!("{REPORT_PREFIX}{method}");
         let body = encode(request)?;
-        let answer = self.transport.call(leader, peer, &path, body, LIMIT).await;
+        let call = self.transport.call(leader, peer, &path, body, LIMIT);
+        let answer = self.consensus.while_leader(leader, call).await.ok_or(ReportError::NoLeader)?;
         decode(&answer.map_err(ReportError::Call)?)
     }
 }

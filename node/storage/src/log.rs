@@ -78,7 +78,17 @@ where
         let purged_end = Key::first(RecordKind::Log, first);
         writer.remove_in_background(Key::first(RecordKind::Log, 0), purged_end)?;
         let cache = Cache::new(CACHE_BYTES, CACHE_ENTRIES);
-        let state = State { vote, committed, purged, last, last_crc, cache, written: 0, ahead: false };
+        let state = State {
+            vote,
+            unwritten_vote: Vec::new(),
+            committed,
+            purged,
+            last,
+            last_crc,
+            cache,
+            written: 0,
+            ahead: false,
+        };
         Ok(LogStore { backend, arrivals, state: Arc::new(Mutex::new(state)) })
     }
 
@@ -89,6 +99,9 @@ where
     /// After a power cut a leader may lack entries that it has sent. It must not use their log ids for other entries in
     /// the same term. So if `own`, this node's id, was the leader, its vote is read as one of a candidate: it must win
     /// another election before it leads again.
+    ///
+    /// A vote that only says that the durable vote's candidate has won is stored with the next append, which saves two
+    /// syncs in each election. Both votes refuse the same leaders and candidates, so a crash may lose the second.
     #[must_use]
     pub fn running_ahead(self, own: &C::NodeId) -> Self {
         {
@@ -104,7 +117,8 @@ where
 
     /// To wait until entries are durable.
     pub fn durable(&self) -> DurabilityWatch<C> {
-        DurabilityWatch::new(Arc::clone(&self.state), self.backend.writer.reached())
+        let writer = &self.backend.writer;
+        DurabilityWatch::new(Arc::clone(&self.state), writer.reached(), writer.sync_timer())
     }
 
     /// The checksum of an entry's record, if the entry exists.
@@ -194,6 +208,14 @@ where
         let record = encode("the vote", MARK_FORMAT, vote).map_err(StoreError::writing_vote)?;
         let changes =
             records::put(RecordKind::Vote, 0, &record).filter(|_| !mutant!("vote-not-saved")).collect();
+        {
+            let mut state = self.state.lock();
+            if state.ahead && state.vote.as_ref().is_some_and(|known| known.leader_id() == vote.leader_id()) {
+                (state.vote, state.unwritten_vote) = (Some(vote.clone()), changes);
+                return Ok(());
+            }
+            state.unwritten_vote.clear();
+        }
         let writer = &self.backend.writer;
         if mutant!("vote-not-synced") {
             writer.submit(changes, None, Box::new(|| ())).map_err(StoreError::writing_vote)?;
@@ -233,7 +255,7 @@ where
         I: IntoIterator<Item = Entry<C>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut changes = Vec::new();
+        let mut changes = std::mem::take(&mut self.state.lock().unwritten_vote);
         let mut fresh = Vec::new();
         // Only `append` and `truncate` change it, and openraft never calls them concurrently.
         let mut previous_crc = self.state.lock().last_crc;

@@ -196,7 +196,8 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         // Disk.
         Box::new(disk_full::DiskFull),
         Box::new(sync_error::SyncError),
-        Box::new(slow_disk::SlowDisk),
+        Box::new(slow_disk::SLOW_DISK),
+        Box::new(slow_disk::THROTTLED_DISK),
         // Clock.
         Box::new(clock_jump::ClockJump),
         Box::new(clock_drift::ClockDrift),
@@ -207,6 +208,7 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         links::fault(flap::FLAP),
         links::fault(loss::LOSS),
         links::fault(delay::DELAY),
+        links::fault(delay::WAN),
         links::fault(client_cut::CLIENT_CUT),
     ]
 }

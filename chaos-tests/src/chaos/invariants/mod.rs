@@ -13,6 +13,7 @@ mod liveness;
 mod outcomes;
 mod own_writes;
 mod panics;
+mod progress;
 mod readiness;
 mod recency;
 mod recovery;
@@ -101,6 +102,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(leaks::Leaks),
         Box::new(launches::Launches),
         Box::new(service::Service),
+        Box::new(progress::Progress),
         Box::new(readiness::Readiness),
         Box::new(recovery::Recovery),
         Box::new(liveness::Liveness),

@@ -51,7 +51,11 @@ pub(crate) async fn run(replica: &Replica, reads: &Reads, own: &str, hints: &Hin
                  its configuration and names this node there"
             );
         } else {
-            tracing::warn!("this node has no quorum. {}", results.join("; "));
+            let sync_ms = replica.durable.sync_time().as_millis();
+            tracing::warn!(
+                "this node has no quorum. {}. A sync of its disk takes {sync_ms} ms",
+                results.join("; ")
+            );
         }
     }
 }
@@ -62,10 +66,13 @@ impl Replica {
         let addresses = &self.peers.addresses;
         let mut failed = Vec::new();
         for address in addresses.candidates(node, committed, own, hints) {
+            let began = Instant::now();
             match self.search(node, &address, own).await {
                 Ok(response) => {
                     addresses.record(node, committed, &address, response);
-                    return format!("Node {node} answers at {address}");
+                    let round_trip =
+                        self.peers.round_trips.all().remove(&node).unwrap_or_else(|| began.elapsed());
+                    return format!("Node {node} answers at {address} in {} ms", round_trip.as_millis());
                 }
                 Err(error) => failed.push(format!("{address} ({})", explain(&error))),
             }

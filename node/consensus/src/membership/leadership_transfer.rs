@@ -22,7 +22,7 @@ use muster_core::ids::NodeId;
 use muster_core::membership;
 use openraft::Snapshot;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::replica::Replica;
 use crate::types::{SnapshotMeta, Vote};
@@ -33,11 +33,16 @@ const LAG_MAX: u64 = 1_000;
 /// How long the leader waits for a voter that can be its successor.
 const SUCCESSOR_LIMIT: Duration = Duration::from_millis(300);
 /// How long the successor may take to receive the entries that it lacks. Writes wait during this time.
-const CATCH_UP_LIMIT: Duration = Duration::from_millis(1_000);
-/// The time limit for a request to a voter. A voter that does not answer votes after its election timeout.
-const REQUEST_LIMIT: Duration = Duration::from_millis(200);
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(5);
+/// How often the leader checks that a successor which is catching up still answers.
+const PING_EVERY: Duration = Duration::from_millis(200);
+/// The time limit for a request that waits for no disk, over a slow link and a new connection.
+const REQUEST_LIMIT: Duration = Duration::from_secs(1);
+/// How long the successor's election waits for the other voters to sync their votes. A voter that is not asked in time
+/// votes after its election timeout.
+const STAND_ASIDE_WAIT: Duration = Duration::from_millis(200);
 /// How long the successor may take to be elected.
-const ELECTION_LIMIT: Duration = Duration::from_millis(2_000);
+const ELECTION_LIMIT: Duration = Duration::from_secs(5);
 
 /// Why the leadership was not transferred.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -93,7 +98,11 @@ impl Replica {
         };
         let _in_progress = self.transfer.begin().ok_or(TransferError::InProgress)?;
         let caught_up = timeout(CATCH_UP_LIMIT, self.wait_until_caught_up(successor));
-        let term = caught_up.await.map_err(|_elapsed| TransferError::Behind(successor))??;
+        let term = tokio::select! {
+            biased;
+            term = caught_up => term.map_err(|_elapsed| TransferError::Behind(successor))??,
+            () = self.wait_until_silent(successor) => return Err(TransferError::Behind(successor)),
+        };
         if !self.request_election(TransferRequest { term, successor }).await {
             return Err(TransferError::NotElected(successor));
         }
@@ -140,6 +149,17 @@ impl Replica {
         }
     }
 
+    /// Returns when a member does not answer any more.
+    async fn wait_until_silent(&self, node: NodeId) {
+        loop {
+            sleep(PING_EVERY).await;
+            let Some(member) = self.members().remove(&node) else { return };
+            if self.peers.ping(node, &member.peer, REQUEST_LIMIT).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Prepares the voters and makes the successor start an election. Returns whether it did.
     async fn request_election(&self, request: TransferRequest) -> bool {
         let (others, successor) = self.with_metrics(|metrics| {
@@ -148,13 +168,17 @@ impl Replica {
             let voters = membership.voter_ids().filter(|id| *id != self.node()).filter_map(address);
             voters.partition::<Vec<_>, _>(|(id, _)| *id != request.successor)
         });
-        self.adopt_next_vote(request).await;
-        let send = |id, address, method| self.peers.call(id, address, method, &request, REQUEST_LIMIT);
-        // At the same time, so that a voter that does not answer does not delay the others.
-        let asked = others.iter().map(|(id, address)| send(*id, address, "stand-aside"));
-        let _responses: Vec<Result<bool, _>> = join_all(asked).await;
+        // At the same time and in a separate task, so that slow disks sync the votes while the successor syncs its own.
+        let replica = self.clone();
+        let standing_aside = tokio::spawn(async move {
+            let asked = others.iter().map(|(id, address)| {
+                replica.peers.call::<_, bool>(*id, address, "stand-aside", &request, ELECTION_LIMIT)
+            });
+            let _responses = tokio::join!(replica.adopt_next_vote(request), join_all(asked));
+        });
+        let _continues_if_late = timeout(STAND_ASIDE_WAIT, standing_aside).await;
         let Some((id, address)) = successor.first() else { return false };
-        send(*id, address, "campaign").await.unwrap_or_else(|error| {
+        self.peers.call(*id, address, "campaign", &request, REQUEST_LIMIT).await.unwrap_or_else(|error| {
             tracing::warn!(%error, successor = %id, "cannot ask the successor to start an election");
             false
         })

@@ -16,7 +16,7 @@ use crate::replica::Replica;
 /// The node asks the members after this long without a quorum.
 const ASK_AFTER: Duration = Duration::from_millis(1_000);
 const ASK_EVERY: Duration = Duration::from_millis(500);
-const ASK_LIMIT: Duration = Duration::from_millis(500);
+const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// Starts the check. The returned channel carries `true` once this node was removed.
 pub(crate) fn spawn(replica: Replica, reads: Reads, critical: &CriticalTasks) -> watch::Receiver<bool> {

@@ -1,9 +1,8 @@
 //! Sends log entries to a follower, and allows a slow follower the time that it needs.
 //!
-//! openraft waits `heartbeat_interval` for the response to an append, then drops the call and sends the same entries
-//! again. A follower that needs longer to receive, decode and store them would never catch up. So a separate task sends
-//! the entries and continues when openraft drops its call. The next call for the same entries waits for the same task.
-//! Until the task has finished, each call sends a heartbeat, so that the follower does not start an election.
+//! openraft sends a follower no heartbeats while it waits for the response to an append, which may need many seconds to
+//! be received, decoded and stored. So a separate task sends the entries, and the call returns after a heartbeat, with
+//! no progress. openraft then calls again with the same entries, and that call waits for the same task.
 //!
 //! It is safe if an append arrives late or twice. A follower that knows a later leader refuses it because of its vote.
 //! Otherwise the sender still leads, and its log has only grown since, so the follower has the entries already or
@@ -15,7 +14,7 @@ use muster_core::ids::NodeId;
 use openraft::error::{NetworkError, RPCError};
 use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::peers::{Peer, RaftRpcError};
@@ -23,9 +22,14 @@ use crate::types::{LogId, TypeConfig, Vote};
 
 /// The initial time limit for one batch. Short, because a batch that is lost on the network is sent again only after
 /// this time.
-const LIMIT: Duration = Duration::from_millis(500);
+const LIMIT: Duration = Duration::from_secs(1);
 /// Each failure doubles the limit. After this many a batch has 32 s, enough for one entry of 64 KiB on any usable host.
-const FAILURES_MAX: u32 = 6;
+const FAILURES_MAX: u32 = 5;
+/// Failures shrink a batch as if it had at least this many entries. A slow sync takes as long for a few entries as for
+/// one, so splitting them would only cost more syncs.
+const FEW_ENTRIES: usize = 1 << FAILURES_MAX;
+/// The time limit for a heartbeat: four round trips of a slow link, because it may need a new connection.
+const HEARTBEAT_LIMIT: Duration = Duration::from_secs(1);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type AppendResult = Result<AppendEntriesResponse<NodeId>, RaftRpcError>;
@@ -56,19 +60,19 @@ struct Batch {
 }
 
 impl Appender {
-    /// Sends entries, or waits for the batch that is in flight. Returns before `end` up to which entry the follower's log
-    /// matches.
-    pub(crate) async fn append(&mut self, peer: &Peer, request: Request, end: Instant) -> AppendResult {
+    /// Sends entries, or waits for the batch that is in flight. Sends a heartbeat if the batch needs longer than `wait`.
+    /// Returns up to which entry the follower's log matches.
+    pub(crate) async fn append(&mut self, peer: &Peer, request: Request, wait: Duration) -> AppendResult {
+        let heartbeat_limit = RPCOption::new(HEARTBEAT_LIMIT.max(wait * 2));
         let Request { vote, prev_log_id: previous, leader_commit, ref entries } = request;
         let Some(last) = entries.last().map(|entry| entry.log_id) else {
-            return peer.raft_call("append", &request, &until(end)).await;
+            return peer.raft_call("append", &request, &heartbeat_limit).await;
         };
         let heartbeat = Request { vote, prev_log_id: previous, leader_commit, entries: Vec::new() };
         let same = self.in_flight.take().filter(|batch| (batch.vote, batch.previous) == (vote, previous));
         let batch = self.in_flight.insert(same.unwrap_or_else(|| Batch::send(peer, request, self.failures)));
 
-        let half = Instant::now() + until(end).hard_ttl() / 2;
-        if let Ok(finished) = timeout_at(half, &mut batch.response).await {
+        if let Ok(finished) = timeout(wait, &mut batch.response).await {
             let response = match finished {
                 Ok(response) => response,
                 Err(panic) => Err(RPCError::Network(NetworkError::new(&panic))),
@@ -91,7 +95,7 @@ impl Appender {
                 }
             }
         }
-        match peer.raft_call("append", &heartbeat, &until(end)).await? {
+        match peer.raft_call("append", &heartbeat, &heartbeat_limit).await? {
             AppendEntriesResponse::Success => {
                 self.in_flight.iter_mut().for_each(|batch| batch.previous_confirmed = true);
                 let matched = previous.ok_or_else(|| RPCError::Network(NetworkError::new(&NoAnswerYet)))?;
@@ -104,7 +108,7 @@ impl Appender {
 
 impl Batch {
     fn send(peer: &Peer, mut request: Request, failures: u32) -> Batch {
-        let count = (request.entries.len() >> failures).max(1);
+        let count = request.entries.len().max(FEW_ENTRIES) >> failures;
         request.entries.truncate(count);
         let (vote, previous) = (request.vote, request.prev_log_id);
         let last = request.entries.last().expect("a batch has at least one entry").log_id;
@@ -129,10 +133,6 @@ impl Batch {
 
 fn limit(failures: u32) -> Duration {
     LIMIT * (1 << failures)
-}
-
-fn until(end: Instant) -> RPCOption {
-    RPCOption::new(end.saturating_duration_since(Instant::now()))
 }
 
 #[cfg(test)]

@@ -10,9 +10,13 @@ use std::time::Duration;
 
 use muster_core::mutant;
 use muster_storage::{DurabilityWatch, StoreError};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::types::{LogId, TypeConfig};
+
+/// A leader whose sync takes longer than this stops sending, so that a node with a better disk is elected before the
+/// permission leases expire.
+pub(crate) const STALLED_LIMIT_MIN: Duration = Duration::from_secs(1);
 
 /// Why a leader must not send anything.
 #[derive(Debug, thiserror::Error)]
@@ -28,19 +32,17 @@ pub(crate) enum DurabilityError {
 pub(crate) struct LeaderDurability {
     durable: DurabilityWatch<TypeConfig>,
     stalled_limit: Duration,
-    /// The last durable entry when the disk was last too slow, and since when it is the same.
-    stalled: Option<(Option<LogId>, Instant)>,
 }
 
 impl LeaderDurability {
-    /// After `stalled_limit` without progress on the disk the leader stops sending, so that another node is elected.
+    /// While a sync takes longer than `stalled_limit` the leader stops sending, so that another node is elected.
     pub(crate) fn new(durable: DurabilityWatch<TypeConfig>, stalled_limit: Duration) -> Self {
-        LeaderDurability { durable, stalled_limit, stalled: None }
+        LeaderDurability { durable, stalled_limit }
     }
 
     /// Returns `committed` once that entry is durable on this node, or the last durable entry after `limit`.
     pub(crate) async fn durable_commit(
-        &mut self,
+        &self,
         committed: Option<LogId>,
         limit: Duration,
     ) -> Result<Option<LogId>, DurabilityError> {
@@ -49,20 +51,13 @@ impl LeaderDurability {
         };
         if let Ok(synced) = timeout(limit, self.durable.up_to(id.index)).await {
             synced?;
-            self.stalled = None;
             return Ok(committed);
         }
-        let (durable, now) = (self.durable.last(&id), Instant::now());
-        let since = match self.stalled {
-            Some((last, since)) if last == durable => since,
-            _ => now,
-        };
-        self.stalled = Some((durable, since));
-        let stalled_for = now - since;
+        let stalled_for = self.durable.syncing_for();
         if stalled_for > self.stalled_limit {
             Err(DurabilityError::Stalled(stalled_for))
         } else {
-            Ok(durable)
+            Ok(self.durable.last(&id))
         }
     }
 }
@@ -76,6 +71,7 @@ mod tests {
     use openraft::raft::AppendEntriesRequest;
     use openraft::storage::RaftLogStorageExt;
     use openraft::{CommittedLeaderId, EntryPayload};
+    use tokio::time::Instant;
 
     use super::*;
     use crate::identities::{Identities, Identity};
@@ -104,7 +100,7 @@ mod tests {
         let disk = Memory::new();
         let store = Store::in_memory(&disk).expect("a store in memory opens");
         let mut log = store.log::<TypeConfig>().expect("a fresh log opens").running_ahead(&NodeId(1));
-        let mut durability = LeaderDurability::new(log.durable(), SYNC / 2);
+        let durability = LeaderDurability::new(log.durable(), SYNC / 2);
         append(&mut log, 0).await;
         assert_eq!(durability.durable_commit(None, LIMIT).await.expect("nothing is committed"), None);
         assert_eq!(durability.durable_commit(Some(id(0)), LIMIT).await.expect("durable"), Some(id(0)));

@@ -18,7 +18,6 @@ use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use tokio::time::Instant;
 
 use crate::peers::{Peer, Peers, RaftRpcError};
 use crate::snapshot::data::SnapshotData;
@@ -31,13 +30,15 @@ use lost_entries::LostEntriesDetector;
 
 /// The pause before openraft tries to reach an unreachable peer again.
 const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
+/// The time limit for a vote, which waits for the voter's disk.
+const VOTE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Makes a [`MemberNetwork`] for each member that openraft sends to.
 #[derive(Debug)]
 pub(crate) struct NetworkFactory {
     pub(crate) peers: Peers,
     pub(crate) durable: DurabilityWatch<TypeConfig>,
-    /// A leader stops sending if its disk makes no progress for this long.
+    /// A leader stops sending while a sync takes longer than this.
     pub(crate) stalled_limit: Duration,
     pub(crate) lost_entries: LostEntriesDetector,
 }
@@ -70,12 +71,13 @@ impl RaftNetwork<TypeConfig> for MemberNetwork {
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RaftRpcError> {
-        let end = Instant::now() + option.hard_ttl();
-        let committed = self.durability.durable_commit(rpc.leader_commit, option.hard_ttl() / 2).await;
+        // The limit is openraft's heartbeat interval. Waiting for disks must not delay a heartbeat by more.
+        let wait = option.hard_ttl() / 2;
+        let committed = self.durability.durable_commit(rpc.leader_commit, wait).await;
         rpc.leader_commit = committed.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         let (vote, previous, last) =
             (rpc.vote, rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
-        let response = self.appender.append(&self.peer, rpc, end).await?;
+        let response = self.appender.append(&self.peer, rpc, wait).await?;
         let checked = self.lost_entries.check(self.peer.node(), vote, (previous, last), &response);
         checked.map_err(|lost| RPCError::Unreachable(Unreachable::new(&lost)))?;
         Ok(response)
@@ -86,7 +88,7 @@ impl RaftNetwork<TypeConfig> for MemberNetwork {
         rpc: VoteRequest<NodeId>,
         option: RPCOption,
     ) -> Result<VoteResponse<NodeId>, RaftRpcError> {
-        self.peer.raft_call("vote", &rpc, &option).await
+        self.peer.raft_call("vote", &rpc, &RPCOption::new(option.hard_ttl().max(VOTE_LIMIT))).await
     }
 
     async fn full_snapshot(

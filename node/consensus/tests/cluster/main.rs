@@ -214,6 +214,24 @@ async fn a_follower_with_a_slow_network_catches_up_with_large_entries() {
     cluster.stop().await;
 }
 
+/// Otherwise its term would rise, and it would depose the leader when it returns.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_without_a_quorum_starts_no_election() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let [alone, other] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    cluster.caught_up(cluster.node(alone)).await;
+    cluster.take_down(other).await;
+    cluster.take_down(leader).await;
+    let term = cluster.node(alone).status().term;
+    // That takes longer than an election timeout.
+    cluster.eventually("the lease has expired", || !cluster.node(alone).holds_lease()).await;
+    assert_eq!(cluster.node(alone).status().term, term);
+    cluster.bring_up(other).await;
+    cluster.created(cluster.node(alone), "elected").await;
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_nothing_is_acknowledged() {
     let mut cluster = Cluster::start_with(3, |config| {

@@ -18,11 +18,13 @@
 //! For a store in memory a task replaces the thread. It runs the same rounds, and their barriers take time on the
 //! runtime's clock. So a simulation that controls the clock can repeat every step.
 //!
-//! [`queue`] holds the waiting writes, [`round`] is the thread's loop, [`batch`] builds the batch of a round.
+//! [`queue`] holds the waiting writes, [`round`] is the thread's loop, [`batch`] builds the batch of a round,
+//! [`sync_timer`] measures the rounds.
 
 mod batch;
 mod queue;
 mod round;
+mod sync_timer;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
@@ -41,6 +43,7 @@ use queue::{BackgroundWork, Shared, Write};
 pub(crate) use queue::{DurableCallback, DurablePosition};
 pub(crate) use round::{FatalHandler, Target};
 use round::{run, run_as_task};
+pub(crate) use sync_timer::SyncTimer;
 
 /// The most bytes queued before callers must wait.
 const QUEUE_BYTES: u32 = 16 << 20;
@@ -76,6 +79,7 @@ impl Writer {
             reached: watch::Sender::default(),
             barriers: AtomicU64::new(0),
             barrier_micros: AtomicU64::new(0),
+            sync_timer: SyncTimer::default(),
         });
         if let Database::Memory(memory) = &target.db {
             let memory = memory.clone();
@@ -184,6 +188,10 @@ impl Writer {
     /// For callers that wait for a write without a callback of their own.
     pub(crate) fn reached(&self) -> watch::Receiver<DurablePosition> {
         self.shared.reached.subscribe()
+    }
+
+    pub(crate) fn sync_timer(&self) -> SyncTimer {
+        self.shared.sync_timer.clone()
     }
 
     pub(crate) fn progress(&self) -> Progress {

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
+use super::sync_timer::SyncTimer;
 use crate::database::Change;
 use crate::error::StoreError;
 use crate::keys::Key;
@@ -29,6 +30,7 @@ pub(super) struct Shared {
     pub(super) reached: watch::Sender<DurablePosition>,
     pub(super) barriers: AtomicU64,
     pub(super) barrier_micros: AtomicU64,
+    pub(super) sync_timer: SyncTimer,
 }
 
 /// The progress of the thread.

@@ -67,6 +67,7 @@ struct AppliedRound {
 pub(super) fn run(shared: &Shared, mut target: Target) {
     loop {
         let round = shared.next_round();
+        shared.sync_timer.begin();
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             let applied = apply(&mut target, round)?;
             finish(shared, &mut target, applied)
@@ -91,6 +92,7 @@ pub(super) fn run(shared: &Shared, mut target: Target) {
 pub(super) async fn run_as_task(shared: Arc<Shared>, mut target: Target, memory: Memory) {
     loop {
         let round = shared.next_round_of_task().await;
+        shared.sync_timer.begin();
         let outcome = match apply(&mut target, round) {
             Ok(applied) => {
                 tokio::time::sleep(memory.barrier_time()).await;
@@ -169,9 +171,11 @@ fn apply(target: &mut Target, round: Round) -> Result<AppliedRound, Failure> {
 /// Makes a round durable if any caller waits for that, and calls back. Returns whether it was the last round.
 fn finish(shared: &Shared, target: &mut Target, applied: AppliedRound) -> Result<bool, Failure> {
     let AppliedRound { waiting, count, remainder, last } = applied;
-    if (!waiting.is_empty() || last) && !mutant!("acknowledge-before-flush") {
+    let syncs = (!waiting.is_empty() || last) && !mutant!("acknowledge-before-flush");
+    if syncs {
         barrier(shared, target)?;
     }
+    shared.sync_timer.end(syncs);
     if count > 0 {
         shared.reached.send_modify(|reached| reached.write += count);
     }

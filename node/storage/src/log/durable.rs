@@ -2,19 +2,21 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::{Entry, LogId, RaftTypeConfig};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::state::State;
-use crate::durability::DurablePosition;
+use crate::durability::{DurablePosition, SyncTimer};
 use crate::error::StoreError;
 
 /// Tells which entries of a log are durable. Clones are handles to the same log and do not keep the store open.
 pub struct DurabilityWatch<C: RaftTypeConfig> {
     state: Arc<Mutex<State<C>>>,
     reached: watch::Receiver<DurablePosition>,
+    sync_timer: SyncTimer,
 }
 
 impl<C> DurabilityWatch<C>
@@ -22,8 +24,22 @@ where
     C: RaftTypeConfig<Entry = Entry<C>>,
     C::D: Clone,
 {
-    pub(super) fn new(state: Arc<Mutex<State<C>>>, reached: watch::Receiver<DurablePosition>) -> Self {
-        DurabilityWatch { state, reached }
+    pub(super) fn new(
+        state: Arc<Mutex<State<C>>>,
+        reached: watch::Receiver<DurablePosition>,
+        sync_timer: SyncTimer,
+    ) -> Self {
+        DurabilityWatch { state, reached, sync_timer }
+    }
+
+    /// How long the disk has been busy with its present write and sync; zero if it is idle.
+    pub fn syncing_for(&self) -> Duration {
+        self.sync_timer.running()
+    }
+
+    /// The duration of the last write and sync, or of the present one if that is longer already.
+    pub fn sync_time(&self) -> Duration {
+        self.sync_timer.last().max(self.sync_timer.running())
     }
 
     /// Returns once everything that was appended or truncated before the call is durable.
@@ -68,7 +84,11 @@ where
 
 impl<C: RaftTypeConfig> Clone for DurabilityWatch<C> {
     fn clone(&self) -> Self {
-        DurabilityWatch { state: Arc::clone(&self.state), reached: self.reached.clone() }
+        DurabilityWatch {
+            state: Arc::clone(&self.state),
+            reached: self.reached.clone(),
+            sync_timer: self.sync_timer.clone(),
+        }
     }
 }
 

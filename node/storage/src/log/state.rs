@@ -3,9 +3,12 @@
 use openraft::{Entry, LogId, RaftTypeConfig, Vote};
 
 use super::cache::Cache;
+use crate::database::Change;
 
 pub(super) struct State<C: RaftTypeConfig> {
     pub(super) vote: Option<Vote<C::NodeId>>,
+    /// The changes that store `vote` with the next append, if it only marks the durable vote as committed.
+    pub(super) unwritten_vote: Vec<Change>,
     pub(super) committed: Option<LogId<C::NodeId>>,
     pub(super) purged: Option<LogId<C::NodeId>>,
     pub(super) last: Option<LogId<C::NodeId>>,

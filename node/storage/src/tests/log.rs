@@ -276,3 +276,33 @@ async fn a_leader_that_ran_ahead_is_a_candidate_after_a_restart() {
         assert_eq!(log.read_vote().await.unwrap(), Some(read));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_vote_is_synced_at_once_and_its_victory_with_the_next_entry() {
+    let (vote, won) = (Vote::new(3, NodeId(2)), Vote::new_committed(3, NodeId(2)));
+    let later = Vote::new(4, NodeId(3));
+    for (votes, appends, syncs, read) in [
+        (vec![vote, won], false, 1, vote),
+        (vec![vote, won], true, 1, won),
+        (vec![won], false, 1, won),
+        (vec![vote, won, later], true, 2, later),
+    ] {
+        let disk = Memory::new();
+        let store = Store::in_memory(&disk).unwrap();
+        let mut log: Log = store.log::<TypeConfig>().unwrap().running_ahead(&NodeId(1));
+        disk.set_barrier(BARRIER);
+        for vote in &votes {
+            log.save_vote(vote).await.unwrap();
+            assert_eq!(log.read_vote().await.unwrap(), Some(*vote));
+        }
+        assert_eq!((store.stats().barriers, log.durable().sync_time()), (syncs, BARRIER), "{votes:?}");
+        if appends {
+            append(&mut log, 0..1).await;
+            log.durable().all().await.unwrap();
+        }
+        disk.cut_power(|_| 0);
+        drop((store, log));
+        let mut log: Log = Store::in_memory(&disk).unwrap().log().unwrap();
+        assert_eq!(log.read_vote().await.unwrap(), Some(read), "{votes:?}");
+    }
+}

@@ -1,4 +1,4 @@
-//! A slow follower, and a caller that drops its call early, as openraft does.
+//! A slow follower, and a caller that repeats what is not confirmed, as openraft does.
 
 use std::sync::Arc;
 
@@ -14,8 +14,7 @@ use crate::messages;
 use crate::peers::Peers;
 use crate::transport::{CallAnswer, CallError, Transport};
 
-/// How long openraft waits for a response: `heartbeat_interval`.
-const CALL_LIMIT: Duration = Duration::from_millis(50);
+const HEARTBEAT: Duration = Duration::from_millis(50);
 
 fn id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(1, NodeId(1)), index)
@@ -92,15 +91,14 @@ async fn replicate(follower: &Arc<SlowFollower>, count: u64) -> Duration {
             entries: entries.collect(),
             leader_commit: None,
         };
-        let call = appender.append(&peer, request, Instant::now() + CALL_LIMIT);
-        match timeout(CALL_LIMIT, call).await {
-            Ok(Ok(AppendEntriesResponse::PartialSuccess(now @ Some(_)))) => {
+        match appender.append(&peer, request, HEARTBEAT / 2).await {
+            Ok(AppendEntriesResponse::PartialSuccess(now @ Some(_))) => {
                 assert!(now >= matched, "{now:?} after {matched:?}: openraft panics");
                 matched = now;
             }
-            Ok(Ok(response)) => panic!("openraft panics or stops after {response:?}"),
+            Ok(response) => panic!("openraft panics or stops after {response:?}"),
             // openraft sends the entries again.
-            Ok(Err(_)) | Err(_) => {}
+            Err(_) => {}
         }
     }
     assert_eq!(follower.log.lock().last, matched);
@@ -122,7 +120,7 @@ async fn a_slow_follower_gets_all_entries_and_regular_heartbeats() {
         // Batches that exceed their time limit cost time, but a limited amount.
         assert!(took <= Duration::from_millis(3 * per_entry_ms * entries + 1_000), "{name}");
         let silence = follower.log.lock().longest_silence;
-        assert!(silence <= CALL_LIMIT * 2, "{name}: no request for {silence:?}");
+        assert!(silence <= HEARTBEAT * 2, "{name}: no request for {silence:?}");
     }
 }
 
@@ -130,6 +128,6 @@ async fn a_slow_follower_gets_all_entries_and_regular_heartbeats() {
 async fn a_late_refusal_does_not_cancel_a_newer_confirmation() {
     let follower = slow_follower(Duration::from_millis(30), true);
     // More than one batch, because the first batch has no previous entry and is never refused.
-    replicate(&follower, 30).await;
+    replicate(&follower, 60).await;
     assert!(!follower.log.lock().refuses_one, "no batch was refused");
 }
