@@ -28,11 +28,7 @@ struct Setup {
 impl Setup {
     /// Creates the account `name`, which may invoke the function through every node.
     async fn set(name: &str) -> Self {
-        let settings = Settings::default()
-            .proxied()
-            .set("raft.quorum_fresh_ms", 1_500)
-            .set("raft.permission_lease_ms", 1_500);
-        let cluster = Cluster::start(settings).await.unwrap();
+        let cluster = Cluster::start(Settings::default().proxied()).await.unwrap();
         let client = cluster.client();
         client.put_function(FUNCTION, &functions::faulty("echo")).await.unwrap();
         client.create_account(name, Default::default()).await.unwrap();

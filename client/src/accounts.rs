@@ -4,8 +4,10 @@ use muster_api::{
     Account, AccountLimits, Action, ChangeAccount, CreateAccount, CreateKey, CreatedKey, Grant, Key, Limits,
     PutGrant, Role, RotateKey,
 };
+use serde_json::{Value, json};
 
-use crate::{Client, Error};
+use crate::unknown::updated;
+use crate::{Client, Error, lenient};
 
 impl Client {
     /// Creates an account. The client never retries this after sending it: after an error, check whether the
@@ -29,13 +31,26 @@ impl Client {
 
     /// The limits of an account and what it uses now.
     pub async fn limits(&self, name: &str) -> Result<AccountLimits, Error> {
-        self.get(&["v1", "accounts", name, "limits"], &[]).await
+        self.get_response(&["v1", "accounts", name, "limits"], &[]).await?.json_with(read_limits)
     }
 
     /// Replaces all limits of an account. `None` restores the default.
     pub async fn set_limits(&self, name: &str, limits: &Limits) -> Result<AccountLimits, Error> {
-        let (_, limits) = self.put(&["v1", "accounts", name, "limits"], &[], limits).await?;
-        Ok(limits)
+        self.put_response(&["v1", "accounts", name, "limits"], &[], limits).await?.json_with(read_limits)
+    }
+
+    /// Changes some limits of an account, as [`update_function`](Self::update_function) changes a function.
+    pub async fn update_limits(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut Limits),
+    ) -> Result<AccountLimits, Error> {
+        let path = ["v1", "accounts", name, "limits"];
+        let present = self.get_for_update(&path).await?;
+        let mut set: serde_json::Map<String, Value> = present.json()?;
+        set.retain(|field, _| !matches!(field.as_str(), "in_effect" | "used" | "warning"));
+        let limits = updated(set.into(), present.json_with(read_limits)?.set, change)?;
+        self.put_response(&path, &[], &limits).await?.json_with(read_limits)
     }
 
     pub async fn delete_account(&self, name: &str) -> Result<(), Error> {
@@ -76,8 +91,37 @@ impl Client {
         Ok(grant)
     }
 
+    /// Adds actions to a grant, or creates it. Keeps the actions that only newer clients know.
+    pub async fn extend_grant(
+        &self,
+        account: &str,
+        pattern: &str,
+        actions: &[Action],
+    ) -> Result<Grant, Error> {
+        let present: Value = self.get_for_update(&["v1", "accounts", account]).await?.json()?;
+        let grant =
+            present["grants"].as_array().into_iter().flatten().find(|grant| grant["pattern"] == pattern);
+        let mut all = grant.and_then(|grant| grant["actions"].as_array()).cloned().unwrap_or_default();
+        all.extend(actions.iter().map(|action| json!(action)));
+        all.sort_by_cached_key(Value::to_string);
+        all.dedup();
+        Ok(self
+            .put(&["v1", "accounts", account, "grants", pattern], &[], &json!({ "actions": all }))
+            .await?
+            .1)
+    }
+
     /// Deletes a grant. When this returns, every node refuses requests that relied on it.
     pub async fn delete_grant(&self, account: &str, pattern: &str) -> Result<(), Error> {
         self.delete(&["v1", "accounts", account, "grants", pattern], &[]).await
     }
+}
+
+fn read_limits(json: &Value) -> serde_json::Result<AccountLimits> {
+    Ok(AccountLimits {
+        set: lenient::read(json)?,
+        in_effect: lenient::read(&json["in_effect"])?,
+        used: lenient::read(&json["used"])?,
+        warning: lenient::read(&json["warning"])?,
+    })
 }

@@ -26,6 +26,11 @@ use crate::{Body, Error, Key, ResponseBody};
 ///
 /// When every node has failed, the client waits as long as `Retry-After` says, plus jitter, and tries again
 /// until [`Options::deadline`].
+///
+/// **Newer nodes.** Unknown fields of a response are left out, and an unknown variant of an enum is replaced by a
+/// known one: [`take_unknown`](Self::take_unknown) lists them. To change a resource without losing them, use
+/// [`update_function`](Self::update_function), [`update_limits`](Self::update_limits) and
+/// [`extend_grant`](Self::extend_grant).
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) transport: Arc<Transport>,
@@ -58,11 +63,15 @@ pub struct Options {
     /// Whether to wait and try again after every node has failed. If `false`, each node is tried at most
     /// once.
     pub wait_and_retry: bool,
+    /// An earlier name of `wait_and_retry`. The client waits only if both are `true`.
+    #[deprecated(note = "renamed to `wait_and_retry`")]
+    pub patient: bool,
     /// PEM file with the certificate authorities to trust for `https://` nodes. `None`: the system's.
     pub ca_file: Option<PathBuf>,
 }
 
 impl Default for Options {
+    #[expect(deprecated, reason = "it needs a default too")]
     fn default() -> Self {
         Options {
             connect_timeout: Duration::from_secs(2),
@@ -70,6 +79,7 @@ impl Default for Options {
             deadline: Duration::from_secs(30),
             invoke_timeout: None,
             wait_and_retry: true,
+            patient: true,
             ca_file: None,
         }
     }
@@ -85,12 +95,14 @@ impl Client {
     }
 
     /// As [`new`](Self::new), with other timeouts.
+    #[expect(deprecated, reason = "this is where `patient` takes effect")]
     pub fn with_options<U: AsRef<str>>(
         urls: impl IntoIterator<Item = U>,
         key: Option<Key>,
         options: Options,
     ) -> Result<Self, Error> {
         let nodes = urls.into_iter().map(|url| parse_node(url.as_ref())).collect::<Result<_, _>>()?;
+        let options = Options { wait_and_retry: options.wait_and_retry && options.patient, ..options };
         let transport = Arc::new(Transport::new(nodes, key, options)?);
         Ok(Client { transport, consistency: Consistency::default() })
     }
@@ -130,35 +142,52 @@ impl Client {
         }
     }
 
-    pub(crate) async fn get<T: DeserializeOwned>(
+    pub(crate) async fn get<T: DeserializeOwned + Serialize>(
         &self,
         segments: &[&str],
         query: &[(&str, &str)],
     ) -> Result<T, Error> {
-        let mut query = query.to_vec();
-        query.extend(self.consistency_query());
-        self.call(Method::GET, route(segments, &query)?, Body::empty(), RetryRule::Harmless).await?.json()
+        self.get_response(segments, query).await?.json()
+    }
+
+    pub(crate) async fn get_response(
+        &self,
+        segments: &[&str],
+        query: &[(&str, &str)],
+    ) -> Result<Response, Error> {
+        let path = route(segments, &[query, &self.consistency_query()].concat())?;
+        self.call(Method::GET, path, Body::empty(), RetryRule::Harmless).await
+    }
+
+    /// Reads a resource in order to change it, so never from a stale replica.
+    pub(crate) async fn get_for_update(&self, segments: &[&str]) -> Result<Response, Error> {
+        self.clone().with_consistency(Consistency::Linearizable).get_response(segments, &[]).await
     }
 
     /// A read whose response is text.
     pub(crate) async fn get_text(&self, segments: &[&str], query: &[(&str, &str)]) -> Result<String, Error> {
-        let mut query = query.to_vec();
-        query.extend(self.consistency_query());
-        let path = route(segments, &query)?;
-        let answer = self.call(Method::GET, path, Body::empty(), RetryRule::Harmless).await?;
+        let answer = self.get_response(segments, query).await?;
         Ok(String::from_utf8_lossy(&answer.body.bytes().await?).into_owned())
     }
 
     /// `PUT` is idempotent, so after a retry the status may be that of the second attempt.
-    pub(crate) async fn put<T: DeserializeOwned>(
+    pub(crate) async fn put<T: DeserializeOwned + Serialize>(
         &self,
         segments: &[&str],
         query: &[(&str, &str)],
         body: &impl Serialize,
     ) -> Result<(StatusCode, T), Error> {
-        let answer =
-            self.call(Method::PUT, route(segments, query)?, json(body)?, RetryRule::Harmless).await?;
+        let answer = self.put_response(segments, query, body).await?;
         Ok((answer.status, answer.json()?))
+    }
+
+    pub(crate) async fn put_response(
+        &self,
+        segments: &[&str],
+        query: &[(&str, &str)],
+        body: &impl Serialize,
+    ) -> Result<Response, Error> {
+        self.call(Method::PUT, route(segments, query)?, json(body)?, RetryRule::Harmless).await
     }
 
     /// A `PUT` without a body and without content in the response.
@@ -166,7 +195,7 @@ impl Client {
         self.call(Method::PUT, route(segments, &[])?, Body::empty(), RetryRule::Harmless).await.map(drop)
     }
 
-    pub(crate) async fn post<T: DeserializeOwned>(
+    pub(crate) async fn post<T: DeserializeOwned + Serialize>(
         &self,
         segments: &[&str],
         body: &impl Serialize,
@@ -175,7 +204,7 @@ impl Client {
     }
 
     /// Changes some fields of a resource. Idempotent.
-    pub(crate) async fn patch<T: DeserializeOwned>(
+    pub(crate) async fn patch<T: DeserializeOwned + Serialize>(
         &self,
         segments: &[&str],
         body: &impl Serialize,

@@ -4,9 +4,11 @@ use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
 use muster_api::{ChangeOwner, Decision, Function, FunctionSpec, Instance};
+use serde_json::Value;
 
 use crate::client::route;
 use crate::transport::RetryRule;
+use crate::unknown::updated;
 use crate::{Body, Client, Error};
 
 /// Between two checks of a function that is starting.
@@ -24,6 +26,21 @@ impl Client {
     pub async fn restart_function(&self, name: &str, spec: &FunctionSpec) -> Result<(bool, Function), Error> {
         let (status, function) = self.put(&["v1", "functions", name], &[("restart", "true")], spec).await?;
         Ok((status == StatusCode::CREATED, function))
+    }
+
+    /// Reads a function's spec, changes it and writes it back. Unlike [`function`](Self::function) followed by
+    /// [`put_function`](Self::put_function), this keeps the settings that only newer clients know. It overwrites a change
+    /// that somebody else makes between the two requests.
+    pub async fn update_function(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut FunctionSpec),
+    ) -> Result<Function, Error> {
+        let path = ["v1", "functions", name];
+        let present = self.get_for_update(&path).await?;
+        let spec =
+            updated(present.json::<Value>()?["spec"].clone(), present.json::<Function>()?.spec, change)?;
+        Ok(self.put(&path, &[], &spec).await?.1)
     }
 
     pub async fn functions(&self) -> Result<Vec<Function>, Error> {

@@ -28,6 +28,7 @@ mod error;
 mod functions;
 mod invoke;
 mod key;
+mod lenient;
 mod logs;
 mod packages;
 mod plans;
@@ -35,6 +36,7 @@ mod secrets;
 mod sign_in;
 mod tls;
 mod transport;
+mod unknown;
 mod usage;
 mod versions;
 
@@ -46,4 +48,9 @@ pub use key::Key;
 pub use logs::{LogQuery, Logs};
 pub use muster_api as api;
 pub use muster_archive as archive;
+pub use unknown::Unknown;
 pub use usage::UsageQuery;
+
+/// An earlier name of [`UnreachableNode`].
+#[deprecated(note = "renamed to `UnreachableNode`")]
+pub type Tried = UnreachableNode;

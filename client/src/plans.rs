@@ -1,22 +1,25 @@
 //! Plans, statements and the margin.
 
 use muster_api::{AssignPlan, AssignedPlan, Correction, Margin, NamedPlan, Plan, Statement};
+use serde_json::Value;
 
-use crate::{Client, Error};
+use crate::{Client, Error, lenient};
 
 impl Client {
     pub async fn plans(&self) -> Result<Vec<NamedPlan>, Error> {
-        self.get(&["v1", "plans"], &[]).await
+        let read = |json: &Value| -> serde_json::Result<Vec<NamedPlan>> {
+            lenient::read::<Vec<Value>>(json)?.iter().map(read_plan).collect()
+        };
+        self.get_response(&["v1", "plans"], &[]).await?.json_with(read)
     }
 
     pub async fn plan(&self, name: &str) -> Result<NamedPlan, Error> {
-        self.get(&["v1", "plans", name], &[]).await
+        self.get_response(&["v1", "plans", name], &[]).await?.json_with(read_plan)
     }
 
     /// Creates a plan or changes its prices, which never changes the past.
     pub async fn put_plan(&self, name: &str, plan: &Plan) -> Result<NamedPlan, Error> {
-        let (_, plan) = self.put(&["v1", "plans", name], &[], plan).await?;
-        Ok(plan)
+        self.put_response(&["v1", "plans", name], &[], plan).await?.json_with(read_plan)
     }
 
     pub async fn delete_plan(&self, name: &str) -> Result<(), Error> {
@@ -71,4 +74,13 @@ impl Client {
         let query: Vec<_> = period.map(|period| ("period", period)).into_iter().collect();
         self.get(&["v1", "margin"], &query).await
     }
+}
+
+fn read_plan(json: &Value) -> serde_json::Result<NamedPlan> {
+    let others: Option<Vec<Plan>> = lenient::read(&json["others"])?;
+    Ok(NamedPlan {
+        name: lenient::read(&json["name"])?,
+        plan: lenient::read(json)?,
+        others: others.unwrap_or_default(),
+    })
 }

@@ -1,5 +1,6 @@
 //! Sends a request until a node answers it: failover, retries, deadlines.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -7,11 +8,14 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use http::{Method, StatusCode};
 use muster_api::{InvocationState, PROBLEM_JSON, Problem, headers};
 use reqwest::Url;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::body::COLLECTED_MAX;
 use crate::error::root_cause;
-use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode};
+use crate::unknown::UnknownLog;
+use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, lenient};
 
 /// The most nodes that a client accepts: it may try each of them before it gives up.
 const NODES_MAX: usize = 256;
@@ -33,6 +37,7 @@ pub(crate) struct Transport {
     http: reqwest::Client,
     /// Index of the node that answered last. The next request starts there.
     current: AtomicUsize,
+    pub(crate) unknown: Arc<UnknownLog>,
 }
 
 /// When a request that reached a node may be sent again.
@@ -72,6 +77,7 @@ pub(crate) struct Response {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: ResponseBody,
+    unknown: Arc<UnknownLog>,
 }
 
 impl Transport {
@@ -97,7 +103,7 @@ impl Transport {
             .user_agent(concat!("muster/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|e| Error::invalid("the HTTP client", root_cause(&e)))?;
-        Ok(Transport { nodes, key, options, http, current: AtomicUsize::new(0) })
+        Ok(Transport { nodes, key, options, http, current: AtomicUsize::new(0), unknown: Arc::default() })
     }
 
     /// The node that answered last, or the first one.
@@ -183,7 +189,7 @@ impl Transport {
             },
         };
         match sent {
-            Ok(response) => Response::read(name, response, call).await,
+            Ok(response) => Response::read(name, response, call, Arc::clone(&self.unknown)).await,
             Err(error) if error.is_connect() => {
                 let unknown_issuer = crate::tls::is_unknown_issuer(&error);
                 let why = match unknown_issuer {
@@ -224,11 +230,16 @@ impl Call {
 }
 
 impl Response {
-    async fn read(node: &str, response: reqwest::Response, call: &Call) -> Result<Self, Failure> {
+    async fn read(
+        node: &str,
+        response: reqwest::Response,
+        call: &Call,
+        unknown: Arc<UnknownLog>,
+    ) -> Result<Self, Failure> {
         let Call { invocation, streams, .. } = *call;
         let (status, headers) = (response.status(), response.headers().clone());
         let body = ResponseBody::new(node, response);
-        let mut answer = Response { node: node.to_owned(), status, headers, body };
+        let mut answer = Response { node: node.to_owned(), status, headers, body, unknown };
         let is_problem = status.as_u16() >= 400 && answer.is_problem_json();
         let wanted = match (is_problem, streams && (invocation || status.is_success())) {
             (true, _) => PROBLEM_MAX,
@@ -249,10 +260,21 @@ impl Response {
         }
     }
 
-    /// The body as JSON.
-    pub(crate) fn json<T: DeserializeOwned>(self) -> Result<T, Error> {
-        serde_json::from_slice(self.body.peek())
-            .map_err(|error| self.malformed("the body is not the expected JSON", Some(error)))
+    /// The body as JSON, without what this version does not know.
+    pub(crate) fn json<T: DeserializeOwned + Serialize>(&self) -> Result<T, Error> {
+        serde_json::from_slice(self.body.peek()).or_else(|_| self.json_with(lenient::read))
+    }
+
+    /// As [`json`](Self::json), for types that [`lenient::read`] cannot read as a whole.
+    pub(crate) fn json_with<T: Serialize>(
+        &self,
+        read: impl FnOnce(&Value) -> serde_json::Result<T>,
+    ) -> Result<T, Error> {
+        let malformed = |error| self.malformed("the body is not the expected JSON", Some(error));
+        let sent = serde_json::from_slice(self.body.peek()).map_err(malformed)?;
+        let value = read(&sent).map_err(malformed)?;
+        self.unknown.record(&sent, &value);
+        Ok(value)
     }
 
     fn is_problem_json(&self) -> bool {
@@ -263,7 +285,7 @@ impl Response {
     /// The problem document of Muster itself. A function may also respond with a problem document; that one
     /// comes from an instance and has no `invocation_state`.
     fn problem(&self, invocation: bool) -> Option<Problem> {
-        let problem: Problem = serde_json::from_slice(self.body.peek()).ok()?;
+        let problem: Problem = lenient::read(&serde_json::from_slice(self.body.peek()).ok()?).ok()?;
         let from_function = invocation
             && problem.invocation_state.is_none()
             && self.headers.get(headers::INSTANCE).is_some_and(|v| !v.is_empty());

@@ -330,3 +330,25 @@ async fn wait_ready_explains_what_is_missing() {
         assert!(error.contains(message), "{name}: {error}");
     }
 }
+
+#[tokio::test]
+#[expect(deprecated, reason = "programs that use the earlier names must keep working")]
+async fn the_earlier_names_still_work() {
+    for (patient, requests) in [(true, 2), (false, 1)] {
+        let node = FakeNode::new(|_, earlier| match earlier {
+            0 => Reply::problem(503, "busy", "no quorum").with("retry-after", "0"),
+            _ => functions(),
+        });
+        let client =
+            Client::with_options([&node.url], None, Options { patient, ..Options::default() }).unwrap();
+        assert_eq!((client.functions().await.is_ok(), node.seen().len()), (patient, requests));
+    }
+    assert!(Options::default().patient);
+
+    let closed = ClosedPort::new();
+    let Err(Error::Unreachable { tried }) = client(&[&closed.url]).functions().await else {
+        panic!("it connected")
+    };
+    let muster_client::Tried { url, why, .. } = &tried[0];
+    assert!(*url == closed.url && why.contains("refused"), "{tried:?}");
+}

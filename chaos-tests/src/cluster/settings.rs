@@ -40,7 +40,7 @@ impl From<Engine> for muster_local::Engine {
 }
 
 /// What kind of cluster to start. [`Settings::shipped`] leaves the nodes their defaults. [`Settings::default`] has
-/// timings that several clusters of debug builds on one small machine do not upset.
+/// Raft timings that several clusters of debug builds on one small machine do not upset.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub(super) nodes: u64,
@@ -62,8 +62,6 @@ impl Default for Settings {
             .set("raft.heartbeat_ms", 100)
             .set("raft.election_min_ms", 300)
             .set("raft.election_max_ms", 600)
-            .set("agent.report_every_ms", 100)
-            .set("agent.stop_grace_ms", 2_000)
     }
 }
 

@@ -137,7 +137,7 @@ async fn create(context: &Context, creation: &CreateArguments) -> Result<(), Fai
     let role = if *admin { Role::Admin } else { (*role).into() };
     client.create_account(name, role).await.changing(format_args!("create account `{name}`"))?;
     for pattern in grant {
-        grants::put(context, name, pattern, action, Vec::new()).await?;
+        grants::put(context, name, pattern, action).await?;
         grants::warn_if_missing(context, pattern).await;
     }
     match file {

@@ -72,6 +72,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         keep_package(&before.spec, &mut file.spec);
     }
     file.check_source()?;
+    super::unknown::warn_of_reset(&context.client);
     let put = match arguments.restart {
         true => context.client.restart_function(name, &file.spec).await,
         false => context.client.put_function(name, &file.spec).await,

@@ -1,5 +1,7 @@
 //! `muster grant` and `muster revoke`: which functions an account may use.
 
+use std::collections::BTreeSet;
+
 use clap::ValueEnum;
 use muster_client::api::{Action, Grant};
 
@@ -41,10 +43,7 @@ pub(super) enum ActionName {
 pub(super) async fn grant(context: &Context, arguments: GrantArguments) -> Result<(), Failure> {
     let GrantArguments { account, function, action } = arguments;
     let doing = format!("grant account `{account}` function `{function}`");
-    let known = context.client.account(&account).await.doing(&doing)?;
-    let present = known.grants.into_iter().find(|grant| grant.pattern == function);
-    let present = present.map(|grant| grant.actions).unwrap_or_default();
-    let grant = put(context, &account, &function, &action, present).await?;
+    let grant = context.client.extend_grant(&account, &function, &actions(&action)).await.changing(doing)?;
     warn_if_missing(context, &function).await;
     context.output.show(&grant, || {
         let mut table = Table::new(&["ACCOUNT", "FUNCTION", "ACTIONS"]);
@@ -54,22 +53,22 @@ pub(super) async fn grant(context: &Context, arguments: GrantArguments) -> Resul
     })
 }
 
-/// Grants `action` in addition to the actions in `present`.
+fn actions(names: &[ActionName]) -> Vec<Action> {
+    let action = |name: &ActionName| match name {
+        ActionName::Invoke => Action::Invoke,
+        ActionName::Manage => Action::Manage,
+    };
+    names.iter().map(action).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Replaces the grant for a pattern.
 pub(super) async fn put(
     context: &Context,
     account: &str,
     pattern: &str,
     action: &[ActionName],
-    present: Vec<Action>,
 ) -> Result<Grant, Failure> {
-    let added = action.iter().map(|action| match action {
-        ActionName::Invoke => Action::Invoke,
-        ActionName::Manage => Action::Manage,
-    });
-    let mut actions: Vec<Action> = present.into_iter().chain(added).collect();
-    actions.sort_unstable();
-    actions.dedup();
-    let result = context.client.put_grant(account, pattern, &actions).await;
+    let result = context.client.put_grant(account, pattern, &actions(action)).await;
     result.changing(format_args!("grant account `{account}` function `{pattern}`"))
 }
 

@@ -87,7 +87,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let limits = match wanted == present.set {
         true => present,
         false => {
-            let set = client.set_limits(account, &wanted).await;
+            let set = client.update_limits(account, |limits| *limits = wanted).await;
             set.changing(format_args!("set the limits of account `{account}`"))?
         }
     };

@@ -52,6 +52,7 @@ mod similar;
 mod statement;
 mod terminal;
 mod top;
+mod unknown;
 mod up;
 mod usage;
 mod versions;
@@ -168,6 +169,7 @@ fn on_cluster(mut global: GlobalOptions, mut command: Command) -> ExitCode {
                         done => done,
                     }
                 });
+                unknown::warn(&context.client);
                 (result, context.key.is_some())
             }
             Err(failure) => (Err(failure), false),

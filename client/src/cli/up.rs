@@ -52,6 +52,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         let package = PackageFile::new(package, dir.display().to_string());
         spec.package = Some(package.upload(&context.client).await?);
     }
+    super::unknown::warn_of_reset(&context.client);
     let put = context.client.put_function(&name, &spec).await;
     let (_, function) = put.changing(format_args!("deploy function `{name}`"))?;
     let unchanged = before == Some(function.version);

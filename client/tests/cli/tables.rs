@@ -1,5 +1,8 @@
 //! The data that commands show, in every format, and the requests that they send.
 
+#[path = "newer_node.rs"]
+mod newer_node;
+
 use std::fs;
 
 use serde_json::{Value, json};
@@ -9,48 +12,50 @@ use crate::{finish, muster, run};
 
 /// A node that has one object of each kind.
 pub(crate) fn node() -> FakeNode {
-    FakeNode::new(|seen, _| {
-        let path = seen.target.split('?').next().unwrap_or_default();
-        match (seen.method.as_str(), path) {
-            ("GET", "/v1/functions") => Reply::json(200, &json!([fake::function("alpha", 3)])),
-            ("GET", "/v1/functions/alpha") => Reply::json(200, &fake::function("alpha", 3)),
-            ("PUT", "/v1/functions/alpha") => Reply::json(201, &fake::function("alpha", 1)),
-            ("GET", "/v1/instances") if seen.target.contains("all=true") => Reply::json(200, &instances()),
-            ("GET", "/v1/instances") => Reply::json(200, &json!([instances()[0]])),
-            ("GET", "/v1/nodes") => Reply::json(200, &json!([nodes()])),
-            ("GET", "/v1/cluster") => Reply::json(200, &cluster()),
-            ("GET", "/v1/accounts") => Reply::json(200, &json!([fake::account("alice")])),
-            ("GET", "/v1/accounts/alice") => Reply::json(200, &fake::account("alice")),
-            ("POST", "/v1/accounts") => Reply::json(201, &fake::account("alice")),
-            ("GET", "/v1/accounts/alice/limits") => {
-                Reply::json(200, &json!({"in_effect": {}, "used": {}, "warning": "the budget stops nothing"}))
-            }
-            ("GET", "/v1/accounts/alice/keys") => Reply::json(200, &fake::account("alice")["keys"]),
-            ("POST", "/v1/accounts/alice/keys") => {
-                Reply::json(201, &json!({"id": "00ff", "key": "mk_00ff_new", "expires_at": null}))
-            }
-            ("PUT", "/v1/accounts/alice/grants/al*") => {
-                Reply::json(200, &json!({"pattern": "al*", "actions": seen.json()["actions"]}))
-            }
-            ("GET", "/v1/invocations") => Reply::json(200, &json!([])),
-            ("GET", "/v1/usage") => Reply::json(200, &json!([usage()])),
-            ("GET" | "PUT", "/v1/usage/webhook") => Reply::json(200, &webhook()),
-            ("GET", "/v1/plans") => Reply::json(200, &json!([plan("instance-time"), plan("team")])),
-            ("GET", "/v1/statements/alice") if seen.target.contains("format=focus") => {
-                Reply::raw(200, "BilledCost\n2\n")
-            }
-            ("GET", "/v1/statements/alice") => Reply::json(
-                200,
-                &statement(if seen.target.contains("plan=team") { "team" } else { "instance-time" }),
-            ),
-            ("GET", "/v1/decisions") => Reply::json(200, &json!([decision()])),
-            ("PUT", "/v1/nodes/2/drain") => Reply::raw(204, ""),
-            ("POST", "/v1/cluster/tokens") => Reply::json(201, &token()),
-            ("POST", "/v1/cluster/transfer") => Reply::json(200, &json!({"leader": 2})),
-            ("DELETE", _) => Reply::raw(204, ""),
-            _ => Reply::problem(404, "not found", &format!("there is no `{path}`")),
+    FakeNode::new(|seen, _| reply(seen))
+}
+
+pub(crate) fn reply(seen: &fake::RecordedRequest) -> Reply {
+    let path = seen.target.split('?').next().unwrap_or_default();
+    match (seen.method.as_str(), path) {
+        ("GET", "/v1/functions") => Reply::json(200, &json!([fake::function("alpha", 3)])),
+        ("GET", "/v1/functions/alpha") => Reply::json(200, &fake::function("alpha", 3)),
+        ("PUT", "/v1/functions/alpha") => Reply::json(201, &fake::function("alpha", 1)),
+        ("GET", "/v1/instances") if seen.target.contains("all=true") => Reply::json(200, &instances()),
+        ("GET", "/v1/instances") => Reply::json(200, &json!([instances()[0]])),
+        ("GET", "/v1/nodes") => Reply::json(200, &json!([nodes()])),
+        ("GET", "/v1/cluster") => Reply::json(200, &cluster()),
+        ("GET", "/v1/accounts") => Reply::json(200, &json!([fake::account("alice")])),
+        ("GET", "/v1/accounts/alice") => Reply::json(200, &fake::account("alice")),
+        ("POST", "/v1/accounts") => Reply::json(201, &fake::account("alice")),
+        ("GET", "/v1/accounts/alice/limits") => {
+            Reply::json(200, &json!({"in_effect": {}, "used": {}, "warning": "the budget stops nothing"}))
         }
-    })
+        ("GET", "/v1/accounts/alice/keys") => Reply::json(200, &fake::account("alice")["keys"]),
+        ("POST", "/v1/accounts/alice/keys") => {
+            Reply::json(201, &json!({"id": "00ff", "key": "mk_00ff_new", "expires_at": null}))
+        }
+        ("PUT", "/v1/accounts/alice/grants/al*") => {
+            Reply::json(200, &json!({"pattern": "al*", "actions": seen.json()["actions"]}))
+        }
+        ("GET", "/v1/invocations") => Reply::json(200, &json!([])),
+        ("GET", "/v1/usage") => Reply::json(200, &json!([usage()])),
+        ("GET" | "PUT", "/v1/usage/webhook") => Reply::json(200, &webhook()),
+        ("GET", "/v1/plans") => Reply::json(200, &json!([plan("instance-time"), plan("team")])),
+        ("GET", "/v1/statements/alice") if seen.target.contains("format=focus") => {
+            Reply::raw(200, "BilledCost\n2\n")
+        }
+        ("GET", "/v1/statements/alice") => Reply::json(
+            200,
+            &statement(if seen.target.contains("plan=team") { "team" } else { "instance-time" }),
+        ),
+        ("GET", "/v1/decisions") => Reply::json(200, &json!([decision()])),
+        ("PUT", "/v1/nodes/2/drain") => Reply::raw(204, ""),
+        ("POST", "/v1/cluster/tokens") => Reply::json(201, &token()),
+        ("POST", "/v1/cluster/transfer") => Reply::json(200, &json!({"leader": 2})),
+        ("DELETE", _) => Reply::raw(204, ""),
+        _ => Reply::problem(404, "not found", &format!("there is no `{path}`")),
+    }
 }
 
 fn instances() -> Value {

@@ -68,6 +68,11 @@ impl Reply {
         Reply::raw(status, body.to_string()).with("content-type", "application/problem+json")
     }
 
+    /// The JSON of a successful response, or else the response.
+    pub(crate) fn into_json(self) -> Result<Value, Reply> {
+        serde_json::from_slice(&self.body).ok().filter(|_| self.status < 300).ok_or(self)
+    }
+
     pub(crate) fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.headers.push((name, value.into()));
         self

@@ -1,7 +1,8 @@
 //! The JSON types of the HTTP API, used by the node and its clients.
 //!
 //! Times are RFC 3339 in UTC. Durations are numbers with the unit in the name. Unknown fields in requests are refused,
-//! so that a misspelled field is an error.
+//! so that a misspelled field is an error. The client reads responses with a deserializer that skips what these types do not
+//! know.
 
 mod accounts;
 mod audit;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use http::Request;
-use muster_gateway::{Config, ControlPlane};
+use muster_gateway::ControlPlane;
 
 use crate::cluster::*;
 use crate::function::Function;
@@ -81,7 +81,7 @@ async fn a_new_instance_serves_queued_requests_of_all_nodes() {
 
 #[tokio::test]
 async fn the_slot_of_an_unused_token_is_freed() {
-    let cluster = Cluster::with(1, Config { token_ttl_ms: 3_000, ..Config::default() }).await;
+    let cluster = Cluster::start(1).await;
     let alpha = Function::start().await;
     cluster.deploy("alpha", |_| ());
     cluster.run(0, "alpha", alpha.addr);
