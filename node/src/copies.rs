@@ -1,14 +1,14 @@
 //! Keeps a copy of everything that lives beside the log on every voter: packages, large requests and responses of async
 //! invocations, and the keys for secrets. So hosts can be replaced one after another, and any voter can recover the cluster.
 //!
-//! A new node fetches its copies before it gets a vote. Afterwards a voter is sent new files as they are stored, and
-//! regularly fetches those that it missed.
+//! A new node fetches its copies before it gets a vote. Afterwards a voter is sent new bodies as they are stored, fetches
+//! new packages, and regularly fetches whatever it missed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_consensus::Consensus;
-use muster_core::ids::NodeId;
+use muster_core::ids::{NodeId, PackageDigest};
 use tokio::time::{Instant, sleep};
 
 use crate::calls::Contents;
@@ -61,7 +61,7 @@ impl Copies {
     /// Fetches missing copies whenever this node is a holder. Never returns.
     pub(crate) async fn keep(self) {
         let mut last: Option<(BTreeSet<NodeId>, Instant)> = None;
-        let mut is_complete = true;
+        let (mut packages, mut is_complete) = (Vec::<PackageDigest>::new(), true);
         loop {
             sleep(CHECK_EVERY).await;
             let (node, holders) = (self.consensus.node(), self.holders());
@@ -71,6 +71,12 @@ impl Copies {
                 continue;
             }
             if last.as_ref().is_some_and(|(known, at)| *known == holders && at.elapsed() < FETCH_EVERY) {
+                // An upload reaches only two nodes.
+                let known =
+                    self.consensus.with_state(|state| state.packages.iter().map(|(id, _)| id).collect());
+                if std::mem::replace(&mut packages, known) != packages {
+                    let _retried_later = self.packages.fetch_missing().await;
+                }
                 continue;
             }
             let fetched = self.fetch_missing().await;

@@ -53,6 +53,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The pause before the creation of the cluster is retried. An operator may have to correct something first.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_secs(2);
 
+/// The path at which a node that writes a backup asks another one to ship its usage. The response is the byte 1 if all of it
+/// is in the ledger.
+pub(crate) const SETTLE_PATH: &str = "/peer/usage/1/settle";
+/// How long a node tries that.
+pub(crate) const SETTLE_LIMIT: Duration = Duration::from_secs(3);
+
 /// What the services need from outside of the process.
 pub struct Dependencies {
     pub store: Store,
@@ -239,6 +245,8 @@ impl Services {
         if let Some(method) = path.strip_prefix(RPC_PREFIX) {
             let answer = self.consensus.handle_rpc(caller, method, body).await;
             Some(answer.map_err(|error| with_causes(&error)))
+        } else if path == SETTLE_PATH {
+            Some(Ok(vec![u8::from(self.meter.settle(SETTLE_LIMIT).await)]))
         } else {
             let method = path.strip_prefix(REPORT_PREFIX)?;
             let answer = self.controller.handle_rpc(caller, method, body);

@@ -56,7 +56,7 @@ impl Contents {
         Contents { consensus, peers, files, bundles: Bundles::default(), spare_copies }
     }
 
-    fn files(&self) -> Result<&Files, String> {
+    pub(crate) fn files(&self) -> Result<&Files, String> {
         self.files.as_ref().ok_or_else(|| "this node keeps no files".to_owned())
     }
 
@@ -147,6 +147,12 @@ impl Contents {
     /// The bytes of a content, if necessary from another node.
     pub(crate) async fn read(&self, content: &Content) -> Result<Bytes, String> {
         let (digest, offset, length) = match content {
+            // A restore leaves this in place of a file that the backup lacks.
+            Content::Inline(bytes) if bytes.is_empty() => {
+                return Err(
+                    "the request was missing from the backup from which the cluster was restored".to_owned()
+                );
+            }
             Content::Inline(bytes) => return Ok(Bytes::copy_from_slice(bytes)),
             Content::File { digest, offset, bytes } => (*digest, *offset, *bytes),
         };
@@ -171,7 +177,7 @@ impl Contents {
     }
 
     /// The other nodes that are down, or those that are not, with their addresses.
-    fn other_nodes(&self, down: bool) -> Vec<(NodeId, String)> {
+    pub(crate) fn other_nodes(&self, down: bool) -> Vec<(NodeId, String)> {
         self.consensus.with_state(|state| {
             let others = state.nodes.iter().filter(|(id, _)| *id != self.consensus.node());
             let wanted = others.filter(|(_, node)| (node.condition == Condition::Down) == down);
@@ -179,7 +185,8 @@ impl Contents {
         })
     }
 
-    async fn read_from(
+    /// A whole file from the first of these nodes that has it.
+    pub(crate) async fn read_from(
         &self,
         digest: PackageDigest,
         nodes: impl IntoIterator<Item = (NodeId, String)>,
@@ -196,7 +203,7 @@ impl Contents {
     }
 
     /// `None`: this node does not have the file, or its copy is damaged.
-    async fn read_own(&self, digest: PackageDigest) -> Result<Option<Bytes>, String> {
+    pub(crate) async fn read_own(&self, digest: PackageDigest) -> Result<Option<Bytes>, String> {
         let files = self.files()?;
         let _held = files.hold(digest);
         match tokio::fs::read(files.path(digest)).await {
@@ -236,7 +243,11 @@ impl Contents {
             self.write(self.read_from(digest, self.other_nodes(false)).await?).await.map(drop)
         };
         let fetches = stream::iter(missing.map_err(|error| with_causes(&error))?).map(fetch);
-        fetches.buffer_unordered(FETCHES_MAX).fold(Ok(()), |all, one| std::future::ready(all.and(one))).await
+        fetches
+            .buffer_unordered(FETCHES_MAX)
+            .fold(Ok(()), |all, one| std::future::ready(all.and(one)))
+            .await?;
+        self.files()?.set_copied().map_err(|error| with_causes(&error))
     }
 
     /// Removes files that no call needs. Never returns.

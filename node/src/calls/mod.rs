@@ -269,7 +269,9 @@ impl Calls {
         first: CallId,
         sent: &(Method, Uri, Bytes),
     ) -> Result<(), ApiError> {
-        let Some(call) = self.consensus.with_state(|state| state.calls.get(first)) else {
+        // A request that a restore has lost is empty, and cannot be compared.
+        let call = self.consensus.with_state(|state| state.calls.get(first));
+        let Some(call) = call.filter(|call| call.request.bytes() > 0) else {
             return Ok(());
         };
         let (head, body) = self.read_request(&call, &call.account).await.map_err(ApiError::Unavailable)?;

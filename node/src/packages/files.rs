@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use muster_core::ids::PackageDigest;
 use muster_engine::disk::{Disk, DiskFull};
@@ -16,6 +17,8 @@ use crate::random;
 
 const COMPLETE: &str = ".package";
 const PARTIAL: &str = ".partial";
+/// An empty file that says that a new node has got the files of others. Earlier releases copy them until it exists.
+const COPIED: &str = "copied";
 
 /// Clones share the same state.
 #[derive(Clone, Debug)]
@@ -27,6 +30,8 @@ struct Inner {
     disk: Disk,
     /// Packages that must not be removed because they are being stored or read, with the number of their users.
     held: Mutex<BTreeMap<PackageDigest, usize>>,
+    /// The number of [`FolderGuard`]s.
+    all_held: AtomicUsize,
 }
 
 impl Files {
@@ -40,7 +45,7 @@ impl Files {
             }
         }
         let disk = disk.of(&dir);
-        Ok(Files(Arc::new(Inner { dir, disk, held: Mutex::default() })))
+        Ok(Files(Arc::new(Inner { dir, disk, held: Mutex::default(), all_held: AtomicUsize::new(0) })))
     }
 
     /// Refuses a package if the disk does not have enough space for it.
@@ -49,7 +54,7 @@ impl Files {
     }
 
     pub(crate) fn path(&self, package: PackageDigest) -> PathBuf {
-        self.0.dir.join(format!("{}{COMPLETE}", package.hex()))
+        path_in(&self.0.dir, package)
     }
 
     pub(crate) fn has(&self, package: PackageDigest) -> bool {
@@ -67,16 +72,26 @@ impl Files {
         Ok(packages)
     }
 
+    pub(crate) fn set_copied(&self) -> io::Result<()> {
+        File::create(self.0.dir.join(COPIED)).map(drop)
+    }
+
     /// Prevents the removal of a package until the returned value is dropped.
     pub(crate) fn hold(&self, package: PackageDigest) -> FileGuard {
         *self.0.held.lock().entry(package).or_default() += 1;
         FileGuard { files: self.clone(), package }
     }
 
+    /// Prevents the removal of all files until the returned value is dropped.
+    pub(crate) fn hold_all(&self) -> FolderGuard {
+        self.0.all_held.fetch_add(1, Ordering::SeqCst);
+        FolderGuard(self.clone())
+    }
+
     /// Removes a package, unless it is held. Returns whether it is gone.
     pub(crate) fn remove(&self, package: PackageDigest) -> io::Result<bool> {
         let held = self.0.held.lock();
-        if held.contains_key(&package) {
+        if held.contains_key(&package) || self.0.all_held.load(Ordering::SeqCst) > 0 {
             return Ok(false);
         }
         match fs::remove_file(self.path(package)) {
@@ -92,6 +107,32 @@ impl Files {
         let file = File::create_new(&path)?;
         let held = self.hold(package);
         Ok(PartialFile { files: self.clone(), package, path, file, hash: Sha256::new(), bytes: 0, held })
+    }
+}
+
+/// Where a directory of packages or bodies has the file with this digest.
+pub(crate) fn path_in(dir: &Path, digest: PackageDigest) -> PathBuf {
+    dir.join(format!("{}{COMPLETE}", digest.hex()))
+}
+
+/// Reads a file and returns its digest. Blocks.
+pub(crate) fn digest_of_file(path: &Path) -> io::Result<PackageDigest> {
+    let (mut file, mut hash, mut buffer) = (File::open(path)?, Sha256::new(), vec![0; 128 << 10]);
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(PackageDigest(hash.finalize().into())),
+            bytes => hash.update(&buffer[..bytes]),
+        }
+    }
+}
+
+/// Prevents the removal of all files of a directory.
+#[derive(Debug)]
+pub(crate) struct FolderGuard(Files);
+
+impl Drop for FolderGuard {
+    fn drop(&mut self) {
+        self.0.0.all_held.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -209,6 +250,9 @@ mod tests {
         assert_eq!(fs::read(files.path(package)).unwrap(), b"hello");
         assert!(!files.remove(package).unwrap(), "it is held");
         drop(held);
+        let all_held = files.hold_all();
+        assert!(!files.remove(package).unwrap(), "a backup is being written");
+        drop(all_held);
         assert!(files.remove(package).unwrap() && !files.has(package));
         assert!(files.remove(package).unwrap(), "it is gone already");
     }

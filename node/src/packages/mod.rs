@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use muster_consensus::{Consensus, packages_in_use};
+use muster_consensus::Consensus;
 use muster_core::functions::Source;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_engine::Engine;
@@ -25,7 +25,7 @@ use crate::engines::Engines;
 use crate::images::ProvisionError;
 use crate::shares::Shares;
 pub(crate) use fetch::{COPY_PATH, READ_PATH, request_max};
-pub(crate) use files::{FileGuard, Files, PartialFile, ReceiveError};
+pub(crate) use files::{FileGuard, Files, PartialFile, ReceiveError, digest_of_file, path_in};
 
 /// The folder in a node's data directory that has the files.
 pub(crate) const FOLDER: &str = "packages";
@@ -114,15 +114,32 @@ impl Packages {
         self.fetch(package, bytes, self.other_nodes(package)).await
     }
 
-    /// Fetches the packages that are in use and that this node lacks. Tries all of them, and returns the first problem.
+    /// Fetches the packages that this node lacks, including unused ones. Tries all of them, and returns the first problem.
     pub(crate) async fn fetch_missing(&self) -> Result<(), String> {
         let Some(files) = &self.files else { return Ok(()) };
-        let used: Vec<_> = self.consensus.with_state(|state| packages_in_use(state).collect());
+        let known: Vec<_> =
+            self.consensus.with_state(|state| state.packages.iter().map(|(digest, _)| digest).collect());
         let mut result = Ok(());
-        for (package, _bytes) in used.into_iter().filter(|(package, _)| !files.has(*package)) {
+        for package in known.into_iter().filter(|package| !files.has(*package)) {
             result = result.and(self.obtain(package).await.map(drop));
         }
         result
+    }
+
+    /// Like [`Packages::obtain`], but also checks this node's copy, and replaces it if it is damaged.
+    pub(crate) async fn obtain_intact(
+        &self,
+        package: PackageDigest,
+        bytes: u64,
+    ) -> Result<FileGuard, String> {
+        let lock = self.lock_of(package);
+        let _alone = lock.lock().await;
+        let held = self.files()?.hold(package);
+        let path = held.path();
+        match tokio::task::spawn_blocking(move || digest_of_file(&path)).await {
+            Ok(Ok(found)) if found == package => Ok(held),
+            _ => self.fetch(package, bytes, self.other_nodes(package)).await,
+        }
     }
 
     /// Fetches a function's package and has the engine unpack or load it, unless that was done. Does nothing for a

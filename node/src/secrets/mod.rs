@@ -73,6 +73,21 @@ impl Purpose<'_> {
     }
 }
 
+/// The ids of the keys with which a node of this configuration starts.
+pub(crate) fn configured_key_ids(config: &Config) -> anyhow::Result<BTreeSet<SealingKeyId>> {
+    Ok(configured_keys(config)?.iter().map(SealingKey::id).collect())
+}
+
+fn configured_keys(config: &Config) -> anyhow::Result<Vec<SealingKey>> {
+    let mut keys = config.secrets.key_file.as_deref().map(key_file::read).transpose()?.unwrap_or_default();
+    if let Some(derived) = config.peer_secret()?.map(|secret| SealingKey::from_founders_secret(&secret))
+        && !keys.contains(&derived)
+    {
+        keys.push(derived);
+    }
+    Ok(keys)
+}
+
 impl Secrets {
     /// Reads the keys of this node.
     ///
@@ -80,12 +95,7 @@ impl Secrets {
     /// If the key file or the secret of the founding nodes cannot be read.
     pub(crate) fn open(config: &Config, consensus: Consensus, peers: PeerClient) -> anyhow::Result<Self> {
         let file = config.secrets.key_file.clone();
-        let mut keys = file.as_deref().map(key_file::read).transpose()?.unwrap_or_default();
-        if let Some(derived) = config.peer_secret()?.map(|secret| SealingKey::from_founders_secret(&secret))
-            && !keys.contains(&derived)
-        {
-            keys.push(derived);
-        }
+        let keys = configured_keys(config)?;
         let (keys, saving) = (Mutex::new(keys), tokio::sync::Mutex::default());
         let inner = Inner { node: consensus.node(), file, keys, saving, consensus, peers };
         Ok(Secrets(Arc::new(inner)))
