@@ -117,7 +117,9 @@ impl Consensus {
                 lost_entries: LostEntriesDetector::default(),
             };
             let election = ElectionTimer::new(Arc::clone(&raft_config));
+            let log_reader = log.clone();
             let raft = start_raft(node, raft_config, network, log, machine, &versions).await?;
+            identities.verify_cluster(log_reader, store).await?;
             let replica = Replica {
                 raft,
                 identities,
