@@ -61,6 +61,7 @@ def test_prometheus_has_data_for_each_panel_and_alert(cluster, tmp_path):
     metrics = cluster.http("GET", "/metrics").text
     run(tool("promtool"), "check", "metrics", input=metrics)
     run(tool("promtool"), "check", "config", MONITORING / "prometheus.yml")
+    run(tool("promtool"), "test", "rules", MONITORING / "alerts_test.yml")
     alerts = (MONITORING / "alerts.yml").read_text()
     missing = set(re.findall(r"muster_\w+", alerts)) - set(re.findall(r"muster_\w+", metrics))
     assert missing == {"muster_certificate_expiry_timestamp_seconds"}, "that one exists only with ACME"

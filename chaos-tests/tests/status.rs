@@ -1,1 +1,256 @@
-//! What the status of a cluster says while nodes are down.
+//! The status of the cluster and the health of functions tell the truth, with the settings that Muster ships with.
+
+#![expect(clippy::unwrap_used, reason = "test code may panic")]
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use http::Method;
+use muster_chaos::cluster::network::unsupported;
+use muster_chaos::cluster::{InstanceSignal, Link, programs};
+use muster_chaos::wait::{stays, until};
+use muster_chaos::{Cluster, Engine, Settings, functions};
+use tokio::process::Command;
+
+const SOON: Duration = Duration::from_secs(60);
+
+/// The exit code and the standard output of `muster`, which is given these nodes.
+async fn muster(cluster: &Cluster, nodes: &[u64], line: &str) -> Result<(Option<i32>, String)> {
+    let urls: Vec<String> = nodes.iter().map(|n| cluster.url(*n)).collect();
+    let mut command = Command::new(programs::built().join("muster"));
+    command.env("MUSTER_URL", urls.join(",")).env("MUSTER_KEY", cluster.root_key()).env("COLUMNS", "200");
+    let output = command.args(line.split(' ')).output().await?;
+    Ok((output.status.code(), String::from_utf8(output.stdout)?))
+}
+
+async fn text(cluster: &Cluster, n: u64, path: &str) -> Result<String> {
+    let response = cluster.request(n, Method::GET, path, Some(cluster.root_key())).send().await?;
+    Ok(response.error_for_status()?.text().await?)
+}
+
+/// Waits until node `n` has a quorum, tolerates this many failures, and hears from all but `silent`.
+async fn await_quorum(cluster: &Cluster, n: u64, tolerated: usize, silent: &[u64]) {
+    let check = || async {
+        let view: muster_api::Cluster = cluster.get(n, "/v1/cluster").await?;
+        ensure!((view.quorum, view.failures_tolerated) == (Some(true), Some(tolerated)), "{view:?}");
+        for node in &view.nodes {
+            let is_silent = silent.contains(&node.id);
+            ensure!(node.silent == is_silent && (node.condition == "ready") != is_silent, "{node:?}");
+        }
+        let (code, status) = muster(cluster, &[n], "cluster status").await?;
+        ensure!(code == Some(0) && status.contains(&format!("Tolerates  {tolerated} node")), "{status}");
+        let page = text(cluster, n, "/ui/").await?;
+        ensure!(
+            page.contains(&format!("Tolerates {tolerated} node")) && !page.contains("No quorum"),
+            "{page}"
+        );
+        ensure!(cluster.metric(n, "muster_failures_tolerated").await? == tolerated as u64);
+        Ok(())
+    };
+    until(&format!("node {n} tolerates {tolerated} failures"), SOON, check).await.unwrap();
+}
+
+/// Waits until node `n` reports that it is alone, then checks everything else that shows the status.
+async fn check_alone(cluster: &Cluster, n: u64) {
+    let others = cluster.others(n);
+    let alone = || async {
+        let view: muster_api::Cluster = cluster.get(n, "/v1/cluster").await?;
+        let silent: Vec<u64> = view.nodes.iter().filter(|node| node.silent).map(|node| node.id).collect();
+        ensure!(view.quorum == Some(false) && silent == others, "{view:?}");
+        Ok(view)
+    };
+    let view = until("the node reports no quorum", SOON, alone).await.unwrap();
+    assert!(view.leader.is_none() && view.nodes.iter().all(|node| node.role == "voter"), "{view:?}");
+
+    let (code, status) = muster(cluster, &[n], "cluster status").await.unwrap();
+    assert!(code == Some(1) && status.starts_with("no quorum"), "{code:?} {status}");
+    assert!(status.matches("ready").count() <= 1 && !status.contains("leader"), "{status}");
+    for (format, field) in [("json", "\"quorum\": false"), ("yaml", "quorum: false")] {
+        let (code, status) = muster(cluster, &[n], &format!("cluster status -o {format}")).await.unwrap();
+        assert!(code == Some(1) && status.contains(field), "{code:?} {status}");
+    }
+    let (_, nodes) = muster(cluster, &[n], "nodes --consistency local").await.unwrap();
+    assert!(nodes.lines().count() == 4 && nodes.matches("ready").count() <= 1, "{nodes}");
+    let (_, top) = muster(cluster, &[n], "top --once").await.unwrap();
+    assert!(top.starts_with("NO QUORUM") && !top.contains("3 of 3"), "{top}");
+
+    for path in ["/ui/", "/ui/calls", "/ui/nodes", "/ui/usage", "/ui/accounts", "/ui/sign-in"] {
+        let page = text(cluster, n, path).await.unwrap();
+        let (before_heading, _) = page.split_once("<h1>").unwrap();
+        assert!(before_heading.contains("No quorum") && !page.contains(">leader<"), "{path}: {page}");
+    }
+    assert_eq!(cluster.metric(n, "muster_raft_is_leader").await.unwrap(), 0);
+    for other in others {
+        assert_eq!(cluster.metric(n, &format!("muster_peer_up{{peer=\"{other}\"}}")).await.unwrap(), 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_reports_dead_followers_also_after_its_restart() {
+    let cluster = Cluster::start(Settings::shipped()).await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let [first, second] = cluster.others(leader)[..] else { panic!("three nodes") };
+    await_quorum(&cluster, leader, 1, &[]).await;
+    assert_eq!(cluster.metric(leader, "muster_engine_up").await.unwrap(), 1);
+    cluster.kill(first).unwrap();
+    await_quorum(&cluster, second, 0, &[first]).await;
+    cluster.kill(second).unwrap();
+    check_alone(&cluster, leader).await;
+
+    cluster.kill(leader).unwrap();
+    cluster.begin(leader).unwrap();
+    check_alone(&cluster, leader).await;
+
+    cluster.begin(first).unwrap();
+    cluster.begin(second).unwrap();
+    await_quorum(&cluster, leader, 1, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_reports_paused_nodes() {
+    let cluster = Cluster::start(Settings::shipped()).await.unwrap();
+    let follower = cluster.others(cluster.leader().await.unwrap())[0];
+    await_quorum(&cluster, follower, 1, &[]).await;
+    let others = cluster.others(follower);
+    others.iter().try_for_each(|n| cluster.pause(*n)).unwrap();
+    check_alone(&cluster, follower).await;
+    let (code, status) = muster(&cluster, &[others[0], others[1], follower], "cluster status").await.unwrap();
+    assert!(code == Some(1) && status.starts_with("no quorum"), "{code:?} {status}");
+    others.iter().try_for_each(|n| cluster.resume(*n)).unwrap();
+    await_quorum(&cluster, follower, 1, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_node_does_not_speak_for_the_majority() {
+    if let Some(reason) = unsupported() {
+        eprintln!("skipped: {reason}");
+        return;
+    }
+    let cluster = Cluster::start(Settings::shipped().networked()).await.unwrap();
+    let isolated = cluster.leader().await.unwrap();
+    let other = cluster.others(isolated)[0];
+    let _partition = cluster.network().isolate(isolated);
+    check_alone(&cluster, isolated).await;
+    await_quorum(&cluster, other, 0, &[isolated]).await;
+    let from_majority = || async {
+        let (code, status) = muster(&cluster, &[isolated, other], "cluster status").await?;
+        ensure!(
+            code == Some(0) && status.starts_with(&format!("node {isolated} does not respond")),
+            "{status}"
+        );
+        Ok(())
+    };
+    until("the status is that of the majority", SOON, from_majority).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_node_is_measured_and_not_silent() {
+    if let Some(reason) = muster_faultdisk::missing() {
+        eprintln!("skipped: {reason}");
+        return;
+    }
+    let cluster = Cluster::start(Settings::shipped().proxied().faulty_disks()).await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let slow = cluster.others(leader)[0];
+    cluster.peer_link(slow).set(Link::Slow(Duration::from_millis(75)));
+    cluster.disk(slow).tell(&muster_faultdisk::Command::Slow { sync_ms: 500, jitter_ms: 0 }).unwrap();
+    cluster.client().put_function("written", &functions::command("/nowhere")).await.unwrap();
+    let round_trip = format!("muster_peer_round_trip_seconds{{peer=\"{slow}\"}}");
+    let measured = || async {
+        for (n, name, least) in
+            [(leader, round_trip.as_str(), 0.15), (slow, "muster_storage_sync_seconds", 0.5)]
+        {
+            let metrics = text(&cluster, n, "/metrics").await?;
+            let value = metrics.lines().find_map(|line| line.strip_prefix(name)).context("no such metric")?;
+            ensure!(value.trim().parse::<f64>()? >= least, "{name} is {value}");
+        }
+        Ok(())
+    };
+    until("the delays are measured", SOON, measured).await.unwrap();
+    await_quorum(&cluster, leader, 1, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_engine_that_does_not_start_shows_in_the_metrics() {
+    let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
+    cluster.kill(1).unwrap();
+    // The engine cannot create its directory.
+    let instances = cluster.dir().join("node1/instances");
+    std::fs::remove_dir_all(&instances).unwrap();
+    std::fs::write(&instances, "").unwrap();
+    cluster.begin(1).unwrap();
+    let failed = || async {
+        let response = cluster.request(1, Method::GET, "/readyz/engine", None).send().await?;
+        ensure!(response.status() == 500 && cluster.metric(1, "muster_quorum").await? == 1);
+        Ok(())
+    };
+    until("the node has a quorum and no engine", SOON, failed).await.unwrap();
+    assert_eq!(cluster.metric(1, "muster_engine_up").await.unwrap(), 0);
+}
+
+/// A cluster of one node with the function `f`, of which this many instances are ready.
+async fn with_instances(engine: Engine, count: u32) -> Cluster {
+    let cluster = Cluster::start(Settings::shipped().nodes(1).engine(engine)).await.unwrap();
+    let mut spec = functions::faulty("echo");
+    (spec.scaling.min, spec.scaling.max) = (count, count);
+    cluster.client().put_function("f", &spec).await.unwrap();
+    until("the instances are ready", SOON, || is(&cluster, "ok", count)).await.unwrap();
+    cluster
+}
+
+async fn is(cluster: &Cluster, health: &str, ready: u32) -> Result<()> {
+    let function = cluster.client().function("f").await?;
+    ensure!(function.health == health && function.instances.ready == ready, "{function:?}");
+    ensure!(function.last_failure.is_none() == (health == "ok"), "{function:?}");
+    Ok(())
+}
+
+async fn kill_instances(cluster: &Cluster) {
+    for instance in cluster.running_instances().await.unwrap() {
+        cluster.signal_instance(&instance, InstanceSignal::Kill).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_function_is_ok_again_after_its_replacement_has_served() {
+    let cluster = with_instances(Engine::Process, 1).await;
+    kill_instances(&cluster).await;
+    until("the crash shows", SOON, || is(&cluster, "failing", 1)).await.unwrap();
+    until("the function is ok", SOON, || is(&cluster, "ok", 1)).await.unwrap();
+    assert_eq!(cluster.client().functions().await.unwrap()[0].health, "ok");
+    // The old failure does not come back when the instance is lost.
+    cluster.restart(1).await.unwrap();
+    let stays_ok = || async {
+        let function = cluster.client().function("f").await?;
+        ensure!(function.health == "ok", "{function:?}");
+        Ok(())
+    };
+    stays("the function is ok", Duration::from_secs(1), stays_ok).await.unwrap();
+}
+
+/// Sandboxes outlive their node, but not a power cut.
+#[tokio::test(flavor = "multi_thread")]
+async fn instances_that_end_with_their_host_have_not_failed() {
+    let check =
+        Command::new(programs::built().join("muster-node")).arg("check-sandbox").output().await.unwrap();
+    if !check.status.success() {
+        eprintln!("skipped: {}", String::from_utf8_lossy(&check.stderr));
+        return;
+    }
+    let cluster = with_instances(Engine::Sandbox, 3).await;
+    cluster.kill(1).unwrap();
+    kill_instances(&cluster).await;
+    let gone =
+        || async { cluster.running_instances().await?.is_empty().then_some(()).context("some still run") };
+    until("the instances have ended", SOON, gone).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    let replaced = || async {
+        let instances = cluster.instances_ever("f").await?;
+        let mut phases: Vec<&str> = instances.iter().map(|instance| instance.phase.as_str()).collect();
+        phases.sort_unstable();
+        ensure!(phases == ["lost", "lost", "lost", "ready", "ready", "ready"], "{instances:?}");
+        Ok(())
+    };
+    until("the instances are replaced", SOON, replaced).await.unwrap();
+    is(&cluster, "ok", 3).await.unwrap();
+}

@@ -1,4 +1,4 @@
-# For one cluster. docs/MONITORING.md explains the metrics.
+# For one cluster. docs/MONITORING.md explains the metrics. `promtool test rules alerts_test.yml` tests the rules.
 groups:
   - name: muster
     rules:
@@ -14,7 +14,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "No node has a majority, so no function can be called. Start the missing nodes."
+          summary: "No node has a quorum. Nothing can be changed, and invocations are refused by default. Start the missing nodes."
 
       - alert: MusterNodeCutOff
         expr: muster_quorum == 0
@@ -22,6 +22,48 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.instance }} does not reach a majority. Check the peer port."
+
+      - alert: MusterMemberDown
+        expr: max by (peer) (muster_peer_up) == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "No other node reaches member {{ $labels.peer }}. Start it, or run `muster cluster replace`."
+
+      - alert: MusterNoFailureTolerated
+        expr: max(muster_failures_tolerated) == 0 and max(muster_quorum) == 1 and min(muster_peer_up) == 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "The next failure of a voter ends the quorum. Run `muster cluster status`."
+
+      - alert: MusterEngineDown
+        expr: muster_engine_up == 0 and muster_quorum == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.instance }} has not started its engine, so it runs no instances. Read its log."
+
+      - alert: MusterSlowDisk
+        expr: quantile_over_time(0.5, muster_storage_sync_seconds[5m]) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Syncs on node {{ $labels.instance }} take more than 100 ms, which delays writes. Check its disk."
+
+      - alert: MusterSlowPeerLink
+        expr: quantile_over_time(0.5, muster_peer_round_trip_seconds[5m]) > 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Round trips from {{ $labels.instance }} to member {{ $labels.peer }} take more than 50 ms. Check the network."
+
+      - alert: MusterClusterPaused
+        expr: max(muster_cluster_paused) == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Schedules, async invocations and callbacks are held after a restore. Run `muster cluster resume`."
 
       - alert: MusterFrequentElections
         expr: max(changes(muster_raft_term[15m])) > 4

@@ -10,16 +10,35 @@ use std::time::Duration;
 use muster_consensus::{Consensus, Identity};
 use muster_core::nodes::PreviousRun;
 use muster_core::units::Timestamp;
-use tokio::time::sleep;
+use muster_engine::RunState;
+use tokio::time::{sleep, timeout};
+
+use crate::engines::Engines;
 
 const FILE: &str = "last-alive";
 const EVERY: Duration = Duration::from_secs(5);
+/// An engine that takes longer to list its instances must not delay the registration further.
+const LIST_LIMIT: Duration = Duration::from_secs(2);
 /// Changes when the host starts.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// How the previous run of the node ended. `None` if there was none, or nothing is known about it.
 pub(crate) fn previous_run(data_dir: &Path) -> Option<PreviousRun> {
     parse(&fs::read_to_string(data_dir.join(FILE)).ok()?, &boot_id())
+}
+
+/// Treats the host as restarted if no instance has survived, so that its instances are lost and their functions have not
+/// failed. The boot id misses a restart of the container that the node runs in, and a power cut may take the file.
+pub(crate) async fn with_survivors(recorded: Option<PreviousRun>, engines: &Engines) -> Option<PreviousRun> {
+    for engine in engines.values() {
+        let Ok(Ok(listed)) = timeout(LIST_LIMIT, engine.list()).await else { return recorded };
+        if listed.iter().any(|found| matches!(found.state, RunState::Starting | RunState::Running { .. })) {
+            return recorded;
+        }
+    }
+    // Instances are never charged beyond the time of the command.
+    let last_alive = recorded.map_or(Timestamp(u64::MAX), |run| run.last_alive);
+    Some(PreviousRun { last_alive, host_restarted: true })
 }
 
 fn parse(text: &str, boot_id: &str) -> Option<PreviousRun> {

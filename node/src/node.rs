@@ -156,6 +156,7 @@ impl Node {
 
     /// Transfers leadership, finishes the requests in flight, ships usage, and closes the store.
     pub async fn stop(self) {
+        self.services.stopping.cancel();
         self.services.consensus.step_down().await;
         self.stop_public.cancel();
         self.public.close();

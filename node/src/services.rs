@@ -4,7 +4,7 @@
 //! [`crate::Node`] uses sled, HTTP and containers. The simulation uses a simulated disk, network and containers, and so
 //! runs the same code as a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,6 +23,7 @@ use muster_engine::Engine;
 use muster_gateway::Gateway;
 use muster_net::PeerClient;
 use muster_storage::Store;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
@@ -46,7 +47,7 @@ use crate::packages::{Files, Packages};
 use crate::quotas::Quotas;
 use crate::secrets::Secrets;
 use crate::telemetry::{Telemetry, export_traces, forward_output};
-use crate::{bootstrap, decommission, host, key_uses};
+use crate::{bootstrap, decommission, host, key_uses, last_alive};
 
 /// The pause before a proposal without a quorum is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -90,6 +91,8 @@ pub struct Services {
     pub(crate) acme: Option<AcmeConfig>,
     pub(crate) telemetry: Telemetry,
     pub consensus: Consensus,
+    /// The members that do not respond to this node.
+    silent: watch::Receiver<BTreeSet<NodeId>>,
     pub gateway: Arc<Gateway>,
     pub(crate) controller: Controller,
     pub(crate) meter: Meter,
@@ -108,6 +111,8 @@ pub struct Services {
     is_cluster_created: Arc<AtomicBool>,
     /// Whether this node has started its engines and registered as a host. Not set while it tries.
     is_host: Arc<OnceLock<bool>>,
+    /// Cancelled when the node begins to stop. The services run until `stop`.
+    pub(crate) stopping: CancellationToken,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
     /// Watches the tasks without which the node cannot work.
@@ -164,7 +169,10 @@ impl Services {
         let calls = Calls::new(&config.callbacks, incarnation, keeping, Arc::clone(&gateway), calling, files);
         let function_calls =
             FunctionCalls::new(calls.clone(), config.calls_port(), stop.clone(), tasks.clone());
+        let (probed, silent) = watch::channel(BTreeSet::new());
         let services = Services {
+            silent,
+            stopping: CancellationToken::new(),
             dashboard,
             acme: config.acme.clone(),
             telemetry: Telemetry::default(),
@@ -195,6 +203,7 @@ impl Services {
         }
         services.critical_tasks.spawn(services.gateway.recheck_queues());
         services.spawn_critical(services.controller.clone().run(services.stop.clone()));
+        services.spawn_endless(services.consensus.clone().probe_members(probed));
         services.spawn_endless(quotas.run(services.meter.clone()));
         services.spawn_critical(services.packages.clone().keep(services.stop.clone()));
         services.spawn_endless(services.calls.clone().work());
@@ -264,6 +273,7 @@ impl Services {
     pub(crate) fn app(&self, stop: CancellationToken) -> App {
         App::new(Handles {
             consensus: self.consensus.clone(),
+            silent: self.silent.clone(),
             controller: self.controller.clone(),
             gateway: Arc::clone(&self.gateway),
             store: self.store.clone(),
@@ -362,6 +372,7 @@ async fn host_instances(
         images: services.images.clone(),
         secrets: services.secrets.clone(),
         function_calls: services.function_calls.clone(),
+        stopping: services.stopping.clone(),
         settings: config.agent.clone(),
         telemetry: config.telemetry.clone(),
     };
@@ -410,7 +421,7 @@ async fn register_host(
     // The leader gives votes only to registered nodes.
     services.copies().fetch_before_voting(config.raft.voters_max).await;
     let engines = engines.connect(cluster).await?;
-    if let Some(run) = startup.previous_run {
+    if let Some(run) = last_alive::with_survivors(startup.previous_run, &engines).await {
         let Identity { node, incarnation, .. } = identity;
         let ended = nodes::Command::EndPreviousRun { node, incarnation, run };
         propose_until_committed(consensus, Command::Nodes(ended)).await?;

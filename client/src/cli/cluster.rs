@@ -1,5 +1,7 @@
 //! `muster cluster`: show and change the cluster's members.
 
+pub(super) mod status;
+
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -7,14 +9,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use muster_client::api::{Cluster, CreateToken, CreatedToken};
+use muster_client::api::{CreateToken, CreatedToken};
 
 use super::backup;
 use super::confirm::Confirmation;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{moment, parse_duration};
-use super::output::{Table, note};
+use super::output::note;
 
 /// How long to wait for a removal, unless `--timeout` is given. The removal continues after that.
 const REMOVED_WITHIN: Duration = Duration::from_secs(120);
@@ -39,7 +41,7 @@ impl Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show the leader and the members
+    /// Show the quorum, the leader and the members; the exit code is 1 without a quorum
     Status,
     /// Write a backup of the cluster's whole state and its packages, or verify a backup file
     ///
@@ -99,10 +101,7 @@ struct JoinTokenArguments {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
     match arguments.command {
-        Command::Status => {
-            let cluster = client.cluster().await.doing("show the cluster's status")?;
-            output.show(&cluster, || status(&cluster))
-        }
+        Command::Status => status::run(context).await,
         Command::Backup { verify: Some(file), .. } => backup::verify(output, &file),
         Command::Backup { file, no_packages, .. } => {
             backup::write(context, file.as_deref(), !no_packages).await
@@ -198,36 +197,4 @@ async fn wait_until_removed(context: &Context, id: u64) -> Result<(), Failure> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// The cluster version, and which nodes do not support the next one yet.
-fn version(cluster: &Cluster) -> String {
-    let Some(next) = &cluster.next_version else { return cluster.version.to_string() };
-    let by: Vec<String> =
-        next.held_back_by.iter().map(|by| format!("node {} {}", by.node, by.reason)).collect();
-    format!("{}; version {} must wait: {}", cluster.version, next.version, by.join(", "))
-}
-
-fn status(cluster: &Cluster) -> String {
-    let head = Table::of_fields(&[
-        ("Cluster", cluster.cluster_id.clone().unwrap_or_else(|| "not bootstrapped".to_owned())),
-        ("Leader", cluster.leader.map_or("none".to_owned(), |id| format!("node {id}"))),
-        ("Term", cluster.term.to_string()),
-        ("Version", version(cluster)),
-    ]);
-    let mut table =
-        Table::new(&[">ID", "ADDRESS", "ROLE", "CONDITION", ">APPLIED", ">LAG", "?SOFTWARE", "?VERSIONS"]);
-    for node in &cluster.nodes {
-        table.row([
-            node.id.to_string(),
-            node.address.clone(),
-            node.role.clone(),
-            node.condition.clone(),
-            node.applied.map(|index| index.to_string()).unwrap_or_default(),
-            node.lag.map(|entries| entries.to_string()).unwrap_or_default(),
-            node.version.clone().unwrap_or_default(),
-            node.versions.map(|range| format!("{} to {}", range.oldest, range.newest)).unwrap_or_default(),
-        ]);
-    }
-    format!("{head}\n\n{table}")
 }

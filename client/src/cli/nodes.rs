@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use muster_client::api::Node;
 
+use super::cluster::status::warnings;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{cores, memory, moment};
@@ -39,7 +40,21 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Context { client, output, .. } = context;
     match arguments.command {
         None => {
-            let nodes = client.nodes().await.doing("list nodes")?;
+            // The warning comes at once, while the list may wait for a quorum.
+            let status = async {
+                let cluster = client.cluster().await.ok();
+                cluster.iter().flat_map(warnings).for_each(|warning| note(&warning));
+                Ok(cluster)
+            };
+            let (mut nodes, cluster) = tokio::try_join!(client.nodes(), status).doing("list nodes")?;
+            // A status from before the quorum came back would be older than the list.
+            let cluster = match cluster {
+                Some(cluster) if !cluster.has_quorum() => client.cluster().await.ok(),
+                cluster => cluster,
+            };
+            if let Some(cluster) = cluster {
+                cluster.mark_silent(&mut nodes);
+            }
             output.list(&nodes, "nodes", || table(&nodes)).inspect(|()| note_limitations(&nodes))
         }
         Some(Command::Drain { id, wait }) => {

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The label in which a node says which protections its engine cannot give on its host.
 pub const LIMITATIONS_LABEL: &str = "muster.limitations";
+/// The condition of a member that does not respond and was not declared down.
+pub const SILENT: &str = "silent";
 
 /// The cluster's members, as the answering node knows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,7 +15,14 @@ pub const LIMITATIONS_LABEL: &str = "muster.limitations";
 pub struct Cluster {
     /// Absent before the cluster was created.
     pub cluster_id: Option<String>,
-    /// The leader's id. Absent if the answering node knows none.
+    /// Whether the answering node is in contact with a majority of the voters. If not, everything else may be stale.
+    /// Nodes of earlier releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum: Option<bool>,
+    /// How many more voters may fail before the quorum is lost. Nodes of earlier releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failures_tolerated: Option<usize>,
+    /// The leader's id. Absent without a quorum, or during an election.
     pub leader: Option<u64>,
     /// The Raft term.
     pub term: u64,
@@ -28,6 +37,41 @@ pub struct Cluster {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<AppliedDigest>,
     pub nodes: Vec<ClusterNode>,
+}
+
+impl Cluster {
+    /// Whether the answering node has a quorum. One that does not report it is judged by whether it knows a leader.
+    pub fn has_quorum(&self) -> bool {
+        self.quorum.unwrap_or(self.leader.is_some())
+    }
+
+    /// Records that there is no quorum, and removes the last known leader.
+    pub fn set_no_quorum(&mut self) {
+        (self.quorum, self.failures_tolerated, self.leader) = (Some(false), Some(0), None);
+        for node in self.nodes.iter_mut().filter(|node| node.role == "leader") {
+            node.role = "voter".to_owned();
+        }
+    }
+
+    /// Names the silent members for people: "nodes 2, 3 do not respond". `None` if all respond.
+    pub fn silence(&self) -> Option<String> {
+        let silent = self.nodes.iter().filter(|node| node.silent);
+        match &silent.map(|node| node.id.to_string()).collect::<Vec<_>>()[..] {
+            [] => None,
+            [one] => Some(format!("node {one} does not respond")),
+            several => Some(format!("nodes {} do not respond", several.join(", "))),
+        }
+    }
+
+    /// Gives hosts the condition `silent` where their members have it. A host's own condition is replicated, so it cannot
+    /// change without a quorum.
+    pub fn mark_silent(&self, hosts: &mut [Node]) {
+        for host in hosts {
+            if self.nodes.iter().any(|member| member.id == host.id && member.condition == SILENT) {
+                (host.condition, host.reason) = (SILENT.to_owned(), "it does not respond".to_owned());
+            }
+        }
+    }
 }
 
 /// A hash of all log entries that a node has applied. If two nodes have the same index but different digests, the data
@@ -50,8 +94,12 @@ pub struct ClusterNode {
     pub address: String,
     /// `leader`, `voter`, `learner`, `joining` (it has an id but does not take part yet) or `removing`.
     pub role: String,
-    /// `ready`, `draining`, `down`, or `unknown` before it registered.
+    /// `ready`, `draining`, `down`, `unknown` before it registered, or `silent` if it does not respond and was not declared
+    /// down.
     pub condition: String,
+    /// Whether it does not respond to the answering node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub silent: bool,
     /// The index of the last log entry that it has applied. Absent if the answering node does not know it.
     pub applied: Option<u64>,
     /// How many entries it is behind the most advanced node. Absent if the answering node does not know it.

@@ -1,1 +1,107 @@
-//! Which members respond.
+//! Which members respond. Each node probes the others itself, because without a quorum nobody can commit that a member
+//! is down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_core::ids::NodeId;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::Consensus;
+
+const PROBE_EVERY: Duration = Duration::from_millis(500);
+/// A member is silent once a probe is this old. That leaves time for a new connection over a slow link. With
+/// [`PROBE_EVERY`], it is less than the two seconds after which a quorum is lost or a host is down, so the status never
+/// shows either without its cause.
+const SILENT_AFTER: Duration = Duration::from_millis(1_200);
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(2);
+/// Short, so that a restarted member is not silent any more when it is ready.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+impl Consensus {
+    /// Keeps `silent` at the members that do not respond to this node. Never returns.
+    pub async fn probe_members(self, silent: watch::Sender<BTreeSet<NodeId>>) {
+        loop {
+            let members = self.peer_addresses();
+            silent.send_modify(|silent| silent.retain(|id| members.contains_key(id)));
+            let probes = join_all(members.iter().map(|(id, address)| self.probe(*id, address, &silent)));
+            let changed = async {
+                while self.peer_addresses() == members {
+                    sleep(PROBE_EVERY).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = changed => {}
+                _ = probes, if !members.is_empty() => {}
+            }
+        }
+    }
+
+    /// How many more voters may fail before the quorum is lost, if these members have failed. 0 without a quorum.
+    pub fn failures_tolerated(&self, silent: &BTreeSet<NodeId>) -> usize {
+        let membership = self.log_metrics().membership_config;
+        if self.has_quorum() { spare_voters(membership.membership().get_joint_config(), silent) } else { 0 }
+    }
+
+    fn peer_addresses(&self) -> BTreeMap<NodeId, String> {
+        let others = self.status().members.into_iter().filter(|(id, _)| *id != self.node());
+        others.map(|(id, status)| (id, status.member.peer)).collect()
+    }
+
+    async fn probe(&self, member: NodeId, address: &str, silent: &watch::Sender<BTreeSet<NodeId>>) {
+        loop {
+            let mut response = pin!(async {
+                while self.peers.ping(member, address, ATTEMPT_LIMIT).await.is_err() {
+                    sleep(RETRY_PAUSE).await;
+                }
+            });
+            if timeout(SILENT_AFTER, &mut response).await.is_err() {
+                if silent.send_if_modified(|silent| silent.insert(member)) {
+                    tracing::info!(%member, "a member does not respond");
+                }
+                response.await;
+            }
+            if silent.send_if_modified(|silent| silent.remove(&member)) {
+                tracing::info!(%member, "a member responds again");
+            }
+            sleep(PROBE_EVERY).await;
+        }
+    }
+}
+
+/// During a change of the voters there are two sets, and a quorum needs a majority of each.
+fn spare_voters(voter_sets: &[BTreeSet<NodeId>], silent: &BTreeSet<NodeId>) -> usize {
+    let spare =
+        |voters: &BTreeSet<NodeId>| voters.difference(silent).count().saturating_sub(voters.len() / 2 + 1);
+    voter_sets.iter().map(spare).min().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spare_voters_by_membership() {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
+        let rows: [(&[&[u64]], &[u64], usize); 9] = [
+            (&[&[1]], &[], 0),
+            (&[&[1, 2]], &[], 0),
+            (&[&[1, 2, 3]], &[], 1),
+            (&[&[1, 2, 3]], &[3], 0),
+            (&[&[1, 2, 3]], &[2, 3], 0),
+            // Node 4 is a learner.
+            (&[&[1, 2, 3]], &[4], 1),
+            (&[&[1, 2, 3, 4]], &[], 1),
+            (&[&[1, 2, 3, 4, 5]], &[5], 1),
+            (&[&[1, 2, 3], &[1, 2, 3, 4, 5]], &[3], 0),
+        ];
+        for (voters, silent, spare) in rows {
+            let sets: Vec<_> = voters.iter().map(|voters| ids(voters)).collect();
+            assert_eq!(spare_voters(&sets, &ids(silent)), spare, "{voters:?} without {silent:?}");
+        }
+    }
+}

@@ -9,7 +9,8 @@ addEventListener("submit", (event) => {
 });
 
 // The parts that are marked as live. Forms are outside of them, so that nobody loses what they typed.
-if (document.querySelector("[data-live]")) {
+// The cluster's banner alone is no reason to load a page again and again.
+if (document.querySelector("[data-live]:not(#cluster)")) {
   const pages = stream("/ui/live", { path: location.pathname + location.search });
   pages.onmessage = (event) => {
     const next = new DOMParser().parseFromString(event.data, "text/html");

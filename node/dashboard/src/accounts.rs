@@ -31,7 +31,7 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
         (table("Accounts", &columns, rows, "You may see no accounts."))
         p.quiet { "Accounts manage the functions that they own without a grant. Admins may do everything." }
     };
-    Ok(page(&visitor, "/ui/accounts", "Accounts", content))
+    Ok(page(&visitor, "/ui/accounts", "Accounts", content).await)
 }
 
 fn actions(actions: &[Action]) -> String {

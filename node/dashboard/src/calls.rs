@@ -66,7 +66,7 @@ pub(crate) async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
             p { a href={ "/ui/calls?function=" (function) "&state=" (state) "&before=" (last) } { "Older ones" } }
         }
     };
-    Ok(page(&visitor, "/ui/calls", "Background calls", content))
+    Ok(page(&visitor, "/ui/calls", "Background calls", content).await)
 }
 
 fn row(visitor: &Visitor, call: &InvocationStatus) -> Markup {
@@ -107,10 +107,13 @@ fn actions(visitor: &Visitor, call: &InvocationStatus) -> Markup {
 pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Markup, Failure> {
     let path = format!("/v1/invocations/{}", name(&id)?);
     let call: InvocationStatus = visitor.get(&path).await?;
-    let request = text(visitor.ask(get(&format!("{path}/request"))?).await).await;
+    let request = text(visitor.ask(get(&format!("{path}/request?consistency=local"))?).await).await;
     let has_ended = call.ended_at.is_some();
-    let answer =
-        if has_ended { text(visitor.ask_any(get(&format!("{path}/result"))?).await).await } else { None };
+    let answer = if has_ended {
+        text(visitor.ask_any(get(&format!("{path}/result?consistency=local"))?).await).await
+    } else {
+        None
+    };
     let content = html! {
         h1 { "Call of " a href={ "/ui/functions/" (call.function) } { (call.function) } }
         (live("call", html! {
@@ -129,7 +132,7 @@ pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Mar
         @if let Some(request) = request.filter(|text| !text.is_empty()) { h2 { "Request" } pre { (request) } }
         (live("actions", actions(&visitor, &call)))
     };
-    Ok(page(&visitor, "/ui/calls", "Background call", content))
+    Ok(page(&visitor, "/ui/calls", "Background call", content).await)
 }
 
 fn get(path: &str) -> Result<Request<Body>, Failure> {

@@ -60,7 +60,7 @@ pub(crate) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
         noscript { p { "The log needs JavaScript. " code { "muster logs " (name) } " shows it too." } }
         p { a href={ "/ui/calls?function=" (name) } { "Background calls of this function" } }
     };
-    Ok(page(&visitor, "/ui/", name, content))
+    Ok(page(&visitor, "/ui/", name, content).await)
 }
 
 fn figures(usage: &[Usage]) -> Markup {

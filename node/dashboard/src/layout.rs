@@ -4,6 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, PreEscaped, Render, html};
 
 use crate::frame::frame;
+use crate::status::banner;
 use crate::visitor::Visitor;
 
 const PAGES: [(&str, &str); 5] = [
@@ -15,7 +16,7 @@ const PAGES: [(&str, &str); 5] = [
 ];
 
 /// A page for a person who signed in. `path`: the page in the menu.
-pub(crate) fn page(visitor: &Visitor, path: &str, title: &str, content: Markup) -> Markup {
+pub(crate) async fn page(visitor: &Visitor, path: &str, title: &str, content: Markup) -> Markup {
     let menu = html! {
         nav aria-label="Pages" {
             @for (link, name) in PAGES {
@@ -25,7 +26,8 @@ pub(crate) fn page(visitor: &Visitor, path: &str, title: &str, content: Markup) 
         @if let Some(account) = &visitor.account { span.quiet { (account) } }
         (button(visitor, "/ui/sign-out", &[], "Sign out"))
     };
-    frame(title, Some(menu), content)
+    let banner = banner(visitor).await;
+    frame(title, Some(menu), html! { (banner) (content) })
 }
 
 /// A button that asks before it changes something.
@@ -79,7 +81,7 @@ pub(crate) fn table(caption: &str, columns: &[&str], rows: Vec<Markup>, if_empty
 pub(crate) fn badge(state: &str) -> Markup {
     let kind = match state {
         "ready" | "ok" | "current" | "succeeded" | "leader" => "good",
-        "dead" | "failed" | "failing" | "down" | "blocked" | "crash_loop" => "bad",
+        "dead" | "failed" | "failing" | "down" | "silent" | "blocked" | "crash_loop" => "bad",
         _ => "plain",
     };
     html! { span.badge.(kind) { (state.replace('_', " ")) } }

@@ -7,7 +7,7 @@
 //! * `visitor` knows who sent a request, and asks the API.
 //! * `sign_in` sets and removes the cookie with the key.
 //! * `live` sends a page again when it changes, and the lines of a function's log.
-//! * `frame` and `layout` are what all pages share. The other modules have one kind of page each.
+//! * `frame`, `layout` and `status` are what all pages share. The other modules have one kind of page each.
 
 mod accounts;
 mod calls;
@@ -21,6 +21,7 @@ mod nodes;
 mod overview;
 mod sign_in;
 mod state;
+mod status;
 mod usage;
 mod visitor;
 

@@ -10,12 +10,14 @@ use muster_api::{Cluster, Node};
 
 use crate::failure::Failure;
 use crate::layout::{badge, button, button_with_question, live, meter, number, page, table};
+use crate::status::tolerance;
 use crate::visitor::{VerifiedForm, Visitor};
 
 pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
-    let nodes: Vec<Node> = visitor.get("/v1/nodes").await?;
+    let mut nodes: Vec<Node> = visitor.get("/v1/nodes").await?;
     let cluster: Cluster = visitor.get("/v1/cluster").await?;
-    let may_change = visitor.manages_nodes().await?;
+    cluster.mark_silent(&mut nodes);
+    let may_change = cluster.has_quorum() && visitor.manages_nodes().await?;
     let row = |node: &Node| {
         let (reserved, capacity) = (&node.reserved, &node.capacity);
         let is_leader = cluster.leader == Some(node.id);
@@ -51,10 +53,13 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
     let columns = ["Node", "State", "Memory", "Processor", "Instances", "Address", "Release", "Change"];
     let content = html! {
         h1 { "Nodes" }
-        (live("nodes", table("Nodes", &columns, rows, "You may see no nodes.")))
+        (live("nodes", html! {
+            p { (tolerance(&cluster)) }
+            (table("Nodes", &columns, rows, "You may see no nodes."))
+        }))
         p.quiet { "A node that is drained gets no new instances, and those that it has move to others." }
     };
-    Ok(page(&visitor, "/ui/nodes", "Nodes", content))
+    Ok(page(&visitor, "/ui/nodes", "Nodes", content).await)
 }
 
 pub(crate) async fn change(

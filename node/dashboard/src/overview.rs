@@ -7,6 +7,7 @@ use muster_api::{Cluster, Function, InvocationStatus, Usage};
 
 use crate::failure::Failure;
 use crate::layout::{DOT, badge, duration, hours_ago, live, number, page, percent, table};
+use crate::status::tolerance;
 use crate::visitor::Visitor;
 
 /// Usage of several accounts or periods together.
@@ -71,7 +72,7 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
         )))
         p.quiet { "Calls and times are those of the last 24 hours. The most called functions come first. A call has failed if it got no answer, or a status from 500." }
     };
-    Ok(page(&visitor, "/ui/", "Functions", content))
+    Ok(page(&visitor, "/ui/", "Functions", content).await)
 }
 
 fn nodes(cluster: &Cluster) -> Markup {
@@ -79,10 +80,7 @@ fn nodes(cluster: &Cluster) -> Markup {
     html! {
         div {
             dt { "Nodes ready" }
-            dd { a href="/ui/nodes" { (ready) " of " (cluster.nodes.len()) } }
-        }
-        @if cluster.leader.is_none() {
-            div.bad { dt { "Leader" } dd { "None" } small { "Nothing can be changed, and this page may be old." } }
+            dd { a href="/ui/nodes" { (ready) " of " (cluster.nodes.len()) } small { (tolerance(cluster)) } }
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::frame::frame;
 use crate::host::host_of;
 use crate::state::Dashboard;
+use crate::status::public_banner;
 use crate::visitor::{ACCOUNT_COOKIE, KEY_COOKIE, VerifiedForm, Visitor, cookie, cookie_name, read};
 
 /// The secret of a sign-in that has begun.
@@ -26,12 +27,14 @@ pub(crate) async fn show(
     State(dashboard): State<Dashboard>,
     extensions: Extensions,
 ) -> Result<Markup, Failure> {
-    let has_provider = provider(&dashboard, extensions).await.is_ok();
-    Ok(form(has_provider, None))
+    Ok(form(&dashboard, extensions, None).await)
 }
 
-fn form(has_provider: bool, problem: Option<&str>) -> Markup {
+async fn form(dashboard: &Dashboard, extensions: Extensions, problem: Option<&str>) -> Markup {
+    let banner = public_banner(&Visitor::new(dashboard, String::new(), extensions.clone())).await;
+    let has_provider = provider(dashboard, extensions).await.is_ok();
     let content = html! {
+        (banner)
         h1 { "Sign in" }
         @if let Some(problem) = problem { p.problem role="alert" { (problem) } }
         @if has_provider { p { a.button href="/ui/sign-in/provider" { "Sign in with your organization" } } }
@@ -64,9 +67,9 @@ pub(crate) async fn with_key(
     let visitor = Visitor::new(&dashboard, key.clone(), extensions.clone());
     match visitor.find_account().await {
         Err(Failure::SignIn) => {
-            let has_provider = provider(&dashboard, extensions).await.is_ok();
             let problem = "This key is not valid, or has expired.";
-            Ok((http::StatusCode::UNAUTHORIZED, form(has_provider, Some(problem))).into_response())
+            Ok((http::StatusCode::UNAUTHORIZED, form(&dashboard, extensions, Some(problem)).await)
+                .into_response())
         }
         Err(failure) => Err(failure),
         Ok(account) => {

@@ -72,7 +72,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
             (statement(&visitor.get(&format!("/v1/statements/{}", name(&account)?)).await?))
         }
     };
-    Ok(page(&visitor, "/ui/usage", "Usage", content))
+    Ok(page(&visitor, "/ui/usage", "Usage", content).await)
 }
 
 fn accounts_table(usage: &[&Usage], total_ms: u64) -> Markup {

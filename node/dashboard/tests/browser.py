@@ -131,7 +131,8 @@ def main():
     deploy("visited", HOSTILE + "# changed\n")
     deploy("hostile", HOSTILE, public=True)
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox", "--disable-popup-blocking"])
+        loopback_only = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost, EXCLUDE *.localhost"
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox", "--disable-popup-blocking", loopback_only])
         context = browser.new_context()
         page = context.new_page()
         problems = []

@@ -21,7 +21,7 @@ pub(crate) fn fails_to_start(
     callee: &Callee,
     now: Timestamp,
 ) -> Option<InvocationError> {
-    let health = state.functions.called(callee)?.health;
+    let health = state.called(callee, now)?.health;
     if health.consecutive_failures == 0 || has_wanted(state, callee) {
         return None;
     }
@@ -102,7 +102,7 @@ fn still_starting(state: &ClusterState, now: Timestamp, callee: &Callee) -> Opti
     let oldest = instances().filter(|i| i.phase.is_launching()).min_by_key(|i| i.placed_at)?;
     let mut detail =
         format!("function `{callee}` is still starting: {} s so far", seconds(now.since(oldest.placed_at)));
-    let health = state.functions.called(callee)?.health;
+    let health = state.called(callee, now)?.health;
     if let Some(observed) = instances().find_map(|instance| instance.observed.as_deref()) {
         detail = format!("{detail}; {observed}");
     } else if let Some(observed) = health.last_observed.as_deref().filter(|_| health.consecutive_failures > 0)

@@ -23,7 +23,7 @@ use crate::images::ProvisionError;
 
 /// How long the report that an instance has ended waits for the instance's usage to be in the ledger. Later usage is
 /// still counted, but no longer considered when the instance's cost is split among callers.
-const SETTLE_LIMIT: Duration = Duration::from_secs(2);
+const SETTLE_LIMIT: Duration = Duration::from_secs(10);
 /// The pause before a launch is retried after a temporary failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pauses before a launch is retried after an internal error of the engine. After the last one the instance fails,
@@ -373,6 +373,11 @@ pub(super) async fn fail(
     tracing::warn!(instance = %id, reason, "an instance failed");
     context.gateway.instances().remove(id);
     context.meter.settle(SETTLE_LIMIT).await;
+    if context.stopping.is_cancelled() {
+        // A host that shuts down may end instances before their node, which is not the function's failure. The instance
+        // is lost when the node is down or has restarted.
+        return std::future::pending().await;
+    }
     propose(context, instances::Command::MarkFailed { instance: id, generation, reason, observed }).await;
     remove(context, id, Some(engine), Millis::ZERO).await;
     Outcome::Removed

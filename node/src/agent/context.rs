@@ -5,6 +5,7 @@ use std::sync::Arc;
 use muster_consensus::Consensus;
 use muster_core::ids::{ClusterId, Incarnation, NodeId};
 use muster_gateway::Gateway;
+use tokio_util::sync::CancellationToken;
 
 use crate::controller::Controller;
 use crate::engines::Engines;
@@ -28,6 +29,8 @@ pub(crate) struct Context {
     pub(crate) images: Images,
     pub(crate) secrets: Secrets,
     pub(crate) function_calls: FunctionCalls,
+    /// Cancelled when the node begins to stop.
+    pub(crate) stopping: CancellationToken,
     pub(crate) settings: crate::config::Agent,
     pub(crate) telemetry: crate::telemetry::TelemetryConfig,
 }

@@ -1,12 +1,15 @@
 //! The state that all handlers share.
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use muster_consensus::Consensus;
+use muster_core::ids::NodeId;
 use muster_engine::disk::Disk;
 use muster_gateway::Gateway;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::acme::AcmeConfig;
@@ -40,6 +43,8 @@ impl Deref for App {
 #[derive(Debug)]
 pub(crate) struct Handles {
     pub(crate) consensus: Consensus,
+    /// The members that do not respond to this node.
+    pub(crate) silent: watch::Receiver<BTreeSet<NodeId>>,
     pub(crate) controller: Controller,
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) store: muster_storage::Store,

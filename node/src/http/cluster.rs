@@ -1,6 +1,7 @@
 //! The cluster: its members, tokens to join it, the removal of nodes, and the transfer of leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
@@ -10,6 +11,7 @@ use muster_consensus::TransferError;
 use muster_core::accounts::{Right, SECRET_BYTES};
 use muster_core::ids::{NodeId, TokenId};
 use muster_core::members::{Command as Members, EnrolledNode, TOKEN_LIFETIME_MAX};
+use muster_core::nodes::Condition;
 use muster_core::units::Millis;
 use muster_core::version::Step;
 use muster_core::{Command, Reply, membership};
@@ -27,6 +29,8 @@ use crate::random;
 
 /// Enough time to copy a token to another machine.
 const TOKEN_LIFETIME: Millis = Millis::from_secs(600);
+/// How often a read of the status checks whether the quorum that it waits for is lost.
+const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(50);
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
@@ -36,9 +40,9 @@ pub(super) fn routes() -> OpenApiRouter<App> {
         .routes(routes!(transfer_leadership))
 }
 
-/// The cluster's members and leader.
+/// The cluster's quorum, leader and members.
 ///
-/// For every account. Without a quorum the answer is what this node knows.
+/// For every account. Without a quorum the response is what this node knows, and names no leader.
 #[utoipa::path(
     get,
     path = "/v1/cluster",
@@ -51,12 +55,23 @@ async fn get_cluster(
     Params(read): Params<Read>,
 ) -> Result<Json<api::Cluster>, ApiError> {
     // Operators need this answer most when the cluster has no quorum, so it does not wait for one then.
-    if app.consensus.has_quorum() {
+    let quorum_lost = async {
+        while app.consensus.has_quorum() {
+            tokio::time::sleep(QUORUM_CHECK_EVERY).await;
+        }
+    };
+    let from_leader = async {
         let _may_be_stale = read.consistency.wait_for_state(&app).await;
-    }
+        app.controller.applied_by_node().await
+    };
+    let applied_by_node = tokio::select! {
+        biased;
+        () = quorum_lost => BTreeMap::new(),
+        applied = from_leader => applied,
+    };
     let status = app.consensus.status();
     let published = app.consensus.state();
-    let applied_by_node = app.controller.applied_by_node().await;
+    let silent = app.silent.borrow().clone();
     let state = &published.state;
     let applied = |id: NodeId| {
         let member = status.members.get(&id)?;
@@ -72,7 +87,13 @@ async fn get_cluster(
             id: id.0,
             address: known.map_or_else(|| address.to_owned(), |node| node.profile.http.clone()),
             role: if is_leaving { "removing" } else { role }.to_owned(),
-            condition: known.map_or("unknown", |node| condition(node.condition)).to_owned(),
+            condition: match known.map(|node| node.condition) {
+                None => "unknown",
+                Some(Condition::Ready | Condition::Draining) if silent.contains(&id) => api::SILENT,
+                Some(committed) => condition(committed),
+            }
+            .to_owned(),
+            silent: silent.contains(&id),
             applied: applied(id),
             lag: furthest.zip(applied(id)).map(|(furthest, applied)| furthest - applied),
             version: known.map(|node| node.profile.version.clone()),
@@ -99,8 +120,10 @@ async fn get_cluster(
     let not_members_yet = enrolled.iter().filter(|(id, _)| !status.members.contains_key(*id));
     nodes.extend(not_members_yet.map(|(id, enrolled)| member(*id, &enrolled.addresses.http, "joining")));
     nodes.sort_by_key(|node| node.id);
-    Ok(Json(api::Cluster {
+    let mut cluster = api::Cluster {
         cluster_id: state.cluster.map(|id| id.to_string()),
+        quorum: Some(true),
+        failures_tolerated: Some(app.consensus.failures_tolerated(&silent)),
         leader: status.leader.map(|id| id.0),
         term: status.term,
         version: state.version.0,
@@ -110,7 +133,11 @@ async fn get_cluster(
             digest: digest.to_string(),
         }),
         nodes,
-    }))
+    };
+    if !app.consensus.has_quorum() {
+        cluster.set_no_quorum();
+    }
+    Ok(Json(cluster))
 }
 
 fn next_version(step: Step) -> Option<api::NextVersion> {

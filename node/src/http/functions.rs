@@ -97,7 +97,7 @@ async fn put_function(
     }
     let warning = looked_up.warning.or(app.packages.check_usable(&source).await);
     let published = app.consensus.state();
-    let mut function = find(&published.state, &name).unwrap_or_else(|_deleted| {
+    let mut function = find(&published.state, &name, app.consensus.now()).unwrap_or_else(|_deleted| {
         // The function was put, so the answer is not "not found" even if it was deleted since.
         deleted_function(&name, &caller.account, version, published.state.clock, given)
     });
@@ -124,7 +124,7 @@ async fn get_function(
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
-    let function = find(&published.state, &name)?;
+    let function = find(&published.state, &name, app.consensus.now())?;
     if !may_see(&published.state, &caller, &name) {
         return Err(forbidden(&caller, Action::Invoke, &name));
     }
@@ -147,7 +147,9 @@ async fn list_functions(
     let published = app.consensus.state();
     let state = &published.state;
     let visible = state.functions.iter().filter(|(name, _)| may_see(state, &caller, name));
-    let shown = visible.map(|(name, found)| redacted(state, &caller, name, function(state, name, found)));
+    let now = app.consensus.now();
+    let shown =
+        visible.map(|(name, found)| redacted(state, &caller, name, function(state, name, found, now)));
     Ok(Json(shown.collect()))
 }
 
@@ -176,7 +178,7 @@ async fn delete_function(
     Params(params): Params<DeleteParams>,
 ) -> Result<StatusCode, ApiError> {
     let name = FunctionName::new(&name)?;
-    let exists = || app.consensus.with_state(|state| find(state, &name).map(drop));
+    let exists = || app.consensus.with_state(|state| find(state, &name, state.clock).map(drop));
     if exists().is_err() {
         // It may have been created through another node a moment ago.
         app.consensus.linearize().await?;
@@ -209,7 +211,7 @@ async fn set_owner(
     let name = FunctionName::new(&name)?;
     let command = Command::SetOwner { name: name.clone(), owner: AccountName::new(&body.account)? };
     caller.change(&app, Any::Functions(command)).await?;
-    Ok(Json(find(&app.consensus.state().state, &name)?))
+    Ok(Json(find(&app.consensus.state().state, &name, app.consensus.now())?))
 }
 
 /// Whether the caller may see that the function exists.
@@ -251,11 +253,15 @@ async fn must_be_allowed(
     if app.consensus.with_state(&is_allowed) { Ok(()) } else { Err(forbidden(caller, Action::Manage, name)) }
 }
 
-pub(super) fn find(state: &ClusterState, name: &FunctionName) -> Result<api::Function, ApiError> {
+pub(super) fn find(
+    state: &ClusterState,
+    name: &FunctionName,
+    now: Timestamp,
+) -> Result<api::Function, ApiError> {
     let found = state.functions.get(name.as_str());
     let found =
         found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
-    Ok(api::Function { blocked: blocked(state, name), ..function(state, name, found) })
+    Ok(api::Function { blocked: blocked(state, name), ..function(state, name, found, now) })
 }
 
 /// Removes what may contain secrets if the caller may only invoke the function: the environment, the arguments of its
@@ -293,7 +299,7 @@ pub(super) fn blocked(state: &ClusterState, name: &FunctionName) -> Option<Strin
     (last.action == DecidedAction::Hold && at >= changed_at).then(|| last.reason.clone())
 }
 
-fn function(state: &ClusterState, name: &FunctionName, function: &Function) -> api::Function {
+fn function(state: &ClusterState, name: &FunctionName, function: &Function, now: Timestamp) -> api::Function {
     let mut instances = api::InstanceCounts::default();
     for (_, instance) in state.instances.of_function(name.as_str()) {
         match instance.phase {
@@ -302,7 +308,7 @@ fn function(state: &ClusterState, name: &FunctionName, function: &Function) -> a
             _ => instances.draining += 1,
         }
     }
-    let health = &function.health;
+    let health = state.called(&name.clone().into(), now).map_or(&function.health, |called| called.health);
     let failing = health.consecutive_failures > 0;
     let current = function.current();
     api::Function {

@@ -8,9 +8,11 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, header};
 use muster_core::calls::Counts;
+use muster_core::ids::NodeId;
 use muster_gateway::MetricWriter;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{self, DescriptorEncoder};
+use prometheus_client::encoding::{self, DescriptorEncoder, EncodeGaugeValue};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -49,8 +51,47 @@ impl Collector for NodeMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let out = &mut MetricWriter(encoder);
         self.0.calls.attempts.encode(out)?;
+        write_status(&self.0, out)?;
         write_node_metrics(&self.0, out)
     }
+}
+
+/// Whether this node and the other members work. None of it needs a quorum to be current.
+fn write_status(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
+    let consensus = &app.consensus;
+    let has_quorum = consensus.has_quorum();
+    out.gauge("muster_quorum", "1 if a quorum confirmed a leader lately.", has_quorum.into())?;
+    let is_leader = has_quorum && consensus.is_leader();
+    out.gauge("muster_raft_is_leader", "1 if this node leads and has a quorum.", is_leader.into())?;
+    let silent = app.silent.borrow().clone();
+    let help = "How many more voters may fail before the quorum is lost.";
+    out.gauge("muster_failures_tolerated", help, consensus.failures_tolerated(&silent) as u64)?;
+    let peers = consensus.status().members.into_keys().filter(|id| *id != consensus.node());
+    let up = peers.map(|id| (id, i64::from(!silent.contains(&id))));
+    by_peer(out, "muster_peer_up", "1 if the member responds to this node.", up)?;
+    let round_trips = consensus.round_trips().into_iter().map(|(id, time)| (id, time.as_secs_f64()));
+    by_peer(out, "muster_peer_round_trip_seconds", "The recent round trip to the member.", round_trips)?;
+    let help = "The duration of the last sync, or of the running one if that is longer.";
+    let sync_time = consensus.sync_time().as_secs_f64();
+    out.0
+        .encode_descriptor("muster_storage_sync_seconds", help, None, MetricType::Gauge)?
+        .encode_gauge(&sync_time)?;
+    let is_host = app.is_host.get() == Some(&true);
+    out.gauge(
+        "muster_engine_up",
+        "1 if this node has started its engines and can run instances.",
+        is_host.into(),
+    )
+}
+
+fn by_peer<V: EncodeGaugeValue>(
+    out: &mut MetricWriter<'_>,
+    name: &str,
+    help: &str,
+    mut series: impl Iterator<Item = (NodeId, V)>,
+) -> fmt::Result {
+    let mut family = out.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    series.try_for_each(|(peer, value)| family.encode_family(&[("peer", peer.0)])?.encode_gauge(&value))
 }
 
 fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
@@ -60,11 +101,7 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
     let (packages, package_bytes) = app.packages.disk_usage();
     let (disk_free, disk_reserved) =
         app.disk.space().map_or((0, 0), |space| (space.free_bytes, space.reserved_bytes));
-    let is_leader = app.consensus.is_leader();
     out.gauge("muster_raft_term", "The current Raft term.", raft.current_term)?;
-    out.gauge("muster_raft_is_leader", "1 if this node believes it leads.", is_leader.into())?;
-    let has_quorum = app.consensus.has_quorum();
-    out.gauge("muster_quorum", "1 if a quorum confirmed a leader lately.", has_quorum.into())?;
     let last = raft.last_log_index.unwrap_or(0);
     out.gauge("muster_raft_last_log_index", "The last log entry here.", last)?;
     let applied = published.applied_index();

@@ -83,7 +83,7 @@ async fn roll_back(
     if app.consensus.with_state(|state| was_public(state, &name)) {
         app.consensus.wait_for_revocations().await;
     }
-    let mut function = find(&app.consensus.state().state, &name)?;
+    let mut function = find(&app.consensus.state().state, &name, app.consensus.now())?;
     if was_checked && function.spec.webhook.is_none() {
         function.warning = Some(unchecked(function.spec.public).to_owned());
     }

@@ -62,7 +62,12 @@ impl Description {
             let pid = node.pid.map(|pid| pid.to_string()).unwrap_or_default();
             table.row([node.id.to_string(), pid, node.condition.clone(), node.url.clone()]);
         }
-        table.to_string()
+        // A node that is live runs, but has no quorum.
+        let any = |condition: &str| self.nodes.iter().any(|node| node.condition == condition);
+        match any("live") && !any("ready") && !any("failed") {
+            true => format!("no quorum\n\n{table}"),
+            false => table.to_string(),
+        }
     }
 
     /// For people who have just started it.

@@ -74,7 +74,10 @@ impl ClusterSample {
             client.nodes(),
             client.decisions(None),
         );
-        let nodes = permitted(nodes).doing("list nodes")?;
+        let (cluster, mut nodes) = (cluster.ok(), permitted(nodes).doing("list nodes")?);
+        if let Some(cluster) = &cluster {
+            cluster.mark_silent(&mut nodes);
+        }
         let alive = nodes.iter().filter(|node| node.condition != "down");
         let connect = &connect;
         let counters = join_all(alive.map(|node| async move {
@@ -83,11 +86,13 @@ impl ClusterSample {
         }));
         let texts: Vec<(String, String)> = counters.await.into_iter().flatten().collect();
         Ok(ClusterSample {
-            // If no node's metrics can be read, assume a quorum: a node has answered the other requests.
-            has_quorum: texts.is_empty() || texts.iter().any(|(_, text)| metrics::has_quorum(text)),
+            // A node of an earlier release reports the quorum only in its metrics. If none can be read, assume one.
+            has_quorum: cluster.as_ref().and_then(|cluster| cluster.quorum).unwrap_or_else(|| {
+                texts.is_empty() || texts.iter().any(|(_, text)| metrics::has_quorum(text))
+            }),
             counters: texts.into_iter().map(|(address, text)| (address, metrics::parse(&text))).collect(),
             at: Instant::now(),
-            cluster: cluster.ok(),
+            cluster,
             functions: functions.doing("list functions")?,
             instances: instances.doing("list instances")?,
             nodes,

@@ -88,10 +88,11 @@ fn lines(report: &Report, width: usize, height: Option<usize>) -> Vec<Line> {
     let calls: f64 = report.functions.iter().map(|function| function.calls_per_second).sum();
     let waiting: u64 = report.functions.iter().map(|function| function.waiting).sum();
     let ready = report.nodes.iter().filter(|row| row.node.condition == "ready").count();
+    let name = report.cluster.as_deref().unwrap_or("muster");
+    let lead =
+        report.leader.map_or_else(|| format!("NO QUORUM  {name}"), |id| format!("{name}  leader {id}"));
     let head = format!(
-        "{}  {}  {ready} of {} nodes ready  {calls:.1} calls/s  {waiting} waiting",
-        report.cluster.as_deref().unwrap_or("muster"),
-        report.leader.map_or("NO QUORUM".to_owned(), |id| format!("leader {id}")),
+        "{lead}  {ready} of {} nodes ready  {calls:.1} calls/s  {waiting} waiting",
         report.nodes.len(),
     );
     let failing = report.functions.iter().map(|function| function.health != "ok").collect();

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Alias, Function, PPM};
+use super::{Alias, PPM, ResolvedCallee};
 use crate::ids::AliasName;
 
 /// The minimum number of calls before the newest version's failure rate is judged.
@@ -53,18 +53,18 @@ impl CanaryCalls {
     }
 }
 
-impl Function {
-    /// Why the newest version of an alias should get no more of its calls. `None`: it may stay.
+impl Alias {
+    /// Why its newest version, `called`, should get no more of its calls. `None`: it may stay.
     pub(crate) fn reason_to_take_back(
         &self,
         name: &AliasName,
-        alias: &Alias,
+        called: Option<ResolvedCallee<'_>>,
         calls: &CanaryCalls,
     ) -> Option<String> {
-        let above_ppm = alias.rollback_above_ppm?;
-        let version = alias.canary().filter(|canary| *canary == calls.version)?;
+        let above_ppm = self.rollback_above_ppm?;
+        let version = self.canary().filter(|canary| *canary == calls.version)?;
         let CanaryCalls { canary, others, .. } = calls;
-        let why = if self.called(Some(version)).is_some_and(|called| called.health.is_crash_loop()) {
+        let why = if called.is_some_and(|called| called.health.is_crash_loop()) {
             format!("version {version} fails to start")
         } else if calls.fails_more_often(above_ppm) {
             format!(

@@ -1,7 +1,9 @@
-//! Counts failed launches of a function and delays the next one.
+//! Counts failed launches of a function, delays the next one, and decides when the failures are over.
 
 use serde::{Deserialize, Serialize};
 
+use super::{Callee, ResolvedCallee};
+use crate::instances::Instances;
 use crate::units::{Millis, Timestamp};
 
 /// If an instance was ready for at least this long, its failure does not count as a failed launch.
@@ -71,9 +73,46 @@ impl LaunchHealth {
         self.last_observed = observed;
     }
 
-    /// An instance was ready and then stopped normally: launches work.
+    /// An instance was ready and then stopped normally, or has served for long enough: launches work.
     pub(crate) fn ended_well(&mut self) {
         *self = LaunchHealth::default();
+    }
+}
+
+impl ResolvedCallee<'_> {
+    /// The same callee, but healthy if it [has recovered](Self::has_recovered). The stored health changes only when an
+    /// instance ends, so whoever acts on it or shows it goes through here.
+    #[must_use]
+    pub fn at(self, instances: &Instances, callee: &Callee, now: Timestamp) -> Self {
+        const HEALTHY: &LaunchHealth = &LaunchHealth::HEALTHY;
+        if self.has_recovered(instances, callee, now) {
+            ResolvedCallee { health: HEALTHY, ..self }
+        } else {
+            self
+        }
+    }
+
+    /// Whether there were failures, and a live instance has served for [`PROVEN_AFTER`] since.
+    ///
+    /// An instance from before the last failure does not show that launches work. It counts only if no replacement was
+    /// launched after the back-off, so that one old instance cannot hide a crash loop.
+    pub(crate) fn has_recovered(&self, instances: &Instances, callee: &Callee, now: Timestamp) -> bool {
+        if self.health.consecutive_failures == 0 {
+            return false;
+        }
+        let settled_at = self.health.retry_at() + PROVEN_AFTER;
+        let (mut has_older, mut has_replacement) = (false, false);
+        for (_, instance) in instances.serving(callee) {
+            if instance.version != self.version.number || instance.placed_at < self.version.created_at {
+                continue;
+            }
+            match instance.ready_at.filter(|ready_at| now.since(*ready_at) >= PROVEN_AFTER) {
+                Some(ready_at) if ready_at >= self.health.last_failure_at => return true,
+                Some(_) => has_older = true,
+                None => has_replacement |= instance.placed_at < settled_at,
+            }
+        }
+        has_older && !has_replacement && now >= settled_at
     }
 }
 

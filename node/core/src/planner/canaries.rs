@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::functions::{Alias, Calls, CanaryCalls, Command as C};
+use crate::functions::{Alias, Callee, Calls, CanaryCalls, Command as C};
 use crate::ids::{AliasName, ChangeId, FunctionName, Incarnation, NodeId};
 use crate::observation::{ReceivedReport, ReceivedReports};
 use crate::state::{ClusterState, Command};
+use crate::units::Timestamp;
 
 /// Calls of the newest version after which all counts are halved, so that old calls count less and less.
 const CALLS_MAX: u64 = 1000;
@@ -31,6 +32,7 @@ impl Canaries {
         &mut self,
         state: &ClusterState,
         observed: &ReceivedReports,
+        now: Timestamp,
         ids: &mut dyn FnMut() -> u64,
     ) -> Vec<Command> {
         let new = self.take_new_calls(observed);
@@ -46,7 +48,8 @@ impl Canaries {
                 let mut calls =
                     known.map_or(CanaryCalls { version, ..CanaryCalls::default() }, |known| known.calls);
                 add(&mut calls, name, alias, &new);
-                if function.reason_to_take_back(alias_name, alias, &calls).is_some() {
+                let canary = state.called(&Callee { function: name.clone(), version: Some(version) }, now);
+                if alias.reason_to_take_back(alias_name, canary, &calls).is_some() {
                     commands.push(Command::Functions(C::TakeBack {
                         name: name.clone(),
                         alias: alias_name.clone(),

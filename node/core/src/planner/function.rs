@@ -43,7 +43,7 @@ pub(super) fn plan(
     memory: &mut Memory,
     room: usize,
 ) -> Vec<Command> {
-    let Some(called) = context.state.functions.called(callee) else { return Vec::new() };
+    let Some(called) = context.state.called(callee, context.now) else { return Vec::new() };
     let mut policy = policy(called, context.now);
     if context.is_out_of_budget(&callee.function, called.function) {
         policy = ScalingPolicy { min: 0, keep_alive: KeepAlive::Fixed(Millis::ZERO), ..policy };

@@ -161,8 +161,10 @@ fn overdue(
 ) -> Option<Command> {
     let version = called.function.version(instance.version);
     let allowed = version.unwrap_or(called.version).spec.startup_timeout;
-    let late =
-        instance.phase.is_launching() && context.now.since(instance.placed_at) > allowed + OVERDUE_AFTER;
+    // The time in which its node was away is not the function's fault.
+    let host = context.hosts.by_id.get(&instance.node).filter(|host| host.latest.is_some())?;
+    let since = instance.placed_at.max(host.node.changed_at);
+    let late = instance.phase.is_launching() && context.now.since(since) > allowed + OVERDUE_AFTER;
     late.then(|| Command::MarkFailed {
         instance: id,
         generation: instance.generation,

@@ -76,7 +76,7 @@ pub fn plan(
     };
     memory.measure(&context);
     commands.extend(memory.commit_idle_times(state, elapsed, now));
-    commands.extend(memory.canaries.judge(state, observed, context.ids));
+    commands.extend(memory.canaries.judge(state, observed, now, context.ids));
     let expected = memory.predictions.expected(state, elapsed, now);
     let mut callees = active(state, &queues, &expected, now);
     // Callees whose requests have waited longest come first. Among equal ones, begin where the last plan stopped.

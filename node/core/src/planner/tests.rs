@@ -1,6 +1,7 @@
 //! Tests of whole plans in a simulated cluster.
 
 mod full;
+mod health;
 mod known_defects;
 mod placement;
 mod versions;

@@ -42,8 +42,9 @@ impl ClusterState {
     /// account that may not manage the function any more: its code could read what the function may read now.
     pub fn fallback(&self, callee: &Callee, now: Timestamp) -> Option<ResolvedCallee<'_>> {
         let function = self.functions.get(callee.function.as_str()).filter(|_| callee.version.is_none())?;
-        let fallback = function.fallback().filter(|fallback| !fallback.health.has_given_up(now))?;
-        let can_run = self.allows(&fallback.version.by, Action::Manage, &callee.function)
+        let fallback = function.fallback()?.at(&self.instances, callee, now);
+        let can_run = !fallback.health.has_given_up(now)
+            && self.allows(&fallback.version.by, Action::Manage, &callee.function)
             && self.check_package(&callee.function, fallback.version).is_ok()
             && self.never_fits(&fallback.version.spec).is_none();
         can_run.then_some(fallback)

@@ -12,8 +12,17 @@ use crate::ledger::Interval;
 use crate::nodes::{Condition, Resources};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::Timestamp;
+use crate::version::Version;
+
+/// From this cluster version on, commands take a function's recovery into account, and the end of an instance stores it.
+pub(super) const RECOVERY_APPLIED_FROM: Version = Version(2);
 
 impl ClusterState {
+    /// What the state knows about a callee, with its launch health at `now`.
+    pub fn called(&self, callee: &Callee, now: Timestamp) -> Option<ResolvedCallee<'_>> {
+        Some(self.functions.called(callee)?.at(&self.instances, callee, now))
+    }
+
     pub(super) fn instances_command(&mut self, command: &Command) -> CommandResult {
         match command {
             Command::Place { instance, function, version, node, cause, by_version } => {
@@ -219,6 +228,13 @@ impl ClusterState {
     ) -> CommandResult {
         let placed_at = self.instances.get(id).map_or(at, |instance| instance.placed_at);
         let now = at.max(placed_at).min(self.clock);
+        let had_recovered = self.version >= RECOVERY_APPLIED_FROM
+            && self.instances.get(id).is_some_and(|instance| {
+                let judged = self.judged_by(instance);
+                judged.is_some_and(|(called, _)| {
+                    called.has_recovered(&self.instances, &instance.callee(), self.clock)
+                })
+            });
         let ended = self.instances.end(id, generation, phase, reason, observed, now)?;
         self.nodes.release(ended.node, ended.resources);
         self.packages.replace_uses(ended.package.as_slice(), &[], now);
@@ -234,29 +250,35 @@ impl ClusterState {
             ended_at: now,
         };
         self.ledger.close(ended.generation, interval);
-        self.update_launch_health(&ended, now);
+        self.update_launch_health(&ended, had_recovered, now);
         Ok(Reply::Done)
     }
 
-    /// Only instances of the versions that are launched now count, and none of a deleted function with the same name.
-    fn update_launch_health(&mut self, ended: &Instance, now: Timestamp) {
-        let callee = ended.callee();
-        let Some(called) = self.functions.called(&callee) else { return };
-        let is_of = |called: ResolvedCallee<'_>| {
-            called.version.number == ended.version && called.version.created_at <= ended.placed_at
+    /// The callee whose launch health an instance counts for, and whether that is the function's fallback. Only instances
+    /// of the versions that are launched now count, and none of a deleted function with the same name.
+    fn judged_by(&self, instance: &Instance) -> Option<(ResolvedCallee<'_>, bool)> {
+        let called = self.functions.called(&instance.callee())?;
+        let is_of = |called: &ResolvedCallee<'_>| {
+            called.version.number == instance.version && called.version.created_at <= instance.placed_at
         };
-        let is_fallback = !ended.by_version && called.function.fallback().is_some_and(is_of);
-        if !is_fallback && !is_of(called) {
-            return;
+        match called.function.fallback().filter(|fallback| !instance.by_version && is_of(fallback)) {
+            Some(fallback) => Some((fallback, true)),
+            None => is_of(&called).then_some((called, false)),
         }
+    }
+
+    fn update_launch_health(&mut self, ended: &Instance, had_recovered: bool, now: Timestamp) {
+        let Some((_, is_fallback)) = self.judged_by(ended) else { return };
+        let callee = ended.callee();
         let ready_for = ended.ready_at.map(|ready_at| now.since(ready_at));
-        let update = |health: &mut LaunchHealth| match ended.phase {
-            Phase::Failed => {
+        let update = |health: &mut LaunchHealth| {
+            if had_recovered || ended.phase == Phase::Stopped && ready_for.is_some() {
+                health.ended_well();
+            }
+            if ended.phase == Phase::Failed {
                 let reason = ended.reason.as_deref().unwrap_or("failed");
                 health.failed(ready_for, reason, ended.observed.clone(), now);
             }
-            Phase::Stopped if ready_for.is_some() => health.ended_well(),
-            _ => {}
         };
         match is_fallback {
             true => self.functions.update_fallback(&callee.function, update),

@@ -1,7 +1,8 @@
 //! Applies the commands for earlier versions of functions: rollbacks and aliases.
 
+use super::instances::RECOVERY_APPLIED_FROM;
 use super::{ClusterState, CommandResult, Reply};
-use crate::functions::{CanaryCalls, Command, PutOutcome, Version};
+use crate::functions::{Callee, CanaryCalls, Command, PutOutcome, Version};
 use crate::ids::{AccountName, AliasName, ChangeId, FunctionName, InstanceId, PackageDigest};
 use crate::instances::{DecidedAction, Decision, DrainReason, Inputs, Instance};
 use crate::rejection::{Rejection, ResourceKind};
@@ -66,7 +67,12 @@ impl ClusterState {
         let stale = || Rejection::Stale(format!("`{name}:{alias}` may keep version {}", calls.version));
         let function = self.functions.get(name.as_str()).ok_or_else(stale)?;
         let setting = function.aliases().get(alias).ok_or_else(stale)?;
-        let reason = function.reason_to_take_back(alias, setting, calls).ok_or_else(stale)?;
+        let callee = Callee { function: name.clone(), version: Some(calls.version) };
+        let canary = match self.version >= RECOVERY_APPLIED_FROM {
+            true => self.called(&callee, self.clock),
+            false => self.functions.called(&callee),
+        };
+        let reason = setting.reason_to_take_back(alias, canary, calls).ok_or_else(stale)?;
         let owner = function.owner.clone();
         self.keeping_packages(name, |state| state.functions.take_back(name, alias, set_by, calls.version))?;
         let decision = Decision {

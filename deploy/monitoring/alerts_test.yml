@@ -1,0 +1,68 @@
+# promtool test rules alerts_test.yml
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+
+tests:
+  - name: two of three nodes are dead
+    interval: 1m
+    input_series:
+      - { series: 'muster_quorum{instance="a"}', values: 0x20 }
+      - { series: 'muster_engine_up{instance="a"}', values: 0x20 }
+      - { series: 'muster_failures_tolerated{instance="a"}', values: 0x20 }
+      - { series: 'muster_peer_up{instance="a",peer="2"}', values: 0x20 }
+      - { series: 'muster_peer_up{instance="a",peer="3"}', values: 0x20 }
+    promql_expr_test:
+      - expr: count by (alertname, peer) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="MusterNoQuorum"}', value: 1 }
+          - { labels: '{alertname="MusterNodeCutOff"}', value: 1 }
+          - { labels: '{alertname="MusterMemberDown",peer="2"}', value: 1 }
+          - { labels: '{alertname="MusterMemberDown",peer="3"}', value: 1 }
+
+  - name: an isolated node does not make the others look down
+    interval: 1m
+    input_series:
+      - { series: 'muster_quorum{instance="a"}', values: 0x20 }
+      - { series: 'muster_quorum{instance="b"}', values: 1x20 }
+      - { series: 'muster_failures_tolerated{instance="b"}', values: 0x20 }
+      - { series: 'muster_peer_up{instance="a",peer="2"}', values: 0x20 }
+      - { series: 'muster_peer_up{instance="b",peer="1"}', values: 0x20 }
+      - { series: 'muster_peer_up{instance="c",peer="1"}', values: 0x20 }
+      - { series: 'muster_peer_up{instance="c",peer="2"}', values: 1x20 }
+    promql_expr_test:
+      - expr: count by (alertname, peer) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="MusterNodeCutOff"}', value: 1 }
+          - { labels: '{alertname="MusterMemberDown",peer="1"}', value: 1 }
+          - { labels: '{alertname="MusterNoFailureTolerated"}', value: 1 }
+
+  - name: a paused cluster with a failed engine, a slow disk and a slow link
+    interval: 1m
+    input_series:
+      - { series: 'muster_quorum{instance="a"}', values: 1x40 }
+      - { series: 'muster_cluster_paused{instance="a"}', values: 1x40 }
+      - { series: 'muster_engine_up{instance="a"}', values: 0x40 }
+      - { series: 'muster_storage_sync_seconds{instance="a"}', values: 0.12x40 }
+      - { series: 'muster_peer_round_trip_seconds{instance="a",peer="2"}', values: 0.06x40 }
+      - { series: 'muster_peer_round_trip_seconds{instance="a",peer="3"}', values: 0.001x40 }
+    promql_expr_test:
+      - expr: count by (alertname, peer) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="MusterClusterPaused"}', value: 1 }
+          - { labels: '{alertname="MusterEngineDown"}', value: 1 }
+          - { labels: '{alertname="MusterSlowDisk"}', value: 1 }
+          - { labels: '{alertname="MusterSlowPeerLink",peer="2"}', value: 1 }
+
+  - name: a healthy cluster of one node, with one slow sync
+    interval: 1m
+    input_series:
+      - { series: 'muster_quorum{instance="a"}', values: 1x20 }
+      - { series: 'muster_cluster_paused{instance="a"}', values: 0x20 }
+      - { series: 'muster_engine_up{instance="a"}', values: 1x20 }
+      - { series: 'muster_failures_tolerated{instance="a"}', values: 0x20 }
+      - { series: 'muster_storage_sync_seconds{instance="a"}', values: 0.002x17 3 0.002 0.002 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 20m, exp_samples: [] }
