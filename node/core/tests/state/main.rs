@@ -3,6 +3,7 @@
 
 mod calls;
 mod export;
+mod formats;
 mod generator;
 mod oracle;
 mod rollup;
