@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
-use muster_api::VersionRange;
+use muster_api::{FunctionSpec, VersionRange};
 use muster_chaos::load::{Load, Outcome};
 use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Settings, functions};
@@ -17,10 +17,12 @@ use muster_client::{Client, Error};
 const SOON: Duration = Duration::from_secs(30);
 /// Several times the interval in which the leader checks the members' versions.
 const A_WHILE: Duration = Duration::from_secs(3);
+/// The newest cluster version of this release.
+const CURRENT: u16 = 2;
 /// The cluster version that only the made-up next release supports.
-const NEWEST: u16 = 2;
+const NEWEST: u16 = CURRENT + 1;
 const OLD: Option<&str> = None;
-const NEW: Option<&str> = Some("1..2");
+const NEW: Option<&str> = Some("1..3");
 /// How many writes must be acknowledged in each intermediate state.
 const WRITES: usize = 20;
 
@@ -51,7 +53,7 @@ async fn is_held_back_by(cluster: &Cluster, at: u64, nodes: &[u64]) -> anyhow::R
     let view: muster_api::Cluster = cluster.get(at, "/v1/cluster").await?;
     let by = view.next_version.as_ref().map(|next| &next.held_back_by);
     let by: BTreeSet<u64> = by.into_iter().flatten().map(|by| by.node).collect();
-    ensure!(view.version == 1 && by == nodes.iter().copied().collect(), "{view:?}");
+    ensure!(view.version == CURRENT && by == nodes.iter().copied().collect(), "{view:?}");
     Ok(())
 }
 
@@ -64,7 +66,7 @@ async fn write(client: Client, writer: usize, turn: usize) -> (String, Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_upgrade_under_load_loses_nothing() {
     let mut cluster = Cluster::start(old()).await.unwrap();
-    is_at(&cluster, 1).await.unwrap();
+    until("a new cluster reaches the newest version", SOON, || is_at(&cluster, CURRENT)).await.unwrap();
     let acknowledged = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let writes = {
         let (client, acknowledged) = (cluster.client(), std::sync::Arc::clone(&acknowledged));
@@ -107,17 +109,17 @@ async fn a_rolling_upgrade_under_load_loses_nothing() {
         }
         // If the leader is old itself, it does not know the next version.
         let held = || async {
-            is_at(&cluster, 1).await?;
+            is_at(&cluster, CURRENT).await?;
             let view: muster_api::Cluster = cluster.get(n, "/v1/cluster").await?;
             for node in &view.nodes {
-                let newest = if left.contains(&node.id) { 1 } else { NEWEST };
+                let newest = if left.contains(&node.id) { CURRENT } else { NEWEST };
                 let want = VersionRange { oldest: 1, newest };
                 ensure!(node.versions == Some(want), "{view:?}");
             }
             is_held_back_by(&cluster, n, left).await
         };
         until("the reason for the delay is shown", SOON, held).await.unwrap();
-        stays("the version stays", A_WHILE, || is_at(&cluster, 1)).await.unwrap();
+        stays("the version stays", A_WHILE, || is_at(&cluster, CURRENT)).await.unwrap();
     }
     until("the version is raised", SOON, || is_at(&cluster, NEWEST)).await.unwrap();
     assert_eq!(cluster.metric(1, "muster_cluster_version").await.unwrap(), u64::from(NEWEST));
@@ -139,7 +141,7 @@ async fn a_rolling_upgrade_under_load_loses_nothing() {
     cluster.begin(n).unwrap();
     assert!(!cluster.ended(n, SOON).await.unwrap().success());
     let reported = cluster.log(n);
-    let clear = &format!("the cluster is at version {NEWEST}, and this muster-node supports only 1 to 1");
+    let clear = &format!("the cluster is at version {NEWEST}, and this muster-node supports only 1 to {CURRENT}");
     assert!(reported.contains(clear), "{reported}");
     cluster.claim_versions(n, NEW);
     cluster.begin(n).unwrap();
@@ -163,6 +165,7 @@ fn acknowledged_of(outcomes: Vec<Outcome<(String, Result<(), Error>)>>) -> BTree
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offline_member_delays_the_new_version_until_it_is_removed() {
     let mut cluster = Cluster::start(old()).await.unwrap();
+    until("a new cluster reaches the newest version", SOON, || is_at(&cluster, CURRENT)).await.unwrap();
     cluster.kill(3).unwrap();
     for n in [1, 2] {
         cluster.kill(n).unwrap();
@@ -183,12 +186,21 @@ async fn an_offline_member_delays_the_new_version_until_it_is_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_can_hold_the_version() {
     let cluster = Cluster::start(old().nodes(1).set("raft.hold_version", true)).await.unwrap();
-    switch(&cluster, 1, NEW).await;
-    until("node 1 holds", SOON, || is_held_back_by(&cluster, 1, &[1])).await.unwrap();
-    stays("the version stays", A_WHILE, || is_at(&cluster, 1)).await.unwrap();
+    let is_held = || async {
+        let view: muster_api::Cluster = cluster.get(1, "/v1/cluster").await?;
+        let by: Vec<u64> = view.next_version.iter().flat_map(|next| &next.held_back_by).map(|by| by.node).collect();
+        ensure!(view.version == 1 && by == [1], "{view:?}");
+        Ok(())
+    };
+    until("node 1 holds", SOON, is_held).await.unwrap();
+    stays("the version stays", A_WHILE, is_held).await.unwrap();
+    let spec = FunctionSpec { serve_without_quorum: true, ..functions::command("/never/launched") };
+    let refused = cluster.client().put_function("new-field", &spec).await.unwrap_err().to_string();
+    assert!(refused.contains("needs version 2") && refused.contains("hold_version"), "{refused}");
     let config = std::fs::read_to_string(cluster.config_file(1)).unwrap();
     let config = config.replace("hold_version = true", "hold_version = false");
     std::fs::write(cluster.config_file(1), config).unwrap();
     switch(&cluster, 1, NEW).await;
     until("the version is raised", SOON, || is_at(&cluster, NEWEST)).await.unwrap();
+    cluster.client().put_function("new-field", &spec).await.unwrap();
 }

@@ -195,6 +195,11 @@ impl Client {
         self.call(Method::PUT, route(segments, &[])?, Body::empty(), RetryRule::Harmless).await.map(drop)
     }
 
+    /// For an action that can be repeated without harm.
+    pub(crate) async fn post_empty(&self, segments: &[&str]) -> Result<(), Error> {
+        self.call(Method::POST, route(segments, &[])?, Body::empty(), RetryRule::Harmless).await.map(drop)
+    }
+
     pub(crate) async fn post<T: DeserializeOwned + Serialize>(
         &self,
         segments: &[&str],

@@ -55,6 +55,11 @@ impl Client {
         Ok(transferred.leader)
     }
 
+    /// Starts the work that a cluster holds after `muster-node restore --paused`. Has no effect on other clusters.
+    pub async fn resume(&self) -> Result<(), Error> {
+        self.post_empty(&["v1", "cluster", "resume"]).await
+    }
+
     /// Moves a node's instances to other nodes and places no new ones there until it is undrained.
     pub async fn drain_node(&self, node: u64) -> Result<(), Error> {
         self.put_empty(&["v1", "nodes", &node.to_string(), "drain"]).await

@@ -48,6 +48,10 @@ impl ControlPlane for ReplicatedControlPlane {
         self.consensus.holds_lease()
     }
 
+    fn has_held_lease(&self) -> bool {
+        self.consensus.had_quorum_within(Duration::MAX)
+    }
+
     fn reserve(
         &self,
         caller: &AccountName,

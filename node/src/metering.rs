@@ -28,6 +28,8 @@ use tokio::time::timeout;
 const FLUSH_EVERY: Duration = Duration::from_millis(100);
 /// The pause before a batch is proposed again while there is no quorum.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How often a response that may do without a quorum checks whether there still is one.
+const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The most batches in one proposal.
 const BATCHES_PER_PROPOSAL: usize = 64;
 /// The format of a batch in the journal.
@@ -119,6 +121,23 @@ impl Meter {
         self.0.urgent.notify_one();
         async move { waiter.await.unwrap_or(Err(MeterError::Stopping)) }.boxed()
     }
+
+    /// Waits for the ledger, or only for the journal if there is no quorum.
+    fn wait_while_quorum(&self, sums: &mut Sums) -> BoxFuture<'static, Result<(), MeterError>> {
+        let journaled = self.wait_for(UsageDurability::Acknowledged, sums);
+        let mut replicated = self.wait_for(UsageDurability::Replicated, sums);
+        let consensus = self.0.consensus.clone();
+        let waiting = async move {
+            journaled.await?;
+            while consensus.has_quorum() {
+                if let Ok(result) = timeout(QUORUM_CHECK_EVERY, &mut replicated).await {
+                    return result;
+                }
+            }
+            Ok(())
+        };
+        waiting.boxed()
+    }
 }
 
 impl muster_gateway::Meter for Meter {
@@ -131,11 +150,14 @@ impl muster_gateway::Meter for Meter {
         row: UsageRow,
         durability: UsageDurability,
     ) -> Option<BoxFuture<'static, Result<(), MeterError>>> {
+        let outlives_quorum = durability == UsageDurability::Replicated
+            && self.0.consensus.with_state(|state| state.functions.serves_without_quorum(row.function.as_str()));
         let mut sums = self.0.sums.lock();
         let key = (row.account, row.function, row.instance, row.hour);
         sums.rows.entry(key).or_default().add(&row.usage);
         match durability {
             UsageDurability::Interval => None,
+            UsageDurability::Replicated if outlives_quorum => Some(self.wait_while_quorum(&mut sums)),
             UsageDurability::Acknowledged | UsageDurability::Replicated => {
                 Some(self.wait_for(durability, &mut sums))
             }
@@ -202,15 +224,18 @@ impl Flusher {
     }
 
     fn answer(&self, waiting: Vec<Waiter>, through: Result<u64, MeterError>) {
-        for Waiter { durability, done } in waiting {
+        for Waiter { durability, mut done } in waiting {
             match (&through, durability) {
                 (Ok(sequence), UsageDurability::Replicated) => {
                     let mut shipped = self.meter.0.shipped.subscribe();
                     let sequence = *sequence;
                     tokio::spawn(async move {
-                        let arrived = shipped.wait_for(|through| *through >= sequence).await;
-                        // The caller may have closed the connection.
-                        let _gone = done.send(arrived.map(drop).map_err(|_| MeterError::Stopping));
+                        let arrived = tokio::select! {
+                            arrived = shipped.wait_for(|through| *through >= sequence) => arrived.map(drop),
+                            // Otherwise each response during an outage would leave a task behind.
+                            () = done.closed() => return,
+                        };
+                        let _gone = done.send(arrived.map_err(|_| MeterError::Stopping));
                     });
                 }
                 (result, _) => {

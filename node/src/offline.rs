@@ -38,7 +38,7 @@ impl StoppedNode {
     fn founder(&self, node: NodeId) -> anyhow::Result<Founder> {
         check_address("http", &self.member.http)?;
         check_address("peer", &self.member.peer)?;
-        Ok(Founder { node, member: self.member.clone(), cluster: ClusterId(random::id()) })
+        Ok(Founder { node, member: self.member.clone(), cluster: ClusterId(random::id()), paused: false })
     }
 }
 

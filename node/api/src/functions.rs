@@ -115,6 +115,10 @@ pub struct FunctionSpec {
     /// Like labels, but only accounts that manage the function see them.
     #[serde(default)]
     pub annotations: BTreeMap<String, String>,
+    /// Whether a node without a quorum keeps serving the instances that it reaches, with the last permissions that it knew.
+    /// Revocations, limits and budgets take effect when the quorum is back. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub serve_without_quorum: bool,
 }
 
 /// The defaults of all fields. It still needs an `image` or a `command`.

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{SnapshotMeta, Vote};
 
-/// Format of peer messages. A release that adds one writes it once the cluster version says that all members read it.
+/// Format of peer messages. A release that adds one writes it once the cluster version says that all members read it. The
+/// next number is 4, because release 36a0362 used those up to 3.
 const FORMAT: u8 = 1;
 
 /// The largest peer message: a snapshot chunk of 1 MiB or a batch of appends, with room to spare.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use muster_core::ids::{ClusterId, Incarnation, NodeId};
-use muster_core::version::Unsupported;
+use muster_core::version::{self, Unsupported, Version};
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
 use muster_storage::{LogStore, Store, StoreError};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
@@ -33,6 +33,8 @@ pub struct Founder {
     pub member: Member,
     /// The new cluster.
     pub cluster: ClusterId,
+    /// Whether the new cluster starts [paused](ClusterState::paused). A state that is paused already stays so.
+    pub paused: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -156,14 +158,21 @@ impl SurvivingData {
     #[inline(never)]
     pub fn found_cluster(mut self, founder: Founder) -> BoxFuture<'static, Result<(), RecoveryError>> {
         Box::pin(async move {
-            let Founder { node, member, cluster } = founder;
+            let Founder { node, member, cluster, paused } = founder;
             let state = self.state();
             self.store.continue_after(state.last_incarnation(node))?;
             let incarnation = self.store.begin_incarnation()?;
-            let command = Command::Recover { cluster, founder: node };
+            let mut commands = vec![Command::Recover { cluster, founder: node }];
+            if paused {
+                let pause = Command::SetPaused { paused };
+                // The founder is the only member, so all members support the version that the pause needs.
+                let versions = (state.version.next().0..=pause.required_version().0).map(Version);
+                commands.extend(versions.map(|to| Command::Version(version::Command::Raise { to })));
+                commands.push(pause);
+            }
             // With the time of the last entry, so that the time since then is not billed.
             let proposal = ProposalId { node, incarnation, sequence: 1 };
-            let entry = Entry { at: state.clock, proposal, commands: [command].into() };
+            let entry = Entry { at: state.clock, proposal, commands: commands.into() };
             match ClusterState::clone(&state).apply(&entry) {
                 Applied::Results(answers) if answers.iter().all(Result::is_ok) => {}
                 refused => return Err(RecoveryError::Refused(format!("{refused:?}"))),

@@ -8,7 +8,7 @@
 //! * scaling: [`planner`] computes the leader's next commands, with [`autoscaler`] (how many instances), [`scheduler`] (on
 //!   which node) and [`window`] (utilization) from the [`observation`]s that nodes report;
 //! * the cluster: [`membership`] computes the leader's next change to the Raft membership, and [`version`] decides when the
-//!   cluster can use a new version;
+//!   cluster can use a new version; [`layout`] adds fields to stored types;
 //! * [`reconcile`] computes the next actions of the agent on a node;
 //! * [`quota`] shares the limits on calls among the nodes;
 //! * [`billing`] decides who pays for an instance, [`plans`] what usage costs, and [`statement`] computes what an account
@@ -27,6 +27,7 @@ pub mod idle_histogram;
 pub mod ids;
 pub mod instance_key;
 pub mod instances;
+pub mod layout;
 pub mod ledger;
 mod maps;
 pub mod members;

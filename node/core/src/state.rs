@@ -9,7 +9,8 @@
 //! 4. if users may send it, say in `state/permissions.rs` who may;
 //! 5. say in `state/audit.rs` what the audit log says about it.
 //!
-//! A new aggregate also needs a variant of [`Command`] and a field of [`ClusterState`].
+//! A new aggregate also needs a variant of [`Command`] and a field of [`ClusterState`]. New fields of any stored type
+//! use [`Since`].
 
 mod accounts;
 mod audit;
@@ -50,6 +51,7 @@ use crate::functions::{Functions, PutOutcome};
 use crate::idle_histogram::IdleHistories;
 use crate::ids::{AccountName, ClusterId, Generation, Incarnation, KeyId, NodeId};
 use crate::instances::Instances;
+use crate::layout::Since;
 use crate::ledger::Ledger;
 use crate::members::Members;
 use crate::mutant;
@@ -126,6 +128,10 @@ pub enum Command {
     Calls(crate::calls::Command),
     Plans(crate::plans::Command),
     Certificates(crate::certificates::Command),
+    /// Sets [`ClusterState::paused`].
+    SetPaused {
+        paused: bool,
+    },
 }
 
 /// The result of a command that was accepted.
@@ -193,6 +199,10 @@ pub struct ClusterState {
     pub plans: Plans,
     pub audit: Audit,
     pub certificates: Certificates,
+    /// Whether the work that no client waits for is held: schedules, async invocations, callbacks, the export of usage and
+    /// certificate orders. A trial restore must not do it.
+    #[serde(with = "Since::<2>")]
+    pub paused: bool,
 }
 
 impl ClusterState {
@@ -237,6 +247,10 @@ impl ClusterState {
             Command::Plans(command) => self.plans_command(command),
             Command::Certificates(command) => {
                 self.certificates.apply(command, self.clock);
+                Ok(Reply::Done)
+            }
+            Command::SetPaused { paused } => {
+                self.paused = *paused;
                 Ok(Reply::Done)
             }
             Command::By { caller, command, from: _ } => self.execute_by(caller, command),

@@ -1,7 +1,7 @@
 //! The cluster version: one number that says which commands may be in the log, and in which formats snapshots and
 //! messages between nodes are written. A rolling upgrade raises it.
 //!
-//! * Each release supports a range of versions. This one supports only version 1.
+//! * Each release supports a range of versions: [`SUPPORTED`].
 //! * The leader raises the version by one when every member has just reported that it supports the next one. The
 //!   version is never lowered, because the log may contain commands that an older release cannot read.
 //! * Until then every member writes only what the present version allows, so each member can return to its older
@@ -48,8 +48,8 @@ pub struct Range {
     pub newest: Version,
 }
 
-/// The versions that this release supports.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(1) };
+/// The versions that this release supports. Version 2 adds `serve_without_quorum` and the pause after a restore.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(2) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

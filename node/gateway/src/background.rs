@@ -20,6 +20,7 @@ use crate::entry::{admit_fresh, headers_for_function, invoke_in_background, too_
 use crate::error::InvocationError;
 use crate::forwarded::client_address;
 use crate::gateway::Gateway;
+use crate::lease::Needs;
 use crate::metrics::InvocationTimer;
 use crate::pool::Pool;
 use crate::webhook::SignatureCheck;
@@ -82,7 +83,7 @@ impl Gateway {
         let refused = |error| self.refuse(error, invocation);
         let proxies = &self.config.trusted_proxies;
         let address = client_address(&head.headers, remote.ip(), proxies);
-        let admitted = admit_fresh(self, &head, Some(address)).await.map_err(refused)?;
+        let admitted = admit_fresh(self, &head, Some(address), Needs::Quorum).await.map_err(refused)?;
         if let Some(unverified) = &admitted.unverified {
             unverified.check_headers(&*self.control, &head.headers).map_err(refused)?;
         }

@@ -33,9 +33,15 @@ pub trait ControlPlane: Send + Sync + 'static {
         Box::pin(std::future::ready(()))
     }
 
-    /// Whether this node holds a permission lease. Without one it admits no request, because it could not know about
-    /// revoked keys.
+    /// Whether this node holds a permission lease. Without one it could not know about revoked keys, so it admits only
+    /// requests for functions with `serve_without_quorum`.
     fn may_admit(&self) -> bool {
+        true
+    }
+
+    /// Whether this process has ever held a permission lease. Before that, its state may be older than the one that the node
+    /// knew before it restarted.
+    fn has_held_lease(&self) -> bool {
         true
     }
 

@@ -21,7 +21,7 @@ use muster_net::{Body, Caller, ClientConnection, linger};
 use tokio::time::{Instant, timeout_at};
 
 use crate::admit::{
-    AdmittedRequest, PermissionCheck, admit, called, crash_loop, manages, other_version, permitted,
+    AdmittedRequest, PermissionCheck, admit, called, called_name, crash_loop, manages, other_version, permitted,
     permitted_function, still_admitted,
 };
 use crate::anonymous::RequestPermits;
@@ -35,6 +35,7 @@ use crate::forward::{AVOID_FOR, forward};
 use crate::forwarded::{Arrival, add_prefix_to_location, client_address};
 use crate::gateway::Gateway;
 use crate::headers::{self, Stamp};
+use crate::lease::Needs;
 use crate::metering::Billing;
 use crate::metrics::InvocationTimer;
 use crate::pool::{Pool, Slot, SlotGuard};
@@ -169,7 +170,7 @@ async fn invoke(
 ) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
     let proxies = &gateway.config.trusted_proxies;
     let address = client_address(&head.headers, remote.ip(), proxies);
-    let admitted = admit_fresh(gateway, head, Some(address)).await;
+    let admitted = admit_fresh(gateway, head, Some(address), Needs::Instance(called_name(head.uri.path()))).await;
     let AdmittedRequest { key, account, callee, alias, spec, target, unverified, checked } = admitted
         .inspect_err(|error| {
             let function = permitted_function(&gateway.control.state(), head, error.kind);
@@ -204,8 +205,15 @@ async fn invoke(
         }
         None => None,
     };
-    if let Some(reserving) = gateway.control.reserve(&account, &callee.function) {
-        held.limited = Some(reserving.await.map_err(|why| not_reserved(why, key.is_none()))?);
+    let needs = Needs::Instance(callee.function.as_str());
+    if let Some(reserving) = gateway.control.reserve(&account, &callee.function)
+        && !gateway.serves_alone(needs)
+    {
+        held.limited = match reserving.await {
+            // Only the leader counts calls, so limits apply again when the quorum is back.
+            Err(CallLimitError::NoLeader) if !gateway.control.has_quorum() && gateway.outlives_quorum(needs) => None,
+            reserved => Some(reserved.map_err(|why| not_reserved(why, key.is_none()))?),
+        };
     }
     let accepts_trailers = headers::accept_trailers(&head.headers);
     let (mut headers, mut lines, stamp) = headers_for_function(gateway, head, remote.ip(), invocation);
@@ -318,11 +326,9 @@ pub(crate) async fn admit_fresh(
     gateway: &Gateway,
     head: &Parts,
     address: Option<IpAddr>,
+    needs: Needs<'_>,
 ) -> Result<AdmittedRequest, InvocationError> {
-    if check_lease(gateway).is_err() {
-        gateway.control.refresh().await;
-        check_lease(gateway)?;
-    }
+    gateway.renew_lease(needs).await?;
     let body_max_bytes = gateway.config.body_max_bytes;
     let key = api_key(&head.headers)
         .map_err(|error| InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string()))?;
@@ -337,7 +343,7 @@ pub(crate) async fn admit_fresh(
     match admit(&state) {
         // The key, function or grant may have been created through another node a moment ago.
         Err(error) if error.kind.may_be_stale() => {
-            gateway.control.refresh().await;
+            gateway.refresh(needs).await;
             admit(&gateway.control.state())
         }
         decided => decided,
@@ -350,7 +356,7 @@ pub(crate) async fn reserve_slot(
     head: &Parts,
 ) -> Result<(SlotGuard, Billing), InvocationError> {
     let arrived = Instant::now();
-    let AdmittedRequest { key, account, callee, spec, target, .. } = admit_fresh(gateway, head, None).await?;
+    let AdmittedRequest { key, account, callee, spec, target, .. } = admit_fresh(gateway, head, None, Needs::Instance(called_name(head.uri.path()))).await?;
     let invocation = Invocation {
         gateway,
         id: "reserved",
@@ -396,10 +402,7 @@ pub(crate) async fn invoke_in_background(
     may_send: Option<MaySend>,
     timer: &mut InvocationTimer,
 ) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
-    if check_lease(gateway).is_err() {
-        gateway.control.refresh().await;
-        check_lease(gateway)?;
-    }
+    gateway.renew_lease(Needs::Quorum).await?;
     let BackgroundRequest { account, mut callee, method, target, mut headers, is_anonymous } = request;
     timer.recording =
         gateway.tracer.get().and_then(|tracer| tracer.record(&mut headers, id, &callee, timer.arrived));
@@ -459,14 +462,6 @@ pub(crate) async fn invoke_in_background(
 )]
 fn permissions(gateway: &Gateway, key: Option<&str>) -> Arc<ClusterState> {
     mutant!("permissions-kept", kept by key => gateway.control.state())
-}
-
-fn check_lease(gateway: &Gateway) -> Result<(), InvocationError> {
-    if gateway.control.may_admit() {
-        return Ok(());
-    }
-    let detail = "this node has not heard from a leader lately and cannot check permissions";
-    Err(InvocationError::not_started(ErrorKind::NoLease, detail).retry_after(SOON_S))
 }
 
 /// The request's body. Each attempt sends it.
@@ -644,7 +639,8 @@ impl Invocation<'_> {
         may_guess: &mut bool,
     ) -> Result<Route, InvocationError> {
         let route = self.find_route(queued_at, may_guess).await?;
-        check_lease(self.gateway)?;
+        let needs = if self.is_background { Needs::Quorum } else { Needs::Instance(self.callee.function.as_str()) };
+        self.gateway.check_lease(needs)?;
         self.check_rights()?;
         Ok(route)
     }
@@ -668,8 +664,10 @@ impl Invocation<'_> {
         if let Some(slot) = self.pool.try_take() {
             return Ok(Route::Slot(Slot::Local(slot)));
         }
+        // Without a quorum no leader declares a silent node down, so a node must first show that it responds: by granting a slot.
         if std::mem::take(may_guess)
             && self.pool.queued() == 0
+            && self.gateway.control.has_quorum()
             && let Some(node) = self.guess_node()
         {
             return Ok(Route::Node(node));

@@ -1,7 +1,7 @@
 //! The gateway of one node: its parts, and what the rest of the node sees of them.
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use http::HeaderMap;
@@ -39,6 +39,8 @@ pub struct Gateway {
     pub(crate) queue_grew: Arc<Notify>,
     pub(crate) key_uses: KeyUses,
     pub(crate) tracer: OnceLock<Arc<Tracer>>,
+    /// Whether this node has looked for a quorum for a while and found none.
+    pub(crate) is_cut_off: AtomicBool,
 }
 
 impl Gateway {
@@ -59,6 +61,7 @@ impl Gateway {
             queue_grew: Arc::default(),
             key_uses: KeyUses::default(),
             tracer: OnceLock::new(),
+            is_cut_off: AtomicBool::new(false),
             config,
             control,
             metrics,

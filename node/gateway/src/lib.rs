@@ -56,6 +56,7 @@ mod instance;
 mod instance_call;
 mod instances;
 mod key_uses;
+mod lease;
 mod limits;
 mod metering;
 mod metrics;

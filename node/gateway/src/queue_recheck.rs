@@ -23,6 +23,8 @@ const REMOVE_POOLS_EVERY: u64 = 40;
 /// Ticks between two greetings to other nodes: less than half of [`muster_net::peers::IDLE_TIMEOUT`].
 const KEEP_WARM_EVERY: u64 = 16;
 const NO_QUORUM_RETRY_S: u64 = 2;
+/// A node counts as cut off after this long without a quorum, which by default is before its permission lease ends.
+const CUT_OFF_AFTER: Duration = Duration::from_millis(500);
 
 impl Gateway {
     /// Fails queued requests that can no longer be served, and polls other nodes for slots for the others. Without it,
@@ -56,6 +58,8 @@ async fn run(gateway: Weak<Gateway>, mut changes: watch::Receiver<u64>) {
                 true => None,
                 false => no_quorum_since.or(Some(Instant::now())),
             };
+            let is_cut_off = no_quorum_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
+            gateway.is_cut_off.store(is_cut_off, Relaxed);
         }
         if gateway.metrics.waiting.load(Relaxed) > 0 {
             let grace = Duration::from_millis(gateway.config.quorum_grace_ms);

@@ -64,6 +64,9 @@ impl Orders {
     /// The host names that need an order now, each with its failures so far.
     async fn due(&self) -> Vec<(String, u32)> {
         let (state, mut due) = (Arc::clone(&self.consensus.state().state), Vec::new());
+        if state.paused {
+            return due;
+        }
         for host in self.config.wanted(&state) {
             let mut known = state.certificates.hosts.get(host).cloned().unwrap_or_default();
             // The private key is lost after a restore without `secrets.key_file`.

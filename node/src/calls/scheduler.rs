@@ -41,7 +41,7 @@ impl Calls {
         loop {
             changes.mark_unchanged();
             let mut pause = CHECK_EVERY;
-            if self.consensus.is_leader() {
+            if self.consensus.is_leader() && !self.consensus.with_state(|state| state.paused) {
                 let published = self.consensus.state();
                 let (state, now) = (&*published.state, self.consensus.now());
                 let known = all(state);

@@ -73,7 +73,7 @@ impl Calls {
     async fn next_export(&self, failures: &mut ExportRetry) -> Option<Command> {
         let published = self.consensus.state();
         let export = published.state.ledger.export();
-        let receiver = export.receiver()?;
+        let receiver = export.receiver().filter(|_| !published.state.paused)?;
         let of = Some((receiver.clone(), export.next()));
         if failures.of != of {
             *failures = ExportRetry { of, ..ExportRetry::default() };

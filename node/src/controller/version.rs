@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use muster_consensus::Consensus;
 use muster_core::Command;
-use muster_core::version::{self, Step};
+use muster_core::version::{self, Obstacle, Step};
 
 /// How often the members are asked. A node that is too old for the cluster notices it within this time.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The same while only silent members block the next version, such as the last founder of a new cluster.
+const CHECK_SILENT_EVERY: Duration = Duration::from_millis(100);
 
 /// Asks the members and raises the version. Never returns.
 pub(super) async fn run(consensus: &Consensus) {
@@ -16,7 +18,11 @@ pub(super) async fn run(consensus: &Consensus) {
     loop {
         let raised = raise(consensus, &mut last_step).await;
         if !raised {
-            tokio::time::sleep(CHECK_EVERY).await;
+            let only_silent = matches!(
+                &last_step,
+                Some(Step::Held { by, .. }) if by.values().all(|why| *why == Obstacle::Silent)
+            );
+            tokio::time::sleep(if only_silent { CHECK_SILENT_EVERY } else { CHECK_EVERY }).await;
         }
     }
 }

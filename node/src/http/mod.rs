@@ -33,6 +33,7 @@ mod openapi;
 mod packages;
 mod plans;
 mod problem;
+mod resume;
 mod schedules;
 mod secrets;
 mod sign_in;
@@ -87,6 +88,7 @@ const ADMIN: &[Resource] = &[
     nodes::routes,
     packages::routes,
     plans::routes,
+    resume::routes,
     schedules::routes,
     secrets::routes,
     sign_in::routes,

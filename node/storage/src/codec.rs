@@ -1,14 +1,20 @@
-//! How records and messages between nodes are encoded: a format byte, then bincode 2 with its standard configuration.
+//! How records and messages between nodes are encoded: a header, then bincode 2 with its standard configuration.
 //!
-//! bincode stores no field names. So the fields of a struct must never be reordered or removed, and enum variants may
-//! only be appended. Any other change needs a new format byte. serde's attributes `flatten`, `untagged`, `tag` and
-//! `skip*` do not work with it.
+//! The header is the record's format byte. If the record has a field that was added after cluster version 1
+//! ([`muster_core::layout`]), the byte's highest bit is set, and the version of its layout follows in two bytes,
+//! little-endian.
+//!
+//! bincode stores no field names. So the fields of a struct must never be reordered or removed, new fields need
+//! [`Since`](layout::Since), and enum variants may only be appended. Any other change needs a new format byte. serde's
+//! attributes `flatten`, `untagged`, `tag` and `skip*` do not work with it.
 
 use std::io::{self, BufRead, Read, Write};
 
 use bincode::config::{self, Config};
 use bincode::de::read::Reader;
 use bincode::error::DecodeError;
+use muster_core::layout::{self, DoesNotFit};
+use muster_core::version::Version;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -19,6 +25,9 @@ pub const DECODE_MAX: usize = 1 << 30;
 /// The most bytes of a value that is decoded [from a stream](decode_from). It is also the greatest length accepted
 /// there, which is harmless: memory is only used for data that arrives.
 pub const STREAM_MAX: u64 = 16 << 30;
+
+/// Set in a format byte that is followed by a layout.
+const HAS_LAYOUT: u8 = 0x80;
 
 /// A value cannot be encoded, or bytes cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -38,19 +47,29 @@ pub enum CodecError {
          (docs/OPERATIONS.md, \"Rolling upgrade\")"
     )]
     UnknownFormat { of: &'static str, found: u8, known: Vec<u8> },
+    #[error(
+        "a {of} has fields of cluster version {found}, and this release knows versions up to {} \
+         (docs/OPERATIONS.md, \"Rolling upgrade\")", layout::NEWEST
+    )]
+    UnknownLayout { of: &'static str, found: Version },
+    #[error("cannot encode a {of} for cluster version {layout}")]
+    Layout { of: &'static str, layout: Version, source: DoesNotFit },
     #[error("cannot decode a {of}")]
     Decode { of: &'static str, source: DecodeError },
     #[error("an encoded {of} is followed by {extra} unexpected bytes")]
     TrailingBytes { of: &'static str, extra: usize },
 }
 
-/// Encodes a value after its format byte.
+/// Encodes a value after its header, in the oldest layout that holds it.
 ///
 /// # Errors
 /// Only if the `Serialize` implementation fails. Derived ones do not.
 pub fn encode<T: Serialize>(format: u8, value: &T) -> Result<Vec<u8>, CodecError> {
-    bincode::serde::encode_to_vec((format, value), configuration())
-        .map_err(|source| CodecError::Encode { of: name::<T>(), source })
+    let encode = |layout| {
+        let mut bytes = header(format, layout);
+        bincode::serde::encode_into_std_write(value, &mut bytes, configuration()).map(|_| bytes)
+    };
+    layout::write_oldest(encode).1.map_err(|source| CodecError::Encode { of: name::<T>(), source })
 }
 
 /// The length of what [`encode`] returns.
@@ -58,10 +77,12 @@ pub fn encode<T: Serialize>(format: u8, value: &T) -> Result<Vec<u8>, CodecError
 /// # Errors
 /// Those of [`encode`].
 pub fn encoded_len<T: Serialize>(value: &T) -> Result<usize, CodecError> {
-    let mut size = bincode::enc::write::SizeWriter::default();
-    bincode::serde::encode_into_writer(value, &mut size, configuration())
-        .map_err(|source| CodecError::Encode { of: name::<T>(), source })?;
-    Ok(1 + size.bytes_written)
+    let measure = |layout| {
+        let mut size = bincode::enc::write::SizeWriter::default();
+        bincode::serde::encode_into_writer(value, &mut size, configuration())?;
+        Ok(header(0, layout).len() + size.bytes_written)
+    };
+    layout::write_oldest(measure).1.map_err(|source| CodecError::Encode { of: name::<T>(), source })
 }
 
 /// Decodes a value from exactly these bytes, at most `limit`. Its format must be one of `formats`.
@@ -74,14 +95,9 @@ pub fn decode<T: DeserializeOwned>(formats: &[u8], limit: usize, bytes: &[u8]) -
     if bytes.len() > limit {
         return Err(CodecError::TooLarge { of, bytes: bytes.len(), limit });
     }
-    let (&found, body) = bytes.split_first().ok_or(CodecError::Empty { of })?;
-    if !formats.contains(&found) {
-        return Err(CodecError::UnknownFormat { of, found, known: formats.to_vec() });
-    }
-    let (value, read) = decode_slice(body).map_err(|source| CodecError::Decode { of, source })?;
-    match body.len() - read {
-        0 => Ok(value),
-        extra => Err(CodecError::TrailingBytes { of, extra }),
+    match decode_start(formats, bytes)? {
+        (value, 0) => Ok(value),
+        (_, extra) => Err(CodecError::TrailingBytes { of, extra }),
     }
 }
 
@@ -90,12 +106,15 @@ pub fn decode<T: DeserializeOwned>(formats: &[u8], limit: usize, bytes: &[u8]) -
 /// # Errors
 /// Those of [`decode`], except `TrailingBytes`.
 pub(crate) fn decode_first<T: DeserializeOwned>(formats: &[u8], bytes: &[u8]) -> Result<T, CodecError> {
-    let of = name::<T>();
-    let (&found, body) = bytes.split_first().ok_or(CodecError::Empty { of })?;
-    if !formats.contains(&found) {
-        return Err(CodecError::UnknownFormat { of, found, known: formats.to_vec() });
-    }
-    decode_slice(body).map(|(value, _)| value).map_err(|source| CodecError::Decode { of, source })
+    decode_start(formats, bytes).map(|(value, _)| value)
+}
+
+/// Decodes a header and a value. Also returns the number of bytes after them.
+fn decode_start<T: DeserializeOwned>(formats: &[u8], mut bytes: &[u8]) -> Result<(T, usize), CodecError> {
+    let layout = read_header::<T>(formats, &mut bytes)?;
+    let decoded = layout::read(layout, || decode_slice(bytes));
+    let (value, read) = decoded.map_err(|source| CodecError::Decode { of: name::<T>(), source })?;
+    Ok((value, bytes.len() - read))
 }
 
 /// Decodes with a limit that fits the input, so that a forged length in a short message cannot allocate much memory.
@@ -114,16 +133,49 @@ fn decode_slice<T: DeserializeOwned>(body: &[u8]) -> Result<(T, usize), DecodeEr
     }
 }
 
-/// Encodes a value after its format byte and writes it piece by piece.
+/// Encodes a value in the layout of a cluster version, and writes it piece by piece after its header.
 ///
 /// # Errors
-/// Those of the writer.
-pub fn encode_to<T: Serialize>(format: u8, value: &T, writer: &mut impl Write) -> Result<(), CodecError> {
-    let failed = |source| CodecError::Encode { of: name::<T>(), source };
+/// Those of the writer, or [`CodecError::Layout`].
+pub fn encode_to<T: Serialize>(
+    format: u8,
+    layout: Version,
+    value: &T,
+    writer: &mut impl Write,
+) -> Result<(), CodecError> {
+    let of = name::<T>();
+    let failed = |source| CodecError::Encode { of, source };
     let io = |inner| failed(bincode::error::EncodeError::Io { inner, index: 0 });
-    writer.write_all(&[format]).map_err(io)?;
-    bincode::serde::encode_into_std_write(value, writer, configuration()).map_err(failed)?;
+    writer.write_all(&header(format, layout)).map_err(io)?;
+    let written = layout::write(layout, || bincode::serde::encode_into_std_write(value, writer, configuration()));
+    written.map_err(|source| CodecError::Layout { of, layout, source })?.map_err(failed)?;
     Ok(())
+}
+
+fn header(format: u8, layout: Version) -> Vec<u8> {
+    assert!(format & HAS_LAYOUT == 0, "format numbers are below 128");
+    let [low, high] = layout.0.to_le_bytes();
+    if layout == Version::FIRST { vec![format] } else { vec![format | HAS_LAYOUT, low, high] }
+}
+
+/// Reads the header of a `T`, whose format must be one of `formats`. Returns its layout.
+///
+/// # Errors
+/// Those of [`read_format`], or [`CodecError::UnknownLayout`].
+pub fn read_header<T>(formats: &[u8], reader: &mut impl Read) -> Result<Version, CodecError> {
+    let of = name::<T>();
+    let mut next = || next_byte::<T>(reader)?.ok_or(CodecError::Empty { of });
+    let found = next()?;
+    if !formats.contains(&(found & !HAS_LAYOUT)) {
+        return Err(CodecError::UnknownFormat { of, found, known: formats.to_vec() });
+    }
+    if found & HAS_LAYOUT == 0 {
+        return Ok(Version::FIRST);
+    }
+    match Version(u16::from_le_bytes([next()?, next()?])) {
+        found if Version::FIRST < found && found <= layout::NEWEST => Ok(found),
+        found => Err(CodecError::UnknownLayout { of, found }),
+    }
 }
 
 /// Reads the format byte of a `T`, which must be one of `formats`.
@@ -139,18 +191,18 @@ pub fn read_format<T>(formats: &[u8], reader: &mut impl Read) -> Result<u8, Code
     }
 }
 
-/// Decodes a value of at most [`STREAM_MAX`] bytes from a reader that is positioned after the format byte. Nothing may
-/// follow the value.
+/// Decodes a value of at most [`STREAM_MAX`] bytes from a reader that is positioned after the header. Nothing may follow
+/// the value.
 ///
 /// # Errors
 /// [`CodecError::Decode`], [`CodecError::TrailingBytes`].
-pub fn decode_from<T: DeserializeOwned>(reader: &mut impl BufRead) -> Result<T, CodecError> {
+pub fn decode_from<T: DeserializeOwned>(layout: Version, reader: &mut impl BufRead) -> Result<T, CodecError> {
     #[expect(clippy::cast_possible_truncation, reason = "checked below, at compile time")]
     const LIMIT: usize = STREAM_MAX as usize;
     const { assert!(LIMIT as u64 == STREAM_MAX, "the length of a stream must fit a usize") };
     let of = name::<T>();
     let configuration = config::standard().with_limit::<LIMIT>();
-    let value = bincode::serde::decode_from_reader(BufferedSource(reader), configuration)
+    let value = layout::read(layout, || bincode::serde::decode_from_reader(BufferedSource(reader), configuration))
         .map_err(|source| CodecError::Decode { of, source })?;
     match next_byte::<T>(reader)? {
         None => Ok(value),
@@ -207,6 +259,21 @@ mod tests {
         let bytes = encode(3, &value).unwrap();
         assert_eq!(bytes.len(), encoded_len(&value).unwrap());
         assert_eq!(decode::<(u64, String, Vec<Option<u8>>)>(&[2, 3], 64, &bytes).unwrap(), value);
+    }
+
+    #[test]
+    fn a_record_names_its_layout_only_if_it_has_a_later_field() {
+        #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
+        struct Record(u8, #[serde(with = "layout::Since::<2>")] u8);
+        for (record, bytes) in [(Record(7, 0), &[1, 7][..]), (Record(7, 9), &[0x81, 2, 0, 7, 9])] {
+            assert_eq!(encode(1, &record).unwrap(), bytes);
+            assert_eq!(encoded_len(&record).unwrap(), bytes.len());
+            assert_eq!(decode::<Record>(&[1], 64, bytes).unwrap(), record);
+        }
+        let refused = encode_to(1, Version::FIRST, &Record(7, 9), &mut Vec::new());
+        assert!(matches!(refused, Err(CodecError::Layout { .. })), "{refused:?}");
+        let error = decode::<Record>(&[1], 64, &[0x81, 44, 1, 7, 9]).unwrap_err().to_string();
+        assert!(error.contains("fields of cluster version 300"), "{error}");
     }
 
     #[test]

@@ -38,6 +38,10 @@ use crate::snapshot::Arrivals;
 /// Format of log entries: the CRC-32 of the previous entry's record (zero for the first), then the entry.
 pub(crate) const ENTRY_FORMAT: u8 = 1;
 
+/// In place of the variant of openraft's `EntryPayload` (0 to 2): a record with a later layout follows as a byte string. So
+/// the checksum and the log id can be read by every release, which can then tell a newer log from a damaged one.
+const NESTED: u32 = 3;
+
 /// Format of the vote and of log ids (committed, purged).
 pub(crate) const MARK_FORMAT: u8 = 1;
 
@@ -260,8 +264,7 @@ where
         // Only `append` and `truncate` change it, and openraft never calls them concurrently.
         let mut previous_crc = self.state.lock().last_crc;
         for entry in entries {
-            let with_crc = (previous_crc.unwrap_or(0), &entry);
-            let record = encode("a log entry", ENTRY_FORMAT, &with_crc).map_err(|error| {
+            let record = encode_entry(previous_crc.unwrap_or(0), &entry).map_err(|error| {
                 StorageIOError::write_log_entry(entry.log_id.clone(), AnyError::new(&error))
             })?;
             changes.extend(records::put(RecordKind::Log, entry.log_id.index, &record));
@@ -373,6 +376,14 @@ fn encode<T: Serialize>(what: &'static str, format: u8, value: &T) -> Result<Vec
     Ok(record)
 }
 
+pub(crate) fn encode_entry<C: RaftTypeConfig>(previous_crc: u32, entry: &Entry<C>) -> Result<Vec<u8>, StoreError> {
+    let record = encode("a log entry", ENTRY_FORMAT, &(previous_crc, entry))?;
+    if record[0] == ENTRY_FORMAT {
+        return Ok(record);
+    }
+    encode("a log entry", ENTRY_FORMAT, &(previous_crc, &entry.log_id, NESTED, record))
+}
+
 fn load_mark<T: DeserializeOwned>(
     db: &Database,
     dir: &Path,
@@ -414,10 +425,14 @@ fn read_id<I: DeserializeOwned>(db: &Database, dir: &Path, index: u64) -> Result
     Ok(Some(id))
 }
 
-pub(crate) fn decode<E: DeserializeOwned>(dir: &Path, index: u64, record: &[u8]) -> Result<E, StoreError> {
-    let (_previous_crc, entry): (u32, E) =
-        records::decode(dir, &format!("log entry {index}"), ENTRY_FORMAT, record)?;
-    Ok(entry)
+pub(crate) fn decode<C: RaftTypeConfig>(dir: &Path, index: u64, record: &[u8]) -> Result<Entry<C>, StoreError> {
+    let what = format!("log entry {index}");
+    let decode = |record| records::decode(dir, &what, ENTRY_FORMAT, record).map(|(_, entry): (u32, _)| entry);
+    if !matches!(codec::decode_first::<(u32, LogId<C::NodeId>, u32)>(&[ENTRY_FORMAT], record), Ok((_, _, NESTED))) {
+        return decode(record);
+    }
+    let (.., nested): (u32, LogId<C::NodeId>, u32, Vec<u8>) = records::decode(dir, &what, ENTRY_FORMAT, record)?;
+    decode(&nested)
 }
 
 /// Checks that the log has no gap from `first` on, and that each entry has the checksum of the previous one. Returns

@@ -2,13 +2,16 @@
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
-use muster_core::ClusterState;
+use muster_core::version::Version;
+use muster_core::{ClusterState, layout};
 use muster_storage::codec::{self, CodecError};
 
 use crate::digest::Digest;
 
 /// The format of a snapshot's data: behind this byte, one Zstandard frame of the encoded contents.
 pub(crate) const DATA_FORMAT: u8 = 1;
+/// The same from cluster version 2 on, where the contents name their layout. Formats 2 to 5 are those of release 36a0362.
+const VERSIONED_DATA_FORMAT: u8 = 6;
 /// The format of the data in the frame: the digest of all applied entries, if it is known, then the state.
 const CONTENTS_FORMAT: u8 = 1;
 
@@ -37,12 +40,15 @@ impl Contents {
     /// Not generic, so that the encoder of the whole state is compiled once.
     fn encode_dyn(&self, sink: &mut dyn FnMut(Vec<u8>) -> io::Result<()>) -> Result<(), CodecError> {
         let mut slices = SliceWriter { slice: Vec::with_capacity(SLICE_BYTES), sink };
-        slices.write_all(&[DATA_FORMAT]).map_err(CodecError::Sink)?;
+        // Tests raise the version beyond those that this release knows.
+        let layout = self.state.version.min(layout::NEWEST);
+        let format = if layout == Version::FIRST { DATA_FORMAT } else { VERSIONED_DATA_FORMAT };
+        slices.write_all(&[format]).map_err(CodecError::Sink)?;
         let mut frame = zstd::Encoder::new(&mut slices, LEVEL).map_err(CodecError::Sink)?;
         frame.include_checksum(true).map_err(CodecError::Sink)?;
         // The encoder writes each number separately, and the compressor is slow with small writes.
         let mut buffered = BufWriter::with_capacity(SLICE_BYTES, frame);
-        codec::encode_to(CONTENTS_FORMAT, &(self.digest, &self.state), &mut buffered)?;
+        codec::encode_to(CONTENTS_FORMAT, layout, &(self.digest, &self.state), &mut buffered)?;
         let frame = buffered.into_inner().map_err(|error| CodecError::Sink(error.into_error()))?;
         frame.finish().map_err(CodecError::Sink)?;
         slices.flush().map_err(CodecError::Sink)
@@ -56,10 +62,10 @@ impl Contents {
     /// Not generic, so that the decoder of the whole state is compiled once.
     fn decode_dyn(reader: &mut dyn Read) -> Result<Contents, CodecError> {
         let mut reader = BufReader::with_capacity(SLICE_BYTES, reader);
-        codec::read_format::<ClusterState>(&[DATA_FORMAT], &mut reader)?;
+        codec::read_format::<ClusterState>(&[DATA_FORMAT, VERSIONED_DATA_FORMAT], &mut reader)?;
         let mut content = BufReader::with_capacity(SLICE_BYTES, Frame::of(reader)?);
-        codec::read_format::<ClusterState>(&[CONTENTS_FORMAT], &mut content)?;
-        let (digest, state) = codec::decode_from(&mut content)?;
+        let layout = codec::read_header::<ClusterState>(&[CONTENTS_FORMAT], &mut content)?;
+        let (digest, state) = codec::decode_from(layout, &mut content)?;
         content.into_inner().finish()?;
         Ok(Contents { state, digest })
     }
@@ -245,6 +251,19 @@ pub(crate) mod tests {
             })
             .expect("plain data");
         bytes
+    }
+
+    #[test]
+    fn a_snapshot_has_the_layout_of_its_cluster_version() {
+        let mut contents = Contents { state: with_usage(3), digest: None };
+        assert_eq!(encoded(&contents)[0], 1, "release d51ae4f reads it");
+        contents.state.paused = true;
+        let refused = contents.encode(|_| Ok(()));
+        assert!(matches!(refused, Err(CodecError::Layout { .. })), "{refused:?}");
+        contents.state.version = Version(2);
+        let bytes = encoded(&contents);
+        assert_eq!(bytes[0], 6);
+        assert_eq!(Contents::decode(&bytes[..]).expect("decoded").state, contents.state);
     }
 
     #[test]

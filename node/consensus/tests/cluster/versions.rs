@@ -16,6 +16,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::harness::{Cluster, bootstrap, create};
 
 const SOON: Duration = Duration::from_secs(30);
+/// The versions of two consecutive releases.
+const OLD: Range = Range { oldest: Version(1), newest: Version(1) };
+const NEW: Range = Range { oldest: Version(1), newest: Version(2) };
 
 fn raise() -> Command {
     Command::Version(version::Command::Raise { to: Version(2) })
@@ -26,7 +29,7 @@ async fn with_an_old_node(snapshot_after_entries: u64) -> Cluster {
     #[cfg(feature = "mutants")]
     muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
     let mut cluster = Cluster::start_with(3, |config| {
-        config.versions = version::NEXT_RELEASE;
+        config.versions = NEW;
         config.snapshot_after_entries = snapshot_after_entries;
         config.keep_entries = snapshot_after_entries / 5;
     })
@@ -34,7 +37,7 @@ async fn with_an_old_node(snapshot_after_entries: u64) -> Cluster {
     cluster.leader().await;
     cluster.node(1).propose(bootstrap()).await.unwrap().unwrap();
     cluster.take_down(3).await;
-    cluster.set_release(3, version::SUPPORTED);
+    cluster.set_release(3, OLD);
     cluster.bring_up(3).await;
     cluster.leader().await;
     cluster
@@ -54,7 +57,7 @@ async fn a_node_stops_at_a_version_that_it_does_not_support_and_continues_with_t
     stops_at_version_2(&cluster, 3).await;
     cluster.take_down(3).await;
     // Its data is unchanged, so the newer release can use it.
-    cluster.set_release(3, version::NEXT_RELEASE);
+    cluster.set_release(3, NEW);
     cluster.bring_up(3).await;
     cluster.converged().await;
     assert_eq!(cluster.node(3).version(), Version(2));
@@ -82,7 +85,7 @@ async fn a_node_does_not_install_a_snapshot_of_a_version_that_it_does_not_suppor
     cluster.bring_up(3).await;
     stops_at_version_2(&cluster, 3).await;
     cluster.take_down(3).await;
-    cluster.set_release(3, version::NEXT_RELEASE);
+    cluster.set_release(3, NEW);
     cluster.bring_up(3).await;
     cluster.converged().await;
     cluster.stop().await;
@@ -91,7 +94,7 @@ async fn a_node_does_not_install_a_snapshot_of_a_version_that_it_does_not_suppor
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_does_not_start_on_data_of_a_version_it_does_not_support() {
     let mut cluster = Cluster::start_with(1, |config| {
-        config.versions = version::NEXT_RELEASE;
+        config.versions = NEW;
         config.snapshot_after_entries = 20;
     })
     .await;
@@ -104,7 +107,7 @@ async fn a_node_does_not_start_on_data_of_a_version_it_does_not_support() {
     assert!(refused.to_string().contains("at version 1"), "{refused}");
 
     // Data that is too new, in a snapshot.
-    cluster.set_release(1, version::NEXT_RELEASE);
+    cluster.set_release(1, NEW);
     cluster.bring_up(1).await;
     cluster.leader().await;
     cluster.node(1).propose(raise()).await.unwrap().unwrap();
@@ -113,11 +116,11 @@ async fn a_node_does_not_start_on_data_of_a_version_it_does_not_support() {
     })
     .await;
     cluster.take_down(1).await;
-    cluster.set_release(1, version::SUPPORTED);
+    cluster.set_release(1, OLD);
     let refused = cluster.try_bring_up(1).await.expect_err("version 2 is too new for it");
     assert!(matches!(refused, StartError::Version(_)), "{refused:?}");
     assert!(refused.to_string().contains("at version 2"), "{refused}");
-    cluster.set_release(1, version::NEXT_RELEASE);
+    cluster.set_release(1, NEW);
     cluster.bring_up(1).await;
     cluster.stop().await;
 }
@@ -125,12 +128,12 @@ async fn a_node_does_not_start_on_data_of_a_version_it_does_not_support() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_collects_the_supported_versions_and_distributes_them() {
     let mut cluster = with_an_old_node(20_000).await;
-    let range = version::NEXT_RELEASE;
+    let range = NEW;
     let support = |range| Some(Support { range, holds: false });
     let all = BTreeMap::from([
         (NodeId(1), support(range)),
         (NodeId(2), support(range)),
-        (NodeId(3), support(version::SUPPORTED)),
+        (NodeId(3), support(OLD)),
     ]);
     // The leader distributes with each request what it collected by the previous ones.
     let distributed = async {
@@ -175,14 +178,14 @@ openraft::declare_raft_types!(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_of_a_later_release_is_distinguished_from_a_damaged_one() {
     for raised in [true, false] {
-        let mut cluster = Cluster::start_with(1, |config| config.versions = version::NEXT_RELEASE).await;
+        let mut cluster = Cluster::start_with(1, |config| config.versions = NEW).await;
         cluster.node(1).propose(bootstrap()).await.unwrap().unwrap();
         cluster.take_down(1).await;
         let store = cluster.open(1).await;
         let mut log = store.log::<LaterRelease>().unwrap();
         let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
         let proposal = |sequence| ProposalId { node: NodeId(1), incarnation: Incarnation(99), sequence };
-        let later = Version(version::NEXT_RELEASE.newest.0 + 1);
+        let later = version::SUPPORTED.newest.next();
         let raises = vec![raise(), Command::Version(version::Command::Raise { to: later })];
         let commands = if raised { raises } else { vec![create("a")] };
         let known = Entry { at: Timestamp(1), proposal: proposal(1), commands: commands.into() };
@@ -197,7 +200,7 @@ async fn a_log_of_a_later_release_is_distinguished_from_a_damaged_one() {
         drop(log);
         tokio::task::spawn_blocking(move || store.close()).await.unwrap();
 
-        cluster.set_release(1, version::SUPPORTED);
+        cluster.set_release(1, OLD);
         let refused = cluster.try_bring_up(1).await.expect_err("it cannot read its log");
         assert_eq!(matches!(refused, StartError::Version(_)), raised, "{refused:?}");
         // The message names the last version in the log, not the first that is too new.

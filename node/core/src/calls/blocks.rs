@@ -9,7 +9,9 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Call, CallId, NOT_YET, set};
+use crate::layout::{self, Since};
 use crate::units::Timestamp;
+use crate::version::Version;
 
 /// Calls in a new block.
 pub(super) const BLOCK_LENGTH: usize = 256;
@@ -40,11 +42,15 @@ struct Block {
     /// Bytes after decompression.
     size: usize,
     compressed: Arc<[u8]>,
+    /// The layout of the compressed calls.
+    #[serde(with = "Since::<2>")]
+    layout: Version,
 }
 
 impl Block {
     fn new(time: Timestamp, calls: &[(CallId, Arc<Call>)]) -> Self {
-        let plain = bincode::serde::encode_to_vec(calls, bincode::config::standard());
+        let (layout, plain) =
+            layout::write_oldest(|_| bincode::serde::encode_to_vec(calls, bincode::config::standard()));
         let plain = plain.expect("calls can be encoded");
         let compressed = zstd::bulk::compress(&plain, COMPRESSION_LEVEL).expect("the memory is enough");
         let mut marks: Vec<u32> = calls.iter().map(|(id, _)| mark(*id)).collect();
@@ -56,6 +62,7 @@ impl Block {
             taken: Vec::new(),
             size: plain.len(),
             compressed: compressed.into(),
+            layout,
         }
     }
 
@@ -70,7 +77,8 @@ impl Block {
     fn calls(&self) -> impl Iterator<Item = (CallId, Arc<Call>)> {
         // Snapshots have checksums, so this is what `new` made.
         let plain = zstd::bulk::decompress(&self.compressed, self.size).expect("a compressed block");
-        let calls = bincode::serde::decode_from_slice(&plain, bincode::config::standard());
+        let calls =
+            layout::read(self.layout, || bincode::serde::decode_from_slice(&plain, bincode::config::standard()));
         let (calls, _): (Calls, _) = calls.expect("encoded calls");
         calls.into_iter().filter(|(id, _)| !self.taken.contains(id))
     }

@@ -334,6 +334,12 @@ impl Functions {
         self.by_name.get(name).is_some_and(|function| function.is_adaptive())
     }
 
+    /// Whether the function exists and is served without a quorum. Its current version decides for all versions, as it does
+    /// for other permissions.
+    pub fn serves_without_quorum(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some_and(|function| function.current().spec.serve_without_quorum)
+    }
+
     /// One of the functions that the account owns.
     pub fn owned_by(&self, account: &AccountName) -> Option<&FunctionName> {
         self.owned.get(account)?;

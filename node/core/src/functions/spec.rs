@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Background, Cors, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Webhook};
 use crate::ids::{FunctionName, PackageDigest};
+use crate::layout::Since;
 use crate::rejection::InvalidSpec;
 use crate::resources::Resources;
 use crate::secrets::SecretName;
@@ -183,6 +184,9 @@ pub struct Spec {
     pub labels: BTreeMap<String, String>,
     /// Like labels, but only accounts that manage the function see them.
     pub annotations: BTreeMap<String, String>,
+    /// Whether a node without a quorum keeps serving invocations, with the last permissions that it knew.
+    #[serde(with = "Since::<2>")]
+    pub serve_without_quorum: bool,
 }
 
 /// Replaces settings of the function's image. `None`: the image decides.
@@ -302,6 +306,7 @@ impl Spec {
             container: Box::default(),
             labels: BTreeMap::new(),
             annotations: BTreeMap::new(),
+            serve_without_quorum: false,
         }
     }
 

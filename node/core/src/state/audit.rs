@@ -94,9 +94,13 @@ impl ClusterState {
             Command::SetAuthority { seed } if self.authority != Some(*seed) => {
                 Change::new("cluster.authority", "certificates", "")
             }
+            Command::SetPaused { paused } if self.paused != *paused => {
+                Change::new(if *paused { "cluster.pause" } else { "cluster.resume" }, self.cluster?, "")
+            }
             // Repeated, or part of the cluster's own work.
             Command::Bootstrap { .. }
             | Command::SetAuthority { .. }
+            | Command::SetPaused { .. }
             | Command::Nodes(
                 nodes::Command::Register { .. }
                 | nodes::Command::SetCondition { .. }
@@ -226,6 +230,9 @@ fn spec_text(spec: &Spec) -> String {
     }
     if spec.public {
         text.push_str(", public");
+    }
+    if spec.serve_without_quorum {
+        text.push_str(", serves without a quorum");
     }
     text
 }

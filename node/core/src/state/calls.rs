@@ -19,7 +19,7 @@ impl ClusterState {
                 if self.functions.get(new.function.as_str()).is_none() {
                     return Err(Rejection::missing(ResourceKind::Function, &new.function));
                 }
-                let slots = slots(&self.functions, &new.function.clone().into());
+                let slots = slots(&self.functions, self.paused, &new.function.clone().into());
                 let is_admin = self.accounts.is_admin(&new.account);
                 let call = self.calls.accept(new, slots, is_admin, self.clock)?;
                 if let CallKind::Schedule { name, due } = &new.kind {
@@ -36,7 +36,7 @@ impl ClusterState {
                 if !is_present {
                     return Err(Rejection::Stale(format!("node {} has restarted or left", to.node)));
                 }
-                self.calls.assign(*to, calls, |lane| slots(&self.functions, lane), self.clock);
+                self.calls.assign(*to, calls, |lane| slots(&self.functions, self.paused, lane), self.clock);
             }
             Command::End { call, attempt, outcome, next, follow_ups } => {
                 self.calls.end(*call, *attempt, outcome, *next, follow_ups, self.clock)?;
@@ -79,7 +79,7 @@ impl ClusterState {
 
     /// The waiting calls that may begin now, at most `max`.
     pub fn startable_calls(&self, now: Timestamp, max: usize) -> Vec<CallId> {
-        self.calls.startable(now, max, |lane| slots(&self.functions, lane))
+        self.calls.startable(now, max, |lane| slots(&self.functions, self.paused, lane))
     }
 
     /// The limit on an account's running calls of a function, if it is reached. `None` if there is room for another
@@ -143,8 +143,11 @@ impl ClusterState {
 }
 
 /// How many calls of a lane may run at the same time: as many as the function's instances can serve, unless its
-/// spec allows fewer.
-pub(super) fn slots(functions: &Functions, lane: &LaneKey) -> u32 {
+/// spec allows fewer. None while the cluster is paused.
+pub(super) fn slots(functions: &Functions, is_paused: bool, lane: &LaneKey) -> u32 {
+    if is_paused {
+        return 0;
+    }
     if lane.callbacks_for.is_some() {
         return CALLBACKS_RUNNING_MAX;
     }

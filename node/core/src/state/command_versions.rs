@@ -5,13 +5,17 @@
 use super::Command;
 use crate::version::{self, Version};
 use crate::{
-    accounts, calls, certificates, functions, idle_histogram, instances, ledger, members, nodes, packages,
+    accounts, calls, certificates, functions, idle_histogram, instances, layout, ledger, members, nodes, packages,
     plans, secrets,
 };
 
 impl Command {
-    /// The oldest cluster version whose log may contain this command.
+    /// The oldest cluster version whose log may contain this command: that of its variant, and of each field that it sets.
     pub fn required_version(&self) -> Version {
+        self.variant_version().max(layout::needed_for(self))
+    }
+
+    fn variant_version(&self) -> Version {
         match self {
             Command::Bootstrap { .. } | Command::SetAuthority { .. } | Command::Recover { .. } => Version(1),
             Command::Functions(
@@ -100,7 +104,8 @@ impl Command {
                 | certificates::Command::Fail { .. }
                 | certificates::Command::Forget { .. },
             ) => Version(1),
-            Command::By { command, .. } => command.required_version(),
+            Command::SetPaused { .. } => Version(2),
+            Command::By { command, .. } => command.variant_version(),
             // Members that support version `to` may still run the previous one when this command is written.
             Command::Version(version::Command::Raise { to }) => to.previous(),
         }

@@ -37,7 +37,7 @@ impl ClusterState {
                 let schedule = self.schedule(key).ok_or_else(|| stale(key))?;
                 let known = self.calls.schedules.get(key).ok_or_else(|| stale(key))?;
                 let is_due = known.due == Some(*due) || mutant!("any-due-time-applied");
-                if known.rule != schedule.rule || !is_due || known.is_paused {
+                if known.rule != schedule.rule || !is_due || known.is_paused || self.paused {
                     return Err(stale(key));
                 }
                 let last = known.runs.iter().rev().find_map(|run| run.call);
@@ -46,7 +46,7 @@ impl ClusterState {
                 let is_missed = *due + MISSED_AFTER < self.clock;
                 let is_skipped = schedule.overlap == Overlap::Skip && !is_missed && last.is_some();
                 let started = call.as_ref().filter(|_| !is_skipped).map(|call| {
-                    let slots = super::calls::slots(&self.functions, &call.function.clone().into());
+                    let slots = super::calls::slots(&self.functions, self.paused, &call.function.clone().into());
                     self.calls.accept(call, slots, true, self.clock)
                 });
                 let run = Run { due: *due, call: started.transpose()? };

@@ -106,6 +106,7 @@ pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
         }),
         labels: spec.labels,
         annotations: spec.annotations,
+        serve_without_quorum: spec.serve_without_quorum,
     };
     domain.validate()?;
     Ok(domain)
@@ -270,6 +271,7 @@ pub(in crate::http) fn to_api(spec: &Spec) -> api::FunctionSpec {
         },
         labels: spec.labels.clone(),
         annotations: spec.annotations.clone(),
+        serve_without_quorum: spec.serve_without_quorum,
     }
 }
 
@@ -332,7 +334,7 @@ mod tests {
     #[test]
     fn a_converted_spec_converts_back() {
         for json in [
-            r#"{"image":"a:b","idempotent":true,"protocol":"h2c"}"#,
+            r#"{"image":"a:b","idempotent":true,"serve_without_quorum":true,"protocol":"h2c"}"#,
             r#"{"image":"a:b","secrets":["DB_PASSWORD","db.pem"],"calls":["resize"]}"#,
             r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
             r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,

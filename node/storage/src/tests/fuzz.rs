@@ -117,7 +117,7 @@ fn mutated_records_are_decoded_safely() {
         // Any result is fine.
         let _vote = records::decode::<Vote<NodeId>>(dir, "the vote", log::MARK_FORMAT, bytes);
         let _log_id = records::decode::<LogId<NodeId>>(dir, "a log id", log::MARK_FORMAT, bytes);
-        let _entry = log::decode::<Entry<TypeConfig>>(dir, 7, bytes);
+        let _entry = log::decode::<TypeConfig>(dir, 7, bytes);
         let _previous_crc = codec::decode_first::<u32>(&[log::ENTRY_FORMAT], bytes);
         let _identity = records::decode::<Identity>(dir, "the identity", identity::FORMAT, bytes);
         let _manifest = records::decode::<Manifest>(dir, "a manifest", 1, bytes);
