@@ -141,7 +141,8 @@ async fn a_rolling_upgrade_under_load_loses_nothing() {
     cluster.begin(n).unwrap();
     assert!(!cluster.ended(n, SOON).await.unwrap().success());
     let reported = cluster.log(n);
-    let clear = &format!("the cluster is at version {NEWEST}, and this muster-node supports only 1 to {CURRENT}");
+    let clear =
+        &format!("the cluster is at version {NEWEST}, and this muster-node supports only 1 to {CURRENT}");
     assert!(reported.contains(clear), "{reported}");
     cluster.claim_versions(n, NEW);
     cluster.begin(n).unwrap();
@@ -188,7 +189,8 @@ async fn an_operator_can_hold_the_version() {
     let cluster = Cluster::start(old().nodes(1).set("raft.hold_version", true)).await.unwrap();
     let is_held = || async {
         let view: muster_api::Cluster = cluster.get(1, "/v1/cluster").await?;
-        let by: Vec<u64> = view.next_version.iter().flat_map(|next| &next.held_back_by).map(|by| by.node).collect();
+        let by: Vec<u64> =
+            view.next_version.iter().flat_map(|next| &next.held_back_by).map(|by| by.node).collect();
         ensure!(view.version == 1 && by == [1], "{view:?}");
         Ok(())
     };

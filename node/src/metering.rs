@@ -151,7 +151,10 @@ impl muster_gateway::Meter for Meter {
         durability: UsageDurability,
     ) -> Option<BoxFuture<'static, Result<(), MeterError>>> {
         let outlives_quorum = durability == UsageDurability::Replicated
-            && self.0.consensus.with_state(|state| state.functions.serves_without_quorum(row.function.as_str()));
+            && self
+                .0
+                .consensus
+                .with_state(|state| state.functions.serves_without_quorum(row.function.as_str()));
         let mut sums = self.0.sums.lock();
         let key = (row.account, row.function, row.instance, row.hour);
         sums.rows.entry(key).or_default().add(&row.usage);

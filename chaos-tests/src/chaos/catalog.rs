@@ -20,6 +20,8 @@ pub const FRAGILE: &str = "fragile";
 pub const CRASH: &str = "crash";
 pub const NONSENSE: &str = "nonsense";
 pub const TRUNCATE: &str = "truncate";
+/// Has `serve_without_quorum` and an instance on each node. One worker per node invokes it.
+pub const OUTLIVING: &str = "outliving";
 
 // Called in the background.
 /// Is called until it has answered, whatever fails meanwhile.
@@ -135,6 +137,13 @@ pub fn invoked(executions: &ExecutionLog) -> Result<Vec<(&'static str, FunctionS
         // Most of its instances end during the run, so their cost can be added up.
         (COLD, FunctionSpec { payer: Payer::Callers, ..scaled(&recording, 0, 500, Acknowledged) }),
         (IDEMPOTENT, FunctionSpec { idempotent: true, ..scaled(&recording, 0, 5_000, Acknowledged) }),
+        (
+            OUTLIVING,
+            FunctionSpec {
+                serve_without_quorum: true,
+                ..scaled(&recording, INSTANCES_MAX, 5_000, Acknowledged)
+            },
+        ),
         (FRAGILE, scaled(&recording, 0, 5_000, Acknowledged)),
         (CRASH, scaled(&faulty("crash"), 0, 5_000, Interval)),
         (NONSENSE, scaled(&faulty("nonsense"), 0, 5_000, Interval)),
@@ -152,9 +161,8 @@ pub fn invoked(executions: &ExecutionLog) -> Result<Vec<(&'static str, FunctionS
 /// The usage durability of a function; `None` if it is not deployed.
 pub fn durability(function: &str) -> Option<UsageDurability> {
     match function {
-        ACKNOWLEDGED | COLD | IDEMPOTENT | FRAGILE | BACKGROUND | SCHEDULED | HERD | CROWD | HUNGRY => {
-            Some(UsageDurability::Acknowledged)
-        }
+        ACKNOWLEDGED | COLD | IDEMPOTENT | FRAGILE | BACKGROUND | SCHEDULED | HERD | CROWD | HUNGRY
+        | OUTLIVING => Some(UsageDurability::Acknowledged),
         REPLICATED => Some(UsageDurability::Replicated),
         INTERVAL | CRASH | NONSENSE | TRUNCATE | DOOMED | NEVER_READY => Some(UsageDurability::Interval),
         _ => None,

@@ -68,6 +68,7 @@ pub enum Task {
     Deployments,
     Calls,
     Revocations,
+    Outliving { node: u64 },
 }
 
 /// The next operation of a worker.
@@ -117,6 +118,7 @@ impl Plan {
             Task::Deployments => after_probes + 2,
             Task::Calls => after_probes + 3,
             Task::Revocations => after_probes + 4,
+            Task::Outliving { node } => after_probes + 4 + node,
         }
     }
 

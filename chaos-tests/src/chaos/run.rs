@@ -200,6 +200,12 @@ async fn prepare(cluster: &Cluster, keys: &Keys, plan: &Plan, executions: &Execu
             keys.put(&account, &made.id, &made.key);
         }
     }
+    let is_newest = || async {
+        let view = root.cluster().await?;
+        anyhow::ensure!(view.version > 1 && view.next_version.is_none(), "{view:?}");
+        Ok(())
+    };
+    crate::wait::until("the new cluster has its newest version", DEPLOY_WITHIN, is_newest).await?;
     for (name, spec) in catalog::invoked(executions)? {
         root.put_function(name, &spec).await.with_context(|| format!("cannot deploy {name}"))?;
     }
@@ -213,5 +219,6 @@ async fn prepare(cluster: &Cluster, keys: &Keys, plan: &Plan, executions: &Execu
             root.wait_ready(name, DEPLOY_WITHIN).await?;
         }
     }
+    root.wait_ready(catalog::OUTLIVING, DEPLOY_WITHIN).await?;
     cluster.await_applied().await
 }

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::catalog::REDEPLOYED;
+use super::catalog::{ACCOUNTS, OUTLIVING, REDEPLOYED};
 use super::evidence::{Bounds, Population, Sample};
 use super::execute::{Keys, execute};
 use super::history::Recorder;
 use super::instance_counts::{self, InstanceCounts};
-use super::op::{Op, Outcome, Verdict};
+use super::op::{Mode, Op, Outcome, Verdict};
 use super::plan::{Plan, Task};
 use super::{background, revocations, watch};
 use crate::{Cluster, Engine};
@@ -28,6 +28,8 @@ const PROBE_LIMIT: Duration = Duration::from_millis(1_500);
 const READ_BACK_LIMIT: Duration = Duration::from_millis(250);
 /// Enough time for the new version's instances to become ready, and short enough for several rollouts per run.
 const REDEPLOY_EVERY: Duration = Duration::from_millis(1_500);
+/// Several times within a permission lease.
+const OUTLIVE_EVERY: Duration = Duration::from_millis(400);
 /// After this many writes, a probe uses a new register.
 const PROBE_EPOCH: u64 = 60;
 const STALL_EVERY: Duration = Duration::from_millis(100);
@@ -93,6 +95,7 @@ impl Workload {
         }
         for node in 1..=plan.nodes {
             tasks.spawn(probe(context.clone(), plan.clone(), node, stop.clone()));
+            tasks.spawn(outlive(context.clone(), plan.clone(), node, stop.clone()));
             tasks.spawn(watch::node(context.clone(), node, Arc::clone(&seen), stop.clone()));
         }
         tasks.spawn(watch::population(context.clone(), Arc::clone(&seen), stop.clone()));
@@ -122,6 +125,17 @@ async fn work(context: RunContext, plan: Plan, worker: u64, stop: CancellationTo
         }
         context.act(worker, step.node, &step.op, None).await?;
         rest(&stop, step.pause).await;
+    }
+    Ok(())
+}
+
+/// Invokes a function with `serve_without_quorum` through one node. Other workers wait for writes during an outage.
+async fn outlive(context: RunContext, plan: Plan, node: u64, stop: CancellationToken) -> Result<()> {
+    let (function, caller) = (OUTLIVING.to_owned(), ACCOUNTS[0].to_owned());
+    let op = Op::Invoke { function, caller, work_ms: 0, mode: Mode::Answer };
+    while !stop.is_cancelled() {
+        context.act(plan.worker(Task::Outliving { node }), node, &op, None).await?;
+        rest(&stop, OUTLIVE_EVERY).await;
     }
     Ok(())
 }

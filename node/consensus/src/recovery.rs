@@ -12,7 +12,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use muster_core::ids::{ClusterId, Incarnation, NodeId};
 use muster_core::version::{self, Unsupported, Version};
-use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
+use muster_core::{Applied, ClusterState, Command, Entry, ProposalId, members};
 use muster_storage::{LogStore, Store, StoreError};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader};
@@ -162,7 +162,14 @@ impl SurvivingData {
             let state = self.state();
             self.store.continue_after(state.last_incarnation(node))?;
             let incarnation = self.store.begin_incarnation()?;
-            let mut commands = vec![Command::Recover { cluster, founder: node }];
+            // `Recover` retires the ids of registered nodes. That of a member that never registered must not be reused either.
+            let is_unknown =
+                |id: &NodeId| *id != node && state.nodes.get(*id).is_none() && !state.members.is_removed(*id);
+            let retire =
+                |node| [members::Command::Remove { node, force: true }, members::Command::Expel { node }];
+            let unknown = self.members().into_keys().filter(is_unknown);
+            let mut commands: Vec<Command> = unknown.flat_map(retire).map(Command::Members).collect();
+            commands.push(Command::Recover { cluster, founder: node });
             if paused {
                 let pause = Command::SetPaused { paused };
                 // The founder is the only member, so all members support the version that the pause needs.
@@ -177,8 +184,8 @@ impl SurvivingData {
                 Applied::Results(answers) if answers.iter().all(Result::is_ok) => {}
                 refused => return Err(RecoveryError::Refused(format!("{refused:?}"))),
             }
-            // Before the entries are written. After a crash in between, this node and those of the old cluster refuse each
-            // other's requests, and the recovery can be repeated.
+            // Before the entries are written. After a crash in between, the next start takes the id from the log again,
+            // and the recovery can be repeated.
             self.store.remember_cluster(cluster)?;
             if self.log_is_behind {
                 self.log.purge(self.last).await?;

@@ -21,8 +21,8 @@ use muster_net::{Body, Caller, ClientConnection, linger};
 use tokio::time::{Instant, timeout_at};
 
 use crate::admit::{
-    AdmittedRequest, PermissionCheck, admit, called, called_name, crash_loop, manages, other_version, permitted,
-    permitted_function, still_admitted,
+    AdmittedRequest, PermissionCheck, admit, called, called_name, crash_loop, manages, other_version,
+    permitted, permitted_function, still_admitted,
 };
 use crate::anonymous::RequestPermits;
 use crate::api_key::api_key;
@@ -170,7 +170,8 @@ async fn invoke(
 ) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
     let proxies = &gateway.config.trusted_proxies;
     let address = client_address(&head.headers, remote.ip(), proxies);
-    let admitted = admit_fresh(gateway, head, Some(address), Needs::Instance(called_name(head.uri.path()))).await;
+    let admitted =
+        admit_fresh(gateway, head, Some(address), Needs::Instance(called_name(head.uri.path()))).await;
     let AdmittedRequest { key, account, callee, alias, spec, target, unverified, checked } = admitted
         .inspect_err(|error| {
             let function = permitted_function(&gateway.control.state(), head, error.kind);
@@ -211,7 +212,11 @@ async fn invoke(
     {
         held.limited = match reserving.await {
             // Only the leader counts calls, so limits apply again when the quorum is back.
-            Err(CallLimitError::NoLeader) if !gateway.control.has_quorum() && gateway.outlives_quorum(needs) => None,
+            Err(CallLimitError::NoLeader)
+                if !gateway.control.has_quorum() && gateway.outlives_quorum(needs) =>
+            {
+                None
+            }
             reserved => Some(reserved.map_err(|why| not_reserved(why, key.is_none()))?),
         };
     }
@@ -356,7 +361,8 @@ pub(crate) async fn reserve_slot(
     head: &Parts,
 ) -> Result<(SlotGuard, Billing), InvocationError> {
     let arrived = Instant::now();
-    let AdmittedRequest { key, account, callee, spec, target, .. } = admit_fresh(gateway, head, None, Needs::Instance(called_name(head.uri.path()))).await?;
+    let AdmittedRequest { key, account, callee, spec, target, .. } =
+        admit_fresh(gateway, head, None, Needs::Instance(called_name(head.uri.path()))).await?;
     let invocation = Invocation {
         gateway,
         id: "reserved",
@@ -639,7 +645,8 @@ impl Invocation<'_> {
         may_guess: &mut bool,
     ) -> Result<Route, InvocationError> {
         let route = self.find_route(queued_at, may_guess).await?;
-        let needs = if self.is_background { Needs::Quorum } else { Needs::Instance(self.callee.function.as_str()) };
+        let needs =
+            if self.is_background { Needs::Quorum } else { Needs::Instance(self.callee.function.as_str()) };
         self.gateway.check_lease(needs)?;
         self.check_rights()?;
         Ok(route)

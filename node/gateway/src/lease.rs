@@ -51,7 +51,8 @@ impl Gateway {
         match needs {
             Needs::Quorum => false,
             Needs::Instance(function) => {
-                self.control.has_held_lease() && self.control.state().functions.serves_without_quorum(function)
+                self.control.has_held_lease()
+                    && self.control.state().functions.serves_without_quorum(function)
             }
         }
     }

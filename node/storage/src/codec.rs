@@ -49,7 +49,8 @@ pub enum CodecError {
     UnknownFormat { of: &'static str, found: u8, known: Vec<u8> },
     #[error(
         "a {of} has fields of cluster version {found}, and this release knows versions up to {} \
-         (docs/OPERATIONS.md, \"Rolling upgrade\")", layout::NEWEST
+         (docs/OPERATIONS.md, \"Rolling upgrade\")",
+        layout::NEWEST
     )]
     UnknownLayout { of: &'static str, found: Version },
     #[error("cannot encode a {of} for cluster version {layout}")]
@@ -147,7 +148,8 @@ pub fn encode_to<T: Serialize>(
     let failed = |source| CodecError::Encode { of, source };
     let io = |inner| failed(bincode::error::EncodeError::Io { inner, index: 0 });
     writer.write_all(&header(format, layout)).map_err(io)?;
-    let written = layout::write(layout, || bincode::serde::encode_into_std_write(value, writer, configuration()));
+    let written =
+        layout::write(layout, || bincode::serde::encode_into_std_write(value, writer, configuration()));
     written.map_err(|source| CodecError::Layout { of, layout, source })?.map_err(failed)?;
     Ok(())
 }
@@ -202,8 +204,9 @@ pub fn decode_from<T: DeserializeOwned>(layout: Version, reader: &mut impl BufRe
     const { assert!(LIMIT as u64 == STREAM_MAX, "the length of a stream must fit a usize") };
     let of = name::<T>();
     let configuration = config::standard().with_limit::<LIMIT>();
-    let value = layout::read(layout, || bincode::serde::decode_from_reader(BufferedSource(reader), configuration))
-        .map_err(|source| CodecError::Decode { of, source })?;
+    let value =
+        layout::read(layout, || bincode::serde::decode_from_reader(BufferedSource(reader), configuration))
+            .map_err(|source| CodecError::Decode { of, source })?;
     match next_byte::<T>(reader)? {
         None => Ok(value),
         Some(_) => Err(CodecError::TrailingBytes { of, extra: 1 }),

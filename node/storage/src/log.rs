@@ -376,7 +376,10 @@ fn encode<T: Serialize>(what: &'static str, format: u8, value: &T) -> Result<Vec
     Ok(record)
 }
 
-pub(crate) fn encode_entry<C: RaftTypeConfig>(previous_crc: u32, entry: &Entry<C>) -> Result<Vec<u8>, StoreError> {
+pub(crate) fn encode_entry<C: RaftTypeConfig>(
+    previous_crc: u32,
+    entry: &Entry<C>,
+) -> Result<Vec<u8>, StoreError> {
     let record = encode("a log entry", ENTRY_FORMAT, &(previous_crc, entry))?;
     if record[0] == ENTRY_FORMAT {
         return Ok(record);
@@ -425,13 +428,21 @@ fn read_id<I: DeserializeOwned>(db: &Database, dir: &Path, index: u64) -> Result
     Ok(Some(id))
 }
 
-pub(crate) fn decode<C: RaftTypeConfig>(dir: &Path, index: u64, record: &[u8]) -> Result<Entry<C>, StoreError> {
+pub(crate) fn decode<C: RaftTypeConfig>(
+    dir: &Path,
+    index: u64,
+    record: &[u8],
+) -> Result<Entry<C>, StoreError> {
     let what = format!("log entry {index}");
     let decode = |record| records::decode(dir, &what, ENTRY_FORMAT, record).map(|(_, entry): (u32, _)| entry);
-    if !matches!(codec::decode_first::<(u32, LogId<C::NodeId>, u32)>(&[ENTRY_FORMAT], record), Ok((_, _, NESTED))) {
+    if !matches!(
+        codec::decode_first::<(u32, LogId<C::NodeId>, u32)>(&[ENTRY_FORMAT], record),
+        Ok((_, _, NESTED))
+    ) {
         return decode(record);
     }
-    let (.., nested): (u32, LogId<C::NodeId>, u32, Vec<u8>) = records::decode(dir, &what, ENTRY_FORMAT, record)?;
+    let (.., nested): (u32, LogId<C::NodeId>, u32, Vec<u8>) =
+        records::decode(dir, &what, ENTRY_FORMAT, record)?;
     decode(&nested)
 }
 

@@ -10,6 +10,7 @@ mod launches;
 mod leaks;
 mod linearizability;
 mod liveness;
+mod outage;
 mod outcomes;
 mod own_writes;
 mod panics;
@@ -104,6 +105,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(service::Service),
         Box::new(progress::Progress),
         Box::new(readiness::Readiness),
+        Box::new(outage::Outage),
         Box::new(recovery::Recovery),
         Box::new(liveness::Liveness),
         Box::new(panics::Panics),

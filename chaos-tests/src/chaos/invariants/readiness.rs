@@ -29,38 +29,12 @@ impl Invariant for Readiness {
     fn check(&self, run: &Evidence) -> Finding {
         let mut finding = Finding::default();
         let bound_us = run.bounds.readiness_ms * 1_000;
-        let is_one_of = |window: &Window, faults: &[&str]| faults.contains(&window.fault.as_str());
-        let certain = run
-            .windows
-            .iter()
-            .filter(|w| is_one_of(w, &AWAY) || is_one_of(w, &APART) || is_one_of(w, &[GUESTS]));
-        let stalls = Spans::new(run.stalls.iter().copied());
-        let mut certain: Vec<&Window> = certain.collect();
-        certain.sort_by_key(|window| window.begin_us);
-        let longest_us = certain.iter().map(|window| window.end_us - window.begin_us).max().unwrap_or(0);
+        let outages = Outages::of(run);
         for sample in &run.samples {
             let Some(reported) = sample.ready else { continue };
             let Some(begin_us) = reported.asked_us.checked_sub(bound_us) else { continue };
-            if stalls.touch(begin_us, sample.at_us) {
-                continue;
-            }
             // From the start of the limit until the response.
-            let oldest = certain.partition_point(|w| w.begin_us + longest_us < begin_us);
-            let lasting = certain[oldest..].iter().take_while(|w| w.begin_us < sample.at_us);
-            let lasting: Vec<&Window> = lasting.copied().filter(|w| begin_us < w.end_us).collect();
-            if lasting.iter().any(|window| is_one_of(window, &[GUESTS])) {
-                continue;
-            }
-            let lasting = lasting.iter().filter(|w| w.begin_us < begin_us && sample.at_us < w.healed_us);
-            let (apart, away): (Vec<&Window>, Vec<&Window>) =
-                lasting.partition(|window| is_one_of(window, &APART));
-            let away: BTreeSet<u64> =
-                away.iter().flat_map(|window| window.affected.iter().copied()).collect();
-            let apart: BTreeSet<(u64, u64)> = apart.iter().flat_map(|w| w.severed.iter().copied()).collect();
-            let left = reachable_from(sample.node, run.plan.nodes, &away, &apart);
-            if away.contains(&sample.node) || 2 * left.len() as u64 > run.plan.nodes {
-                continue;
-            }
+            let Some(left) = outages.left_to(sample.node, begin_us, sample.at_us) else { continue };
             finding.examined += 1;
             if reported.ready {
                 finding.violate(format!(
@@ -74,6 +48,56 @@ impl Invariant for Readiness {
         finding.notes.push(format!("{} samples of nodes without a quorum", finding.examined));
         finding
     }
+}
+
+/// The times in which nodes certainly had no quorum.
+pub(super) struct Outages<'a> {
+    run: &'a Evidence,
+    /// The faults that decide it, by their begin.
+    certain: Vec<&'a Window>,
+    longest_us: u64,
+    stalls: Spans,
+}
+
+impl<'a> Outages<'a> {
+    pub(super) fn of(run: &'a Evidence) -> Self {
+        let decides = |w: &&Window| is_one_of(w, &AWAY) || is_one_of(w, &APART) || is_one_of(w, &[GUESTS]);
+        let mut certain: Vec<&Window> = run.windows.iter().filter(decides).collect();
+        certain.sort_by_key(|window| window.begin_us);
+        let longest_us = certain.iter().map(|window| window.end_us - window.begin_us).max().unwrap_or(0);
+        Outages { run, certain, longest_us, stalls: Spans::new(run.stalls.iter().copied()) }
+    }
+
+    /// The nodes that a running node could reach during this whole time, if they are no majority.
+    pub(super) fn left_to(&self, node: u64, begin_us: u64, end_us: u64) -> Option<BTreeSet<u64>> {
+        if self.stalls.touch(begin_us, end_us) {
+            return None;
+        }
+        let oldest = self.certain.partition_point(|w| w.begin_us + self.longest_us < begin_us);
+        let lasting = self.certain[oldest..].iter().take_while(|w| w.begin_us < end_us);
+        let lasting: Vec<&Window> = lasting.copied().filter(|w| begin_us < w.end_us).collect();
+        if lasting.iter().any(|window| is_one_of(window, &[GUESTS])) {
+            return None;
+        }
+        let lasting = lasting.iter().filter(|w| w.begin_us < begin_us && end_us < w.healed_us);
+        let (apart, away): (Vec<&Window>, Vec<&Window>) =
+            lasting.partition(|window| is_one_of(window, &APART));
+        let away: BTreeSet<u64> = away.iter().flat_map(|window| window.affected.iter().copied()).collect();
+        let apart: BTreeSet<(u64, u64)> = apart.iter().flat_map(|w| w.severed.iter().copied()).collect();
+        let nodes = self.run.plan.nodes;
+        let left = reachable_from(node, nodes, &away, &apart);
+        (!away.contains(&node) && 2 * left.len() as u64 <= nodes).then_some(left)
+    }
+
+    /// Whether no fault but a partition hit a node during this time.
+    pub(super) fn spares(&self, node: u64, begin_us: u64, end_us: u64) -> bool {
+        let mut during = self.run.windows.iter().filter(|w| w.begin_us <= end_us && begin_us <= w.end_us);
+        during.all(|w| is_one_of(w, &APART) || is_one_of(w, &AWAY) && !w.nodes.contains(&node))
+    }
+}
+
+fn is_one_of(window: &Window, faults: &[&str]) -> bool {
+    faults.contains(&window.fault.as_str())
 }
 
 /// The nodes that this one can reach, directly or through others, including itself.

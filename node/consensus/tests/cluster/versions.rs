@@ -130,11 +130,8 @@ async fn the_leader_collects_the_supported_versions_and_distributes_them() {
     let mut cluster = with_an_old_node(20_000).await;
     let range = NEW;
     let support = |range| Some(Support { range, holds: false });
-    let all = BTreeMap::from([
-        (NodeId(1), support(range)),
-        (NodeId(2), support(range)),
-        (NodeId(3), support(OLD)),
-    ]);
+    let all =
+        BTreeMap::from([(NodeId(1), support(range)), (NodeId(2), support(range)), (NodeId(3), support(OLD))]);
     // The leader distributes with each request what it collected by the previous ones.
     let distributed = async {
         loop {

@@ -77,8 +77,9 @@ impl Block {
     fn calls(&self) -> impl Iterator<Item = (CallId, Arc<Call>)> {
         // Snapshots have checksums, so this is what `new` made.
         let plain = zstd::bulk::decompress(&self.compressed, self.size).expect("a compressed block");
-        let calls =
-            layout::read(self.layout, || bincode::serde::decode_from_slice(&plain, bincode::config::standard()));
+        let calls = layout::read(self.layout, || {
+            bincode::serde::decode_from_slice(&plain, bincode::config::standard())
+        });
         let (calls, _): (Calls, _) = calls.expect("encoded calls");
         calls.into_iter().filter(|(id, _)| !self.taken.contains(id))
     }

@@ -5,8 +5,8 @@
 use super::Command;
 use crate::version::{self, Version};
 use crate::{
-    accounts, calls, certificates, functions, idle_histogram, instances, layout, ledger, members, nodes, packages,
-    plans, secrets,
+    accounts, calls, certificates, functions, idle_histogram, instances, layout, ledger, members, nodes,
+    packages, plans, secrets,
 };
 
 impl Command {

@@ -121,7 +121,9 @@ impl ClusterState {
                 ledger::Command::Export(export::Command::SetReceiver { .. })
                 | ledger::Command::Correct { .. },
             ) => self.accounts.has(account, Right::ManageBilling),
-            Command::Members(_) | Command::Nodes(_) | Command::SetPaused { .. } => self.accounts.has(account, Right::ManageCluster),
+            Command::Members(_) | Command::Nodes(_) | Command::SetPaused { .. } => {
+                self.accounts.has(account, Right::ManageCluster)
+            }
             Command::By { .. } => false,
             _ => self.accounts.is_admin(account),
         };

@@ -46,7 +46,8 @@ impl ClusterState {
                 let is_missed = *due + MISSED_AFTER < self.clock;
                 let is_skipped = schedule.overlap == Overlap::Skip && !is_missed && last.is_some();
                 let started = call.as_ref().filter(|_| !is_skipped).map(|call| {
-                    let slots = super::calls::slots(&self.functions, self.paused, &call.function.clone().into());
+                    let slots =
+                        super::calls::slots(&self.functions, self.paused, &call.function.clone().into());
                     self.calls.accept(call, slots, true, self.clock)
                 });
                 let run = Run { due: *due, call: started.transpose()? };

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use muster_core::ids::NodeId;
-use openraft::{Entry, LogId, Vote};
+use openraft::{LogId, Vote};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{FileFailurePersistence, TestRunner};

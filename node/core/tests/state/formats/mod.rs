@@ -22,7 +22,8 @@ fn samples_of<T: Serialize + DeserializeOwned>(name: &str, lines: &mut BTreeSet<
     let mut pending = vec![(Choices::new(), None)];
     while let Some((choices, target)) = pending.pop() {
         let mut sampler = Sampler::new(choices.clone());
-        let value = T::deserialize(&mut sampler).unwrap_or_else(|error| panic!("{name}, {choices:?}: {error}"));
+        let value =
+            T::deserialize(&mut sampler).unwrap_or_else(|error| panic!("{name}, {choices:?}: {error}"));
         let encoded = bincode::serde::encode_to_vec(&value, bincode::config::standard()).unwrap();
         assert_eq!(encoded, sampler.bytes, "{name} is not written as it is read, with {choices:?}");
         let (label, bytes) = match sampler.found.iter().rfind(|found| Some(found.rust_type) == target) {
@@ -65,7 +66,11 @@ fn every_variant_and_field_is_stored_as_in_the_golden_files() {
         }
         if version == layout::NEWEST {
             let new: Vec<&str> = lines.difference(&known).map(String::as_str).collect();
-            assert!(new.is_empty(), "add these to the golden file of an unreleased version:\n{}\n", new.join("\n"));
+            assert!(
+                new.is_empty(),
+                "add these to the golden file of an unreleased version:\n{}\n",
+                new.join("\n")
+            );
         }
     }
 }
