@@ -277,6 +277,8 @@ impl Services {
             controller: self.controller.clone(),
             gateway: Arc::clone(&self.gateway),
             store: self.store.clone(),
+            meter: self.meter.clone(),
+            peers: self.peers.clone(),
             authority: self.peers.authority(),
             dashboard: self.dashboard.clone(),
             acme: self.acme.clone(),

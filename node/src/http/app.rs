@@ -48,6 +48,8 @@ pub(crate) struct Handles {
     pub(crate) controller: Controller,
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) store: muster_storage::Store,
+    pub(crate) meter: crate::metering::Meter,
+    pub(crate) peers: muster_net::PeerClient,
     /// The fingerprint of the cluster's certificate authority, which join tokens contain. None in a simulation, where
     /// nodes have no certificates.
     pub(crate) authority: Option<muster_tls::Fingerprint>,
