@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The nightly tests: chaos runs with all faults, alone and combined, with new seeds; then simulated clusters, and then all
-# mutants (seeded bugs).
+# The nightly tests: chaos runs with all faults, alone and combined, with new seeds; then simulated clusters, a rolling
+# upgrade from the last release, and then all mutants (seeded bugs).
 #
 #     chaos-tests/nightly.sh [--hours H] [--seconds S] [--seed N] [--simulate M] [--no-mutants]
 #
@@ -91,6 +91,9 @@ fi
 deployed=yes
 chaos-tests/interop/run.sh -m slow | tee "$reports/interop.txt" || deployed=no
 
+upgraded=yes
+chaos-tests/releases/rolling_upgrade.py 2>&1 | tee "$reports/upgrade.txt" || upgraded=no
+
 survivors=no
 if [ "$mutants" = yes ]; then
     target/debug/muster-mutants | tee "$reports/mutants.md" || survivors=yes
@@ -103,4 +106,5 @@ for command in "${failures[@]}"; do echo "  failed:       $command"; done
 [ "$survivors" = no ] || echo "a mutant survived, or its proof fails without it: see above"
 [ "$simulated" = yes ] || echo "a simulated cluster violated an invariant: see above"
 [ "$deployed" = yes ] || echo "a slow interoperability test failed: see above"
-[ ${#failures[@]} -eq 0 ] && [ "$deployed" = yes ] && [ "$survivors" = no ] && [ "$simulated" = yes ]
+[ "$upgraded" = yes ] || echo "the rolling upgrade failed: see above"
+[ ${#failures[@]} -eq 0 ] && [ "$deployed" = yes ] && [ "$upgraded" = yes ] && [ "$survivors" = no ] && [ "$simulated" = yes ]

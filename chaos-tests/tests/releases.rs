@@ -1,1 +1,219 @@
-//! Stores and backups that earlier releases wrote.
+//! Stores and backups that earlier releases wrote. `chaos-tests/releases/write_golden.py` made them with those releases'
+//! binaries.
+
+#![expect(clippy::unwrap_used, reason = "test code may panic")]
+
+mod host;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use anyhow::ensure;
+use http::Method;
+use muster_chaos::wait::until;
+use serde_json::{Value, json};
+
+use host::Host;
+
+const SOON: Duration = Duration::from_secs(120);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_of_d51ae4f_opens() {
+    let mut host = Host::of("d51ae4f", "version-1").await;
+    host.start().await;
+    has_everything(&host).await;
+    runs_secrets_and_aliases(&host).await;
+
+    // By then the waiting async invocations are due. Most of them are in compressed blocks.
+    host.set_clock(Duration::from_secs(2 * 3600));
+    host.start().await;
+    let waiting = host.golden["waiting"].as_array().unwrap().iter().enumerate();
+    let waiting = waiting.map(|(number, id)| (id, number.to_string()));
+    for (id, body) in waiting.chain([(&host.golden["large"], "x".repeat(10_000))]) {
+        let path = format!("/v1/invocations/{}/result", id.as_str().unwrap());
+        let has_run = || async {
+            let response = host.send("alice", Method::GET, &path, "").await?;
+            ensure!(response.status() == 200, "its result is {}", response.status());
+            Ok(serde_json::from_str::<Value>(&response.text().await?)?)
+        };
+        assert_eq!(until("the invocation has run", SOON, has_run).await.unwrap()["body"], body);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_d51ae4f_restores() {
+    let mut host = Host::of("d51ae4f", "version-1").await;
+    host.restore(&[]);
+    host.start().await;
+    has_everything(&host).await;
+    runs_secrets_and_aliases(&host).await;
+}
+
+/// 36a0362 wrote another snapshot format at each of its cluster versions.
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_of_36a0362_restore_whole() {
+    for backup in ["version-1", "version-2", "version-3"] {
+        let mut host = Host::of("36a0362", backup).await;
+        let old = files(&host.dir().join("data"));
+        host.restore(&["--packages", "old"]);
+        assert!(files(&host.dir().join("old")) == old, "the old data directory was changed");
+        host.start().await;
+        statements_match_usage(&host).await;
+        has_everything(&host).await;
+        if backup != "version-1" {
+            // Version 2 has never run, and only 36a0362 keeps the package of such a version.
+            for function in ["packaged", "packaged:1", "packaged:2"] {
+                host.call("bob", Method::GET, &format!("/function/{function}"), "").await.unwrap();
+            }
+        }
+        totals_return_to_zero(&host).await;
+    }
+}
+
+/// The API does not show idle histories.
+#[test]
+fn a_backup_of_36a0362_keeps_idle_histories() {
+    let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/36a0362/version-3.backup");
+    let backup = muster_consensus::read_archive(File::open(backup).unwrap()).unwrap();
+    assert!(backup.state().idle_histories.get("adaptive").unwrap().idle.samples() > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_of_36a0362_is_refused_and_stays_unchanged() {
+    let host = Host::of("36a0362", "version-3").await;
+    let data = host.dir().join("data");
+    let before = files(&data);
+    let restore = ["restore", "--archive", host.backup.to_str().unwrap(), "--packages", "data"];
+    for arguments in [&[][..], &["recover"], &["recover", "--accept-data-loss"], &restore] {
+        let output = host.run(arguments);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success(), "{arguments:?}");
+        for step in [
+            "release 36a0362",
+            "muster cluster backup FILE",
+            "empty directory",
+            "muster-node restore --archive FILE --config FILE --packages OLD_DATA_DIR",
+        ] {
+            assert!(error.contains(step), "{arguments:?}: {error}");
+        }
+        assert!(files(&data) == before, "{arguments:?} has changed the directory");
+    }
+}
+
+/// Checks the release's responses, keys and grants, and that the cluster goes on with the newest version.
+async fn has_everything(host: &Host) {
+    for (path, recorded) in host.golden["responses"].as_object().unwrap() {
+        let mut found = host.get(path).await.unwrap();
+        if path == "/v1/audit" {
+            // A restore adds records.
+            found.as_array_mut().unwrap().truncate(recorded.as_array().unwrap().len());
+        }
+        assert_includes(&found, recorded, path);
+    }
+    for (key, path, status) in [
+        ("bob", "/function/echo", 200),
+        ("bob", "/function/broken", 403),
+        ("bob", "/v1/nodes", 403),
+        ("carol", "/v1/nodes", 200),
+        ("expired", "/function/echo", 401),
+        ("revoked", "/function/echo", 401),
+        ("gone", "/function/echo", 401),
+    ] {
+        assert_eq!(host.send(key, Method::GET, path, "").await.unwrap().status(), status, "{key}: {path}");
+    }
+    let is_raised = || async {
+        let cluster = host.get("/v1/cluster").await?;
+        ensure!(cluster["version"] == cluster["nodes"][0]["versions"]["newest"], "{cluster}");
+        Ok(())
+    };
+    until("the cluster has the newest version", SOON, is_raised).await.unwrap();
+    let token = host.call("root", Method::POST, "/v1/cluster/tokens", "").await.unwrap();
+    let node = serde_json::from_str::<Value>(&token).unwrap()["node_id"].as_u64();
+    assert!(node > host.golden["last_node_id"].as_u64(), "the id {node:?} is used again");
+}
+
+async fn runs_secrets_and_aliases(host: &Host) {
+    let secret = host.call("alice", Method::GET, "/function/secretive/secret/password", "").await;
+    assert_eq!(secret.unwrap(), "sesame");
+    let response = host.send("bob", Method::GET, "/function/packaged:live", "").await.unwrap();
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.headers()["muster-version"], "1");
+}
+
+/// 36a0362 had no statements, and its usage appears on them.
+async fn statements_match_usage(host: &Host) {
+    let rows = host.get("/v1/usage?by=month&account=bob").await.unwrap();
+    assert!(!rows.as_array().unwrap().is_empty());
+    for row in rows.as_array().unwrap() {
+        let month = &row["from"].as_str().unwrap()[..7];
+        let gib_seconds = row["instance_memory_mb_ms"].as_f64().unwrap() / 1024.0 / 1000.0;
+        for (plan, item, used) in [
+            ("per-invocation", "invocations", row["invocations"].as_f64().unwrap()),
+            ("instance-time", "instance_time", gib_seconds),
+        ] {
+            let statement =
+                host.get(&format!("/v1/statements/bob?period={month}&plan={plan}")).await.unwrap();
+            let lines = statement["lines"].as_array().unwrap().iter();
+            let lines = lines.filter(|line| line["item"] == item && line["function"] == row["function"]);
+            let charged: f64 =
+                lines.map(|line| line["quantity"].as_str().unwrap().parse::<f64>().unwrap()).sum();
+            assert!((charged - used).abs() < 1e-6, "{row} does not match {statement}");
+        }
+    }
+}
+
+/// 36a0362 kept no totals, so the restore computes them. Wrong ones would leave a rest here, or underflow.
+async fn totals_return_to_zero(host: &Host) {
+    for function in host.get("/v1/functions").await.unwrap().as_array().unwrap() {
+        let path = format!("/v1/functions/{}?force=true", function["name"].as_str().unwrap());
+        host.call("root", Method::DELETE, &path, "").await.unwrap();
+    }
+    let have_stopped = || async {
+        ensure!(host.get("/v1/instances").await? == json!([]), "some are live");
+        Ok(())
+    };
+    until("all instances have stopped", SOON, have_stopped).await.unwrap();
+    for account in ["alice", "carol"] {
+        let limits = host.get(&format!("/v1/accounts/{account}/limits")).await.unwrap();
+        let nothing = json!({ "functions": 0, "spec_bytes": 0, "instances": 0, "memory_mb": 0 });
+        assert_includes(&limits["used"], &nothing, account);
+    }
+    let backup =
+        host.send("root", Method::GET, "/v1/cluster/backup", "").await.unwrap().bytes().await.unwrap();
+    let backup = muster_consensus::read_archive(std::io::Cursor::new(backup)).unwrap();
+    assert_eq!(muster_consensus::packages_in_use(backup.state()).count(), 0);
+}
+
+/// Objects in `found` may have more fields than those in `recorded`.
+fn assert_includes(found: &Value, recorded: &Value, at: &str) {
+    match (found, recorded) {
+        (Value::Object(_), Value::Object(fields)) => {
+            for (name, field) in fields {
+                assert_includes(&found[name], field, &format!("{at} {name}"));
+            }
+        }
+        (Value::Array(found), Value::Array(items)) if found.len() == items.len() => {
+            for (index, (found, item)) in found.iter().zip(items).enumerate() {
+                assert_includes(found, item, &format!("{at} {index}"));
+            }
+        }
+        _ => assert_eq!(found, recorded, "{at}"),
+    }
+}
+
+/// Everything below a directory, with the time of its last change and its content.
+fn files(dir: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
+    let (mut found, mut pending) = (BTreeMap::new(), vec![dir.to_owned()]);
+    while let Some(parent) = pending.pop() {
+        for entry in fs::read_dir(parent).unwrap() {
+            let path = entry.unwrap().path();
+            let content = if path.is_dir() { Vec::new() } else { fs::read(&path).unwrap() };
+            let changed = path.metadata().unwrap().modified().unwrap();
+            found.insert(path.strip_prefix(dir).unwrap().to_owned(), (changed, content));
+            pending.extend(path.is_dir().then_some(path));
+        }
+    }
+    found
+}

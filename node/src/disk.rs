@@ -85,6 +85,10 @@ pub(crate) fn explain(error: anyhow::Error, data_dir: &Path) -> anyhow::Error {
 /// wrote before the restart. Those are no longer needed, and they may have filled the disk.
 pub(crate) fn clear_before_start(data_dir: &Path, disk: &Disk) {
     let Err(full) = disk.room_for_change() else { return };
+    // Opening the store will refuse it, and says that nothing was changed.
+    if muster_storage::refuse_legacy(data_dir).is_err() {
+        return;
+    }
     tracing::warn!(dir = %data_dir.display(), "{full}. If the node cannot start, make room and start it again");
     // If the lock is taken, a node is running on this data. Opening the store will report that.
     let Ok(lock) = File::open(data_dir.join("lock")) else { return };
@@ -126,6 +130,10 @@ mod tests {
         running.unlock().unwrap();
         clear_before_start(dir.path(), &Disk::new(dir.path(), Reserve::default()));
         assert!(instance.exists(), "there is room");
+        fs::write(dir.path().join("format"), "muster-storage 2\n").unwrap();
+        clear_before_start(dir.path(), &full);
+        assert!(instance.exists(), "the directory is that of release 36a0362");
+        fs::remove_file(dir.path().join("format")).unwrap();
         clear_before_start(dir.path(), &full);
         assert!(!instance.exists() && !dir.path().join(SPARE).exists());
     }

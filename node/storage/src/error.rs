@@ -21,6 +21,15 @@ pub enum StoreError {
     )]
     UnknownFormat { file: PathBuf, found: u32, supported: u32 },
     #[error(
+        "the store in {} has format 2, but this build reads format 1 only: release 36a0362 wrote it. Nothing was changed. \
+         To upgrade:\n\
+         1. Start that release, and take a backup with it: `muster cluster backup FILE`\n\
+         2. Stop the node, and move this directory to OLD_DATA_DIR, so that `data_dir` is an empty directory\n\
+         3. With this release: `muster-node restore --archive FILE --config FILE --packages OLD_DATA_DIR`",
+        dir.display()
+    )]
+    Legacy { dir: PathBuf },
+    #[error(
         "the store in {} is corrupt ({what}): this replica is lost. It must not serve or vote. Move the \
          directory away, and have the cluster take another node in its place (`muster cluster replace`)",
         dir.display()

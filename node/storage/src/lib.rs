@@ -52,7 +52,7 @@ pub use identity::Identity;
 pub use journal::Journal;
 pub use log::{DurabilityWatch, LogStore};
 pub use memory::Memory;
-pub use open::is_in_use;
+pub use open::{is_in_use, refuse_legacy};
 pub use records::RECORD_MAX;
 pub use snapshot::{Arrivals, Draft, Pace, Snapshot, SnapshotReader, SnapshotStore, Transfer};
 pub use store::{Options, Stats, Store};

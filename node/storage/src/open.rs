@@ -25,6 +25,9 @@ use crate::{codec, records};
 /// The version of the store's files and keys. Each record also begins with a format of its own.
 pub(crate) const FORMAT: u32 = 1;
 
+/// The format of release 36a0362, which converts every store that it opens to this one.
+const LEGACY_FORMAT: u32 = 2;
+
 /// Format of the database record that holds [`FORMAT`].
 pub(crate) const RECORD_FORMAT: u8 = 1;
 
@@ -68,14 +71,29 @@ pub(crate) fn open(
     cache_bytes: u64,
     sync_policy: SyncPolicy,
 ) -> Result<OpenedDirectory, StoreError> {
+    refuse_legacy(dir)?;
     if dir.join(RESTORING).exists() {
         return Err(StoreError::Incomplete { dir: dir.to_owned() });
     }
     open_marked(dir, cache_bytes, sync_policy)
 }
 
+/// Refuses a data directory of release 36a0362. Changes nothing, so that 36a0362 can still take a backup of it.
+///
+/// # Errors
+/// [`StoreError::Legacy`].
+pub fn refuse_legacy(dir: &Path) -> Result<(), StoreError> {
+    match read_format(dir) {
+        Err(StoreError::UnknownFormat { found: LEGACY_FORMAT, .. }) => {
+            Err(StoreError::Legacy { dir: dir.to_owned() })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Marks an empty directory as one that a restore fills. Creates it if necessary.
 pub(crate) fn mark_as_restoring(dir: &Path) -> Result<(), StoreError> {
+    refuse_legacy(dir)?;
     create_dir(dir)?;
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let name = entry.map_err(io_error("list", dir))?.file_name();

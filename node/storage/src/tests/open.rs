@@ -70,11 +70,16 @@ fn a_closed_store_opens_again_while_children_are_started() {
 #[test]
 fn damage_is_reported() {
     type Damage = fn(&Path);
-    let cases: [(&str, Damage, &str); 10] = [
+    let cases: [(&str, Damage, &str); 11] = [
         (
             "an unknown format",
+            |dir| fs::write(dir.join("format"), "muster-storage 9\n").unwrap(),
+            "has format 9, but this build reads format 1 only",
+        ),
+        (
+            "the format of 36a0362",
             |dir| fs::write(dir.join("format"), "muster-storage 2\n").unwrap(),
-            "has format 2, but this build reads format 1 only",
+            "--packages OLD_DATA_DIR",
         ),
         ("not a format", |dir| fs::write(dir.join("format"), "x").unwrap(), "replica is lost"),
         ("no format", |dir| fs::remove_file(dir.join("format")).unwrap(), "replica is lost"),

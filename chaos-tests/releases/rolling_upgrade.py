@@ -1,0 +1,212 @@
+#!/usr/bin/env python3
+"""Upgrades three nodes from release d51ae4f to this one under load, goes back, and upgrades for good.
+
+Exit code 1: a request failed, something acknowledged is missing, replicas differ, or a step did not do what
+docs/OPERATIONS.md says. The nodes' logs and data are kept then.
+"""
+
+import argparse
+import http.client
+import os
+import secrets
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+from load import Load
+from nodes import REPOSITORY, TARGET, Failure, Node, build, check, until
+
+RELEASE = "d51ae4f"
+# Frequent snapshots and a short log, so that each release has to read snapshots of the other.
+SETTINGS = ["raft.snapshot_after_entries = 100", "raft.keep_entries = 20"]
+HOLD = "raft.hold_version = true"
+SPEC = {"command": ["faulty"], "memory_mb": 16, "cpu_millis": 20, "concurrency": 8, "scaling": {"min": 3, "max": 3}}
+NEW_SPEC = SPEC | {"serve_without_quorum": True}
+
+
+class Upgrade:
+    def __init__(self, directory: Path, old: Path, new: Path, port_base: int) -> None:
+        self.old, self.new = old, new
+        self.nodes = [Node(directory, number, port_base) for number in (1, 2, 3)]
+        self.load = Load(self.nodes, "echo")
+        self.restarts = 0
+        self.comparisons = 0
+        self.began = time.monotonic()
+        (directory / "peer.secret").write_text(secrets.token_hex(32))
+
+    def run(self) -> None:
+        first = self.nodes[0]
+        self.say(f"start {RELEASE}")
+        for node in self.nodes:
+            self.start(node, self.old)
+        for node in self.nodes:
+            node.await_ready()
+        self.deploy("echo", SPEC)
+        with self.load:
+            self.say("upgrade with raft.hold_version")
+            self.roll(self.new, HOLD)
+            for node in self.nodes:
+                refusal = node.request("PUT", "/v1/functions/resilient", NEW_SPEC)
+                check(refusal.status == 409, f"the new field at version 1: {refusal.status} {refusal.body!r}")
+            self.await_snapshots()
+            self.use_old_cli()
+            check(self.versions() == {1}, "the version was raised though it is held")
+
+            self.say(f"go back to {RELEASE}")
+            self.roll(self.old)
+
+            self.say("upgrade for good")
+            self.roll(self.new)
+            until("the version is 2", lambda: self.versions() == {2})
+            self.deploy("resilient", NEW_SPEC)
+            self.await_snapshots()
+            self.compare_digests()
+            self.use_old_cli()
+            self.see_old_release_refused(self.nodes[-1])
+        self.load.verify(first)
+        self.compare_digests()
+
+        self.say("lose the quorum")
+        self.serve_without_quorum()
+
+    def say(self, step: str) -> None:
+        print(f"{time.monotonic() - self.began:5.0f} s  {step}", flush=True)
+
+    def start(self, node: Node, binaries: Path, *settings: str) -> None:
+        node.start(binaries, [*node.founding(self.nodes), *SETTINGS, *settings])
+
+    def deploy(self, name: str, spec: dict[str, Any]) -> None:
+        self.nodes[0].call("PUT", f"/v1/functions/{name}", spec)
+        self.await_instances(name)
+
+    def await_instances(self, name: str) -> None:
+        until(f"`{name}` is ready", lambda: self.nodes[0].get(f"/v1/functions/{name}")["instances"]["ready"] == 3)
+
+    def versions(self) -> set[int]:
+        return {node.get("/v1/cluster")["version"] for node in self.nodes}
+
+    def roll(self, binaries: Path, *settings: str) -> None:
+        """Restarts each node. The first one stays down until it needs a snapshot from the other release."""
+        for node in self.nodes:
+            incarnation = node.host()["incarnation"]
+            node.stop()
+            if node is self.nodes[0]:
+                self.await_index("muster_raft_purged_index", self.nodes[1:])
+            self.start(node, binaries, *settings)
+            node.await_ready(incarnation + 1)
+            self.restarts += 1
+            self.await_instances("echo")
+            # So that each release leads a mixed cluster.
+            self.make_leader(node)
+            self.compare_digests()
+
+    def make_leader(self, node: Node) -> None:
+        def leads() -> object:
+            is_leader = node.get("/v1/cluster")["leader"] == node.number
+            return is_leader or node.call("POST", "/v1/cluster/transfer", {"to": node.number})
+
+        until(f"node {node.number} leads", leads)
+
+    def await_index(self, metric: str, nodes: list[Node]) -> None:
+        """Waits until a log index of these nodes has passed all that was applied so far."""
+        applied = max(node.get("/v1/cluster")["digest"]["index"] for node in nodes)
+        until(f"{metric} is above {applied}", lambda: all(node.metric(metric) > applied for node in nodes))
+
+    def await_snapshots(self) -> None:
+        self.await_index("muster_raft_snapshot_index", self.nodes)
+
+    def compare_digests(self) -> None:
+        """A digest covers every entry so far and its result, so replicas that agree now have always agreed."""
+
+        def at_one_index() -> list[Any] | None:
+            digests = [node.get("/v1/cluster")["digest"] for node in self.nodes]
+            return digests if len({digest["index"] for digest in digests}) == 1 else None
+
+        with self.load.paused():
+            digests = until("all nodes have applied the same entries", at_one_index)
+        check(len({digest["digest"] for digest in digests}) == 1, f"the replicas differ: {digests}")
+        self.comparisons += 1
+
+    def use_old_cli(self) -> None:
+        first = self.nodes[0]
+        urls = ",".join(f"http://127.0.0.1:{node.port}" for node in self.nodes)
+        env = os.environ | {"MUSTER_URL": urls, "MUSTER_KEY": first.root_key, "HOME": str(first.directory)}
+        file = first.directory / "cli.toml"
+        file.write_text(f'name = "cli"\ncommand = ["faulty"]\nmemory_mb = 16\nenv.N = "{self.restarts}"\n')
+        for command in [
+            "deploy cli.toml --wait",
+            "invoke cli -d hello",
+            "invoke cli -d hello --async",
+            "versions cli",
+            "calls cli",
+            "instances",
+            "decisions",
+            "usage",
+            "nodes",
+            "cluster status",
+            "cluster backup cli.backup",
+            "cluster backup --verify cli.backup",
+            "delete cli --force",
+        ]:
+            arguments = [str(self.old / "muster"), *command.split()]
+            done = subprocess.run(arguments, cwd=first.directory, env=env, capture_output=True, text=True, check=False)
+            check(done.returncode == 0, f"`muster {command}` of {RELEASE}: {done.stderr}")
+        (first.directory / "cli.backup").unlink()
+
+    def see_old_release_refused(self, node: Node) -> None:
+        incarnation = node.host()["incarnation"]
+        node.stop()
+        logged = node.log.stat().st_size
+        self.start(node, self.old)
+        check(node.wait() != 0, f"{RELEASE} ran at version 2")
+        reason = node.log.read_bytes()[logged:].decode()
+        check("Rolling upgrade" in reason, f"{RELEASE} does not say why it cannot start: {reason}")
+        self.start(node, self.new)
+        node.await_ready(incarnation + 1)
+        self.restarts += 1
+
+    def serve_without_quorum(self) -> None:
+        self.await_instances("resilient")
+        instances = self.nodes[0].get("/v1/instances?function=resilient")
+        host = next(instance["node"] for instance in instances if instance["phase"] == "ready")
+        survivor = self.nodes[host - 1]
+        for node in self.nodes:
+            if node is not survivor:
+                node.kill()
+        until("other functions are refused", lambda: survivor.request("GET", "/function/echo").status == 503)
+        for _ in range(20):
+            survivor.call("GET", "/function/resilient")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--old", type=Path, help=f"the binaries of {RELEASE}; by default they are built from git")
+    parser.add_argument("--new", type=Path, help="the binaries to upgrade to; by default the workspace is built")
+    parser.add_argument("--port-base", type=int, default=18600)
+    arguments = parser.parse_args()
+    old = (arguments.old or build(RELEASE)).resolve()
+    if arguments.new is None:
+        subprocess.run(["cargo", "build", "--workspace"], cwd=REPOSITORY, check=True)
+    new = (arguments.new or TARGET / "debug").resolve()
+    directory = Path(tempfile.mkdtemp(prefix="muster-upgrade-"))
+    upgrade = Upgrade(directory, old, new, arguments.port_base)
+    try:
+        upgrade.run()
+    except (Failure, OSError, http.client.HTTPException, subprocess.TimeoutExpired) as error:
+        print(f"FAILED: {error}\n{upgrade.load.summary()}\nThe logs are in {directory}", file=sys.stderr)
+        return 1
+    finally:
+        for node in upgrade.nodes:
+            node.kill()
+    upgrade.say(f"passed: {upgrade.restarts} restarts, equal digests in {upgrade.comparisons} comparisons")
+    print(upgrade.load.summary())
+    shutil.rmtree(directory)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,166 @@
+//! A host with the files of an earlier release, on which this release runs with default settings.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use http::Method;
+use muster_chaos::cluster::{Clock, ClusterPermit, READY_WITHIN, programs};
+use muster_chaos::wait::until;
+use muster_local::config::{self, Address};
+use muster_local::{Engine, free_ports};
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// How often a start is tried, because another process may take a port.
+const STARTS_MAX: u32 = 3;
+
+pub(super) struct Host {
+    /// What the release responded, and more: see `chaos-tests/releases/write_golden.py`.
+    pub(super) golden: Value,
+    pub(super) backup: PathBuf,
+    node: Option<Child>,
+    address: String,
+    clock: Clock,
+    http: reqwest::Client,
+    dir: TempDir,
+    _turn: ClusterPermit,
+}
+
+impl Host {
+    /// Unpacks a release's data directory as `data`, and sets the clock to just after one of its backups.
+    pub(super) async fn of(release: &str, backup: &str) -> Host {
+        let turn = ClusterPermit::take().await.unwrap();
+        let files = programs::repository().join("chaos-tests/tests/golden").join(release);
+        let dir = tempfile::tempdir().unwrap();
+        let data = zstd::Decoder::new(File::open(files.join("data.tar.zst")).unwrap()).unwrap();
+        tar::Archive::new(data).unpack(&dir).unwrap();
+        let tls =
+            rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let tls = tls.with_safe_default_protocol_versions().unwrap();
+        let tls = tls.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+        let mut host = Host {
+            golden: serde_json::from_slice(&fs::read(files.join(format!("{backup}.json"))).unwrap()).unwrap(),
+            backup: files.join(format!("{backup}.backup")),
+            node: None,
+            address: String::new(),
+            clock: Clock::new(dir.path().join("clock"), programs::clock().unwrap()).unwrap(),
+            http: reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().build().unwrap(),
+            dir,
+            _turn: turn,
+        };
+        host.set_clock(Duration::from_secs(1));
+        host.configure();
+        host
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    pub(super) fn set_clock(&self, after_backup: Duration) {
+        let wanted_ms =
+            self.golden["time_ms"].as_i64().unwrap() + i64::try_from(after_backup.as_millis()).unwrap();
+        self.clock.shift_ms(wanted_ms - jiff::Timestamp::now().as_millisecond()).unwrap();
+    }
+
+    /// Runs `muster-node` with these arguments and the configuration until it ends.
+    pub(super) fn run(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).output().unwrap()
+    }
+
+    /// Moves the data directory to `old`, and restores the backup in its place.
+    pub(super) fn restore(&self, options: &[&str]) {
+        fs::rename(self.dir().join("data"), self.dir().join("old")).unwrap();
+        let output = self.run(&[&["restore", "--archive", self.backup.to_str().unwrap()], options].concat());
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    /// Starts the node, or kills it and starts it again. Returns when it can run instances.
+    pub(super) async fn start(&mut self) {
+        let log = self.dir().join("node.log");
+        for _ in 0..STARTS_MAX {
+            self.kill();
+            self.node = Some(self.command(&[]).stderr(File::create(&log).unwrap()).spawn().unwrap());
+            let lost_port = || fs::read_to_string(&log).unwrap().contains("Address already in use");
+            let ready = || async {
+                if !lost_port() {
+                    self.call("root", Method::GET, "/readyz/engine", "").await?;
+                }
+                Ok(())
+            };
+            let waited = until("the node is ready", READY_WITHIN, ready).await;
+            waited.with_context(|| fs::read_to_string(&log).unwrap()).unwrap();
+            if !lost_port() {
+                return;
+            }
+            self.configure();
+        }
+        panic!("other processes have taken the node's ports");
+    }
+
+    /// Sends a request with a key that the release has issued.
+    pub(super) async fn send(
+        &self,
+        key: &str,
+        method: Method,
+        path: &str,
+        body: &str,
+    ) -> Result<reqwest::Response> {
+        let request = self.http.request(method, format!("http://{}{path}", self.address));
+        Ok(request
+            .bearer_auth(self.golden["keys"][key].as_str().unwrap())
+            .body(body.to_owned())
+            .send()
+            .await?)
+    }
+
+    /// Like [`send`](Self::send), for a request that must succeed. Returns the body of the response.
+    pub(super) async fn call(&self, key: &str, method: Method, path: &str, body: &str) -> Result<String> {
+        let response = self.send(key, method, path, body).await?;
+        let (status, body) = (response.status(), response.text().await?);
+        ensure!(status.is_success(), "{path} returns {status}: {body}");
+        Ok(body)
+    }
+
+    pub(super) async fn get(&self, path: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&self.call("root", Method::GET, path, "").await?)?)
+    }
+
+    fn configure(&mut self) {
+        let ports = free_ports(2).unwrap();
+        let [http, peer] = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}"));
+        self.address.clone_from(&http);
+        let address = Address { id: 1, http, peer_advertised: peer.clone(), peer };
+        let config = config::founding(&address, &[], Engine::Process, "data");
+        fs::write(self.dir().join("node.toml"), config.to_string()).unwrap();
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(programs::built().join("muster-node"));
+        command
+            .args(arguments)
+            .args(["--config", "node.toml"])
+            .current_dir(self.dir())
+            .envs(self.clock.env());
+        // The stored functions name `faulty` without a path.
+        command.env("PATH", format!("{}:{}", programs::built().display(), std::env::var("PATH").unwrap()));
+        command
+    }
+
+    /// Its instances end with it.
+    fn kill(&mut self) {
+        if let Some(mut node) = self.node.take() {
+            let _may_have_ended = (node.kill(), node.wait());
+        }
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
