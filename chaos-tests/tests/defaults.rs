@@ -15,6 +15,7 @@ use muster_chaos::cluster::{programs, send};
 use muster_chaos::receiver::Receiver;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
+use muster_client::Request;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -238,14 +239,24 @@ async fn packages_callbacks_and_anonymous_callers_are_limited() {
     let status = status_without_body(&cluster, &upload, (2048 << 20) + 1).await;
     assert!(status.starts_with("HTTP/1.1 413"), "{status}");
 
+    deploy(&cluster, "echo", functions::faulty("echo")).await;
+    let (client, receiver) = (cluster.client(), Receiver::start().await.unwrap());
+    let request = Request::post("").header("x-callback-url".parse().unwrap(), receiver.url.parse().unwrap());
+    let id = client.invoke_async("echo", request).await.unwrap();
+    let refused = || async {
+        let deliveries = client.invocation(&id).await?.deliveries;
+        client
+            .invocation(deliveries.first().context("it has not ended")?)
+            .await?
+            .problem
+            .context("no attempt has failed")
+    };
+    let problem = until("the callback is refused", SOON, refused).await.unwrap();
+    assert!(problem.contains("callbacks.allow_private") && receiver.received().is_empty(), "{problem}");
+
     let spec =
         FunctionSpec { public: true, concurrency: 200, timeout_ms: 60_000, ..functions::faulty("hang") };
     deploy(&cluster, "open", spec).await;
-    let receiver = Receiver::start().await.unwrap();
-    let request = cluster.request(1, Method::POST, "/async-function/open", Some(cluster.root_key()));
-    let refused = send(request.header("x-callback-url", &receiver.url)).await.unwrap();
-    assert!(refused.problem.is_some_and(|problem| problem.detail.contains("callbacks.allow_private")));
-
     // The function never responds, so the only response is the refusal of the 101st request.
     let anonymous = (0..101).map(|_| Box::pin(send(cluster.request(1, Method::GET, "/function/open", None))));
     let problem = select_all(anonymous).await.0.unwrap().problem.unwrap();
