@@ -188,6 +188,33 @@ async fn an_engine_that_does_not_start_shows_in_the_metrics() {
     assert_eq!(cluster.metric(1, "muster_engine_up").await.unwrap(), 0);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pause_shows_until_the_cluster_is_resumed() {
+    let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
+    let backup = cluster.dir().join("all.backup");
+    let (code, _) = muster(&cluster, &[1], &format!("cluster backup {}", backup.display())).await.unwrap();
+    assert_eq!(code, Some(0));
+    cluster.kill(1).unwrap();
+    cluster.set_data_aside(1).unwrap();
+    let mut restore = Command::new(programs::built().join("muster-node"));
+    restore
+        .args(["restore", "--paused", "--archive"])
+        .arg(backup)
+        .arg("--config")
+        .arg(cluster.config_file(1));
+    let restored = restore.output().await.unwrap();
+    assert!(restored.status.success(), "{restored:?}");
+    cluster.restart(1).await.unwrap();
+    for paused in [true, false] {
+        let (code, status) = muster(&cluster, &[1], "cluster status").await.unwrap();
+        assert_eq!((code, status.starts_with("paused")), (Some(0), paused), "{status}");
+        assert_eq!(text(&cluster, 1, "/v1/cluster").await.unwrap().contains("paused"), paused);
+        assert_eq!(text(&cluster, 1, "/ui/").await.unwrap().contains("muster cluster resume"), paused);
+        assert_eq!(cluster.metric(1, "muster_cluster_paused").await.unwrap(), u64::from(paused));
+        assert_eq!(muster(&cluster, &[1], "cluster resume").await.unwrap().0, Some(0));
+    }
+}
+
 /// A cluster of one node with the function `f`, of which this many instances are ready.
 async fn with_instances(engine: Engine, count: u32) -> Cluster {
     let cluster = Cluster::start(Settings::shipped().nodes(1).engine(engine)).await.unwrap();

@@ -80,6 +80,8 @@ enum Command {
         #[command(flatten)]
         joining: JoinTokenArguments,
     },
+    /// Start the schedules, async invocations and callbacks that `muster-node restore --paused` holds
+    Resume,
     /// Transfer the leadership to another node, for example before you stop the leader
     Transfer {
         /// The new leader [default: any voter that has caught up]
@@ -128,6 +130,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 return Ok(());
             }
             wait_until_removed(context, id).await
+        }
+        Command::Resume => {
+            client.resume().await.changing("resume the cluster")?;
+            note("the cluster runs schedules, async invocations and callbacks");
+            Ok(())
         }
         Command::Transfer { to } => {
             let leader = client.transfer_leadership(to).await.changing("transfer the leadership")?;

@@ -22,6 +22,9 @@ pub struct Cluster {
     /// How many more voters may fail before the quorum is lost. Nodes of earlier releases omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failures_tolerated: Option<usize>,
+    /// Whether schedules, async invocations and callbacks are held after `restore --paused`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
     /// The leader's id. Absent without a quorum, or during an election.
     pub leader: Option<u64>,
     /// The Raft term.

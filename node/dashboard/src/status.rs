@@ -47,5 +47,11 @@ fn warnings(cluster: &Cluster) -> Markup {
         } @else if let Some(silence) = &silence {
             p.banner role="status" { strong { "Degraded" } ": " (silence) ". " (tolerance(cluster)) }
         }
+        @if cluster.paused {
+            p.banner role="status" {
+                strong { "Paused" } ": schedules, async invocations and callbacks wait for "
+                code { "muster cluster resume" } "."
+            }
+        }
     }
 }

@@ -123,6 +123,7 @@ async fn get_cluster(
     let mut cluster = api::Cluster {
         cluster_id: state.cluster.map(|id| id.to_string()),
         quorum: Some(true),
+        paused: state.paused,
         failures_tolerated: Some(app.consensus.failures_tolerated(&silent)),
         leader: status.leader.map(|id| id.0),
         term: status.term,

@@ -76,6 +76,8 @@ fn write_status(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
     out.0
         .encode_descriptor("muster_storage_sync_seconds", help, None, MetricType::Gauge)?
         .encode_gauge(&sync_time)?;
+    let is_paused = consensus.with_state(|state| state.paused);
+    out.gauge("muster_cluster_paused", "1 while work is held after `restore --paused`.", is_paused.into())?;
     let is_host = app.is_host.get() == Some(&true);
     out.gauge(
         "muster_engine_up",

@@ -123,7 +123,8 @@ pub(in crate::cli) fn warnings(cluster: &Cluster) -> Vec<String> {
         (false, Some(silence)) => Some(format!("no quorum: {silence}; what follows may be stale")),
         (false, None) => Some("no quorum: what follows may be stale".to_owned()),
     };
-    quorum.into_iter().collect()
+    let paused = "paused: schedules, async invocations and callbacks wait for `muster cluster resume`";
+    quorum.into_iter().chain(cluster.paused.then(|| paused.to_owned())).collect()
 }
 
 /// The cluster version, and which nodes do not support the next one yet.
