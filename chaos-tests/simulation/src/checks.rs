@@ -80,10 +80,13 @@ impl Checks {
         if applied > seen.applied {
             seen.applied = applied;
             seen.history.push((ran_ms, applied));
-            let (first, state) =
-                self.states.entry(applied).or_insert_with(|| (host.id, Arc::clone(&published.state)));
-            if *first != host.id && *state != published.state {
-                return Err(format!("nodes {first} and {} differ at index {applied}", host.id));
+            // A joining node publishes an empty state until it is a member.
+            if *published.state != ClusterState::default() {
+                let (first, state) =
+                    self.states.entry(applied).or_insert_with(|| (host.id, Arc::clone(&published.state)));
+                if *first != host.id && *state != published.state {
+                    return Err(format!("nodes {first} and {} differ at index {applied}", host.id));
+                }
             }
         }
         let settled = seen.history.iter().take_while(|(at, _)| at + SETTLED_MS <= ran_ms).count();

@@ -96,7 +96,8 @@ impl Config {
             election_timeout_max: self.election_max_ms,
             // `crate::election` starts elections.
             enable_elect: false,
-            max_payload_entries: 300,
+            // A follower with a slow disk gets about one batch a second. The log store limits the bytes.
+            max_payload_entries: 2_000,
             // A follower that lags by more entries than this gets a snapshot. Must exceed the snapshot interval, or each
             // new snapshot would be sent to every follower that lags a little.
             replication_lag_threshold: self.snapshot_after_entries * 2,

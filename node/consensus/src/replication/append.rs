@@ -25,9 +25,9 @@ use crate::types::{LogId, TypeConfig, Vote};
 const LIMIT: Duration = Duration::from_secs(1);
 /// Each failure doubles the limit. After this many a batch has 32 s, enough for one entry of 64 KiB on any usable host.
 const FAILURES_MAX: u32 = 5;
-/// Failures shrink a batch as if it had at least this many entries. A slow sync takes as long for a few entries as for
-/// one, so splitting them would only cost more syncs.
-const FEW_ENTRIES: usize = 1 << FAILURES_MAX;
+/// The most entries in a batch, by the number of failures. The first failure may be due to a slow sync, which takes as long
+/// for one entry as for many, so smaller batches would only need more syncs.
+const ENTRIES_MAX: [usize; FAILURES_MAX as usize + 1] = [usize::MAX, usize::MAX, 256, 32, 4, 1];
 /// The time limit for a heartbeat: four round trips of a slow link, because it may need a new connection.
 const HEARTBEAT_LIMIT: Duration = Duration::from_secs(1);
 
@@ -42,7 +42,7 @@ struct NoAnswerYet;
 #[derive(Debug, Default)]
 pub(crate) struct Appender {
     in_flight: Option<Batch>,
-    /// Each failure halves the number of entries in a batch and doubles its time limit. A batch that needs little of its
+    /// Each failure doubles the time limit of a batch and lowers its size. A batch that needs little of its
     /// time cancels one failure.
     failures: u32,
 }
@@ -108,8 +108,7 @@ impl Appender {
 
 impl Batch {
     fn send(peer: &Peer, mut request: Request, failures: u32) -> Batch {
-        let count = request.entries.len().max(FEW_ENTRIES) >> failures;
-        request.entries.truncate(count);
+        request.entries.truncate(ENTRIES_MAX[failures as usize]);
         let (vote, previous) = (request.vote, request.prev_log_id);
         let last = request.entries.last().expect("a batch has at least one entry").log_id;
         let (peer, option) = (peer.clone(), RPCOption::new(limit(failures)));
@@ -121,7 +120,7 @@ impl Batch {
     /// The new number of failures after this batch.
     fn failures_after(&self, response: &AppendResult, failures: u32) -> u32 {
         match response {
-            // The next batch has twice the entries and half the time, so this one must have needed less than a quarter.
+            // The next batch has more entries and half the time.
             Ok(_) if self.began.elapsed() * 4 < limit(failures) => failures.saturating_sub(1),
             Ok(_) => failures,
             // Nothing was sent, so the follower is not slow.

@@ -128,6 +128,6 @@ async fn a_slow_follower_gets_all_entries_and_regular_heartbeats() {
 async fn a_late_refusal_does_not_cancel_a_newer_confirmation() {
     let follower = slow_follower(Duration::from_millis(30), true);
     // More than one batch, because the first batch has no previous entry and is never refused.
-    replicate(&follower, 60).await;
+    replicate(&follower, 300).await;
     assert!(!follower.log.lock().refuses_one, "no batch was refused");
 }
