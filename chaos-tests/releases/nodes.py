@@ -88,7 +88,7 @@ class Node:
         """`settings` are lines of TOML. Functions find `faulty` in `binaries`."""
         config = self.directory / f"node{self.number}.toml"
         common = [
-            f'data_dir = "{self.data.name}"',
+            f'data_dir = "{self.data}"',
             f'http.listen = "127.0.0.1:{self.port}"',
             f'peer.listen = "{self.peer}"',
             'engine.kind = "process"',
