@@ -281,3 +281,32 @@ async fn instances_that_end_with_their_host_have_not_failed() {
     until("the instances are replaced", SOON, replaced).await.unwrap();
     is(&cluster, "ok", 3).await.unwrap();
 }
+
+/// A host that shuts down may signal all its processes at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn instances_that_end_while_their_node_stops_have_not_failed() {
+    let cluster = with_instances(Engine::Process, 1).await;
+    let instance = cluster.running_instances().await.unwrap().remove(0);
+    // A request in flight keeps the node running after SIGTERM.
+    let mut busy = functions::faulty("echo");
+    busy.env.insert("WORK_MS".into(), "3000".into());
+    cluster.client().put_function("busy", &busy).await.unwrap();
+    let shut_down = async {
+        let in_flight = || async {
+            ensure!(cluster.metric(1, "muster_slots_in_use").await? == 1);
+            Ok(())
+        };
+        until("the request is in flight", SOON, in_flight).await.unwrap();
+        cluster.terminate(1).unwrap();
+        let refuses = || async { text(&cluster, 1, "/livez").await.err().context("it still listens") };
+        until("the node stops", SOON, refuses).await.unwrap();
+        cluster.signal_instance(&instance, InstanceSignal::Kill).await.unwrap();
+    };
+    let (response, ()) = tokio::join!(cluster.invoke(1, cluster.root_key(), "busy", ""), shut_down);
+    assert_eq!(response.unwrap().status, 200);
+    cluster.ended(1, SOON).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    let instances = cluster.instances_ever("f").await.unwrap();
+    let ended = instances.iter().find(|known| known.id == instance.instance).unwrap();
+    assert_eq!(ended.phase, "lost", "{instances:?}");
+}

@@ -45,7 +45,8 @@ groups:
           summary: "Node {{ $labels.instance }} has not started its engine, so it runs no instances. Read its log."
 
       - alert: MusterSlowDisk
-        expr: quantile_over_time(0.5, muster_storage_sync_seconds[5m]) > 0.1
+        # An idle node keeps reporting its last sync.
+        expr: quantile_over_time(0.5, muster_storage_sync_seconds[5m]) > 0.1 and changes(muster_storage_sync_seconds[5m]) > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -44,7 +44,7 @@ tests:
       - { series: 'muster_quorum{instance="a"}', values: 1x40 }
       - { series: 'muster_cluster_paused{instance="a"}', values: 1x40 }
       - { series: 'muster_engine_up{instance="a"}', values: 0x40 }
-      - { series: 'muster_storage_sync_seconds{instance="a"}', values: 0.12x40 }
+      - { series: 'muster_storage_sync_seconds{instance="a"}', values: 0.12+0.001x40 }
       - { series: 'muster_peer_round_trip_seconds{instance="a",peer="2"}', values: 0.06x40 }
       - { series: 'muster_peer_round_trip_seconds{instance="a",peer="3"}', values: 0.001x40 }
     promql_expr_test:
@@ -56,13 +56,13 @@ tests:
           - { labels: '{alertname="MusterSlowDisk"}', value: 1 }
           - { labels: '{alertname="MusterSlowPeerLink",peer="2"}', value: 1 }
 
-  - name: a healthy cluster of one node, with one slow sync
+  - name: a healthy cluster of one node, whose last sync was slow
     interval: 1m
     input_series:
       - { series: 'muster_quorum{instance="a"}', values: 1x20 }
       - { series: 'muster_cluster_paused{instance="a"}', values: 0x20 }
       - { series: 'muster_engine_up{instance="a"}', values: 1x20 }
       - { series: 'muster_failures_tolerated{instance="a"}', values: 0x20 }
-      - { series: 'muster_storage_sync_seconds{instance="a"}', values: 0.002x17 3 0.002 0.002 }
+      - { series: 'muster_storage_sync_seconds{instance="a"}', values: 0.002x10 3x9 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 20m, exp_samples: [] }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use muster_client::api::Node;
 
-use super::cluster::status::warnings;
+use super::cluster::status::{ask, warnings};
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{cores, memory, moment};
@@ -42,7 +42,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         None => {
             // The warning comes at once, while the list may wait for a quorum.
             let status = async {
-                let cluster = client.cluster().await.ok();
+                let cluster = ask(client, context).await.ok();
                 cluster.iter().flat_map(warnings).for_each(|warning| note(&warning));
                 Ok(cluster)
             };

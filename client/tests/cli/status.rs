@@ -21,6 +21,7 @@ fn the_quorum_of_an_earlier_release_is_taken_from_its_readiness() {
         let ran = run(&node, "cluster status");
         let shown = (ran.status == 0, !ran.stdout.starts_with("no quorum"), ran.stdout.contains("leader"));
         assert_eq!(shown, (has_quorum, has_quorum, has_quorum), "{readyz}: {}", ran.stdout);
+        assert_eq!(ran.stdout.contains("ready"), has_quorum, "{readyz}: {}", ran.stdout);
         assert_eq!(run(&node, "cluster status -o json").status, i32::from(!has_quorum));
     }
 }

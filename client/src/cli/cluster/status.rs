@@ -74,13 +74,18 @@ async fn fetch(context: &Context) -> Result<Cluster, Failure> {
     Ok(timeout(OTHERS_WITHIN, with_quorum).await.ok().flatten().unwrap_or(first))
 }
 
-async fn ask(client: &Client, context: &Context) -> Result<Cluster, muster_client::Error> {
+/// The status from one node, of this or an earlier release.
+pub(in crate::cli) async fn ask(client: &Client, context: &Context) -> Result<Cluster, muster_client::Error> {
     let mut cluster = client.cluster().await?;
     // A node of an earlier release does not report the quorum, and names its last leader even without one.
     if cluster.quorum.is_none() {
         let node = Client::with_options([client.node()], None, context.options.clone())?;
         if node.readyz().await.is_err_and(|error| error.status() == Some(503)) {
             cluster.set_no_quorum();
+            // Nor does it know which members are silent.
+            for node in cluster.nodes.iter_mut().filter(|node| node.condition == "ready") {
+                node.condition = "unknown".to_owned();
+            }
         }
     }
     Ok(cluster)
