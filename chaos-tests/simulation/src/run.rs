@@ -96,12 +96,14 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool, slow: bool) -> Outcome {
         first.get_or_insert_with(|| format!("a panic: {info}"));
     }));
     let mut rng = Rng::new(seed, 0);
-    let settings = Settings {
+    let mut settings = Settings {
         nodes: *rng.pick(&[3, 3, 5]),
         snapshot_after_entries: *rng.pick(&[30, 100, 400, 20_000]),
         keep_entries: *rng.pick(&[5, 50]),
         pause_idle_after_ms: *rng.pick(&[0, 20, 500]),
     };
+    let slowness = Slowness::of(seed, settings.nodes, slow);
+    settings.keep_entries = settings.keep_entries.max(slowness.map_or(0, Slowness::keep_entries_min));
     let joiners = *rng.pick(&[0, 1, 2]);
     let trace = Trace::new();
     let network = Network::new(seed, trace.clone());
@@ -110,7 +112,7 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool, slow: bool) -> Outcome {
         now_ms: 0,
         hosts: (1..=settings.nodes + joiners).map(host).collect(),
         founders: settings.nodes,
-        slowness: Slowness::of(seed, settings.nodes, slow),
+        slowness,
         network: network.clone(),
         checks: Checks::default(),
         history: History::new(keeps_time(seed)),

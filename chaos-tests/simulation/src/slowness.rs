@@ -41,6 +41,12 @@ impl Slowness {
         is_slow.then_some(Slowness { links, disks, from_start: rng.chance(50) })
     }
 
+    /// The fewest log entries to keep behind a snapshot. A single slow follower lags by two seconds of entries, and would
+    /// otherwise install one snapshot after another. The default of `raft.keep_entries` is far above this.
+    pub fn keep_entries_min(self) -> u64 {
+        if matches!(self.disks, Disks::Of(_)) { 150 } else { 0 }
+    }
+
     pub fn impose(self, hosts: &[Host], network: &Network) {
         if self.links {
             network.set_conditions(SLOW_LINKS);

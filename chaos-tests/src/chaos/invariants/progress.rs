@@ -67,7 +67,10 @@ fn lacks(run: &Evidence, from_us: u64, to_us: u64) -> Vec<&'static str> {
     let term_at =
         |at_us| run.samples.iter().filter(|sample| sample.at_us <= at_us).map(|sample| sample.term).max();
     let demands = [
-        (succeeded(|op| matches!(op, Op::PutFunction { .. })), "no write succeeded"),
+        (
+            succeeded(|op| matches!(op, Op::PutFunction { .. } | Op::Deploy { .. } | Op::Call { .. })),
+            "no write succeeded",
+        ),
         (succeeded(|op| matches!(op, Op::Invoke { .. })), "no invocation succeeded"),
         (term_at(from_us).is_none_or(|term| Some(term) == term_at(to_us)), "there was an election"),
     ];
