@@ -17,7 +17,7 @@ use crate::secrets::Secrets;
 
 /// How long the gateway waits for a newer state before it refuses a caller.
 const REFRESH_LIMIT: Duration = Duration::from_millis(500);
-/// The same while a quorum answers, so that the state will arrive once a slow disk has synced it.
+/// The same while a quorum answers or elects a leader, so that the state will arrive once slow disks have synced it.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl ControlPlane for ReplicatedControlPlane {
             let mut refreshed =
                 std::pin::pin!(tokio::time::timeout(CATCH_UP_LIMIT, self.consensus.linearize()));
             while tokio::time::timeout(REFRESH_LIMIT, &mut refreshed).await.is_err()
-                && self.consensus.is_catching_up()
+                && self.consensus.expects_quorum()
             {}
         })
     }

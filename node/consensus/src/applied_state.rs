@@ -34,6 +34,11 @@ impl AppliedState {
         self.applied.map_or(0, |id| id.index)
     }
 
+    /// Whether `state` has the effects of all entries up to `index`. That of a joining node is empty until it is a member.
+    pub(crate) fn shows(&self, index: u64, own: NodeId) -> bool {
+        self.applied_index() >= index && (self.members.contains(&own) || self.state.members.is_removed(own))
+    }
+
     /// The term of the last applied entry; 0 before the first.
     pub fn applied_term(&self) -> u64 {
         self.applied.map_or(0, |id| id.leader_id.term)

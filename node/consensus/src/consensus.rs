@@ -44,6 +44,10 @@ use crate::versions::{Versions, find_too_new_version};
 
 /// The time limit for a transfer of the leadership that another node carries out.
 const TRANSFER_LIMIT: Duration = Duration::from_secs(15);
+/// A healthy node has a confirmed read more often than this.
+const JUST_CONFIRMED: Duration = Duration::from_secs(1);
+/// From a vote to the first read in the new term, with slow disks and links.
+const JUST_VOTED: Duration = Duration::from_secs(2);
 const PANICKED: &str = "one of its tasks panicked";
 
 /// One node's part of the replicated log. Clones share their state.
@@ -298,9 +302,11 @@ impl Consensus {
         self.reads.confirmation_age().is_some_and(|confirmed| confirmed <= age) && self.holds_lease()
     }
 
-    /// Whether a quorum has answered within the last second, so that a waiting read only needs this node to catch up.
-    pub fn is_catching_up(&self) -> bool {
-        self.reads.confirmation_age().is_some_and(|confirmed| confirmed <= Duration::from_secs(1))
+    /// Whether a read that waits will probably succeed: a quorum has just answered, or is just electing a leader. With slow
+    /// disks, the rest takes seconds.
+    pub fn expects_quorum(&self) -> bool {
+        self.reads.confirmation_age().is_some_and(|age| age <= JUST_CONFIRMED)
+            || self.replica.election.vote_age() <= JUST_VOTED
     }
 
     /// Whether this node has applied everything that was acknowledged up to `age` ago, as a quorum has confirmed.

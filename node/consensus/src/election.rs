@@ -30,9 +30,9 @@ use crate::types::{LogId, Vote};
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 /// After this time all voters are asked anew, because their first answers may be outdated.
 const PRE_VOTE_LIMIT: Duration = Duration::from_secs(3);
-/// After a pre-vote the node waits this many of its round trips for the leader, whose next heartbeat may need a new
-/// connection: TCP, TLS and the greeting.
-const GRACE_ROUND_TRIPS: u32 = 3;
+/// After a pre-vote the node waits this many more round trips for the leader, whose next heartbeat may need a new
+/// connection. That takes three: TCP, TLS and the greeting.
+const GRACE_ROUND_TRIPS: u32 = 2;
 const GRACE_MAX: Duration = Duration::from_millis(500);
 
 /// A voter's answer to a pre-vote. Variants may be appended, never reordered or removed.
@@ -65,6 +65,11 @@ struct Contact {
 impl ElectionTimer {
     pub(crate) fn new(config: Arc<openraft::Config>) -> Self {
         ElectionTimer { config, synced: Arc::new(Mutex::new((Vote::default(), Instant::now()))) }
+    }
+
+    /// The time since this node's vote last changed, or since its start.
+    pub(crate) fn vote_age(&self) -> Duration {
+        self.synced.lock().1.elapsed()
     }
 
     /// openraft refuses to vote for this long after it has heard from a leader.

@@ -122,7 +122,7 @@ impl ReadTask {
                 continue;
             };
             read.leased_at.inspect(|at| self.progress.confirmed.set(*at));
-            let is_applied = *self.replica.applied_index.borrow() >= read.index;
+            let is_applied = self.replica.state.load().shows(read.index, self.replica.node());
             let catching_up = self.catch_up(read, deadline, waiters);
             if is_applied {
                 catching_up.await;
@@ -165,17 +165,18 @@ impl ReadTask {
         waiters: Vec<Waiter>,
     ) -> impl Future<Output = ()> + use<> {
         let (mut applied_index, progress) = (self.replica.applied_index.clone(), Arc::clone(&self.progress));
+        let (state, node) = (Arc::clone(&self.replica.state), self.replica.node());
         async move {
-            let result =
-                match timeout_at(deadline, applied_index.wait_for(|applied| *applied >= read.index)).await {
-                    Ok(Ok(_)) => {
-                        // Not before the node has caught up: until then it may not know of revoked permissions.
-                        read.leased_at.inspect(|at| progress.caught_up.set(*at));
-                        Ok(())
-                    }
-                    Ok(Err(_closed)) => Err(ReadError::Stopping),
-                    Err(_elapsed) => Err(ReadError::NoQuorum),
-                };
+            let caught_up = applied_index.wait_for(|_| state.load().shows(read.index, node));
+            let result = match timeout_at(deadline, caught_up).await {
+                Ok(Ok(_)) => {
+                    // Not before the node has caught up: until then it may not know of revoked permissions.
+                    read.leased_at.inspect(|at| progress.caught_up.set(*at));
+                    Ok(())
+                }
+                Ok(Err(_closed)) => Err(ReadError::Stopping),
+                Err(_elapsed) => Err(ReadError::NoQuorum),
+            };
             answer(waiters, &result);
         }
     }
