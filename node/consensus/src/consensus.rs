@@ -46,8 +46,8 @@ use crate::versions::{Versions, find_too_new_version};
 const TRANSFER_LIMIT: Duration = Duration::from_secs(15);
 /// A healthy node has a confirmed read more often than this.
 const JUST_CONFIRMED: Duration = Duration::from_secs(1);
-/// From a vote to the first read in the new term, with slow disks and links.
-const JUST_VOTED: Duration = Duration::from_secs(2);
+/// From the start of an election to the first read in the new term, with slow disks and links.
+const ELECTION_LASTS: Duration = Duration::from_secs(3);
 const PANICKED: &str = "one of its tasks panicked";
 
 /// One node's part of the replicated log. Clones share their state.
@@ -306,7 +306,7 @@ impl Consensus {
     /// disks, the rest takes seconds.
     pub fn expects_quorum(&self) -> bool {
         self.reads.confirmation_age().is_some_and(|age| age <= JUST_CONFIRMED)
-            || self.replica.election.vote_age() <= JUST_VOTED
+            || self.replica.election.election_age().is_some_and(|age| age <= ELECTION_LASTS)
     }
 
     /// Whether this node has applied everything that was acknowledged up to `age` ago, as a quorum has confirmed.

@@ -51,6 +51,7 @@ pub(crate) struct ElectionTimer {
     config: Arc<openraft::Config>,
     /// This node's vote, and when it was first seen to be synced. openraft dates a vote before its sync.
     synced: Arc<Mutex<(Vote, Instant)>>,
+    last_election: Arc<Mutex<Option<Instant>>>,
 }
 
 /// What this node knows of leaders and candidates.
@@ -64,12 +65,21 @@ struct Contact {
 
 impl ElectionTimer {
     pub(crate) fn new(config: Arc<openraft::Config>) -> Self {
-        ElectionTimer { config, synced: Arc::new(Mutex::new((Vote::default(), Instant::now()))) }
+        ElectionTimer {
+            config,
+            synced: Arc::new(Mutex::new((Vote::default(), Instant::now()))),
+            last_election: Arc::default(),
+        }
     }
 
-    /// The time since this node's vote last changed, or since its start.
-    pub(crate) fn vote_age(&self) -> Duration {
-        self.synced.lock().1.elapsed()
+    /// Notes that this node or another has started an election, and so has reached a quorum with its pre-vote.
+    pub(crate) fn note_election(&self) {
+        *self.last_election.lock() = Some(Instant::now());
+    }
+
+    /// The time since the last election of which this node knows began.
+    pub(crate) fn election_age(&self) -> Option<Duration> {
+        self.last_election.lock().map(|began| began.elapsed())
     }
 
     /// openraft refuses to vote for this long after it has heard from a leader.
@@ -138,6 +148,7 @@ impl Replica {
         // A node that is about to stop would have to transfer the leadership again.
         if self.contact().await? == contact && !self.transfer.is_stopping() {
             tracing::info!(silent_ms = contact.at.elapsed().as_millis(), "no leader: starting an election");
+            self.election.note_election();
             self.raft.trigger().elect().await?;
         }
         sleep(self.election.retry_pause()).await;

@@ -52,6 +52,7 @@ pub(crate) async fn handle(
         "vote" => {
             let request: VoteRequest<NodeId> = decode(identities, caller, body)?;
             check_caller(caller, request.vote.leader_id.node_id)?;
+            replica.election.note_election();
             encode(&raft.vote(request).await)
         }
         "pre-vote" => encode(&replica.answer_pre_vote(decode(identities, caller, body)?).await),
