@@ -62,7 +62,7 @@ build() { # architecture, its name in the archive
     name=muster-$version-linux-$2
     mkdir -p "$staging/$name"
     cp "$folder/muster-node" "$folder/muster" "$folder/muster-adapter" "$root/README.md" "$root/LICENSE" "$root/CHANGELOG.md" "$staging/$name/"
-    cp -r "$root/docs" "$staging/$name/"
+    cp -r "$root/docs" "$root/deploy/systemd" "$staging/$name/"
     tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$epoch" -cf - "$name" \
         | gzip -n >"$out/$name.tar.gz"
     if command -v dpkg-deb >/dev/null; then

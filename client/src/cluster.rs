@@ -1,8 +1,11 @@
 //! The cluster and its nodes.
 
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use muster_api::{Cluster, CreateToken, CreatedToken, Node, Transfer, Transferred};
 
-use crate::{Client, Error, ResponseBody};
+use crate::client::route;
+use crate::transport::{Call, RetryRule};
+use crate::{Body, Client, Consistency, Error, ResponseBody};
 
 impl Client {
     /// Leader, term and members, as the node that answers knows them.
@@ -20,14 +23,39 @@ impl Client {
         self.get(&["v1", "nodes"], &[]).await
     }
 
-    /// Streams a backup of the whole state, and of the files of packages unless `packages` is false. It is complete only if [`muster_archive::Decoder`] accepts its
-    /// end.
+    /// Streams a backup of the whole state, the bodies of async invocations, and the packages unless `packages` is false. It
+    /// is complete only if [`muster_archive::Decoder`] accepts its end. The node aborts it if a file is lost.
     ///
     /// # Errors
     /// If the backup cannot be started. Later errors come from [`ResponseBody::chunk`].
     pub async fn backup(&self, packages: bool) -> Result<ResponseBody, Error> {
         let query: &[_] = if packages { &[] } else { &[("packages", "false")] };
         self.get_streamed(&["v1", "cluster", "backup"], query).await
+    }
+
+    /// Like [`backup`](Self::backup), but files that no reachable node has are left out. [`muster_archive::Report`] counts them.
+    ///
+    /// # Errors
+    /// If the backup cannot be started. Later errors come from [`ResponseBody::chunk`].
+    pub async fn lenient_backup(&self, packages: bool) -> Result<ResponseBody, Error> {
+        let local = (self.consistency() == Consistency::Local).then_some(("consistency", "local"));
+        let query: Vec<_> = (!packages).then_some(("packages", "false")).into_iter().chain(local).collect();
+        let prefer = (HeaderName::from_static("prefer"), HeaderValue::from_static("handling=lenient"));
+        let options = &self.transport.options;
+        let call = Call {
+            method: Method::GET,
+            path: route(&["v1", "cluster", "backup"], &query)?,
+            headers: HeaderMap::from_iter([prefer]),
+            body: Body::empty(),
+            repeat: RetryRule::Harmless,
+            limit: None,
+            head_limit: Some(options.attempt_timeout),
+            deadline: options.deadline,
+            wait_and_retry: options.wait_and_retry,
+            streams: true,
+            invocation: false,
+        };
+        Ok(self.transport.send(&call).await?.body)
     }
 
     /// The metrics of one node, in Prometheus' text format. Use a client that has only this node.

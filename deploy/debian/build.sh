@@ -13,7 +13,7 @@ trap 'rm -rf "$tree"' EXIT
 chmod 755 "$tree"
 
 install -D -t "$tree/usr/bin" "$1"/{muster,muster-node,muster-adapter}
-install -D -m 644 -t "$tree/lib/systemd/system" "$root/deploy/systemd/muster.service"
+install -D -m 644 -t "$tree/lib/systemd/system" "$root"/deploy/systemd/{muster.service,muster-backup.service,muster-backup.timer}
 install -D -m 644 -t "$tree/usr/share/muster/monitoring" "$root"/deploy/monitoring/*
 install -D -m 644 -t "$tree/usr/share/doc/muster" "$root"/{README,CHANGELOG}.md "$root"/docs/*.md
 install -m 644 "$root/LICENSE" "$tree/usr/share/doc/muster/copyright"

@@ -38,7 +38,7 @@ struct Arguments {
 /// Commands that work on a node's data. The node must be stopped, except for `admin-key`.
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Set up this host: a user, folders, a configuration and a systemd unit
+    /// Set up this host: a user, folders, a configuration and systemd units
     Install(crate::install::Install),
     /// Check whether this host and user can run sandboxes, and print what they would lack
     CheckSandbox,
@@ -53,6 +53,12 @@ enum Command {
         /// A file that `muster cluster backup` wrote
         #[arg(long, value_name = "FILE")]
         archive: PathBuf,
+        /// Take the files that the backup lacks from this data directory of an old node. Can be repeated
+        #[arg(long, value_name = "DIR")]
+        packages: Vec<PathBuf>,
+        /// Hold schedules, async invocations, callbacks and the export of usage until `muster cluster resume`
+        #[arg(long)]
+        paused: bool,
         #[command(flatten)]
         node: NodeArguments,
     },
@@ -63,12 +69,18 @@ enum Command {
         /// Recover the node. Without this option, the command only prints what would be lost
         #[arg(long)]
         accept_data_loss: bool,
+        /// Hold schedules, async invocations, callbacks and the export of usage until `muster cluster resume`
+        #[arg(long)]
+        paused: bool,
     },
     /// Check that a backup is complete and valid
     Verify {
         /// A file that `muster cluster backup` wrote
         #[arg(long, value_name = "FILE")]
         archive: PathBuf,
+        /// Also count the files in this data directory of an old node, as `restore` does. Can be repeated
+        #[arg(long, value_name = "DIR")]
+        packages: Vec<PathBuf>,
     },
     /// Create and print a new key of the admin account `root`, after all admin keys were lost. The node may run
     AdminKey {
@@ -107,8 +119,13 @@ impl NodeArguments {
                 http: Some(http),
                 peer: Some(peer),
                 ..
-            } => Ok(StoppedNode { node: Some(NodeId(id)), data_dir, member: Member { http, peer } }),
-            NodeArguments { config: Some(config), .. } => Ok(StoppedNode::of(&Config::load(&config)?)),
+            } => Ok(StoppedNode {
+                node: Some(NodeId(id)),
+                data_dir,
+                member: Member { http, peer },
+                config: None,
+            }),
+            NodeArguments { config: Some(config), .. } => Ok(StoppedNode::of(Config::load(&config)?)),
             _ => anyhow::bail!("give --config, or all of --data-dir, --node-id, --http and --peer"),
         }
     }
@@ -189,9 +206,11 @@ fn disable_core_dumps() -> anyhow::Result<()> {
 
 async fn run_command(command: Command) -> anyhow::Result<String> {
     match command {
-        Command::Restore { archive, node } => offline::restore(&archive, &node.stopped_node()?).await,
-        Command::Recover { node, accept_data_loss } => {
-            offline::recover(&node.stopped_node()?, accept_data_loss).await
+        Command::Restore { archive, packages, paused, node } => {
+            offline::restore(&archive, &packages, &node.stopped_node()?, paused).await
+        }
+        Command::Recover { node, accept_data_loss, paused } => {
+            offline::recover(&node.stopped_node()?, accept_data_loss, paused).await
         }
         Command::Install(install) => install.run(),
         Command::CheckSandbox => {
@@ -212,7 +231,7 @@ async fn run_command(command: Command) -> anyhow::Result<String> {
             }
             Ok("the node has no sandboxes now".to_owned())
         }
-        Command::Verify { archive } => offline::verify(&archive),
+        Command::Verify { archive, packages } => offline::verify(&archive, &packages),
         Command::AdminKey { config } => admin_key::request(&Config::load(&config)?).await,
     }
 }

@@ -12,6 +12,8 @@ use nix::unistd::{User, geteuid};
 use crate::{Config, random};
 
 const UNIT: &str = include_str!("../../deploy/systemd/muster.service");
+const BACKUP_UNIT: &str = include_str!("../../deploy/systemd/muster-backup.service");
+const BACKUP_TIMER: &str = include_str!("../../deploy/systemd/muster-backup.timer");
 const FOR_DOCKER: &str = include_str!("../../deploy/systemd/docker.conf");
 const FOR_SANDBOX: &str = include_str!("../../deploy/systemd/sandbox.conf");
 
@@ -20,7 +22,7 @@ const CONFIG: &str = "/etc/muster/node.toml";
 const SECRET: &str = "/etc/muster/peer.secret";
 const TOKEN: &str = "/etc/muster/join.token";
 const STATE: &str = "/var/lib/muster";
-/// Where the Debian package has the program. It also has the unit.
+/// Where the Debian package has the program. It also has the units.
 const PACKAGED: &str = "/usr/bin/muster-node";
 
 #[derive(clap::Args, Debug)]
@@ -113,12 +115,13 @@ impl Install {
         if let Some(user) = user.filter(|_| !self.path(STATE).join("data").exists()) {
             lchown(STATE, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
         }
-        self.install_unit()?;
+        self.install_units()?;
         let config = self.path(CONFIG).display().to_string();
         Ok(format!(
             "The configuration is in {config}. Start the node with:\n\n    \
              systemctl daemon-reload && systemctl enable muster && systemctl restart muster\n\n\
-             When a majority runs, the cluster's first host writes the admin key to {STATE}/root.key."
+             When a majority runs, the cluster's first host writes the admin key to {STATE}/root.key.\n\
+             For daily backups, put the key of an operator in /etc/muster/backup.key and enable muster-backup.timer."
         ))
     }
 
@@ -163,7 +166,7 @@ impl Install {
     }
 
     /// Programs outside of `/usr` are copied there, because the unit hides home folders and `/tmp`.
-    fn install_unit(&self) -> anyhow::Result<()> {
+    fn install_units(&self) -> anyhow::Result<()> {
         let mut program = std::env::current_exe()?;
         if !program.starts_with("/usr") {
             for name in ["muster-node", "muster-adapter", "muster"] {
@@ -173,10 +176,19 @@ impl Install {
             }
             program = "/usr/local/bin/muster-node".into();
         }
-        if program != Path::new(PACKAGED) || !self.path("/lib/systemd/system/muster.service").exists() {
-            let unit = UNIT.replace(PACKAGED, &program.to_string_lossy());
-            self.write("/etc/systemd/system/muster.service", unit.as_bytes(), 0o644)?;
+        let cli = format!("{} ", program.with_file_name("muster").display());
+        for (name, unit) in [
+            ("muster.service", UNIT.replace(PACKAGED, &program.to_string_lossy())),
+            ("muster-backup.service", BACKUP_UNIT.replace("/usr/bin/muster ", &cli)),
+            ("muster-backup.timer", BACKUP_TIMER.to_owned()),
+        ] {
+            if program != Path::new(PACKAGED) || !self.path("/lib/systemd/system").join(name).exists() {
+                self.write(&format!("/etc/systemd/system/{name}"), unit.as_bytes(), 0o644)?;
+            }
         }
+        let loopback = if self.address.parse::<Ipv6Addr>().is_ok() { "[::1]" } else { "127.0.0.1" };
+        let for_backups = format!("[Service]\nEnvironment=MUSTER_URL=http://{loopback}:{}\n", self.http_port);
+        self.write("/etc/systemd/system/muster-backup.service.d/node.conf", for_backups.as_bytes(), 0o644)?;
         let for_engine = match self.engine.as_str() {
             "sandbox" => FOR_SANDBOX,
             "docker" => FOR_DOCKER,

@@ -1,13 +1,17 @@
 //! `muster cluster backup`: write or verify a backup.
 
+mod retention;
+
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Write};
+use std::num::NonZeroUsize;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
-use muster_client::archive::{self, Damage, Decoder, Metadata, Summary};
+use muster_client::archive::{self, Damage, Decoder, INCOMPLETE, Metadata, Report, Summary};
 use tokio::time::timeout;
 
 use super::context::Context;
@@ -19,29 +23,125 @@ use super::packages;
 const DOING: &str = "back up the cluster";
 /// The longest pause between two parts of the backup. The node may fetch a package of gigabytes from another one first.
 const STALL_LIMIT: Duration = Duration::from_secs(600);
+/// Appended to the name of a backup that lacks files, so that it replaces no complete one.
+const INCOMPLETE_SUFFIX: &str = ".incomplete";
+
+#[derive(clap::Args)]
+pub(super) struct Arguments {
+    /// The file to write, or its directory; `-` for standard output [default: muster-CLUSTER-INDEX.backup]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Verify this file instead of writing a backup; needs no cluster
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    pub(super) verify: Option<PathBuf>,
+    /// Leave out the files of packages, from which functions run. They must be uploaded again after a restore
+    #[arg(long)]
+    no_packages: bool,
+    /// Afterwards, delete all but the newest N backups of this cluster in the directory FILE
+    #[arg(long, value_name = "N", requires = "file", conflicts_with = "verify")]
+    keep: Option<NonZeroUsize>,
+}
+
+pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
+    let Arguments { file, verify: checked, no_packages, keep } = arguments;
+    if let Some(file) = checked {
+        return verify(&context.output, &file);
+    }
+    let target = file.unwrap_or_default();
+    let is_stdout = target == Path::new("-");
+    if keep.is_some() && (is_stdout || !target.is_dir()) {
+        return Err(Failure::Usage(format!("--keep needs a directory, and {} is none", target.display())));
+    }
+    if is_stdout {
+        let report = receive(context, !no_packages, &mut io::stdout().lock()).await?;
+        let Metadata { cluster, index, .. } = &report.summary.metadata;
+        note(&format!("backup of cluster {cluster} up to log entry {index}"));
+        note_gaps(context, &report).await;
+        return must_be_complete("the backup", &report);
+    }
+    let (file, report) = save(context, &target, !no_packages).await?;
+    note(&format!("backup written to {}", file.display()));
+    note_gaps(context, &report).await;
+    if let Some(keep) = keep {
+        retention::prune(&file, keep).map_err(|error| {
+            Failure::failed(format!("cannot delete old backups in {}: {error}", target.display()))
+        })?;
+    }
+    must_be_complete(&file.display().to_string(), &report)?;
+    context.output.show(&report, || describe(&report))
+}
+
+pub(super) async fn write(context: &Context, file: Option<&Path>, packages: bool) -> Result<(), Failure> {
+    run(
+        context,
+        Arguments { file: file.map(Path::to_owned), verify: None, no_packages: !packages, keep: None },
+    )
+    .await
+}
 
 /// Verifies a backup file and shows what it contains.
 pub(super) fn verify(output: &Output, file: &Path) -> Result<(), Failure> {
     let shown = file.display();
     let opened = File::open(file).map_err(|e| Failure::failed(format!("cannot open {shown}: {e}")))?;
-    let checked = archive::read(BufReader::new(opened), |_content| ());
-    let summary = checked.map_err(|damage| {
+    let checked = archive::read_all(BufReader::new(opened), |_content| ());
+    let report = checked.map_err(|damage| {
         Failure::failed(format!("{shown} is not a valid backup: {}", with_cause(&damage)))
     })?;
-    output.show(&summary, || describe(&summary))
+    must_be_complete(&shown.to_string(), &report)?;
+    if report.inventory.is_none() {
+        verify_with_node(file)?;
+    }
+    if report.is_without_packages() {
+        note("the backup was taken without packages");
+    }
+    output.show(&report, || describe(&report))
 }
 
-/// Writes a backup to `file`, with the packages if `packages` is set. The file gets its name only after the backup is
-/// complete and valid.
-pub(super) async fn write(context: &Context, file: Option<&Path>, packages: bool) -> Result<(), Failure> {
-    if file == Some(Path::new("-")) {
-        let summary = receive(context, packages, &mut io::stdout().lock()).await?;
-        let Metadata { cluster, index, .. } = &summary.metadata;
-        note(&format!("backup of cluster {cluster} up to log entry {index}"));
-        note_missing(context, &summary).await;
-        return Ok(());
+/// Has `muster-node` check a backup without an inventory: only the state says which files it needs.
+fn verify_with_node(file: &Path) -> Result<(), Failure> {
+    let node = muster_local::find_program("muster-node").ok();
+    let mut archive = OsString::from("--archive=");
+    archive.push(file);
+    // A pipe cannot be read again.
+    let ran = node
+        .filter(|_| file.is_file())
+        .and_then(|node| Command::new(node).arg("verify").arg(archive).output().ok());
+    if let Some(ran) = ran {
+        let error = String::from_utf8_lossy(&ran.stderr);
+        if ran.status.success() {
+            return Ok(());
+        } else if error.contains(&format!("{} {INCOMPLETE}", file.display())) {
+            return Err(Failure::failed(error.trim().trim_start_matches("Error: ")));
+        }
     }
-    let partial = partial(file.unwrap_or(Path::new("muster.backup")));
+    note("an older release wrote this backup: only `muster-node verify` can tell whether it lacks files");
+    Ok(())
+}
+
+/// The files that a backup should contain and lacks. `None` if it is complete.
+fn lacking(report: &Report) -> Option<String> {
+    let kinds = [
+        ("packages", report.missing_packages()),
+        ("files with bodies of async invocations", report.missing_bodies()),
+    ];
+    let missing = kinds.iter().filter(|(_, count)| *count > 0);
+    let missing: Vec<String> = missing.map(|(kind, count)| format!("{count} of the {kind}")).collect();
+    (!missing.is_empty()).then(|| missing.join(" and "))
+}
+
+fn must_be_complete(name: &str, report: &Report) -> Result<(), Failure> {
+    let Some(lacking) = lacking(report) else { return Ok(()) };
+    Err(Failure::failed(format!(
+        "{name} {INCOMPLETE}: it lacks {lacking}, which no reachable node had\n  `muster-node verify --archive FILE` lists them, \
+         and `muster-node restore` restores the rest"
+    )))
+}
+
+/// Writes a backup to `target`, or under its default name if that is a directory or empty. The file gets its name only after
+/// it is checked. Returns that name.
+async fn save(context: &Context, target: &Path, packages: bool) -> Result<(PathBuf, Report), Failure> {
+    let is_dir = target.as_os_str().is_empty() || target.is_dir();
+    let partial = if is_dir { target.join("muster.backup.partial") } else { with_suffix(target, ".partial") };
     let cannot = |what: &str, error: io::Error| Failure::failed(format!("cannot {what}: {error}"));
     // A leftover of an earlier attempt may be readable by others, or a symbolic link.
     match fs::remove_file(&partial) {
@@ -52,35 +152,29 @@ pub(super) async fn write(context: &Context, file: Option<&Path>, packages: bool
     }
     let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
     let mut out = made.map_err(|error| cannot(&format!("write {}", partial.display()), error))?;
-    let received = async {
-        let summary = receive(context, packages, &mut out).await?;
-        let own = format!("muster-{}-{}.backup", summary.metadata.cluster, summary.metadata.index);
-        let file = file.map_or_else(|| PathBuf::from(own), Path::to_owned);
+    let receiving = async {
+        let report = receive(context, packages, &mut out).await?;
+        let Metadata { cluster, index, .. } = &report.summary.metadata;
+        let file =
+            if is_dir { target.join(format!("muster-{cluster}-{index}.backup")) } else { target.to_owned() };
+        let file = if lacking(&report).is_some() { with_suffix(&file, INCOMPLETE_SUFFIX) } else { file };
         out.sync_all().map_err(|error| cannot(&format!("write {}", partial.display()), error))?;
         let keep = fs::rename(&partial, &file).and_then(|()| sync_folder_of(&file));
         keep.map_err(|error| cannot(&format!("rename the backup to {}", file.display()), error))?;
-        Ok((file, summary))
+        Ok((file, report))
     };
-    match received.await {
-        Ok((file, summary)) => {
-            note(&format!("backup written to {}", file.display()));
-            note_missing(context, &summary).await;
-            context.output.show(&summary, || describe(&summary))
-        }
-        Err(failure) => {
-            // Ignored: the failure of the backup matters more.
-            let _left = fs::remove_file(&partial);
-            Err(failure)
-        }
-    }
+    receiving.await.inspect_err(|_| {
+        // Ignored: the failure of the backup matters more.
+        let _left = fs::remove_file(&partial);
+    })
 }
 
 /// Copies a backup to `out` while it arrives, and verifies it.
-async fn receive(context: &Context, packages: bool, out: &mut impl Write) -> Result<Summary, Failure> {
+async fn receive(context: &Context, packages: bool, out: &mut impl Write) -> Result<Report, Failure> {
     let damaged = |damage: Damage| {
         Failure::failed(format!("cannot {DOING}: the data from the node is damaged: {}", with_cause(&damage)))
     };
-    let mut body = context.client.backup(packages).await.doing(DOING)?;
+    let mut body = context.client.lenient_backup(packages).await.doing(DOING)?;
     let mut decoder = Decoder::default();
     loop {
         let chunk = timeout(STALL_LIMIT, body.chunk()).await.map_err(|_elapsed| {
@@ -91,28 +185,40 @@ async fn receive(context: &Context, packages: bool, out: &mut impl Write) -> Res
         out.write_all(&chunk)?;
     }
     out.flush()?;
-    decoder.finish().map_err(damaged)
+    decoder.report().map_err(damaged)
 }
 
-/// Says which packages the backup lacks, and how to upload them again.
-async fn note_missing(context: &Context, summary: &Summary) {
-    if summary.packages.len() as u64 >= summary.metadata.counts.packages {
+/// Says whose usage and which packages the backup lacks, and how to upload them again.
+async fn note_gaps(context: &Context, report: &Report) {
+    match &report.inventory {
+        Some(inventory) => inventory.unsettled_nodes.iter().for_each(|node| {
+            note(&format!("node {node} did not respond, so its latest usage may be missing from the backup"));
+        }),
+        None => note("the node runs an older release, whose backups lack large bodies of async invocations"),
+    }
+    let summary = &report.summary;
+    let has_none_of_those_in_use = report.is_without_packages() && summary.metadata.counts.packages > 0;
+    if !has_none_of_those_in_use && report.missing_packages() == 0 {
         return;
     }
-    // Best effort: the backup is complete without it. `muster-node restore` lists them, too.
+    // Best effort: `muster-node restore` lists them, too.
     let known = context.client.packages().await.unwrap_or_default();
     let contains = |digest: &str| summary.packages.iter().any(|package| package.digest == digest);
     note("these packages are not in the backup:");
-    for package in known.iter().filter(|known| !known.functions.is_empty() && !contains(&known.digest)) {
-        let functions = package.functions.join(", ");
+    for package in known.iter().filter(|known| !contains(&known.digest)) {
+        let functions = if package.functions.is_empty() {
+            "no function".to_owned()
+        } else {
+            package.functions.join(", ")
+        };
         note(&format!("  {}, {}, of {functions}", packages::short(&package.digest), bytes(package.bytes)));
     }
     note("after a restore, upload them again: `muster deploy` with --image-archive or --package");
 }
 
-fn partial(file: &Path) -> PathBuf {
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(file);
-    name.push(".partial");
+    name.push(suffix);
     name.into()
 }
 
@@ -128,9 +234,10 @@ fn with_cause(damage: &Damage) -> String {
     }
 }
 
-fn describe(summary: &Summary) -> String {
-    let Summary { metadata: about, state_bytes, packages } = summary;
+fn describe(report: &Report) -> String {
+    let Summary { metadata: about, state_bytes, packages } = &report.summary;
     let counts = &about.counts;
+    let all_packages = report.inventory.as_ref().map_or(counts.packages, |inventory| inventory.packages);
     let package_bytes = packages.iter().map(|package| package.bytes).sum();
     Table::of_fields(&[
         ("Cluster", about.cluster.clone()),
@@ -142,6 +249,7 @@ fn describe(summary: &Summary) -> String {
         ("Instances", counts.instances.to_string()),
         ("Ledger rows", counts.ledger_rows.to_string()),
         ("State", bytes(*state_bytes)),
-        ("Packages", format!("{} of {}, {}", packages.len(), counts.packages, bytes(package_bytes))),
+        ("Packages", format!("{} of {}, {}", packages.len(), all_packages, bytes(package_bytes))),
+        ("Bodies", format!("{} files, {}", report.bodies, bytes(report.body_bytes))),
     ])
 }

@@ -1,10 +1,12 @@
 //! Reads and checks archives.
 
+use std::collections::VecDeque;
 use std::io::{self, Read};
 
+use crate::metadata::{MetadataFrame, PackageFrame};
 use crate::{
     CRC_BYTES, END_BYTES, FORMAT, FRAME_HEAD_BYTES, FrameKind, HEAD_BYTES, MAGIC, Metadata, PACKAGES_MAX,
-    PAYLOAD_MAX, Package, Summary,
+    PAYLOAD_MAX, Package, Report, Summary,
 };
 
 /// How much is read at once.
@@ -54,6 +56,37 @@ pub enum Part<'a> {
     PackageData(&'a [u8]),
 }
 
+/// What a file in an archive is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FileKind {
+    Package,
+    /// Requests and results of async invocations.
+    Bodies,
+}
+
+/// Like [`Part`], for all kinds of files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Piece<'a> {
+    /// The next bytes of the state.
+    State(&'a [u8]),
+    /// A file begins.
+    File(FileKind, &'a Package),
+    /// The next bytes of that file.
+    Data(FileKind, &'a [u8]),
+}
+
+impl<'a> Piece<'a> {
+    fn part(self) -> Option<Part<'a>> {
+        match self {
+            Piece::State(bytes) => Some(Part::State(bytes)),
+            Piece::File(FileKind::Package, package) => Some(Part::Package(package)),
+            Piece::Data(FileKind::Package, bytes) => Some(Part::PackageData(bytes)),
+            Piece::File(FileKind::Bodies, _) | Piece::Data(FileKind::Bodies, _) => None,
+        }
+    }
+}
+
 /// Decodes an archive that arrives in pieces. Keeps at most one frame in memory.
 pub struct Decoder {
     /// Data that is not decoded yet.
@@ -61,13 +94,11 @@ pub struct Decoder {
     /// The offset of `pending` in the archive.
     at: u64,
     hash: blake3::Hasher,
-    metadata: Option<Metadata>,
-    /// Of the state and of all packages.
+    head: Option<MetadataFrame>,
+    /// Of the state and of all files.
     content_bytes: u64,
     state_bytes: u64,
-    packages: Vec<Package>,
-    /// The bytes of the last package that were decoded.
-    package_bytes: u64,
+    files: Files,
     begun: bool,
     ended: bool,
 }
@@ -78,11 +109,10 @@ impl Default for Decoder {
             pending: Vec::new(),
             at: 0,
             hash: blake3::Hasher::new(),
-            metadata: None,
+            head: None,
             content_bytes: 0,
             state_bytes: 0,
-            packages: Vec::new(),
-            package_bytes: 0,
+            files: Files::default(),
             begun: false,
             ended: false,
         }
@@ -95,7 +125,15 @@ impl Decoder {
     ///
     /// # Errors
     /// If the archive is damaged.
-    pub fn push(&mut self, mut bytes: &[u8], mut content: impl FnMut(Part<'_>)) -> Result<(), Damage> {
+    pub fn push(&mut self, bytes: &[u8], mut content: impl FnMut(Part<'_>)) -> Result<(), Damage> {
+        self.push_all(bytes, |piece| piece.part().into_iter().for_each(&mut content))
+    }
+
+    /// Like [`push`](Decoder::push), and also passes on the bodies of async invocations.
+    ///
+    /// # Errors
+    /// If the archive is damaged.
+    pub fn push_all(&mut self, mut bytes: &[u8], mut content: impl FnMut(Piece<'_>)) -> Result<(), Damage> {
         while !bytes.is_empty() {
             // In small pieces, so that `pending` never has much more than one frame.
             let (now, later) = bytes.split_at(bytes.len().min(READ_BYTES));
@@ -113,7 +151,7 @@ impl Decoder {
 
     /// The metadata. `None` until it was decoded.
     pub fn metadata(&self) -> Option<&Metadata> {
-        self.metadata.as_ref()
+        self.head.as_ref().map(|head| &head.metadata)
     }
 
     /// Checks that the archive is complete, and returns what it contains.
@@ -121,13 +159,23 @@ impl Decoder {
     /// # Errors
     /// [`Damage::CutOff`] if the end frame is missing.
     pub fn finish(self) -> Result<Summary, Damage> {
+        self.report().map(|report| report.summary)
+    }
+
+    /// Like [`finish`](Decoder::finish), and also covers the bodies of async invocations.
+    ///
+    /// # Errors
+    /// [`Damage::CutOff`] if the end frame is missing.
+    pub fn report(self) -> Result<Report, Damage> {
         let at = self.at + self.pending.len() as u64;
         if !self.begun && !self.pending.is_empty() && !MAGIC.starts_with(&self.pending) {
             return Err(Damage::NotAnArchive);
         }
-        match self.metadata {
-            Some(metadata) if self.ended => {
-                Ok(Summary { metadata, state_bytes: self.state_bytes, packages: self.packages })
+        match self.head {
+            Some(MetadataFrame { metadata, inventory }) if self.ended => {
+                let Files { packages, bodies, body_bytes, .. } = self.files;
+                let summary = Summary { metadata, state_bytes: self.state_bytes, packages };
+                Ok(Report { summary, inventory, bodies, body_bytes })
             }
             _ => Err(Damage::CutOff { at }),
         }
@@ -161,7 +209,12 @@ impl Decoder {
         Ok((rest.len() >= length).then_some(length))
     }
 
-    fn take(&mut self, used: usize, length: usize, content: &mut impl FnMut(Part<'_>)) -> Result<(), Damage> {
+    fn take(
+        &mut self,
+        used: usize,
+        length: usize,
+        content: &mut impl FnMut(Piece<'_>),
+    ) -> Result<(), Damage> {
         let (part, at) = (&self.pending[used..used + length], self.at);
         self.at += length as u64;
         if !self.begun {
@@ -177,36 +230,28 @@ impl Decoder {
             return Err(Damage::Checksum { at });
         }
         let payload = &framed[FRAME_HEAD_BYTES..];
-        match (FrameKind::from_byte(framed[0]), &self.metadata) {
+        match (FrameKind::from_byte(framed[0]), &self.head) {
             (Some(FrameKind::Metadata), None) => {
-                self.metadata = Some(serde_json::from_slice(payload).map_err(Damage::Metadata)?);
+                self.head = Some(serde_json::from_slice(payload).map_err(Damage::Metadata)?);
             }
             (Some(FrameKind::Content), Some(_)) => {
                 self.content_bytes += payload.len() as u64;
-                if self.packages.is_empty() {
+                if self.files.frames == 0 {
                     self.state_bytes += payload.len() as u64;
-                    content(Part::State(payload));
+                    content(Piece::State(payload));
                 } else {
-                    self.package_bytes += payload.len() as u64;
-                    content(Part::PackageData(payload));
+                    self.files.take(payload, content)?;
                 }
             }
             (Some(FrameKind::Package), Some(_)) => {
-                let package: Package = serde_json::from_slice(payload).map_err(Damage::Metadata)?;
-                check_length(self.packages.last(), self.package_bytes)?;
-                if self.packages.len() == PACKAGES_MAX {
-                    return Err(Damage::TooManyPackages);
-                }
-                content(Part::Package(&package));
-                self.packages.push(package);
-                self.package_bytes = 0;
+                self.files.begin(serde_json::from_slice(payload).map_err(Damage::Metadata)?, content)?;
             }
             (Some(FrameKind::End), Some(_)) if payload.len() == END_BYTES => {
                 let (bytes, hash) = payload.split_at(8);
                 if bytes != self.content_bytes.to_le_bytes() || hash != self.hash.finalize().as_bytes() {
                     return Err(Damage::Hash);
                 }
-                check_length(self.packages.last(), self.package_bytes)?;
+                self.files.check_complete()?;
                 self.ended = true;
             }
             _ => return Err(Damage::OutOfPlace { at }),
@@ -216,10 +261,67 @@ impl Decoder {
     }
 }
 
-fn check_length(package: Option<&Package>, bytes: u64) -> Result<(), Damage> {
-    match package.filter(|package| package.bytes != bytes) {
-        Some(package) => Err(Damage::PackageLength { package: package.digest.clone() }),
-        None => Ok(()),
+/// Divides the content after the state into files.
+#[derive(Default)]
+struct Files {
+    /// Package frames so far.
+    frames: usize,
+    packages: Vec<Package>,
+    bodies: u64,
+    body_bytes: u64,
+    /// The digest in the last package frame.
+    digest: String,
+    is_bundle: bool,
+    /// The files of the bundle that have not begun.
+    waiting: VecDeque<Package>,
+    /// The bytes that the current file still lacks.
+    left: u64,
+}
+
+impl Files {
+    fn begin(&mut self, frame: PackageFrame, content: &mut impl FnMut(Piece<'_>)) -> Result<(), Damage> {
+        self.check_complete()?;
+        if self.frames == PACKAGES_MAX {
+            return Err(Damage::TooManyPackages);
+        }
+        self.frames += 1;
+        let PackageFrame { package, bodies } = frame;
+        (self.digest, self.is_bundle) = (package.digest.clone(), !bodies.is_empty());
+        if self.is_bundle {
+            let total = bodies.iter().try_fold(0, |sum: u64, body| sum.checked_add(body.bytes));
+            self.waiting = bodies.into();
+            return if total == Some(package.bytes) { Ok(()) } else { Err(self.wrong_length()) };
+        }
+        self.left = package.bytes;
+        content(Piece::File(FileKind::Package, &package));
+        self.packages.push(package);
+        Ok(())
+    }
+
+    fn take(&mut self, mut data: &[u8], content: &mut impl FnMut(Piece<'_>)) -> Result<(), Damage> {
+        let kind = if self.is_bundle { FileKind::Bodies } else { FileKind::Package };
+        while !data.is_empty() {
+            if self.left == 0 {
+                let body = self.waiting.pop_front().ok_or_else(|| self.wrong_length())?;
+                content(Piece::File(kind, &body));
+                self.left = body.bytes;
+                self.bodies += 1;
+                self.body_bytes = self.body_bytes.saturating_add(body.bytes);
+            }
+            let (now, later) = data.split_at(data.len().min(self.left.try_into().unwrap_or(usize::MAX)));
+            content(Piece::Data(kind, now));
+            self.left -= now.len() as u64;
+            data = later;
+        }
+        Ok(())
+    }
+
+    fn check_complete(&self) -> Result<(), Damage> {
+        if self.left == 0 && self.waiting.is_empty() { Ok(()) } else { Err(self.wrong_length()) }
+    }
+
+    fn wrong_length(&self) -> Damage {
+        Damage::PackageLength { package: self.digest.clone() }
     }
 }
 
@@ -233,13 +335,21 @@ impl std::fmt::Debug for Decoder {
 ///
 /// # Errors
 /// If the archive is damaged or cannot be read.
-pub fn read(mut from: impl Read, mut content: impl FnMut(Part<'_>)) -> Result<Summary, Damage> {
+pub fn read(from: impl Read, mut content: impl FnMut(Part<'_>)) -> Result<Summary, Damage> {
+    read_all(from, |piece| piece.part().into_iter().for_each(&mut content)).map(|report| report.summary)
+}
+
+/// Like [`read`], and also covers the bodies of async invocations.
+///
+/// # Errors
+/// If the archive is damaged or cannot be read.
+pub fn read_all(mut from: impl Read, mut content: impl FnMut(Piece<'_>)) -> Result<Report, Damage> {
     let mut decoder = Decoder::default();
     let mut buffer = vec![0; READ_BYTES];
     loop {
         match from.read(&mut buffer) {
-            Ok(0) => return decoder.finish(),
-            Ok(bytes) => decoder.push(&buffer[..bytes], &mut content)?,
+            Ok(0) => return decoder.report(),
+            Ok(bytes) => decoder.push_all(&buffer[..bytes], &mut content)?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(Damage::Read(error)),
         }

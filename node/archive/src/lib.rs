@@ -1,5 +1,5 @@
-//! The file format of backups: metadata, then the state and the files of packages in chunks, each with a checksum, then a
-//! hash over everything.
+//! The file format of backups: metadata, then the state and the files that it refers to in chunks, each with a checksum,
+//! then a hash over everything.
 //!
 //! The format does not depend on the content, so a backup can be checked without a cluster or a node. It is written and
 //! read as a stream, with at most one chunk in memory.
@@ -19,13 +19,17 @@
 //!
 //! The payload of the end frame is the number of content bytes (8, little-endian) and the BLAKE3 hash (32) of
 //! everything before the end frame. A file without an end frame is incomplete.
+//!
+//! The files with the bodies of async invocations follow the packages. They are concatenated into *bundles*, so that any
+//! number fits [`PACKAGES_MAX`]. A bundle is a package whose frame also lists the files in it as `bodies`. A reader that does
+//! not know this field sees a valid package.
 
 mod decoder;
 mod metadata;
 mod writer;
 
-pub use decoder::{Damage, Decoder, Part, read};
-pub use metadata::{Counts, Metadata, Package, Summary};
+pub use decoder::{Damage, Decoder, FileKind, Part, Piece, read, read_all};
+pub use metadata::{Counts, Inventory, Metadata, Package, Report, Summary};
 pub use writer::Writer;
 
 /// The first bytes of an archive.
@@ -37,8 +41,11 @@ pub const FORMAT: u8 = 1;
 /// The most bytes in the payload of one frame, which a reader must hold in memory.
 pub const PAYLOAD_MAX: usize = 256 << 10;
 
-/// The most packages in one archive, whose names a reader keeps in memory.
+/// The most packages and bundles in one archive, whose names a reader keeps in memory.
 pub const PACKAGES_MAX: usize = 4096;
+
+/// What the error of `muster-node verify` says about a valid backup that lacks files. `muster` looks for it.
+pub const INCOMPLETE: &str = "is incomplete";
 
 const HEAD_BYTES: usize = MAGIC.len() + 1;
 /// The kind and the length of a frame.

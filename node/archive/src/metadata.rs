@@ -40,7 +40,7 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// A file from which functions run. Stored as JSON.
+/// A file in a backup: a package, or bodies of async invocations. Stored as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Package {
     /// `sha256:` and the SHA-256 of the file in hexadecimal.
@@ -57,4 +57,73 @@ pub struct Summary {
     pub state_bytes: u64,
     /// The packages whose files the archive contains.
     pub packages: Vec<Package>,
+}
+
+/// What a backup must contain besides the state, so that it can be checked without decoding the state. Stored as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inventory {
+    /// The packages that the state refers to, including unused ones.
+    pub packages: u64,
+    /// The files with bodies of async invocations that the state refers to.
+    pub bodies: u64,
+    /// Whether the packages were left out on request.
+    pub without_packages: bool,
+    /// Nodes that did not confirm that their usage is in the ledger. Their latest usage may be missing.
+    pub unsettled_nodes: Vec<u64>,
+}
+
+/// A [`Summary`] that also covers the bodies of async invocations.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Report {
+    #[serde(flatten)]
+    pub summary: Summary,
+    /// `None` if the release that wrote the backup recorded none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inventory: Option<Inventory>,
+    /// The number of files with bodies.
+    pub bodies: u64,
+    pub body_bytes: u64,
+}
+
+impl Report {
+    /// Whether the packages were left out on request. Without an inventory, that is assumed if all are missing.
+    pub fn is_without_packages(&self) -> bool {
+        match &self.inventory {
+            Some(inventory) => inventory.without_packages,
+            None => self.summary.metadata.counts.packages > 0 && self.summary.packages.is_empty(),
+        }
+    }
+
+    /// The number of packages that the backup should contain and lacks.
+    pub fn missing_packages(&self) -> u64 {
+        let in_use = self.summary.metadata.counts.packages;
+        let wanted = self.inventory.as_ref().map_or(in_use, |inventory| inventory.packages);
+        if self.is_without_packages() { 0 } else { wanted.saturating_sub(self.summary.packages.len() as u64) }
+    }
+
+    /// The number of files with bodies that the backup lacks. 0 without an inventory, where only the state can tell.
+    pub fn missing_bodies(&self) -> u64 {
+        self.inventory.as_ref().map_or(0, |inventory| inventory.bodies.saturating_sub(self.bodies))
+    }
+}
+
+/// The payload of the metadata frame.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MetadataFrame {
+    #[serde(flatten)]
+    pub(crate) metadata: Metadata,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) inventory: Option<Inventory>,
+}
+
+/// The payload of a package frame.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PackageFrame {
+    #[serde(flatten)]
+    pub(crate) package: Package,
+    /// The files that a bundle consists of, in order. Empty for a package.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) bodies: Vec<Package>,
 }

@@ -2,9 +2,10 @@
 
 use std::io::{self, Write};
 
-use crate::{FORMAT, FrameKind, MAGIC, Metadata, PAYLOAD_MAX, Package};
+use crate::metadata::{MetadataFrame, PackageFrame};
+use crate::{FORMAT, FrameKind, Inventory, MAGIC, Metadata, PAYLOAD_MAX, Package};
 
-/// Writes the state, and then packages, to `out` in frames. The archive is complete only after [`finish`](Writer::finish).
+/// Writes the state, and then packages and bundles, to `out` in frames. The archive is complete only after [`finish`](Writer::finish).
 pub struct Writer<W> {
     out: W,
     hash: blake3::Hasher,
@@ -19,14 +20,19 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Errors of `out`, and if the metadata is too long for a frame.
     pub fn new(out: W, metadata: &Metadata) -> io::Result<Self> {
+        Self::with_inventory(out, metadata, None)
+    }
+
+    /// Begins an archive that says which files it must contain.
+    ///
+    /// # Errors
+    /// Errors of `out`, and if the metadata is too long for a frame.
+    pub fn with_inventory(out: W, metadata: &Metadata, inventory: Option<Inventory>) -> io::Result<Self> {
         let hash = blake3::Hasher::new();
         let mut writer = Writer { out, hash, chunk: Vec::with_capacity(PAYLOAD_MAX), content_bytes: 0 };
         writer.emit(&[&MAGIC[..], &[FORMAT]].concat())?;
-        let metadata = serde_json::to_vec(metadata)?;
-        if metadata.len() > PAYLOAD_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the metadata is too long"));
-        }
-        writer.frame(FrameKind::Metadata, &metadata)?;
+        let frame = MetadataFrame { metadata: metadata.clone(), inventory };
+        writer.frame(FrameKind::Metadata, &serde_json::to_vec(&frame)?)?;
         Ok(writer)
     }
 
@@ -35,8 +41,16 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Errors of `out`.
     pub fn begin_package(&mut self, package: &Package) -> io::Result<()> {
+        self.begin_bundle(package.clone(), Vec::new())
+    }
+
+    /// Begins a bundle. What is written from now on are the files `bodies`, in order. `bundle` describes their concatenation.
+    ///
+    /// # Errors
+    /// Errors of `out`, and if the list is too long for a frame.
+    pub fn begin_bundle(&mut self, bundle: Package, bodies: Vec<Package>) -> io::Result<()> {
         self.write_chunk()?;
-        self.frame(FrameKind::Package, &serde_json::to_vec(package)?)
+        self.frame(FrameKind::Package, &serde_json::to_vec(&PackageFrame { package: bundle, bodies })?)
     }
 
     /// Writes the remaining content and the end frame, and flushes `out`. Returns the number of content bytes.
@@ -64,6 +78,9 @@ impl<W: Write> Writer<W> {
     }
 
     fn frame(&mut self, kind: FrameKind, payload: &[u8]) -> io::Result<()> {
+        if payload.len() > PAYLOAD_MAX {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the metadata is too long"));
+        }
         let length = u32::try_from(payload.len()).expect("a payload is at most PAYLOAD_MAX");
         let mut frame = vec![kind as u8];
         frame.extend_from_slice(&length.to_le_bytes());

@@ -5,7 +5,10 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::Path;
 
-use muster_archive::{Counts, Damage, Decoder, Metadata, PAYLOAD_MAX, Package, Part, Writer, read};
+use muster_archive::{
+    Counts, Damage, Decoder, FileKind, Inventory, Metadata, PAYLOAD_MAX, Package, Part, Piece, Writer, read,
+    read_all,
+};
 use proptest::prelude::*;
 
 fn metadata() -> Metadata {
@@ -98,18 +101,61 @@ fn packages_follow_the_state() {
     assert!(matches!(damage, Damage::PackageLength { .. }), "{damage}");
 }
 
+/// An archive with one package and a bundle of `bodies`, which announces `announced` bytes for each.
+fn with_bodies(bodies: &[&[u8]], announced: impl Fn(usize) -> usize) -> Vec<u8> {
+    let inventory = Inventory { packages: 1, bodies: 3, without_packages: false, unsettled_nodes: vec![2] };
+    let file = |name: &str, bytes: usize| Package { digest: format!("sha256:{name}"), bytes: bytes as u64 };
+    let mut bytes = Vec::new();
+    let mut writer = Writer::with_inventory(&mut bytes, &metadata(), Some(inventory)).unwrap();
+    writer.write_all(b"state").unwrap();
+    writer.begin_package(&file("a", 4)).unwrap();
+    writer.write_all(b"code").unwrap();
+    let listed = bodies.iter().enumerate().map(|(at, body)| file(&at.to_string(), announced(body.len())));
+    writer.begin_bundle(file("b", bodies.concat().len()), listed.collect()).unwrap();
+    writer.write_all(&bodies.concat()).unwrap();
+    writer.finish().unwrap();
+    bytes
+}
+
 #[test]
-fn the_format_matches_the_golden_file() {
-    let mut hex = String::new();
-    for line in archive(b"content").chunks(32) {
-        line.iter().for_each(|byte| write!(hex, "{byte:02x}").unwrap());
-        hex.push('\n');
+fn bundles_are_divided_into_their_files() {
+    let large = content(PAYLOAD_MAX + 7);
+    let bodies: [&[u8]; 3] = [b"one", &large, b"three"];
+    let archive = with_bodies(&bodies, |bytes| bytes);
+    let mut files = Vec::new();
+    let report = read_all(&archive[..], |piece| match piece {
+        Piece::File(kind, _) => files.push((kind, Vec::new())),
+        Piece::Data(_, data) => files.last_mut().unwrap().1.extend_from_slice(data),
+        _ => {}
+    });
+    let report = report.unwrap();
+    assert_eq!(files.remove(0), (FileKind::Package, b"code".to_vec()));
+    assert!(files == bodies.map(|body| (FileKind::Bodies, body.to_vec())));
+    assert_eq!((report.summary.packages.len(), report.bodies, report.missing_bodies()), (1, 3, 0));
+
+    let mut parts = 0;
+    read(&archive[..], |_| parts += 1).unwrap();
+    assert_eq!(parts, 3, "the state, the package and its data");
+    assert_eq!(read_all(&with_bodies(&bodies[..2], |bytes| bytes)[..], |_| ()).unwrap().missing_bodies(), 1);
+    let damage = read(&with_bodies(&bodies, |bytes| bytes + 1)[..], |_| ()).unwrap_err();
+    assert!(matches!(damage, Damage::PackageLength { .. }), "{damage}");
+}
+
+#[test]
+fn the_format_matches_the_golden_files() {
+    let bundled = with_bodies(&[b"one", b"two", b"three"], |bytes| bytes);
+    for (name, archive) in [("archive.v1.hex", archive(b"content")), ("archive.v1.bundle.hex", bundled)] {
+        let mut hex = String::new();
+        for line in archive.chunks(32) {
+            line.iter().for_each(|byte| write!(hex, "{byte:02x}").unwrap());
+            hex.push('\n');
+        }
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            std::fs::write(&path, &hex).unwrap();
+        }
+        assert_eq!(hex, std::fs::read_to_string(path).unwrap(), "existing archives can no longer be read");
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/archive.v1.hex");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(&path, &hex).unwrap();
-    }
-    assert_eq!(hex, std::fs::read_to_string(path).unwrap(), "existing archives can no longer be read");
 }
 
 #[test]

@@ -1,15 +1,16 @@
 //! Writes the cluster state to a backup, and reads it. A backup contains the same data as a snapshot, in the archive format
 //! of `muster_archive`.
 
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 
-use muster_archive::{Counts, Damage, Decoder, Metadata, Package, Part, Writer};
+use muster_archive::{Counts, Damage, Decoder, Inventory, Metadata, Package, Piece, Writer};
 use muster_core::ClusterState;
 use muster_core::ids::PackageDigest;
 use muster_core::version::{SUPPORTED, Unsupported};
 use muster_storage::codec::CodecError;
 
 use crate::applied_state::AppliedState;
+use crate::legacy;
 use crate::snapshot::codec::Contents;
 
 /// The contents of a backup.
@@ -37,6 +38,11 @@ impl DecodedBackup {
     pub fn state(&self) -> &ClusterState {
         &self.contents.state
     }
+
+    /// For a restore, which removes references to files that the backup lacks.
+    pub fn state_mut(&mut self) -> &mut ClusterState {
+        &mut self.contents.state
+    }
 }
 
 /// The number of objects of each kind. The backup's metadata contains them, so that it can be checked.
@@ -57,7 +63,7 @@ pub fn packages_in_use(state: &ClusterState) -> impl Iterator<Item = (PackageDig
     used.map(|(digest, package)| (digest, package.sizes.bytes))
 }
 
-/// Begins a backup, as a stream, and writes the state to it. The caller can add packages, and finishes it.
+/// Begins a backup, as a stream, and writes the state to it. The caller adds the files of the inventory, and finishes it.
 ///
 /// `taken_at` is the time of the state's clock as text. `node` and `version` identify the node and release that write it.
 ///
@@ -67,6 +73,7 @@ pub fn begin_archive<W: Write>(
     applied: &AppliedState,
     taken_at: String,
     (node, version): (u64, &str),
+    inventory: Inventory,
     out: W,
 ) -> io::Result<Writer<W>> {
     let state = &applied.state;
@@ -80,7 +87,7 @@ pub fn begin_archive<W: Write>(
         version: version.to_owned(),
         counts: counts(state),
     };
-    let mut writer = Writer::new(out, &metadata)?;
+    let mut writer = Writer::with_inventory(out, &metadata, Some(inventory))?;
     // The seed of the certificate authority would allow a reader to impersonate any node. A restored cluster gets a new one.
     let mut state = ClusterState::clone(state);
     state.authority = None;
@@ -99,7 +106,10 @@ pub fn read_archive(mut from: impl Read + Seek) -> Result<DecodedBackup, Archive
     let start = from.stream_position().map_err(unreadable)?;
     let summary = muster_archive::read(&mut from, |_| ()).map_err(ArchiveError::Damaged)?;
     from.seek(SeekFrom::Start(start)).map_err(unreadable)?;
-    let contents = Contents::decode(ContentReader::new(from)).map_err(ArchiveError::Contents)?;
+    let mut data = BufReader::new(ContentReader::new(from));
+    let is_legacy = legacy::is_legacy(data.fill_buf().map_err(unreadable)?);
+    let contents = if is_legacy { legacy::decode(data) } else { Contents::decode(data) };
+    let contents = contents.map_err(ArchiveError::Contents)?;
     SUPPORTED.check(contents.state.version).map_err(ArchiveError::Version)?;
     let metadata = summary.metadata;
     let found = contents.state.cluster.map(|id| id.to_string());
@@ -108,7 +118,11 @@ pub fn read_archive(mut from: impl Read + Seek) -> Result<DecodedBackup, Archive
         let difference = format!("the metadata names cluster {}, the contents {found}", metadata.cluster);
         return Err(ArchiveError::Contradiction(difference));
     }
-    let found = counts(&contents.state);
+    let mut found = counts(&contents.state);
+    if is_legacy {
+        // That release did not count them.
+        found.packages = 0;
+    }
     if found != metadata.counts {
         let difference = format!("the metadata counts {:?}, the contents have {found:?}", metadata.counts);
         return Err(ArchiveError::Contradiction(difference));
@@ -142,9 +156,9 @@ impl<R: Read> Read for ContentReader<R> {
                 return Ok(0);
             }
             let (decoded, mut ended) = (&mut self.decoded, false);
-            let pushed = self.decoder.push(&piece[..bytes], |part| match part {
-                Part::State(content) => decoded.extend_from_slice(content),
-                Part::Package(_) | Part::PackageData(_) => ended = true,
+            let pushed = self.decoder.push_all(&piece[..bytes], |piece| match piece {
+                Piece::State(content) => decoded.extend_from_slice(content),
+                _ => ended = true,
             });
             pushed.map_err(io::Error::other)?;
             if ended && decoded.is_empty() {

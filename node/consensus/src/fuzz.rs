@@ -235,7 +235,13 @@ fn changed_backups_are_refused() {
     let applied = AppliedState { state: Arc::new(state()), ..AppliedState::default() };
     let mut archive = Vec::new();
     let by = (1, "0.1.0");
-    let begun = crate::begin_archive(&applied, "2026-11-25T20:00:00.000Z".into(), by, &mut archive);
+    let begun = crate::begin_archive(
+        &applied,
+        "2026-11-25T20:00:00.000Z".into(),
+        by,
+        muster_archive::Inventory::default(),
+        &mut archive,
+    );
     begun.and_then(|writer| writer.finish()).expect("memory");
     assert_eq!(*crate::read_archive(Cursor::new(&archive)).expect("just written").state(), state());
     fuzz(&[archive.clone()], |bytes| {

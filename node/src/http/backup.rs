@@ -1,6 +1,8 @@
-//! Backups of the whole replicated state and of the packages that functions run from.
+//! Backups of the whole replicated state and of the files that it refers to.
 
-use std::fs::File;
+mod files;
+mod usage;
+
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -9,10 +11,10 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
-use http::header;
-use muster_archive::{Package, Writer};
+use http::{HeaderMap, header};
+use muster_archive::Inventory;
 use muster_core::accounts::Right;
-use muster_core::{ClusterState, Command, nodes};
+use muster_core::{Command, nodes};
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -24,7 +26,7 @@ use super::app::App;
 use super::extract::{Caller, Consistency, Params};
 use super::problem::ApiError;
 use super::time::time;
-use crate::packages::Packages;
+use crate::packages::Files;
 use crate::while_allowed::while_allowed;
 
 /// Backups that one node writes at the same time. Each takes a thread and keeps an old state in memory.
@@ -58,11 +60,11 @@ impl Default for BackupParams {
     }
 }
 
-/// A backup of the whole state and of the packages. The cluster serves requests meanwhile.
+/// A backup of the whole state, the packages, and the bodies of async invocations. The cluster serves requests meanwhile.
 ///
-/// For admins and operators. A package that no node has is left out. The backup contains hashes of keys and the
-/// functions' environment. An interrupted download lacks the end of the archive: check it with `muster cluster backup
-/// --verify`.
+/// For admins and operators. The backup contains hashes of keys and the functions' environment. If no reachable node has
+/// one of the files, the download is aborted; with `Prefer: handling=lenient` the file is left out instead. Check the result
+/// with `muster cluster backup --verify`, which fails in both cases.
 #[utoipa::path(
     get,
     path = "/v1/cluster/backup",
@@ -82,13 +84,19 @@ async fn get_backup(
     State(app): State<App>,
     caller: Caller,
     Params(params): Params<BackupParams>,
+    request_headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     caller.must_have(Right::ManageCluster)?;
     let permit =
         PERMITS.try_acquire().map_err(|_| ApiError::TooMany { what: "backups", max: BACKUPS_MAX })?;
+    let mut unsettled_nodes = Vec::new();
     if params.consistency == Consistency::Linearizable {
+        unsettled_nodes = usage::settle(&app).await;
         set_clock(&app).await?;
     }
+    // Before the state is read, so that no file that it refers to is removed while the backup is written.
+    let held =
+        [app.packages.files(), app.calls.contents.files()].map(|files| files.ok().map(Files::hold_all));
     let published = app.consensus.state();
     let Some(cluster) = published.state.cluster else {
         return Err(ApiError::NotFound("the cluster was not created yet".into()));
@@ -98,21 +106,34 @@ async fn get_backup(
     let node = app.consensus.node().0;
     let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS);
     let out = ChunkWriter { chunks: chunks.clone(), runtime: Handle::current() };
-    let packages = params.packages.then(|| app.packages.clone());
+    let inventory = Inventory {
+        packages: published.state.packages.len() as u64,
+        bodies: published.state.calls.files().count() as u64,
+        without_packages: !params.packages,
+        unsettled_nodes,
+    };
+    let (source, is_lenient) = (app.clone(), is_lenient(&request_headers));
     tokio::task::spawn_blocking(move || {
-        let _held_until_written = permit;
+        let _held_until_written = (permit, held);
         let by = (node, env!("CARGO_PKG_VERSION"));
-        let written =
-            muster_consensus::begin_archive(&published, taken_at, by, out).and_then(|mut writer| {
-                if let Some(packages) = packages {
-                    add_packages(&mut writer, &packages, &published.state)?;
-                }
-                writer.finish()
-            });
+        let begun = muster_consensus::begin_archive(&published, taken_at, by, inventory, out);
+        let written = begun.and_then(|mut writer| {
+            let mut missing = 0;
+            if params.packages {
+                missing += files::add_packages(&mut writer, &source.packages, &published.state)?;
+            }
+            missing += files::add_bodies(&mut writer, &source.calls.contents, &published.state)?;
+            if missing > 0 && !is_lenient {
+                return Err(io::Error::other(format!(
+                    "no reachable node has {missing} of its files. `muster cluster backup` saves the rest"
+                )));
+            }
+            writer.finish()
+        });
         if let Err(error) = written {
             tracing::warn!(%error, "a backup was aborted");
             // Breaks the connection, so that the client does not take the answer for complete.
-            let _client_has_gone = chunks.try_send(Err(error));
+            let _client_has_gone = Handle::current().block_on(timeout(STALL_LIMIT, chunks.send(Err(error))));
         }
     });
     let body = stream::unfold(receiver, |mut receiver| async {
@@ -129,25 +150,10 @@ async fn get_backup(
     Ok((headers, while_allowed(Body::from_stream(body), still_allowed)).into_response())
 }
 
-/// Adds the packages that functions need, from this node's disk. Fetches those that only other nodes have. Blocks.
-fn add_packages(
-    writer: &mut Writer<impl Write>,
-    packages: &Packages,
-    state: &ClusterState,
-) -> io::Result<()> {
-    for (digest, bytes) in muster_consensus::packages_in_use(state) {
-        let held = match Handle::current().block_on(packages.obtain(digest)) {
-            Ok(held) => held,
-            Err(why) => {
-                tracing::warn!(package = %digest, why, "a package is missing in a backup");
-                continue;
-            }
-        };
-        let mut file = File::open(held.path())?;
-        writer.begin_package(&Package { digest: digest.to_string(), bytes })?;
-        io::copy(&mut file, writer)?;
-    }
-    Ok(())
+/// Whether the client checks the inventory itself, and wants a backup even if files are missing (RFC 7240).
+fn is_lenient(headers: &HeaderMap) -> bool {
+    let values = headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|wish| wish.trim().eq_ignore_ascii_case("handling=lenient"))
 }
 
 /// Commits an entry that changes nothing but the state's clock, up to which a restore charges instance time. Everything

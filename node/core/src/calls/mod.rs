@@ -10,6 +10,7 @@ mod blocks;
 mod call;
 mod id;
 mod lanes;
+mod lost;
 mod retry;
 mod schedules;
 mod webhook_secret;

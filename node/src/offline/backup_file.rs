@@ -1,0 +1,204 @@
+//! A backup, checked against the state in it: which of the files that the state refers to it contains, which are in other
+//! directories, and which are missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, BufReader, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use muster_archive::{FileKind, Piece, Report};
+use muster_consensus::{DecodedBackup, read_archive};
+use muster_core::ClusterState;
+use muster_core::ids::PackageDigest;
+use sha2::{Digest, Sha256};
+
+use super::missing::Missing;
+use super::{counts, files_dir};
+use crate::packages::{digest_of_file, path_in};
+
+type FileId = (FileKind, PackageDigest);
+
+pub(super) struct BackupFile {
+    /// Stays open, so that a newer backup with the same name does not replace it between two readings.
+    file: File,
+    decoded: DecodedBackup,
+    report: Report,
+    /// The files in the backup whose content matches their digest.
+    intact: BTreeSet<FileId>,
+    /// Files that the backup lacks and another directory has.
+    elsewhere: BTreeMap<FileId, PathBuf>,
+    missing: Missing,
+}
+
+impl BackupFile {
+    /// Reads and checks everything. Each of `other_dirs` is a data directory or its `packages` directory.
+    pub(super) fn open(path: &Path, other_dirs: &[PathBuf]) -> anyhow::Result<Self> {
+        let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+        let invalid = || format!("{} is not a valid backup", path.display());
+        let decoded = read_archive(BufReader::new(&file)).with_context(invalid)?;
+        let (report, intact) = check_files(&file).with_context(invalid)?;
+        let lacking = Missing::of(decoded.state(), |kind, digest| intact.contains(&(kind, digest)));
+        let elsewhere = find_elsewhere(&lacking, other_dirs)?;
+        let missing = Missing::of(decoded.state(), |kind, digest| {
+            intact.contains(&(kind, digest)) || elsewhere.contains_key(&(kind, digest))
+        });
+        if !other_dirs.is_empty() && elsewhere.is_empty() && missing.has_used_packages(decoded.state()) {
+            bail!(
+                "--packages names no directory with a file that the backup lacks{}",
+                missing.describe(decoded.state(), "The backup")
+            );
+        }
+        Ok(BackupFile { file, decoded, report, intact, elsewhere, missing })
+    }
+
+    pub(super) fn state(&self) -> &ClusterState {
+        self.decoded.state()
+    }
+
+    /// Whether nothing is missing, apart from packages that were left out on request.
+    pub(super) fn is_complete(&self) -> bool {
+        let lacks_packages = match self.report.inventory {
+            Some(_) => !self.missing.packages.is_empty(),
+            // Such releases left out unused packages, which a cluster removes within an hour.
+            None => self.missing.has_used_packages(self.state()),
+        };
+        let is_intended = self.report.is_without_packages() && self.elsewhere.is_empty();
+        self.missing.bodies.is_empty() && (!lacks_packages || is_intended)
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let (about, state) = (&self.decoded.metadata, self.state());
+        let packages = &self.report.summary.packages;
+        let mut text = format!(
+            "backup of cluster {} up to log entry {} of term {}, taken {} by node {} of version {}: {}, {} async invocations, \
+             {} of {} packages with {} bytes, {} of {} files of request and result bodies with {} bytes",
+            about.cluster,
+            about.index,
+            about.term,
+            about.taken_at,
+            about.node,
+            about.version,
+            counts(state),
+            state.calls.len(),
+            packages.len(),
+            state.packages.len(),
+            packages.iter().map(|package| package.bytes).sum::<u64>(),
+            self.report.bodies,
+            state.calls.files().count(),
+            self.report.body_bytes,
+        );
+        if !self.elsewhere.is_empty() {
+            text += &format!("\n{} more files are in the directories of --packages", self.elsewhere.len());
+        }
+        for node in self.report.inventory.iter().flat_map(|inventory| &inventory.unsettled_nodes) {
+            text += &format!(
+                "\nnode {node} did not respond during the backup, so its latest usage may be missing"
+            );
+        }
+        text
+    }
+
+    /// What is missing and what to do about it. Empty if nothing is.
+    pub(super) fn describe_missing(&self) -> String {
+        let mut text = self.missing.describe(self.state(), "The backup");
+        if !self.missing.bodies.is_empty() {
+            text += "\nA restore turns unfinished invocations without their request into dead letters";
+        }
+        if !text.is_empty() {
+            text += "\n`muster-node restore --packages DIR` takes missing files from the data directory of an old node";
+        }
+        text
+    }
+
+    /// Writes the files to a data directory, durably. Returns the state, without references to missing bodies and to missing
+    /// packages that nothing uses.
+    pub(super) fn unpack(mut self, data_dir: &Path) -> anyhow::Result<DecodedBackup> {
+        for kind in [FileKind::Package, FileKind::Bodies] {
+            fs::create_dir_all(files_dir(data_dir, kind))?;
+        }
+        let create = |(kind, digest): FileId| File::create(path_in(&files_dir(data_dir, kind), digest));
+        let (mut out, mut written) = (None, Ok(()));
+        read_again(&self.file, |piece| match piece {
+            _ if written.is_err() => {}
+            Piece::File(kind, file) => {
+                let id = file.digest.parse().ok().map(|digest| (kind, digest));
+                let created = id.and_then(|id| self.intact.take(&id)).map(create).transpose();
+                written = created.map(|file| out = file);
+            }
+            Piece::Data(_, data) => written = out.as_mut().map_or(Ok(()), |file| file.write_all(data)),
+            _ => {}
+        })?;
+        written?;
+        for (id, path) in &self.elsewhere {
+            let copied = File::open(path).and_then(|mut from| io::copy(&mut from, &mut create(*id)?));
+            copied.with_context(|| format!("cannot copy {}", path.display()))?;
+        }
+        // One sync for all: there may be a million files, and no node starts before the restore is finished.
+        nix::unistd::syncfs(File::open(data_dir)?)?;
+        let state = self.decoded.state_mut();
+        if !self.missing.bodies.is_empty() {
+            state.calls.lose_files(|digest| self.missing.bodies.contains(&digest), state.clock);
+        }
+        state.lose_unused_packages(|digest| self.missing.packages.contains(&digest));
+        Ok(self.decoded)
+    }
+}
+
+fn read_again(mut file: &File, content: impl FnMut(Piece<'_>)) -> anyhow::Result<Report> {
+    io::Seek::rewind(&mut file)?;
+    Ok(muster_archive::read_all(file, content)?)
+}
+
+/// Finds the files of a backup that match their digests. The archive's own checksums do not cover a file that was damaged
+/// before it was added.
+fn check_files(archive: &File) -> anyhow::Result<(Report, BTreeSet<FileId>)> {
+    let mut intact = BTreeSet::new();
+    let mut finish = |file: Option<(FileKind, String, Sha256)>| {
+        let Some((kind, announced, hash)) = file else { return };
+        let digest = PackageDigest(hash.finalize().into());
+        if digest.to_string() == announced {
+            intact.insert((kind, digest));
+        }
+    };
+    let mut current = None;
+    let report = read_again(archive, |piece| match piece {
+        Piece::File(kind, file) => finish(current.replace((kind, file.digest.clone(), Sha256::new()))),
+        Piece::Data(_, data) => current.iter_mut().for_each(|(_, _, hash)| hash.update(data)),
+        _ => {}
+    })?;
+    finish(current);
+    Ok((report, intact))
+}
+
+/// Looks for intact copies of the files in `dirs`, which are only read.
+fn find_elsewhere(lacking: &Missing, dirs: &[PathBuf]) -> anyhow::Result<BTreeMap<FileId, PathBuf>> {
+    for dir in dirs {
+        fs::read_dir(dir).with_context(|| format!("cannot read --packages {}", dir.display()))?;
+    }
+    let mut found = BTreeMap::new();
+    for (kind, digest) in lacking.files() {
+        let places = dirs.iter().flat_map(|dir| [files_dir(dir, kind), dir.clone()]);
+        let mut problem = None;
+        for path in places.map(|dir| path_in(&dir, digest)) {
+            match digest_of_file(&path) {
+                Ok(actual) if actual == digest => {
+                    found.insert((kind, digest), path);
+                    break;
+                }
+                Ok(actual) => {
+                    problem = Some(format!("{} is damaged: its digest is {actual}", path.display()))
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => problem = Some(format!("cannot read {}: {error}", path.display())),
+            }
+        }
+        if let Some(problem) = problem {
+            ensure!(
+                found.contains_key(&(kind, digest)),
+                "{problem}. Add the data directory of another node with --packages, or move the file away"
+            );
+        }
+    }
+    Ok(found)
+}

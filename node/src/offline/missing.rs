@@ -1,0 +1,148 @@
+//! Describes what a state refers to and a backup or a node does not have: packages, bodies, and keys for secrets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_archive::FileKind;
+use muster_core::ClusterState;
+use muster_core::ids::{PackageDigest, SealingKeyId};
+
+use crate::config::Config;
+use crate::secrets::configured_key_ids;
+
+/// The lines of one list. A backup may lack a million bodies.
+const LISTED_MAX: usize = 1_000;
+
+/// The files that are missing.
+pub(super) struct Missing {
+    pub(super) packages: BTreeSet<PackageDigest>,
+    pub(super) bodies: BTreeSet<PackageDigest>,
+}
+
+impl Missing {
+    pub(super) fn of(state: &ClusterState, is_present: impl Fn(FileKind, PackageDigest) -> bool) -> Missing {
+        let packages = state.packages.iter().map(|(digest, _)| digest);
+        Missing {
+            packages: packages.filter(|digest| !is_present(FileKind::Package, *digest)).collect(),
+            bodies: state.calls.files().filter(|digest| !is_present(FileKind::Bodies, *digest)).collect(),
+        }
+    }
+
+    pub(super) fn files(&self) -> impl Iterator<Item = (FileKind, PackageDigest)> {
+        let packages = self.packages.iter().map(|digest| (FileKind::Package, *digest));
+        packages.chain(self.bodies.iter().map(|digest| (FileKind::Bodies, *digest)))
+    }
+
+    /// Whether a function needs one of the packages.
+    pub(super) fn has_used_packages(&self, state: &ClusterState) -> bool {
+        muster_consensus::packages_in_use(state).any(|(digest, _)| self.packages.contains(&digest))
+    }
+
+    /// Lines to append to a report. Empty if nothing is missing. `place` is their subject, such as "The backup".
+    pub(super) fn describe(&self, state: &ClusterState, place: &str) -> String {
+        let mut text = String::new();
+        if !self.packages.is_empty() {
+            text += &format!(
+                "\n{place} does not contain these packages, so their functions or versions will not start:{}\n\
+                 `muster deploy` with the same --image-archive or --package uploads a file again",
+                list(self.package_lines(state).into_iter())
+            );
+        }
+        if !self.bodies.is_empty() {
+            let is_missing = |digest| self.bodies.contains(&digest);
+            let lines = state.calls.using_files(is_missing).map(|(id, call)| {
+                let answer = call.last.as_ref().and_then(|last| last.answer.as_ref());
+                let what = match (
+                    call.request.is_in(is_missing),
+                    answer.is_some_and(|answer| answer.is_in(is_missing)),
+                ) {
+                    (true, true) => "request and result",
+                    (true, false) => "request",
+                    (false, _) => "result",
+                };
+                let kind = if call.is_callback() { "callback" } else { "invocation" };
+                let phase = if call.phase.is_ended() { "ended" } else { "unfinished" };
+                format!("{kind} {id} of {} ({phase}): {what}", call.function)
+            });
+            text += &format!("\n{place} does not contain these bodies of async invocations:{}", list(lines));
+        }
+        text
+    }
+
+    fn package_lines(&self, state: &ClusterState) -> Vec<String> {
+        let line = |user: &str, digest: PackageDigest| {
+            format!(
+                "{user}: {digest}, {} bytes",
+                state.packages.get(digest).map_or(0, |known| known.sizes.bytes)
+            )
+        };
+        let (mut lines, mut unused) = (Vec::new(), self.packages.clone());
+        for (name, function) in state.functions.iter() {
+            // Each package once, with its newest version.
+            let mut named = BTreeSet::new();
+            for version in function.versions().iter().rev() {
+                let Some(digest) = version.spec.source.package else { continue };
+                if self.packages.contains(&digest) && named.insert(digest) {
+                    unused.remove(&digest);
+                    lines.push(match version.number == function.current().number {
+                        true => line(&format!("function {name}"), digest),
+                        false => line(&format!("version {} of {name}", version.number), digest),
+                    });
+                }
+            }
+        }
+        lines.extend(unused.into_iter().map(|digest| line("no function", digest)));
+        lines
+    }
+}
+
+/// Lines about the keys for secrets that the state needs and a node with this configuration lacks. Empty if there are none.
+pub(super) fn describe_keys(state: &ClusterState, config: Option<&Config>) -> String {
+    let mut needed: BTreeMap<SealingKeyId, Vec<String>> = BTreeMap::new();
+    let mut need = |key, what| needed.entry(key).or_default().push(what);
+    for (name, account) in state.accounts.iter() {
+        for (secret, value) in state.secrets.owned_by(name) {
+            need(value.key, format!("secret {secret} of {name}"));
+        }
+        for (id, key) in account.keys.iter() {
+            key.encrypted
+                .iter()
+                .for_each(|encrypted| need(encrypted.key, format!("signing key {id} of {name}")));
+        }
+    }
+    for (name, host) in &state.certificates.hosts {
+        host.certificate
+            .iter()
+            .for_each(|certificate| need(certificate.key.key, format!("certificate of {name}")));
+    }
+    state
+        .certificates
+        .account
+        .iter()
+        .for_each(|(_, encrypted)| need(encrypted.key, "ACME account".to_owned()));
+    if needed.is_empty() {
+        return String::new();
+    }
+    let (present, verdict) = match config.map(configured_key_ids) {
+        Some(Ok(present)) => (present, "which this node does not have".to_owned()),
+        Some(Err(error)) => (BTreeSet::new(), format!("which this node may not have ({error:#})")),
+        None => (BTreeSet::new(), "which no backup contains".to_owned()),
+    };
+    let file = config.and_then(|config| config.secrets.key_file.as_ref());
+    let file = file.map_or_else(|| "`secrets.key_file`".to_owned(), |file| file.display().to_string());
+    let describe = |(key, values): (SealingKeyId, Vec<String>)| {
+        format!(
+            "\nThese cannot be decrypted without the secrets key {key}, {verdict}:{}\nBefore you start the node, add the lines \
+             of an old node's `secrets.key` to {file}, readable by the node's user. Otherwise set the secrets again",
+            list(values.into_iter())
+        )
+    };
+    needed.into_iter().filter(|(key, _)| !present.contains(key)).map(describe).collect()
+}
+
+fn list(mut lines: impl Iterator<Item = String>) -> String {
+    let listed: String = lines.by_ref().take(LISTED_MAX).flat_map(|line| ["\n  ".to_owned(), line]).collect();
+    match lines.count() {
+        0 => listed,
+        more => format!("{listed}\n  and {more} more"),
+    }
+}
