@@ -26,7 +26,8 @@ async fn a_store_of_d51ae4f_opens() {
     has_everything(&host).await;
     runs_secrets_and_aliases(&host).await;
 
-    // By then the waiting async invocations are due. Most of them are in compressed blocks.
+    // By then the waiting async invocations are due. Most of them are in compressed blocks. One that the leader gave to the
+    // killed process would lose its attempt, and wait for another hour.
     host.set_clock(Duration::from_secs(2 * 3600));
     host.start().await;
     let waiting = host.golden["waiting"].as_array().unwrap().iter().enumerate();
@@ -46,6 +47,9 @@ async fn a_store_of_d51ae4f_opens() {
 async fn a_backup_of_d51ae4f_restores() {
     let mut host = Host::of("d51ae4f", "version-1").await;
     host.restore(&[]);
+    // d51ae4f left large requests out of its backups.
+    let lost = format!("/v1/invocations/{}", host.golden["large"].as_str().unwrap());
+    host.golden["responses"][&lost] = json!({ "function": "later", "state": "dead" });
     host.start().await;
     has_everything(&host).await;
     runs_secrets_and_aliases(&host).await;

@@ -207,7 +207,7 @@ impl Services {
         services.spawn_endless(quotas.run(services.meter.clone()));
         services.spawn_critical(services.packages.clone().keep(services.stop.clone()));
         services.spawn_endless(services.calls.clone().work());
-        services.spawn_endless(services.calls.clone().dispatch());
+        services.spawn_endless(services.calls.clone().dispatch(services.controller.clone()));
         services.spawn_endless(services.calls.clone().schedule());
         services.spawn_endless(services.calls.clone().send_usage());
         services.spawn_endless(services.calls.contents.clone().remove_unused());

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::Calls;
 use super::ending::{Attempt, after_failure};
 use super::message::decode;
+use crate::controller::Controller;
 use crate::packages::FileGuard;
 use crate::random;
 
@@ -29,10 +30,10 @@ const RUNNING_PER_NODE_MAX: usize = 500;
 
 impl Calls {
     /// Never returns.
-    pub(crate) async fn dispatch(self) {
+    pub(crate) async fn dispatch(self, controller: Controller) {
         // In separate loops, because ending a lost call may have to read its request from another node.
         tokio::join!(
-            self.propose_if_leader(|state, now| ready((plan(&state, now), Vec::new()))),
+            self.propose_if_leader(|state, now| ready((plan(&state, now, &controller), Vec::new()))),
             self.propose_if_leader(|state, now| self.end_lost(state, now)),
         );
     }
@@ -107,10 +108,15 @@ impl Calls {
 }
 
 /// The commands that are due now.
-fn plan(state: &ClusterState, now: Timestamp) -> Vec<Command> {
+fn plan(state: &ClusterState, now: Timestamp, controller: &Controller) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut free = BTreeMap::new();
     for (id, node) in state.nodes.iter().filter(|(_, node)| node.condition == Condition::Ready) {
+        // After an outage or a change of leader, the state may name a process that has ended. Each call that it got would
+        // lose an attempt without having run.
+        if !controller.has_heard(id, node.incarnation) {
+            continue;
+        }
         // Calls that begin as they are accepted do not count beyond half of the slots, so that one account cannot
         // keep the calls of others waiting.
         let mut by_account: BTreeMap<&AccountName, usize> = BTreeMap::new();

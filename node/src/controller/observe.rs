@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use muster_core::ClusterState;
-use muster_core::ids::{InstanceId, NodeId};
+use muster_core::ids::{Incarnation, InstanceId, NodeId};
 use muster_core::observation::{InstanceLoad, NodeReport, ReceivedReport, ReceivedReports};
 use muster_core::units::Millis;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+use super::Controller;
 
 /// One instance's load, as it is shown to users.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -42,6 +44,14 @@ pub(crate) struct Observations(Mutex<Reports>);
 struct Reports {
     since: Instant,
     by_node: BTreeMap<NodeId, (Instant, NodeReport)>,
+}
+
+impl Controller {
+    /// Whether this process of a node has reported since this node became the leader.
+    pub(crate) fn has_heard(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        let reports = self.0.observations.0.lock();
+        reports.by_node.get(&node).is_some_and(|(_, report)| report.incarnation == incarnation)
+    }
 }
 
 impl Default for Observations {
