@@ -39,18 +39,17 @@ struct FollowerLog {
 impl SlowFollower {
     async fn answer(&self, request: Request, limit: Duration) -> Option<AppendEntriesResponse<NodeId>> {
         let count = u32::try_from(request.entries.len()).expect("a few entries");
-        let refused = {
+        {
             let mut log = self.log.lock();
             log.longest_silence = log.longest_silence.max(log.last_request_at.elapsed());
             log.last_request_at = Instant::now();
-            count > 0 && request.prev_log_id.is_some() && std::mem::take(&mut log.refuses_one)
-        };
+        }
         // A request that the sender drops before it has arrived completely is lost.
         timeout(limit, sleep(self.per_entry * count)).await.ok()?;
-        if refused {
+        let mut log = self.log.lock();
+        if count > 0 && request.prev_log_id.is_some() && std::mem::take(&mut log.refuses_one) {
             return Some(AppendEntriesResponse::Conflict);
         }
-        let mut log = self.log.lock();
         assert!(request.prev_log_id <= log.last, "entries are missing before {request:?}");
         log.last = log.last.max(request.entries.last().map(|entry| entry.log_id));
         Some(AppendEntriesResponse::Success)
