@@ -86,7 +86,8 @@ async fn the_log_is_purged_and_an_absent_node_catches_up_by_snapshot() {
     let write_until_purged = async |node: u64| {
         let (client, mut acknowledged) = (cluster.client_at(node), Vec::new());
         for number in 0_u32.. {
-            if number % 100 == 0 && cluster.metric(node, "muster_raft_purged_index").await.unwrap() > left_at
+            if number.is_multiple_of(100)
+                && cluster.metric(node, "muster_raft_purged_index").await.unwrap() > left_at
             {
                 break;
             }

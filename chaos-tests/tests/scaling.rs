@@ -88,7 +88,8 @@ async fn instances_follow_the_utilization_without_losing_a_request() {
     cluster.client().put_function("elastic", &spec).await.unwrap();
     cluster.await_applied().await.unwrap();
 
-    let busy = callers(&cluster, 5, "elastic?work_ms=40");
+    // A third instance needs four of five callers in the function, so the work must outweigh the delays of a busy machine.
+    let busy = callers(&cluster, 5, "elastic?work_ms=100");
     let scaled_up = || async {
         let ready = ready(&cluster, "elastic").await?;
         ensure!(ready >= 3, "{ready} instances");
