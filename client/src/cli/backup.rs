@@ -71,14 +71,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     context.output.show(&report, || describe(&report))
 }
 
-pub(super) async fn write(context: &Context, file: Option<&Path>, packages: bool) -> Result<(), Failure> {
-    run(
-        context,
-        Arguments { file: file.map(Path::to_owned), verify: None, no_packages: !packages, keep: None },
-    )
-    .await
-}
-
 /// Verifies a backup file and shows what it contains.
 pub(super) fn verify(output: &Output, file: &Path) -> Result<(), Failure> {
     let shown = file.display();

@@ -33,7 +33,7 @@ impl Arguments {
     /// The backup file to verify, if that is the command. It needs no cluster.
     pub(super) fn backup_to_verify(&self) -> Option<&PathBuf> {
         match &self.command {
-            Command::Backup { verify, .. } => verify.as_ref(),
+            Command::Backup(arguments) => arguments.verify.as_ref(),
             _ => None,
         }
     }
@@ -43,21 +43,11 @@ impl Arguments {
 enum Command {
     /// Show the quorum, the leader and the members; the exit code is 1 without a quorum
     Status,
-    /// Write a backup of the cluster's whole state and its packages, or verify a backup file
+    /// Write a backup of the cluster's whole state, its packages and the bodies of async invocations, or verify a backup file
     ///
     /// The cluster keeps serving meanwhile. `muster-node restore` creates a new cluster from a backup. A backup
     /// contains hashes of API keys and the environment variables of functions, so protect it like these.
-    Backup {
-        /// The file to write; `-` for standard output [default: muster-CLUSTER-INDEX.backup]
-        #[arg(value_name = "FILE")]
-        file: Option<PathBuf>,
-        /// Verify this file instead of writing a backup; needs no cluster
-        #[arg(long, value_name = "FILE", conflicts_with = "file")]
-        verify: Option<PathBuf>,
-        /// Leave out the files of packages, from which functions run. They must be uploaded again after a restore
-        #[arg(long)]
-        no_packages: bool,
-    },
+    Backup(backup::Arguments),
     /// Create a token for a new node and print the configuration that it needs
     Join(JoinTokenArguments),
     /// Create a token for a new node and print only the token: `muster cluster token > join.token`
@@ -104,10 +94,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Context { client, output, .. } = context;
     match arguments.command {
         Command::Status => status::run(context).await,
-        Command::Backup { verify: Some(file), .. } => backup::verify(output, &file),
-        Command::Backup { file, no_packages, .. } => {
-            backup::write(context, file.as_deref(), !no_packages).await
-        }
+        Command::Backup(arguments) => backup::run(context, arguments).await,
         Command::Token(joining) => {
             let created = token(context, &joining, None).await?;
             match &joining.token_file {
