@@ -47,9 +47,12 @@ async fn a_store_of_d51ae4f_opens() {
 async fn a_backup_of_d51ae4f_restores() {
     let mut host = Host::of("d51ae4f", "version-1").await;
     host.restore(&[]);
-    // d51ae4f left large requests out of its backups.
+    // d51ae4f left large requests and unused packages out of its backups.
     let lost = format!("/v1/invocations/{}", host.golden["large"].as_str().unwrap());
     host.golden["responses"][&lost] = json!({ "function": "later", "state": "dead" });
+    let unused = host.golden["responses"]["/v1/functions/packaged/versions"][2]["spec"]["package"].clone();
+    let packages = host.golden["responses"]["/v1/packages"].as_array_mut().unwrap();
+    packages.retain(|package| package["digest"] != unused);
     host.start().await;
     has_everything(&host).await;
     runs_secrets_and_aliases(&host).await;
@@ -114,7 +117,15 @@ async fn has_everything(host: &Host) {
             // A restore adds records.
             found.as_array_mut().unwrap().truncate(recorded.as_array().unwrap().len());
         }
-        assert_includes(&found, recorded, path);
+        let mut recorded = recorded.clone();
+        if path == "/v1/accounts" {
+            // 36a0362 listed grants in another order.
+            for account in [&mut found, &mut recorded].into_iter().flat_map(|all| all.as_array_mut().unwrap())
+            {
+                account["grants"].as_array_mut().unwrap().sort_by_key(|grant| grant["pattern"].to_string());
+            }
+        }
+        assert_includes(&found, &recorded, path);
     }
     for (key, path, status) in [
         ("bob", "/function/echo", 200),
