@@ -29,6 +29,7 @@ class Client:
     repeated: int = 0
     slowest_s: float = 0.0
     connections: dict[int, http.client.HTTPConnection] = field(default_factory=dict)
+    busy: threading.Lock = field(default_factory=threading.Lock)
 
     def run(self, number: int, nodes: Sequence[Node]) -> None:
         began = time.monotonic()
@@ -96,12 +97,17 @@ class Load:
         for number in itertools.count():
             if self.stopping.wait(PAUSE_S):
                 return
-            if self.running.is_set():
-                client.run(number, self.nodes)
+            with client.busy:
+                if self.running.is_set():
+                    client.run(number, self.nodes)
 
     @contextmanager
     def paused(self) -> Iterator[None]:
+        """No request is in flight meanwhile."""
         self.running.clear()
+        for client in self.clients:
+            with client.busy:
+                pass
         try:
             yield
         finally:

@@ -161,8 +161,10 @@ class Upgrade:
         incarnation = node.host()["incarnation"]
         node.stop()
         logged = node.log.stat().st_size
-        self.start(node, self.old)
-        check(node.wait() != 0, f"{RELEASE} ran at version 2")
+        # It binds its port before it reads its store, so its exit would reset the connections of clients.
+        with self.load.paused():
+            self.start(node, self.old)
+            check(node.wait() != 0, f"{RELEASE} ran at version 2")
         reason = node.log.read_bytes()[logged:].decode()
         check("Rolling upgrade" in reason, f"{RELEASE} does not say why it cannot start: {reason}")
         self.start(node, self.new)
