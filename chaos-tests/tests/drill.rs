@@ -112,9 +112,7 @@ impl Drill {
         let host = (1..=3).find(|host| leader.address.starts_with(&format!("10.0.0.{host}:"))).unwrap();
         self.site.lose_host(host);
         self.check("killed the leader").await;
-        for tenant in &self.tenants {
-            tenant.run_waiting_invocations(&self.site).await;
-        }
+        join_all(self.tenants.iter().map(|tenant| tenant.run_waiting_invocations(&self.site))).await;
     }
 
     async fn join(&mut self, host: u8) {
