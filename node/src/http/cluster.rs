@@ -31,6 +31,8 @@ use crate::random;
 const TOKEN_LIFETIME: Millis = Millis::from_secs(600);
 /// How often a read of the status checks whether the quorum that it waits for is lost.
 const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(50);
+/// How long the status waits for a change of the members. That takes two commits.
+const MEMBERSHIP_CHANGE_LIMIT: Duration = Duration::from_secs(5);
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
@@ -69,7 +71,7 @@ async fn get_cluster(
         () = quorum_lost => BTreeMap::new(),
         applied = from_leader => applied,
     };
-    let status = app.consensus.status();
+    let status = settled_status(&app.consensus).await;
     let published = app.consensus.state();
     let silent = app.silent.borrow().clone();
     let state = &published.state;
@@ -139,6 +141,21 @@ async fn get_cluster(
         cluster.set_no_quorum();
     }
     Ok(Json(cluster))
+}
+
+/// The members, once a change of them that is in progress is committed. Until then a quorum needs the previous voters, so
+/// an operator who saw three voters and stopped the leader could lose it.
+async fn settled_status(consensus: &muster_consensus::Consensus) -> muster_consensus::Status {
+    let deadline = tokio::time::Instant::now() + MEMBERSHIP_CHANGE_LIMIT;
+    loop {
+        let (status, raft) = (consensus.status(), consensus.log_metrics());
+        let is_joint = raft.membership_config.membership().get_joint_config().len() > 1;
+        let is_settled = !is_joint && *raft.membership_config.log_id() <= raft.last_applied;
+        if is_settled || !consensus.has_quorum() || tokio::time::Instant::now() >= deadline {
+            return status;
+        }
+        tokio::time::sleep(QUORUM_CHECK_EVERY).await;
+    }
 }
 
 fn next_version(step: Step) -> Option<api::NextVersion> {
