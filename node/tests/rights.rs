@@ -114,6 +114,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/cluster", "", ALL),
     ("GET", "/v1/cluster/backup", "", "operator admin"),
     ("POST", "/v1/cluster/tokens", "{}", "operator admin"),
+    ("POST", "/v1/cluster/resume", "", "operator admin"),
     ("POST", "/v1/cluster/transfer", "{}", "operator admin"),
     ("DELETE", "/v1/cluster/nodes/99", "", "operator admin"),
     ("GET", "/v1/nodes", "", "operator auditor admin"),

@@ -6,6 +6,7 @@ mod fake;
 mod first_hour;
 mod functions;
 mod logs;
+mod newer_node;
 mod status;
 mod tables;
 mod versions;

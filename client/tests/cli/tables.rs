@@ -1,8 +1,5 @@
 //! The data that commands show, in every format, and the requests that they send.
 
-#[path = "newer_node.rs"]
-mod newer_node;
-
 use std::fs;
 
 use serde_json::{Value, json};

@@ -25,6 +25,7 @@
 //! | `presence`, `round_trips` | which members respond, and how fast |
 //! | `membership` | voters, learners, leadership, and addresses |
 //! | `recovery`, `archive` | a new cluster from a backup or from the data of one node |
+//! | `legacy` | reads the backups of release 36a0362 |
 //! | `rpc`, `peers`, `messages`, `transport`, `identities` | requests between nodes |
 //! | `versions`, `version_poll` | the cluster version during a rolling upgrade |
 //! | `critical_task` | stops the node if one of its essential tasks panics |

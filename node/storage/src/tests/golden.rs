@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Write as _};
 use std::fs;
-use std::path::PathBuf;
+use std::io::Cursor;
+use std::path::{Path, PathBuf};
 
 use muster_core::ids::{ClusterId, Incarnation, NodeId, StoreId};
+use muster_core::layout::Since;
 use openraft::{BasicNode, Entry, EntryPayload, Membership, Vote};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::{TypeConfig, entry, id};
 use crate::database::Change;
@@ -81,6 +83,24 @@ fn log_entries_are_encoded_as_before() {
     ] {
         check(name, log::ENTRY_FORMAT, &(0x0123_4567_u32, entry));
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct WithLaterField(#[serde(with = "Since::<2>")] u8);
+
+openraft::declare_raft_types!(
+    LaterConfig: D = WithLaterField, R = (), NodeId = NodeId, SnapshotData = Cursor<Vec<u8>>
+);
+
+#[test]
+fn an_entry_with_a_later_field_keeps_the_head_that_every_release_reads() {
+    let entry = Entry::<LaterConfig> { log_id: id(7), payload: EntryPayload::Normal(WithLaterField(9)) };
+    let record = log::encode_entry(5, &entry).unwrap();
+    // Format, checksum and log id; the mark and the length of the nested record; its header with the layout.
+    let head = codec::encode(log::ENTRY_FORMAT, &(5_u32, id(7))).unwrap();
+    let nested = [&[0x81, 2, 0], &head[1..], &[1, 9]].concat();
+    assert_eq!(record, [&head[..], &[3, u8::try_from(nested.len()).unwrap()], &nested].concat());
+    assert_eq!(log::decode::<LaterConfig>(Path::new(""), 7, &record).unwrap(), entry);
 }
 
 #[test]
