@@ -87,7 +87,8 @@ mod tests {
     #[test]
     fn spare_voters_by_membership() {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
-        let rows: [(&[&[u64]], &[u64], usize); 9] = [
+        type Ids = &'static [u64];
+        let rows: [(&[Ids], Ids, usize); 9] = [
             (&[&[1]], &[], 0),
             (&[&[1, 2]], &[], 0),
             (&[&[1, 2, 3]], &[], 1),
