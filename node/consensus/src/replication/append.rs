@@ -66,7 +66,7 @@ impl Appender {
         let heartbeat_limit = RPCOption::new(HEARTBEAT_LIMIT.max(wait * 2));
         let Request { vote, prev_log_id: previous, leader_commit, ref entries } = request;
         let Some(last) = entries.last().map(|entry| entry.log_id) else {
-            return peer.raft_call("append", &request, &heartbeat_limit).await;
+            return self.heartbeat(peer, &request, &heartbeat_limit).await;
         };
         let heartbeat = Request { vote, prev_log_id: previous, leader_commit, entries: Vec::new() };
         let same = self.in_flight.take().filter(|batch| (batch.vote, batch.previous) == (vote, previous));
@@ -95,7 +95,7 @@ impl Appender {
                 }
             }
         }
-        match peer.raft_call("append", &heartbeat, &heartbeat_limit).await? {
+        match self.heartbeat(peer, &heartbeat, &heartbeat_limit).await? {
             AppendEntriesResponse::Success => {
                 self.in_flight.iter_mut().for_each(|batch| batch.previous_confirmed = true);
                 let matched = previous.ok_or_else(|| RPCError::Network(NetworkError::new(&NoAnswerYet)))?;
@@ -103,6 +103,16 @@ impl Appender {
             }
             refused => Ok(refused),
         }
+    }
+
+    /// A conflict ends the batch in flight. openraft may now send a snapshot that ends at the batch's previous entry, and
+    /// would take the batch's old conflict for the loss of that snapshot.
+    async fn heartbeat(&mut self, peer: &Peer, request: &Request, limit: &RPCOption) -> AppendResult {
+        let response = peer.raft_call("append", request, limit).await;
+        if matches!(response, Ok(AppendEntriesResponse::Conflict)) {
+            self.in_flight = None;
+        }
+        response
     }
 }
 

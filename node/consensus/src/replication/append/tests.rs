@@ -44,13 +44,16 @@ impl SlowFollower {
             log.longest_silence = log.longest_silence.max(log.last_request_at.elapsed());
             log.last_request_at = Instant::now();
         }
+        let lacks_previous = request.prev_log_id > self.log.lock().last;
         // A request that the sender drops before it has arrived completely is lost.
         timeout(limit, sleep(self.per_entry * count)).await.ok()?;
         let mut log = self.log.lock();
         if count > 0 && request.prev_log_id.is_some() && std::mem::take(&mut log.refuses_one) {
             return Some(AppendEntriesResponse::Conflict);
         }
-        assert!(request.prev_log_id <= log.last, "entries are missing before {request:?}");
+        if lacks_previous {
+            return Some(AppendEntriesResponse::Conflict);
+        }
         log.last = log.last.max(request.entries.last().map(|entry| entry.log_id));
         Some(AppendEntriesResponse::Success)
     }
@@ -74,12 +77,16 @@ impl Transport for SlowFollower {
     }
 }
 
-/// Sends `count` entries as openraft does: it repeats all that the follower has not confirmed.
-async fn replicate(follower: &Arc<SlowFollower>, count: u64) -> Duration {
+fn peer(follower: &Arc<SlowFollower>) -> Peer {
     let own = Identity { node: NodeId(1), store: StoreId(1), incarnation: Incarnation(1) };
     let identities = Identities::new(own, None, Arc::default());
     let peers = Peers::new(Arc::clone(follower) as Arc<dyn Transport>, identities);
-    let (peer, mut appender) = (Peer::new(NodeId(2), "node-2:1".into(), peers), Appender::default());
+    Peer::new(NodeId(2), "node-2:1".into(), peers)
+}
+
+/// Sends `count` entries as openraft does: it repeats all that the follower has not confirmed.
+async fn replicate(follower: &Arc<SlowFollower>, count: u64) -> Duration {
+    let (peer, mut appender) = (peer(follower), Appender::default());
     let (began, mut matched) = (Instant::now(), None);
     while matched < Some(id(count - 1)) {
         let first = matched.map_or(0, |id: LogId| id.index + 1);
@@ -129,4 +136,23 @@ async fn a_late_refusal_does_not_cancel_a_newer_confirmation() {
     // More than one batch, because the first batch has no previous entry and is never refused.
     replicate(&follower, 300).await;
     assert!(!follower.log.lock().refuses_one, "no batch was refused");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflict_from_before_a_snapshot_is_not_reported_after_it() {
+    let follower = slow_follower(HEARTBEAT, false);
+    let (peer, mut appender) = (peer(&follower), Appender::default());
+    let request = Request {
+        vote: Vote::new_committed(1, NodeId(1)),
+        prev_log_id: Some(id(7)),
+        entries: vec![Entry { log_id: id(8), payload: EntryPayload::Blank }],
+        leader_commit: None,
+    };
+    // The heartbeat overtakes the batch.
+    let before = appender.append(&peer, request.clone(), HEARTBEAT / 2).await;
+    assert!(matches!(before, Ok(AppendEntriesResponse::Conflict)), "{before:?}");
+    sleep(HEARTBEAT).await;
+    follower.log.lock().last = Some(id(7));
+    let after = appender.append(&peer, request, HEARTBEAT / 2).await;
+    assert!(matches!(after, Ok(AppendEntriesResponse::PartialSuccess(_))), "openraft panics after {after:?}");
 }
