@@ -146,7 +146,10 @@ async fn get_backup(
         // It contains hashes of keys.
         (header::CACHE_CONTROL, "no-store".to_owned()),
     ];
-    let still_allowed = move || caller.must_still_have(Right::ManageCluster, &app).is_ok();
+    let still_allowed = move || match params.consistency {
+        Consistency::Linearizable => caller.must_still_have(Right::ManageCluster, &app).is_ok(),
+        Consistency::Local => caller.has_locally(Right::ManageCluster, &app),
+    };
     Ok((headers, while_allowed(Body::from_stream(body), still_allowed)).into_response())
 }
 

@@ -66,11 +66,17 @@ impl Caller {
 
     /// Checks the caller's key and role again, in a request that takes long.
     pub(crate) fn must_still_have(&self, right: Right, app: &App) -> Result<(), ApiError> {
-        self.must_still_have_key(app)?;
-        match app.consensus.with_state(|state| state.accounts.has(&self.account, right)) {
+        match app.consensus.holds_lease() && self.has_locally(right, app) {
             true => Ok(()),
             false => Err(Rejection::KeyRevoked.into()),
         }
+    }
+
+    /// Whether the caller still has its key and a right as far as this node knows, which may have no quorum.
+    pub(crate) fn has_locally(&self, right: Right, app: &App) -> bool {
+        let Caller { account, key, .. } = self;
+        app.consensus
+            .with_state(|state| state.accounts.has_key(account, *key) && state.accounts.has(account, right))
     }
 
     /// Checks the caller's key again, in a request that takes long.

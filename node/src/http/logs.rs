@@ -88,10 +88,11 @@ async fn read_logs(
     };
     let stop = app.stop.clone();
     let logs = app.logs.clone();
+    let is_local = params.consistency == Consistency::Local;
     // The answer ends when the caller loses its permission, or when the function is deleted.
     let may_read = Arc::new(move || {
         let Ok(caller) = caller_of(&app, &headers) else { return false };
-        app.consensus.holds_lease()
+        (is_local || app.consensus.holds_lease())
             && app.consensus.with_state(|state| {
                 state.functions.get(name.as_str()).is_some_and(|function| function.created_at == created_at)
                     && state.allows(&caller.account, Action::Manage, &name)
