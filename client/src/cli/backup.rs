@@ -38,8 +38,12 @@ pub(super) struct Arguments {
     #[arg(long)]
     no_packages: bool,
     /// Afterwards, delete all but the newest N backups of this cluster in the directory FILE
-    #[arg(long, value_name = "N", requires = "file", conflicts_with = "verify")]
+    #[arg(long, value_name = "N", requires = "file", conflicts_with = "verify", value_parser = at_least_one)]
     keep: Option<NonZeroUsize>,
+}
+
+fn at_least_one(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "must be a number of at least 1")
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
@@ -59,7 +63,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         note_gaps(context, &report).await;
         return must_be_complete("the backup", &report);
     }
-    let (file, report) = save(context, &target, !no_packages).await?;
+    // With another extension, `--keep` counts them separately, so they displace no full backup.
+    let extension = if no_packages && keep.is_some() { "no-packages.backup" } else { "backup" };
+    let (file, report) = save(context, &target, extension, !no_packages).await?;
     note(&format!("backup written to {}", file.display()));
     note_gaps(context, &report).await;
     if let Some(keep) = keep {
@@ -131,7 +137,12 @@ fn must_be_complete(name: &str, report: &Report) -> Result<(), Failure> {
 
 /// Writes a backup to `target`, or under its default name if that is a directory or empty. The file gets its name only after
 /// it is checked. Returns that name.
-async fn save(context: &Context, target: &Path, packages: bool) -> Result<(PathBuf, Report), Failure> {
+async fn save(
+    context: &Context,
+    target: &Path,
+    extension: &str,
+    packages: bool,
+) -> Result<(PathBuf, Report), Failure> {
     let is_dir = target.as_os_str().is_empty() || target.is_dir();
     let partial = if is_dir { target.join("muster.backup.partial") } else { with_suffix(target, ".partial") };
     let cannot = |what: &str, error: io::Error| Failure::failed(format!("cannot {what}: {error}"));
@@ -147,8 +158,11 @@ async fn save(context: &Context, target: &Path, packages: bool) -> Result<(PathB
     let receiving = async {
         let report = receive(context, packages, &mut out).await?;
         let Metadata { cluster, index, .. } = &report.summary.metadata;
-        let file =
-            if is_dir { target.join(format!("muster-{cluster}-{index}.backup")) } else { target.to_owned() };
+        let file = if is_dir {
+            target.join(format!("muster-{cluster}-{index}.{extension}"))
+        } else {
+            target.to_owned()
+        };
         let file = if lacking(&report).is_some() { with_suffix(&file, INCOMPLETE_SUFFIX) } else { file };
         out.sync_all().map_err(|error| cannot(&format!("write {}", partial.display()), error))?;
         let keep = fs::rename(&partial, &file).and_then(|()| sync_folder_of(&file));

@@ -51,6 +51,7 @@ mod tests {
             ("muster-c-aa-9.backup", false),
             ("muster-c-aa-8.backup", false),
             ("muster-c-aa-50.backup.incomplete", true),
+            ("muster-c-aa-2.no-packages.backup", true),
             ("muster-c-aa-1.backup.gpg", true),
             ("muster-c-bb-1.backup", true),
             ("before-upgrade.backup", true),
