@@ -55,6 +55,13 @@ impl Instance {
         writer.end().await;
     }
 
+    /// If the sandbox has ended, waits until its output has been read. Until then, it is described as running.
+    pub(super) async fn notice_end(&self) {
+        if self.folder.ask(Request::Sockets).await.is_ok_and(|answer| answer.is_empty()) {
+            drop(self.exit.subscribe().wait_for(Option::is_some).await);
+        }
+    }
+
     pub(super) fn describe(&self) -> LocalInstance {
         let Origin { instance, generation, function, .. } = self.occupant.origin.clone();
         let state = self

@@ -21,6 +21,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
@@ -46,6 +47,8 @@ use crate::logs::{LogRead, LogStream, Origin, Store};
 
 /// The most instances, including ended ones. Each takes three files of the node.
 const SANDBOXES_MAX: usize = 4096;
+/// How long the start waits to learn which sandboxes have ended since the last run. The others are noticed later.
+const NOTICE_LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub struct SandboxEngine {
@@ -97,6 +100,14 @@ impl SandboxEngine {
                 None => folder.remove().await,
             }
         }
+        // The node judges by the first list whether its host has restarted.
+        let adopted: Vec<_> = inner.instances.lock().values().cloned().collect();
+        let noticing = async {
+            for instance in adopted {
+                instance.notice_end().await;
+            }
+        };
+        let _noticed_later = tokio::time::timeout(NOTICE_LIMIT, noticing).await;
         tokio::spawn(
             inner.dropped.clone().run_until_cancelled_owned(Arc::clone(&inner.host).keep_prepared()),
         );
