@@ -28,6 +28,11 @@ pub(crate) async fn restore(
         .node
         .context("`node_id` must be set, because a restored node is the first of a new cluster")?;
     let (dir, founder) = (&stopped.data_dir, stopped.founder(node, paused)?);
+    anyhow::ensure!(
+        !muster_storage::is_in_use(dir),
+        "a node is using {}: stop it, and restore into an empty directory",
+        dir.display()
+    );
     let backup = BackupFile::open(archive, other_dirs)?;
     let report = format!(
         "{}\nrestored into {} as cluster {}, whose only node is {node}. Start the node now{}{}{}",
