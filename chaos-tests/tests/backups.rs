@@ -165,6 +165,75 @@ async fn an_incomplete_backup_fails_its_checks_and_restores_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_last_node_writes_a_backup_and_shows_logs_after_its_lease_has_ended() {
+    let cluster = Cluster::start(Settings::shipped()).await.unwrap();
+    deploy_echo(&cluster).await;
+    cluster.others(1).into_iter().for_each(|n| cluster.kill(n).unwrap());
+    let has_no_lease = || async {
+        let problem = cluster.invoke(1, cluster.root_key(), "echo", "").await?.problem;
+        ensure!(
+            problem.as_ref().is_some_and(|why| why.detail.contains("cannot check permissions")),
+            "{problem:?}"
+        );
+        Ok(())
+    };
+    until("the lease has ended", SOON, has_no_lease).await.unwrap();
+    let dir = cluster.dir().join("backups");
+    fs::create_dir(&dir).unwrap();
+    for options in [&[][..], &["--no-packages"]] {
+        let backup = ["cluster", "backup", "--consistency", "local", "--keep", "1"];
+        succeeds(muster(&cluster).args(backup).arg(&dir).args(options));
+    }
+    assert_eq!(entries(&dir).len(), 2, "a backup without packages displaces no full one");
+    for file in entries(&dir) {
+        assert!(succeeds(&mut verify_with_node(&file)).contains("1 functions"));
+    }
+    succeeds(muster(&cluster).args(["logs", "echo", "--consistency", "local"]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_package_never_runs_and_is_repaired_by_an_upload() {
+    let cluster = Cluster::start(Settings::shipped()).await.unwrap();
+    let (dir, package) = (cluster.dir(), cluster.dir().join("price.tar"));
+    fs::write(dir.join("run.sh"), "echo price=100").unwrap();
+    let settings = "name = 'price'\ncommand = ['sh', 'run.sh']\nprotocol = 'stdio'\nscaling = { min = 3 }\n";
+    fs::write(dir.join("price.toml"), settings).unwrap();
+    succeeds(Command::new("tar").arg("-cf").arg(&package).arg("-C").arg(dir).arg("run.sh"));
+    let deploy = || {
+        succeeds(muster(&cluster).arg("deploy").arg(dir.join("price.toml")).arg("--package").arg(&package))
+    };
+    let intact = fs::read(&package).unwrap();
+    let all_are_intact = || async {
+        for n in cluster.numbers() {
+            let files = stored(&cluster, n);
+            ensure!(files.len() == 1 && fs::read(&files[0])? == intact, "node {n} has {files:?}");
+        }
+        Ok(())
+    };
+    deploy();
+    until("all nodes have the package", SOON, all_are_intact).await.unwrap();
+
+    let damaged = String::from_utf8(intact.clone()).unwrap().replace("price=100", "price=900");
+    for (nodes, needs_upload) in [(vec![1], false), (cluster.numbers(), true)] {
+        cluster.kill_all().unwrap();
+        nodes.iter().for_each(|n| fs::write(&stored(&cluster, *n)[0], &damaged).unwrap());
+        cluster.start_all().await.unwrap();
+        if needs_upload {
+            assert!(!deploy().contains("already has"));
+        }
+        until("all copies are repaired", SOON, all_are_intact).await.unwrap();
+        for n in cluster.numbers() {
+            let served = || async {
+                let answer = cluster.invoke(n, cluster.root_key(), "price", "").await?;
+                ensure!(answer.status == 200, "{answer:?}");
+                Ok(answer.body)
+            };
+            assert_eq!(until("the function serves", SOON, served).await.unwrap(), "price=100\n");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn commands_of_root_leave_the_files_to_the_user_of_the_node() {
     if !nix::unistd::geteuid().is_root() {
         return eprintln!("skipped: only root can give files away");

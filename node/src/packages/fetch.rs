@@ -67,9 +67,11 @@ impl Packages {
         spread(others, self.node, package)
     }
 
-    /// Whether this node or another one that can be reached has the file of a package.
+    /// Whether this node or another one that can be reached has an intact file of a package.
     pub(crate) async fn is_stored(&self, package: PackageDigest, bytes: u64) -> bool {
-        if self.files().is_ok_and(|files| files.has(package)) {
+        if let Ok(files) = self.files()
+            && files.has_intact(package).await
+        {
             return true;
         }
         // A node that has the file answers a read at its end, with nothing.
@@ -197,7 +199,9 @@ impl Packages {
         let held = files.hold(package);
         let permit = std::sync::Arc::clone(&self.readers).try_acquire_owned();
         let permit = permit.map_err(|_| "too many nodes are reading packages from this node".to_owned())?;
-        if !files.has(package) {
+        let Ok(metadata) = tokio::fs::metadata(files.path(package)).await else { return Ok(None) };
+        // A reader checks what it gets, but one that only asks whether the file is here gets nothing.
+        if offset >= metadata.len() && !files.has_intact(package).await {
             return Ok(None);
         }
         let opened = tokio::fs::File::open(files.path(package)).await;
@@ -223,7 +227,7 @@ impl Packages {
             let lock = packages.lock_of(package);
             let _alone = lock.lock().await;
             let held = packages.files()?.hold(package);
-            match packages.files()?.has(package) {
+            match packages.files()?.has_intact(package).await {
                 true => Ok(held),
                 false => packages.fetch(package, bytes, vec![caller]).await,
             }

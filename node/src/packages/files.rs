@@ -61,6 +61,20 @@ impl Files {
         self.path(package).is_file()
     }
 
+    /// Like [`has`](Self::has), but checks the digest. A damaged file is removed, so that it is fetched or uploaded again.
+    pub(crate) async fn has_intact(&self, package: PackageDigest) -> bool {
+        let path = self.path(package);
+        let check = move || {
+            let found = digest_of_file(&path)?;
+            if found != package {
+                tracing::warn!(%package, %found, "the file of a package is damaged, and is removed");
+                fs::remove_file(&path)?;
+            }
+            io::Result::Ok(found == package)
+        };
+        matches!(tokio::task::spawn_blocking(check).await, Ok(Ok(true)))
+    }
+
     /// The complete packages.
     pub(crate) fn list(&self) -> io::Result<Vec<PackageDigest>> {
         let mut packages = Vec::new();

@@ -98,20 +98,10 @@ impl Packages {
         (here.len() as u64, bytes.sum())
     }
 
-    /// Fetches the file of a package, unless this node has it.
+    /// Fetches the file of a package, unless this node has an intact copy.
     pub(crate) async fn obtain(&self, package: PackageDigest) -> Result<FileGuard, String> {
-        let files = self.files()?;
-        let lock = self.lock_of(package);
-        let _alone = lock.lock().await;
-        // Before the check, so that the file is not removed in between.
-        let held = files.hold(package);
-        if files.has(package) {
-            return Ok(held);
-        }
         let known = self.consensus.with_state(|state| state.packages.get(package).map(|p| p.sizes.bytes));
-        let bytes = known.ok_or_else(|| format!("the cluster has no package {package}"))?;
-        let _permit = self.fetches.acquire().await.expect("the semaphore is never closed");
-        self.fetch(package, bytes, self.other_nodes(package)).await
+        self.obtain_sized(package, known).await
     }
 
     /// Fetches the packages that this node lacks, including unused ones. Tries all of them, and returns the first problem.
@@ -126,20 +116,23 @@ impl Packages {
         result
     }
 
-    /// Like [`Packages::obtain`], but also checks this node's copy, and replaces it if it is damaged.
-    pub(crate) async fn obtain_intact(
+    /// Like [`Packages::obtain`], with the size from any state. `None`: that state does not list the package.
+    pub(crate) async fn obtain_sized(
         &self,
         package: PackageDigest,
-        bytes: u64,
+        bytes: Option<u64>,
     ) -> Result<FileGuard, String> {
+        let files = self.files()?;
         let lock = self.lock_of(package);
         let _alone = lock.lock().await;
-        let held = self.files()?.hold(package);
-        let path = held.path();
-        match tokio::task::spawn_blocking(move || digest_of_file(&path)).await {
-            Ok(Ok(found)) if found == package => Ok(held),
-            _ => self.fetch(package, bytes, self.other_nodes(package)).await,
+        // Before the check, so that the file is not removed in between.
+        let held = files.hold(package);
+        if files.has_intact(package).await {
+            return Ok(held);
         }
+        let bytes = bytes.ok_or_else(|| format!("the cluster has no package {package}"))?;
+        let _permit = self.fetches.acquire().await.expect("the semaphore is never closed");
+        self.fetch(package, bytes, self.other_nodes(package)).await
     }
 
     /// Fetches a function's package and has the engine unpack or load it, unless that was done. Does nothing for a

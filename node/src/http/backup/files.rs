@@ -28,7 +28,7 @@ pub(super) fn add_packages(
     let mut missing = 0;
     for (digest, package) in state.packages.iter() {
         let bytes = package.sizes.bytes;
-        match Handle::current().block_on(packages.obtain_intact(digest, bytes)) {
+        match Handle::current().block_on(packages.obtain_sized(digest, Some(bytes))) {
             Ok(held) => {
                 let mut file = File::open(held.path())?;
                 writer.begin_package(&Package { digest: digest.to_string(), bytes })?;
