@@ -2,7 +2,7 @@
 """Upgrades three nodes from release d51ae4f to this one under load, goes back, and upgrades for good.
 
 Exit code 1: a request failed, something acknowledged is missing, replicas differ, or a step did not do what
-docs/OPERATIONS.md says. The nodes' logs and data are kept then.
+docs/operations/upgrade.md says. The nodes' logs and data are kept then.
 """
 
 import argparse

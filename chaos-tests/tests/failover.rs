@@ -394,7 +394,7 @@ async fn a_node_without_its_data_is_refused() {
         let ended = cluster.ended(wiped, SOON).await.unwrap();
         assert!(!ended.success(), "{ended}");
         let log = cluster.log(wiped);
-        assert!(log.contains("was lost or replaced") && log.contains("docs/OPERATIONS.md"), "{log}");
+        assert!(log.contains("was lost or replaced") && log.contains("docs/operations/cluster.md"), "{log}");
         let name = format!("while-{wiped}-is-away");
         let others = cluster.client_of(&cluster.others(wiped), cluster.root_key());
         others.put_function(&name, &functions::command("/nowhere")).await.unwrap();

@@ -154,7 +154,7 @@ async fn the_examples_in_the_docs_work_when_pasted() {
         let blocks = text.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
         blocks.map(str::to_owned).collect::<Vec<_>>()
     };
-    let (readme, functions) = (examples("README.md"), examples("docs/FUNCTIONS.md"));
+    let (readme, functions) = (examples("README.md"), examples("docs/guides/functions.md"));
     assert_eq!((readme.len(), functions.len()), (1, 2));
     for (example, answer) in readme.iter().chain(&functions).zip(["Hello, Ada!", "HELLO", "olleh"]) {
         let dir = tempfile::tempdir().unwrap();
@@ -207,7 +207,7 @@ const JOBS: [(&str, &str, &str); 10] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_in_the_first_week_guide_work() {
-    let page = fs::read_to_string(programs::repository().join("docs/FIRST_WEEK.md")).unwrap();
+    let page = fs::read_to_string(programs::repository().join("docs/guides/first-week.md")).unwrap();
     let cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let run = |line: &str| done(&shell(dir.path(), line).output().unwrap()).0;

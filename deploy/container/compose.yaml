@@ -1,4 +1,4 @@
-# One node. Run this file on each of three hosts, with node.toml and peer.secret beside it: see docs/DEPLOYMENT.md.
+# One node. Run this file on each of three hosts, with node.toml and peer.secret beside it: see docs/operations/install.md.
 services:
   node:
     image: ${MUSTER_IMAGE:-muster/node:0.1.0}

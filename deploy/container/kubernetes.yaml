@@ -1,4 +1,4 @@
-# Three nodes. They need the secret `muster`, and a namespace that allows privileged pods: see docs/DEPLOYMENT.md.
+# Three nodes. They need the secret `muster`, and a namespace that allows privileged pods: see docs/operations/install.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:

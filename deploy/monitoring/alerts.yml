@@ -1,4 +1,4 @@
-# For one cluster. docs/MONITORING.md explains the metrics. `promtool test rules alerts_test.yml` tests the rules.
+# For one cluster. docs/operations/monitoring.md explains the metrics. `promtool test rules alerts_test.yml` tests the rules.
 groups:
   - name: muster
     rules:

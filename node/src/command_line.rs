@@ -278,7 +278,7 @@ async fn run_node(config: Config) -> anyhow::Result<()> {
         reason = node.failed() => anyhow::bail!(reason),
         () = node.removed() => tracing::info!(
             "this node was removed from the cluster. To join again, empty its data directory and use a new token of \
-             `muster cluster join` (docs/OPERATIONS.md)"
+             `muster cluster join` (docs/operations/cluster.md)"
         ),
     }
     node.stop().await;

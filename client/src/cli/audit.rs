@@ -149,7 +149,7 @@ fn check<'a>(records: impl Iterator<Item = &'a AuditRecord>) -> Result<usize, St
     Ok(chains.len())
 }
 
-/// The hash that a record should have. docs/SECURITY.md describes it. `None` if the time is not valid.
+/// The hash that a record should have. docs/operations/security.md describes it. `None` if the time is not valid.
 fn hash(record: &AuditRecord) -> Option<String> {
     let time: jiff::Timestamp = record.time.parse().ok()?;
     let text = |value: &Option<String>| value.clone().unwrap_or_default();

@@ -24,6 +24,6 @@ pub struct AuditRecord {
     pub number: u64,
     /// The hash of the previous record in the chain.
     pub previous: String,
-    /// The hash of this record. docs/SECURITY.md says how it is computed.
+    /// The hash of this record. docs/operations/security.md says how it is computed.
     pub hash: String,
 }

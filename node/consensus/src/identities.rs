@@ -124,7 +124,7 @@ impl Identities {
     fn refuse_own_data(&self, reason: String) -> Result<(), RpcError> {
         self.stop(format!(
             "{reason}. It must not vote again. Restore the latest data directory, or replace the node by a new one: \
-             `muster cluster replace {}` (docs/OPERATIONS.md)",
+             `muster cluster replace {}` (docs/operations/cluster.md)",
             self.own.node
         ));
         Err(RpcError::Disowned(self.own.node))

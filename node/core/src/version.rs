@@ -84,13 +84,13 @@ pub enum Unsupported {
     #[error(
         "the cluster is at version {in_effect}, and this muster-node supports only {own}. Nothing was changed: run \
          the release that the other nodes run, or a newer one. The cluster version is never lowered \
-         (docs/OPERATIONS.md, \"Rolling upgrade\")"
+         (docs/operations/upgrade.md)"
     )]
     TooNew { in_effect: Version, own: Range },
     #[error(
         "the cluster is at version {in_effect}, and this muster-node supports only {own}. Nothing was changed: first \
          run all nodes with a release between the two, until `muster cluster status` shows version {} \
-         (docs/OPERATIONS.md, \"Rolling upgrade\")", own.oldest
+         (docs/operations/upgrade.md)", own.oldest
     )]
     TooOld { in_effect: Version, own: Range },
 }

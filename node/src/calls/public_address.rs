@@ -64,7 +64,7 @@ fn without_brackets(host: &str) -> &str {
 
 fn not_public(host: &str) -> String {
     format!(
-        "`{host}` has no public address, and callbacks go to no others: see `callbacks.allow_private` in docs/CALLS.md"
+        "`{host}` has no public address, and callbacks go to no others: see `callbacks.allow_private` in docs/guides/jobs.md"
     )
 }
 

@@ -57,7 +57,7 @@ fn info() -> Info {
         .description(Some(
             "Every node serves the whole API. Times are RFC 3339 in UTC. Durations are numbers with the unit in the \
              name. Unknown fields and query parameters are refused. A path that exists answers other methods with 405 \
-             and `Allow`; GET includes HEAD. docs/API.md has more.",
+             and `Allow`; GET includes HEAD. docs/reference/http-api.md has more.",
         ))
         .license(Some(LicenseBuilder::new().name(LICENSE).identifier(Some(LICENSE)).build()))
         .build()

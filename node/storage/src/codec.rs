@@ -44,12 +44,12 @@ pub enum CodecError {
     TooLarge { of: &'static str, bytes: usize, limit: usize },
     #[error(
         "format {found} of {of} is unknown; known are {known:?}. A newer release may have written it \
-         (docs/OPERATIONS.md, \"Rolling upgrade\")"
+         (docs/operations/upgrade.md)"
     )]
     UnknownFormat { of: &'static str, found: u8, known: Vec<u8> },
     #[error(
         "a {of} has fields of cluster version {found}, and this release knows versions up to {} \
-         (docs/OPERATIONS.md, \"Rolling upgrade\")",
+         (docs/operations/upgrade.md)",
         layout::NEWEST
     )]
     UnknownLayout { of: &'static str, found: Version },

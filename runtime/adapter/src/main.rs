@@ -7,7 +7,7 @@
 //! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
 //! * [`process`] starts and ends processes.
 //!
-//! `docs/FUNCTIONS.md` describes the protocols. The node starts the adapter with these environment variables, which the
+//! `docs/guides/functions.md` describes the protocols. The node starts the adapter with these environment variables, which the
 //! program does not get:
 //!
 //! | variable | default | |

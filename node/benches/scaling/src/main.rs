@@ -44,7 +44,7 @@ enum SimulatorCommand {
     },
     /// A trace from a CSV file: function,at_ms,duration_ms[,memory_mb[,startup_ms[,concurrency]]]
     Trace { file: PathBuf },
-    /// Write the results of all workloads into the documentation: the tables in SCALING.md, and the pictures
+    /// Write the results of all workloads into the documentation: the tables in scaling.md, and the pictures
     Docs {
         #[arg(default_value = "docs")]
         folder: PathBuf,
@@ -104,7 +104,7 @@ const BEGIN: &str = "<!-- begin: written by muster-scaling -->";
 const END: &str = "<!-- end: written by muster-scaling -->";
 
 fn document(folder: &std::path::Path, seed: u64, cluster: Cluster) -> Result<()> {
-    let page = folder.join("SCALING.md");
+    let page = folder.join("scaling.md");
     let text = fs::read_to_string(&page).with_context(|| format!("cannot read {}", page.display()))?;
     let (before, rest) =
         text.split_once(BEGIN).with_context(|| format!("{}: no `{BEGIN}`", page.display()))?;

@@ -1,4 +1,4 @@
-//! The API of AWS Lambda, as botocore's service model describes it. `docs/FROM_LAMBDA.md` says what differs.
+//! The API of AWS Lambda, as botocore's service model describes it. `docs/guides/from-lambda.md` says what differs.
 //!
 //! [`auth`] finds the caller's key and reads the body, which gives a [`Call`]. Then [`dispatch`] chooses the operation: [`invoke`] calls functions,
 //! [`functions`] creates and changes them, with [`configuration`] and [`code`], and [`aliases`] and [`settings`] do the rest.
@@ -68,7 +68,7 @@ async fn dispatch(call: Call) -> Result<Response, Error> {
     let path: Vec<&str> = segments.iter().map(AsRef::as_ref).collect();
     let unknown = || {
         let detail =
-            format!("Muster does not have the operation `{method} {}`: see docs/FROM_LAMBDA.md", uri.path());
+            format!("Muster does not have the operation `{method} {}`: see docs/guides/from-lambda.md", uri.path());
         Error::named("UnknownOperationException", Refusal::invalid(detail))
     };
     let (target, rest) = match (method.as_str(), &path[..]) {

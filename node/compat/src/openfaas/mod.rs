@@ -1,4 +1,4 @@
-//! The REST API under `/system/` that faas-cli uses. `docs/FROM_OPENFAAS.md` describes it. Invocations need no translation.
+//! The REST API under `/system/` that faas-cli uses. `docs/guides/from-openfaas.md` describes it. Invocations need no translation.
 
 mod deployment;
 mod logs;

@@ -1,4 +1,4 @@
-//! Properties of statements for random logs, and the example of `docs/BILLING.md`.
+//! Properties of statements for random logs, and the example of `docs/operations/billing.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,7 +123,7 @@ fn account(name: &str) -> AccountName {
 /// 2026-11-25T08:59:59Z.
 const LAUNCH: u64 = 1_795_597_199_000;
 
-/// The example of `docs/BILLING.md`: Alice waits with three requests and Bob with one.
+/// The example of `docs/operations/billing.md`: Alice waits with three requests and Bob with one.
 fn example() -> World {
     let mut world = World { state: ClusterState::default(), sequence: 0 };
     let at = LAUNCH - 1000;
@@ -195,7 +195,7 @@ fn end(world: &mut World, instance: InstanceId, generation: Generation) {
 
 /// The rows of the table under "An example statement": plan, account, item, quantity, price, amount.
 fn documented() -> BTreeSet<Vec<String>> {
-    let text = include_str!("../../../../docs/BILLING.md");
+    let text = include_str!("../../../../docs/operations/billing.md");
     let (_, after) = text.split_once("| plan | account | item | quantity | price | amount |").unwrap();
     let rows = after.lines().skip(2).take_while(|line| line.starts_with('|'));
     let cells = |line: &str| line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect();

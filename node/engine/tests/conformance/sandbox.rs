@@ -1,4 +1,4 @@
-//! Tests of the sandbox engine alone: the table in `docs/SECURITY.md` as seen from inside, known escapes from containers,
+//! Tests of the sandbox engine alone: the table in `docs/operations/security.md` as seen from inside, known escapes from containers,
 //! images, and restarts of the node.
 
 use std::collections::BTreeSet;

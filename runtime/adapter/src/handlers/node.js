@@ -1,4 +1,4 @@
-// Calls `handle(event, context)` of a file for each request. See docs/FUNCTIONS.md.
+// Calls `handle(event, context)` of a file for each request. See docs/guides/functions.md.
 const path = require("node:path");
 const { pathToFileURL } = require("node:url");
 

@@ -1,4 +1,4 @@
-# Calls `handle(event, context)` of a file for each request. See docs/FUNCTIONS.md.
+# Calls `handle(event, context)` of a file for each request. See docs/guides/functions.md.
 import base64, importlib.util, json, os, signal, sys, threading
 from types import SimpleNamespace
 from urllib.parse import parse_qsl

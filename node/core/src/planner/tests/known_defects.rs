@@ -1,4 +1,4 @@
-//! Known defects of simple autoscalers and dispatchers. Muster must have none of them. See `docs/TESTING.md`.
+//! Known defects of simple autoscalers and dispatchers. Muster must have none of them. See `docs/internals/testing.md`.
 //!
 //! | defect | test |
 //! |---|---|
