@@ -16,7 +16,7 @@
 //!
 //! Start with [`Client`], which explains retries, and [`Error`], which tells whether a failed request may
 //! have had an effect. `transport.rs` does the failover; the endpoints are in one file per resource. The
-//! `muster` command line in `cli/` uses only this library.
+//! `muster` command line (`client/cli`) uses only this library.
 
 mod accounts;
 mod audit;

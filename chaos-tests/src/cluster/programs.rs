@@ -15,7 +15,7 @@ use muster_local::docker;
 /// The programs of a cluster and the functions that tests deploy.
 const PROGRAMS: [&str; 6] = ["muster-node", "muster", "muster-adapter", "alpha", "beta", "faulty"];
 /// Where their sources are, in the repository.
-const SOURCES: [&str; 6] = ["Cargo.lock", "Cargo.toml", "client", "deploy/local", "node", "runtime"];
+const SOURCES: [&str; 6] = ["Cargo.lock", "Cargo.toml", "client", "deploy", "node", "runtime"];
 /// The image of `faulty` for Docker tests. Its tag differs from that of a user's image.
 const IMAGE: &str = "muster/faulty:test";
 

@@ -67,8 +67,10 @@ async fn dispatch(call: Call) -> Result<Response, Error> {
     let segments: Vec<_> = segments.map(|segment| percent_decode_str(segment).decode_utf8_lossy()).collect();
     let path: Vec<&str> = segments.iter().map(AsRef::as_ref).collect();
     let unknown = || {
-        let detail =
-            format!("Muster does not have the operation `{method} {}`: see docs/guides/from-lambda.md", uri.path());
+        let detail = format!(
+            "Muster does not have the operation `{method} {}`: see docs/guides/from-lambda.md",
+            uri.path()
+        );
         Error::named("UnknownOperationException", Refusal::invalid(detail))
     };
     let (target, rest) = match (method.as_str(), &path[..]) {

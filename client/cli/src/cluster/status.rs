@@ -1,0 +1,141 @@
+//! `muster cluster status`: whether there is a quorum, the leader, and the members.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use muster_client::api::Cluster;
+use muster_client::{Client, Options};
+use tokio::time::{sleep, timeout};
+
+use super::super::context::Context;
+use super::super::failure::{ErrorContext, Failure};
+use super::super::output::Table;
+
+/// How long to wait for a node with a quorum after one has reported none. A node notices a loss within two seconds.
+const OTHERS_WITHIN: Duration = Duration::from_secs(3);
+/// The nodes are asked this long after each other, so that usually only the first one is asked.
+const STAGGER: Duration = Duration::from_millis(250);
+/// The nodes after this many are asked at the same time.
+const STAGGERED_MAX: u32 = 4;
+
+pub(super) async fn run(context: &Context) -> Result<(), Failure> {
+    let cluster = fetch(context).await?;
+    let shown = context.output.show(&cluster, || text(&cluster));
+    match cluster.has_quorum() {
+        true => shown,
+        false => Err(Failure::failed(
+            "no quorum: start the missing nodes or repair the network between them\n  \
+             if a majority is lost for good, see `muster-node recover --help`",
+        )),
+    }
+}
+
+/// The status from a node that has a quorum, if any of the given nodes has one: another may just be cut off.
+async fn fetch(context: &Context) -> Result<Cluster, Failure> {
+    let options = Options { wait_and_retry: false, ..context.options.clone() };
+    let clients: Vec<Client> = (context.urls.iter())
+        .filter_map(|url| Client::with_options([url], context.key.clone(), options.clone()).ok())
+        .collect();
+    // The ordinary client retries until its deadline, and its error names all nodes.
+    let ordinary = async { ask(&context.client, context).await.doing("show the cluster's status") };
+    if clients.len() < 2 {
+        return ordinary.await;
+    }
+    let mut responses: FuturesUnordered<_> = (clients.iter().zip(1..))
+        .map(|(client, place): (_, u32)| async move {
+            sleep(STAGGER * place.min(STAGGERED_MAX)).await;
+            ask(client, context).await.ok()
+        })
+        .collect();
+    let any = async {
+        while let Some(response) = responses.next().await {
+            if response.is_some() {
+                return response;
+            }
+        }
+        None
+    };
+    let first = tokio::select! {
+        first = ordinary => first?,
+        Some(first) = any => first,
+    };
+    if first.has_quorum() {
+        return Ok(first);
+    }
+    let with_quorum = async {
+        while let Some(response) = responses.next().await {
+            if response.as_ref().is_some_and(Cluster::has_quorum) {
+                return response;
+            }
+        }
+        None
+    };
+    Ok(timeout(OTHERS_WITHIN, with_quorum).await.ok().flatten().unwrap_or(first))
+}
+
+/// The status from one node, of this or an earlier release.
+pub(crate) async fn ask(client: &Client, context: &Context) -> Result<Cluster, muster_client::Error> {
+    let mut cluster = client.cluster().await?;
+    // A node of an earlier release does not report the quorum, and names its last leader even without one.
+    if cluster.quorum.is_none() {
+        let node = Client::with_options([client.node()], None, context.options.clone())?;
+        if node.readyz().await.is_err_and(|error| error.status() == Some(503)) {
+            cluster.set_no_quorum();
+            // Nor does it know which members are silent.
+            for node in cluster.nodes.iter_mut().filter(|node| node.condition == "ready") {
+                node.condition = "unknown".to_owned();
+            }
+        }
+    }
+    Ok(cluster)
+}
+
+fn text(cluster: &Cluster) -> String {
+    let tolerated = cluster.failures_tolerated.map(|count| match count {
+        1 => "1 node failure".to_owned(),
+        count => format!("{count} node failures"),
+    });
+    let head = Table::of_fields(&[
+        ("Cluster", cluster.cluster_id.clone().unwrap_or_else(|| "not bootstrapped".to_owned())),
+        ("Leader", cluster.leader.map_or("none".to_owned(), |id| format!("node {id}"))),
+        ("Tolerates", tolerated.unwrap_or_default()),
+        ("Term", cluster.term.to_string()),
+        ("Version", version(cluster)),
+    ]);
+    let mut table =
+        Table::new(&[">ID", "ADDRESS", "ROLE", "CONDITION", ">APPLIED", ">LAG", "?SOFTWARE", "?VERSIONS"]);
+    for node in &cluster.nodes {
+        table.row([
+            node.id.to_string(),
+            node.address.clone(),
+            node.role.clone(),
+            node.condition.clone(),
+            node.applied.map(|index| index.to_string()).unwrap_or_default(),
+            node.lag.map(|entries| entries.to_string()).unwrap_or_default(),
+            node.version.clone().unwrap_or_default(),
+            node.versions.map(|range| format!("{} to {}", range.oldest, range.newest)).unwrap_or_default(),
+        ]);
+    }
+    let warnings: String = warnings(cluster).into_iter().map(|warning| warning + "\n\n").collect();
+    format!("{warnings}{head}\n\n{table}")
+}
+
+/// What an operator must know before anything else, the most important first.
+pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
+    let quorum = match (cluster.has_quorum(), cluster.silence()) {
+        (true, silence) => silence,
+        (false, Some(silence)) => Some(format!("no quorum: {silence}; what follows may be stale")),
+        (false, None) => Some("no quorum: what follows may be stale".to_owned()),
+    };
+    let paused = "paused: schedules, async invocations and callbacks wait for `muster cluster resume`";
+    quorum.into_iter().chain(cluster.paused.then(|| paused.to_owned())).collect()
+}
+
+/// The cluster version, and which nodes do not support the next one yet.
+fn version(cluster: &Cluster) -> String {
+    let Some(next) = &cluster.next_version else { return cluster.version.to_string() };
+    let by: Vec<String> =
+        next.held_back_by.iter().map(|by| format!("node {} {}", by.node, by.reason)).collect();
+    format!("{}; version {} must wait: {}", cluster.version, next.version, by.join(", "))
+}

@@ -1,0 +1,231 @@
+//! The command line. Each command has a file; `failure` has their errors, `output` and `human` the formatting.
+//!
+//! **Rules.** Data goes to standard output, everything else to standard error. The exit status is 0 for success,
+//! 1 if the command was refused or failed, and 2 for wrong usage. A closed standard output ends a command silently.
+
+mod accounts;
+mod alias;
+mod audit;
+mod backup;
+mod bench;
+mod build;
+mod calls;
+mod changes;
+mod cluster;
+mod completion;
+mod confirm;
+mod context;
+mod correct;
+mod decisions;
+mod delete;
+mod deploy;
+mod dev;
+mod domains;
+mod examples;
+mod failure;
+mod function_file;
+mod functions;
+mod grants;
+mod human;
+mod instances;
+mod invoke;
+mod keys;
+mod limit;
+mod login;
+mod logins;
+mod logs;
+mod margin;
+mod new;
+mod nodes;
+mod oidc;
+mod output;
+mod owner;
+mod packages;
+mod plans;
+mod project;
+mod rollback;
+mod run;
+mod schedule;
+mod secrets;
+mod shell;
+mod similar;
+mod statement;
+mod terminal;
+mod top;
+mod unknown;
+mod up;
+mod usage;
+mod versions;
+
+use std::process::ExitCode;
+
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+
+use context::{Context, GlobalOptions, context};
+use failure::Failure;
+use output::Output;
+
+/// Deploy and invoke functions on a Muster cluster, and manage the cluster
+#[derive(Parser)]
+#[command(name = "muster", version, propagate_version = true)]
+#[command(after_help = "Exit status: 0 success, 1 refused or failed, 2 wrong usage")]
+struct Arguments {
+    #[command(flatten)]
+    global: GlobalOptions,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    New(new::Arguments),
+    Run(run::Arguments),
+    Up(up::Arguments),
+    Build(build::Arguments),
+    Deploy(deploy::Arguments),
+    Functions(functions::Arguments),
+    Delete(delete::Arguments),
+    Versions(versions::Arguments),
+    Rollback(rollback::Arguments),
+    Alias(alias::Arguments),
+    Invoke(invoke::Arguments),
+    Calls(calls::ListArguments),
+    Result(calls::ResultArguments),
+    Redrive(calls::RedriveArguments),
+    Cancel(calls::CancelArguments),
+    Schedule(schedule::Arguments),
+    Instances(instances::Arguments),
+    Logs(logs::Arguments),
+    Domains(domains::Arguments),
+    Nodes(nodes::Arguments),
+    Packages(packages::Arguments),
+    Secret(secrets::Arguments),
+    Accounts(accounts::Arguments),
+    Keys(keys::Arguments),
+    Grant(grants::GrantArguments),
+    Revoke(grants::RevokeArguments),
+    Limit(limit::Arguments),
+    Owner(owner::Arguments),
+    Usage(usage::Arguments),
+    Plans(plans::Arguments),
+    Statement(statement::Arguments),
+    Margin(margin::Arguments),
+    Correct(correct::Arguments),
+    Cluster(cluster::Arguments),
+    Decisions(decisions::Arguments),
+    Top(top::Arguments),
+    Audit(audit::Arguments),
+    Bench(bench::Arguments),
+    Dev(dev::Arguments),
+    Login(login::LoginArguments),
+    Logout(login::LogoutArguments),
+    Completion(completion::Arguments),
+}
+
+/// The program `muster`.
+pub fn main() -> ExitCode {
+    // Ends the process if a shell asks for completions.
+    completion::complete_if_requested(command);
+    let Arguments { global, command } = match Arguments::from_arg_matches(&command().get_matches()) {
+        Ok(arguments) => arguments,
+        Err(error) => error.exit(),
+    };
+    // Before anything is read from the environment, so that these work even if MUSTER_URL is wrong.
+    let output = Output::new(global.output);
+    let result = match command {
+        Command::Completion(arguments) => completion::run(&arguments),
+        Command::Logout(arguments) => login::logout(arguments),
+        Command::Dev(arguments) => return dev::main(&output, arguments),
+        Command::Build(arguments) => build::run(&output, arguments),
+        Command::New(arguments) => new::run(&output, arguments),
+        Command::Run(arguments) => return run::main(&arguments),
+        Command::Cluster(arguments) if arguments.backup_to_verify().is_some() => {
+            arguments.backup_to_verify().map_or(Ok(()), |file| backup::verify(&output, file))
+        }
+        command => return on_cluster(global, command),
+    };
+    failure::exit(result, false)
+}
+
+/// The description of all arguments.
+fn command() -> clap::Command {
+    examples::add(Arguments::command())
+}
+
+fn on_cluster(mut global: GlobalOptions, mut command: Command) -> ExitCode {
+    let runtime = match tokio::runtime::Runtime::new() {
+        Ok(runtime) => runtime,
+        Err(error) => return failure::exit(Err(Failure::failed(format!("cannot start: {error}"))), false),
+    };
+    if let Command::Accounts(arguments) = &mut command {
+        arguments.take_key_file(&mut global.key_file);
+    }
+    let (result, with_key) = match command {
+        Command::Login(arguments) => (runtime.block_on(login::login(global, arguments)), true),
+        command => match context(&global) {
+            Ok(context) => {
+                let result = runtime.block_on(async {
+                    match run(&context, command).await {
+                        Err(failure) => Err(failure.with_suggestion(&context.client).await),
+                        done => done,
+                    }
+                });
+                unknown::warn(&context.client);
+                (result, context.key.is_some())
+            }
+            Err(failure) => (Err(failure), false),
+        },
+    };
+    // Without waiting for a read of standard input, which may never end.
+    runtime.shutdown_background();
+    failure::exit(result, with_key)
+}
+
+async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Up(arguments) => up::run(context, arguments).await,
+        Command::Deploy(arguments) => deploy::run(context, arguments).await,
+        Command::Functions(arguments) => functions::run(context, arguments).await,
+        Command::Delete(arguments) => delete::run(context, arguments).await,
+        Command::Versions(arguments) => versions::run(context, arguments).await,
+        Command::Rollback(arguments) => rollback::run(context, arguments).await,
+        Command::Alias(arguments) => alias::run(context, arguments).await,
+        Command::Invoke(arguments) => invoke::run(context, arguments).await,
+        Command::Calls(arguments) => calls::list(context, arguments).await,
+        Command::Result(arguments) => calls::result(context, arguments).await,
+        Command::Redrive(arguments) => calls::redrive(context, arguments).await,
+        Command::Schedule(arguments) => schedule::run(context, arguments).await,
+        Command::Cancel(arguments) => calls::cancel(context, arguments).await,
+        Command::Instances(arguments) => instances::run(context, arguments).await,
+        Command::Logs(arguments) => logs::run(context, arguments).await,
+        Command::Domains(arguments) => domains::run(context, arguments).await,
+        Command::Nodes(arguments) => nodes::run(context, arguments).await,
+        Command::Packages(arguments) => packages::run(context, arguments).await,
+        Command::Secret(arguments) => secrets::run(context, arguments).await,
+        Command::Accounts(arguments) => accounts::run(context, arguments).await,
+        Command::Keys(arguments) => keys::run(context, arguments).await,
+        Command::Grant(arguments) => grants::grant(context, arguments).await,
+        Command::Revoke(arguments) => grants::revoke(context, arguments).await,
+        Command::Limit(arguments) => limit::run(context, arguments).await,
+        Command::Owner(arguments) => owner::run(context, arguments).await,
+        Command::Usage(arguments) => usage::run(context, arguments).await,
+        Command::Plans(arguments) => plans::run(context, arguments).await,
+        Command::Statement(arguments) => statement::run(context, arguments).await,
+        Command::Margin(arguments) => margin::run(context, arguments).await,
+        Command::Correct(arguments) => correct::run(context, arguments).await,
+        Command::Cluster(arguments) => cluster::run(context, arguments).await,
+        Command::Decisions(arguments) => decisions::run(context, arguments).await,
+        Command::Audit(arguments) => audit::run(context, arguments).await,
+        Command::Bench(arguments) => bench::run(context, arguments).await,
+        Command::Top(arguments) => top::run(context, arguments).await,
+        Command::Completion(_)
+        | Command::Dev(_)
+        | Command::Login(_)
+        | Command::Logout(_)
+        | Command::New(_)
+        | Command::Build(_)
+        | Command::Run(_) => {
+            unreachable!("done without a context")
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! `muster cluster backup`.
+
+use std::fs;
+use std::io::Write;
+
+use serde_json::{Value, json};
+
+use crate::cli::fake::{FakeNode, Reply, THEN};
+use crate::cli::{finish, muster};
+
+fn backup(content: &[u8]) -> Vec<u8> {
+    let metadata = muster_client::archive::Metadata {
+        cluster: "c-00000000000000aa".into(),
+        index: 812,
+        term: 3,
+        taken_at: THEN.into(),
+        node: 1,
+        version: "0.1.0".into(),
+        counts: muster_client::archive::Counts { packages: 1, ..Default::default() },
+    };
+    let mut bytes = Vec::new();
+    let mut writer = muster_client::archive::Writer::new(&mut bytes, &metadata).expect("memory takes it");
+    writer.write_all(content).expect("memory takes it");
+    writer.finish().expect("memory takes it");
+    bytes
+}
+
+fn packages() -> Value {
+    json!([{"digest": format!("sha256:{}", "a".repeat(64)), "bytes": 5_000_000, "unpacked_bytes": 1, "stored_at": THEN,
+        "functions": ["alpha"]}])
+}
+
+#[test]
+fn only_a_complete_backup_is_renamed_to_the_target_file() {
+    let good = backup(&vec![7; 600_000]);
+    let mut changed = good.clone();
+    changed[300_000] ^= 1;
+    for (name, sent, want) in [
+        ("whole", good.clone(), None),
+        ("cut off", good[..good.len() - 50].to_vec(), Some("its end is missing")),
+        ("changed", changed, Some("does not match its checksum")),
+        ("no backup", b"{}".to_vec(), Some("not a Muster backup")),
+    ] {
+        let node = FakeNode::new(move |seen, _| match seen.target.as_str() {
+            "/v1/packages" => Reply::json(200, &packages()),
+            _ => Reply::raw(200, sent.clone()),
+        });
+        let dir = tempfile::tempdir().unwrap();
+        // A leftover of an earlier attempt, readable by others.
+        fs::write(dir.path().join("b.backup.partial"), "old").unwrap();
+        let path = dir.path().join("b.backup");
+        let ran = finish(muster(&node.url).args(["cluster", "backup"]).arg(&path));
+        assert_eq!(node.seen()[0].line(), "GET /v1/cluster/backup", "{name}");
+        assert!(!dir.path().join("b.backup.partial").exists(), "{name}: the partial file is left");
+        let Some(want) = want else {
+            use std::os::unix::fs::PermissionsExt as _;
+            assert_eq!(ran.status, 0, "{}", ran.stderr);
+            assert_eq!(fs::read(&path).unwrap(), good);
+            assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+            let checked = finish(muster("not a url").args(["cluster", "backup", "--verify"]).arg(&path));
+            assert!(checked.status == 0 && checked.stdout.contains("812 of term 3"), "{}", checked.stderr);
+            assert!(
+                ran.stderr.contains("not in the backup") && ran.stderr.contains("of alpha"),
+                "{}",
+                ran.stderr
+            );
+            continue;
+        };
+        assert!(ran.status == 1 && ran.stderr.contains(want), "{name}: {}", ran.stderr);
+        assert!(!path.exists(), "{name}: an incomplete backup has the final name");
+    }
+}
+
+#[test]
+fn backups_go_to_stdout_or_to_a_default_name() {
+    let node = FakeNode::new(move |_, _| Reply::raw(200, backup(b"content")));
+    let output = muster(&node.url).args(["cluster", "backup", "-"]).output().unwrap();
+    assert!(output.status.success() && output.stdout == backup(b"content"));
+    let dir = tempfile::tempdir().unwrap();
+    let ran = finish(muster(&node.url).current_dir(dir.path()).args([
+        "--consistency",
+        "local",
+        "cluster",
+        "backup",
+    ]));
+    assert_eq!(ran.status, 0, "{}", ran.stderr);
+    assert!(dir.path().join("muster-c-00000000000000aa-812.backup").exists(), "{}", ran.stderr);
+    assert!(
+        node.lines().contains(&"GET /v1/cluster/backup?consistency=local".to_owned()),
+        "{:?}",
+        node.lines()
+    );
+    let bad = dir.path().join("bad");
+    fs::write(&bad, &backup(b"content")[..80]).unwrap();
+    let checked = finish(muster("not a url").args(["cluster", "backup", "--verify"]).arg(&bad));
+    assert!(checked.status == 1 && checked.stderr.contains("cut off after 80 bytes"), "{}", checked.stderr);
+}

@@ -1,0 +1,6 @@
+//! The binaries of this package, run as processes.
+
+mod adapter;
+mod cli;
+mod dev;
+mod node;

@@ -1,0 +1,165 @@
+//! The admin API of one node, over an engine that runs nothing.
+#![expect(clippy::unwrap_used, reason = "a failed step ends the test")]
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use muster_client::api::{FunctionSpec, Limits};
+use muster_client::{Client, Key};
+use muster_core::functions::{EngineKind, PinnedImage};
+use muster_core::ids::{ClusterId, InstanceId};
+use muster_core::units::Millis;
+use muster_engine::{Engine, EngineError, Launch, LocalInstance, WantedImage};
+use muster_node::engines::EngineConnector;
+use muster_node::{Config, Node};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+const DEADLINE: Duration = Duration::from_secs(30);
+
+/// Records the images that it was asked for.
+#[derive(Clone, Debug, Default)]
+struct FakeEngine(Arc<Mutex<Vec<String>>>);
+
+impl FakeEngine {
+    fn has_looked_up(&self, image: &str) -> bool {
+        self.0.lock().iter().any(|found| found.contains(image))
+    }
+}
+
+#[async_trait]
+impl EngineConnector for FakeEngine {
+    async fn connect(&self, _cluster: ClusterId) -> anyhow::Result<BTreeMap<EngineKind, Arc<dyn Engine>>> {
+        let engine: Arc<dyn Engine> = Arc::new(self.clone());
+        Ok(BTreeMap::from([(EngineKind::Docker, engine)]))
+    }
+}
+
+#[async_trait]
+impl Engine for FakeEngine {
+    fn kind(&self) -> EngineKind {
+        EngineKind::Docker
+    }
+
+    async fn launch(&self, _launch: &Launch) -> Result<SocketAddr, EngineError> {
+        unreachable!("no function is called")
+    }
+
+    async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
+        Ok(Vec::new())
+    }
+
+    async fn stop(&self, _instance: InstanceId, _grace: Millis) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    async fn pause(&self, _instance: InstanceId) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    async fn resume(&self, _instance: InstanceId) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    fn changes(&self) -> Arc<Notify> {
+        Arc::default()
+    }
+
+    async fn find_image(&self, wanted: &WantedImage) -> Result<Option<PinnedImage>, EngineError> {
+        self.0.lock().push(wanted.image.to_string());
+        Ok(None)
+    }
+
+    async fn output(&self, _instance: InstanceId) -> Result<Vec<u8>, EngineError> {
+        Ok(Vec::new())
+    }
+}
+
+/// A node with the engine, and a client with the root key.
+async fn start(dir: &Path, engine: &FakeEngine) -> (Node, Client) {
+    let (file, public, _) = crate::common::configure(dir, "", "");
+    let (config, engines) = (Config::load(&file).unwrap(), engine.clone());
+    let node = Node::start_with(config, move |_| Box::new(engines)).await.unwrap();
+    let url = format!("http://{public}");
+    let (anonymous, end) = (Client::new([url.clone()], None).unwrap(), Instant::now() + DEADLINE);
+    while anonymous.readyz().await.is_err() {
+        assert!(Instant::now() < end, "the node is not ready within {DEADLINE:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let key = std::fs::read_to_string(dir.join("root.key")).unwrap();
+    (node, Client::new([url], Some(Key::new(key.trim()).unwrap())).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_image_is_looked_up_for_an_account_that_has_used_up_its_changes() {
+    let (dir, engine) = (tempfile::tempdir().unwrap(), FakeEngine::default());
+    let (node, client) = start(dir.path(), &engine).await;
+    let end = Instant::now() + DEADLINE;
+    let spec = |image: &str| -> FunctionSpec {
+        serde_json::from_value(serde_json::json!({ "image": image })).unwrap()
+    };
+
+    client.put_function("first", &spec("example/first:1")).await.unwrap();
+    while !engine.has_looked_up("example/first") {
+        assert!(Instant::now() < end, "the image is not looked up within {DEADLINE:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    let limits = Limits { changes_per_minute: Some(0), ..Limits::default() };
+    client.set_limits("root", &limits).await.unwrap();
+    let refused = client.put_function("second", &spec("example/second:1")).await.unwrap_err();
+    assert_eq!(refused.status(), Some(429), "{refused}");
+    assert!(!engine.has_looked_up("example/second"));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_for_a_function_that_no_node_can_run_ends_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, client) = start(dir.path(), &FakeEngine::default()).await;
+    let end = Instant::now() + DEADLINE;
+    while client.nodes().await.unwrap().is_empty() {
+        assert!(Instant::now() < end, "the node is not registered within {DEADLINE:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    for (spec, why) in [
+        (serde_json::json!({ "command": ["/bin/true"] }), "the process engine, which no node has"),
+        (
+            serde_json::json!({ "image": "a:1", "memory_mb": 1024 * 1024 }),
+            "MB of memory, and the largest node",
+        ),
+    ] {
+        client.put_function("f", &serde_json::from_value(spec).unwrap()).await.unwrap();
+        let error = client.wait_ready("f", Duration::MAX).await.unwrap_err();
+        assert!(error.status() == Some(409) && error.to_string().contains(why), "{error}");
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollback_warns_if_signatures_are_not_checked_any_more() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, client) = start(dir.path(), &FakeEngine::default()).await;
+    client.set_secret("hook", "a secret").await.unwrap();
+    let webhook = serde_json::json!({ "scheme": "github", "secret": "hook" });
+    for (name, public, warning) in
+        [("open", true, "anyone can call the function"), ("closed", false, "without an API key, are refused")]
+    {
+        for webhook in [serde_json::Value::Null, webhook.clone()] {
+            let spec = serde_json::json!({ "image": "a:1", "public": public, "webhook": webhook });
+            client.put_function(name, &serde_json::from_value(spec).unwrap()).await.unwrap();
+        }
+        let restored = client.roll_back(name, None).await.unwrap();
+        assert_eq!((restored.version, restored.restores), (3, Some(1)));
+        assert!(restored.warning.as_ref().is_some_and(|text| text.contains(warning)), "{restored:?}");
+        let refused = client.roll_back(name, None).await.unwrap_err();
+        assert!(refused.status() == Some(409) && refused.to_string().contains("--to VERSION"), "{refused}");
+        assert_eq!(client.roll_back(name, Some(2)).await.unwrap().warning, None);
+    }
+    node.stop().await;
+}

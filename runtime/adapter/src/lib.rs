@@ -1,0 +1,190 @@
+//! `muster-adapter stdio|lines|lambda PROGRAM [ARGUMENT…]`: wraps a program in an HTTP server.
+//!
+//! * [`stdio`] starts a process for each request.
+//! * [`lines`] keeps one process, and exchanges a line of JSON with it for each request and answer; [`message`] has
+//!   their form.
+//! * [`lambda`] serves the Runtime API of AWS Lambda to the program.
+//! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
+//! * [`process`] starts and ends processes.
+//!
+//! `docs/guides/functions.md` describes the protocols. The node starts the adapter with these environment variables, which the
+//! program does not get:
+//!
+//! | variable | default | |
+//! |---|---|---|
+//! | `PORT`, `MUSTER_BIND_ADDRESS` | 8080, 0.0.0.0 | where it listens |
+//! | `MUSTER_CONCURRENCY` | 1 | requests at the same time; the program gets this one, too |
+//! | `MUSTER_TIMEOUT_MS` | 30000 | how long the program may take for a request |
+
+mod handlers;
+mod lambda;
+mod lines;
+mod message;
+mod process;
+mod stdio;
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_runtime::{Failure, Server};
+use nix::sys::signal::Signal;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Semaphore;
+
+use lines::Lines;
+
+const USAGE: &str = "usage: muster-adapter stdio|lines|lambda PROGRAM [ARGUMENT…]";
+/// The exit status for wrong usage, and for a program that cannot be started, as shells have it.
+const BAD_USAGE: u8 = 2;
+const CANNOT_START: u8 = 127;
+
+/// The settings that all protocols share.
+struct Settings {
+    /// The program and its arguments.
+    command: Vec<String>,
+    /// How long the program may take for a request.
+    timeout: Duration,
+    /// A permit for each request that the program may have at the same time.
+    slots: Arc<Semaphore>,
+}
+
+/// The program `muster-adapter`.
+// On a single thread, since the kernel kills the programs when the thread that started them ends.
+#[tokio::main(flavor = "current_thread")]
+pub async fn main() -> ExitCode {
+    let mut arguments = std::env::args().skip(1);
+    let protocol = arguments.next().unwrap_or_default();
+    let command: Vec<String> = arguments.collect();
+    if command.is_empty() || !matches!(protocol.as_str(), "stdio" | "lines" | "lambda") {
+        eprintln!("{USAGE}");
+        return BAD_USAGE.into();
+    }
+    let result = match protocol.as_str() {
+        "stdio" => serve_stdio(command).await,
+        "lambda" => serve_lambda(command).await,
+        _ => serve_lines(command).await,
+    };
+    result.unwrap_or_else(|stop| {
+        if !stop.message.is_empty() {
+            eprintln!("muster-adapter: {}", stop.message);
+        }
+        stop.status.into()
+    })
+}
+
+/// Why the adapter cannot serve.
+struct StartupFailure {
+    message: String,
+    status: u8,
+}
+
+impl<E: std::error::Error> From<E> for StartupFailure {
+    fn from(error: E) -> Self {
+        let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        StartupFailure { message: format!("{error}{cause}"), status: 1 }
+    }
+}
+
+impl Settings {
+    fn new(command: Vec<String>) -> Result<Settings, StartupFailure> {
+        let concurrency = muster_runtime::number("MUSTER_CONCURRENCY", 1)?;
+        let concurrency = usize::try_from(concurrency).unwrap_or(usize::MAX);
+        Ok(Settings {
+            command,
+            timeout: muster_runtime::duration_ms("MUSTER_TIMEOUT_MS", 30_000)?,
+            slots: Arc::new(Semaphore::new(concurrency.clamp(1, Semaphore::MAX_PERMITS))),
+        })
+    }
+
+    fn cannot_start(&self, error: &std::io::Error) -> StartupFailure {
+        StartupFailure {
+            message: format!("cannot start `{}`: {error}", self.command[0]),
+            status: CANNOT_START,
+        }
+    }
+}
+
+async fn serve_stdio(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
+    let settings = Settings::new(command)?;
+    // Otherwise a wrong name would only be noticed by the first request.
+    process::find(&settings.command[0]).map_err(|error| settings.cannot_start(&error))?;
+    let settings = Arc::new(settings);
+    serve(move |request| {
+        let settings = Arc::clone(&settings);
+        async move { stdio::answer(&settings, request).await }
+    })
+    .await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn serve_lines(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
+    let settings = Settings::new(handlers::with_source(command))?;
+    let lines = Lines::start(settings).await?;
+    let lines = Arc::new(lines);
+    let serving = Arc::clone(&lines);
+    serve(move |request| {
+        let lines = Arc::clone(&serving);
+        async move { lines.answer(request).await }
+    })
+    .await?;
+    lines.stop().await;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn serve_lambda(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
+    let lambda = Arc::new(lambda::Lambda::start(Settings::new(handlers::with_source(command))?).await?);
+    serve(move |request| Arc::clone(&lambda).answer(request)).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Serves until SIGTERM or SIGINT, and finishes the requests in flight.
+async fn serve<H, F>(handler: H) -> Result<(), StartupFailure>
+where
+    H: Fn(muster_runtime::Request) -> F + Send + Sync + 'static,
+    F: Future<Output = Result<muster_runtime::Response, Failure>> + Send + 'static,
+{
+    let handler = move |request: muster_runtime::Request| {
+        let invocation = request.headers().get("muster-invocation-id").cloned();
+        let answering = handler(request);
+        async move {
+            let answered = answering.await;
+            if let (Err(_), Some(id)) = (&answered, invocation) {
+                eprintln!("the invocation {} has failed", String::from_utf8_lossy(id.as_bytes()));
+            }
+            answered
+        }
+    };
+    let server = Server::from_env()?;
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    let address = server.address();
+    let listener = TcpListener::bind(address).await.map_err(|error| StartupFailure {
+        message: format!("cannot listen on {address}: {error}"),
+        status: 1,
+    })?;
+    server.serve_until(stop, listener, handler).await;
+    Ok(())
+}
+
+/// How a process ended, as text.
+fn describe(status: std::process::ExitStatus) -> String {
+    use std::os::unix::process::ExitStatusExt;
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exited with status {code}"),
+        (None, Some(signal)) => match Signal::try_from(signal) {
+            Ok(Signal::SIGKILL) => {
+                "was ended by SIGKILL, perhaps because it needed more than `memory_mb`".to_owned()
+            }
+            Ok(signal) => format!("was ended by {signal}"),
+            Err(_) => format!("was ended by signal {signal}"),
+        },
+        (None, None) => "ended".to_owned(),
+    }
+}
