@@ -7,7 +7,7 @@ use muster_net::PeerClient;
 use muster_tls::PeerTls;
 use serde::{Deserialize, Serialize};
 
-use crate::forwarded::Network;
+use crate::headers::forwarded::Network;
 
 /// What nodes add to the head of a function's response.
 const NODE_HEAD_MAX_BYTES: usize = 64 * 1024;

@@ -8,7 +8,7 @@ use muster_net::{Body, BoxError};
 use serde::{Deserialize, Serialize};
 
 use crate::deps::MeterError;
-use crate::header_value::printable;
+use crate::headers::header_value::printable;
 use crate::headers::{COLD_START, INSTANCE, INVOCATION_ID, NODE, VERSION};
 
 /// Why an authenticated caller was refused, in the extensions of a response, for the node's log.

@@ -12,16 +12,16 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use tokio::sync::Notify;
 
-use crate::aliases::AliasCalls;
-use crate::anonymous::AnonymousLimits;
+use crate::admission::aliases::AliasCalls;
+use crate::admission::anonymous::AnonymousLimits;
+use crate::admission::key_uses::KeyUses;
 use crate::config::Config;
 use crate::deps::{ControlPlane, Meter};
-use crate::forwarded::client_address;
-use crate::instances::Instances;
-use crate::key_uses::KeyUses;
+use crate::headers::forwarded::client_address;
+use crate::metrics::traces::Tracer;
 use crate::metrics::{MetricWriter, Metrics, functions};
+use crate::queue::instances::Instances;
 use crate::remote::client::RemoteGateways;
-use crate::traces::Tracer;
 
 /// Hexadecimal digits of an invocation id: 128 bits, so that no two are ever equal.
 const ID_DIGITS: usize = 32;

@@ -9,13 +9,13 @@ use muster_core::ClusterState;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::admit::crash_loop;
+use crate::admission::admit::crash_loop;
 use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
 use crate::metrics::functions::name_most_used;
-use crate::pool::Pool;
+use crate::queue::pool::Pool;
+use crate::queue::unserved::never_fits;
 use crate::remote::polling::{nodes_with_instances, start_polling};
-use crate::unserved::never_fits;
 
 const TICK: Duration = Duration::from_millis(250);
 /// Ticks between two searches for unused pools.

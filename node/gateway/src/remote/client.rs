@@ -19,22 +19,22 @@ use muster_net::{BoxError, CallError, PeerClient, SendError};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::messages::{
-    ANY_SLOT, Envelope, INVOKE_PATH, MESSAGE_MAX_BYTES, SLOTS_PATH, SlotRequest, SlotTokens, Token, as_us,
-};
-use super::slot::RemoteSlot;
-use crate::attempt::{Attempt, Message};
 use crate::config::Config;
 use crate::deps::ControlPlane;
 use crate::error::{ErrorKind, InvocationError};
 use crate::headers::{OptionalHeaders, PEER_INVOCATION, PEER_RESULT};
-use crate::incoming::Incoming;
 use crate::limits::{Limits, Removal};
-use crate::metering::Billing;
+use crate::messages::{
+    ANY_SLOT, Envelope, INVOKE_PATH, MESSAGE_MAX_BYTES, SLOTS_PATH, SlotRequest, SlotTokens, Token, as_us,
+};
 use crate::metrics::Metrics;
-use crate::request_body::StreamedBody;
-use crate::response_body::ResponseBody;
-use crate::tunnel::Upgrade;
+use crate::proxy::attempt::{Attempt, Message};
+use crate::proxy::incoming::Incoming;
+use crate::proxy::metering::Billing;
+use crate::proxy::request_body::StreamedBody;
+use crate::proxy::response_body::ResponseBody;
+use crate::proxy::tunnel::Upgrade;
+use crate::queue::remote_slot::RemoteSlot;
 
 /// Added to the deadline or the length of a poll, which the other node enforces itself.
 const EXTRA_TIME: Duration = Duration::from_millis(250);

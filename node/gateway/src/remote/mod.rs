@@ -1,7 +1,5 @@
 //! Slots and invocations on other nodes.
 
 pub(crate) mod client;
-pub(crate) mod messages;
 pub(crate) mod polling;
 pub(crate) mod server;
-pub(crate) mod slot;

@@ -15,9 +15,9 @@ use muster_core::ids::NodeId;
 use muster_core::instances::Phase;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::messages::{SLOTS_MAX, SlotRequest, as_us};
 use crate::gateway::Gateway;
-use crate::pool::{Pool, WaitingAccount};
+use crate::messages::{SLOTS_MAX, SlotRequest, as_us};
+use crate::queue::pool::{Pool, WaitingAccount};
 
 /// The least time between two polls if the first returned no slots.
 const EMPTY_PAUSE: Duration = Duration::from_millis(50);

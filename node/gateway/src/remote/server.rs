@@ -14,19 +14,19 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
 use super::client::read_message;
-use super::messages::{
-    ANY_SLOT, Envelope, INVOKE_PATH, RELEASE_PATH, SLOTS_MAX, SLOTS_PATH, SlotRequest, SlotTokens, Token,
-};
-use crate::attempt::{Attempt, Message};
 use crate::deps::BoxFuture;
 use crate::error::InvocationError;
-use crate::forward::forward;
 use crate::gateway::Gateway;
 use crate::headers::{PEER_INVOCATION, PEER_RESULT, accept_trailers, strip_own};
-use crate::metering::Billing;
-use crate::pool::SlotGuard;
-use crate::request_body::{RequestBody, StreamedBody};
-use crate::tunnel::Upgrade;
+use crate::messages::{
+    ANY_SLOT, Envelope, INVOKE_PATH, RELEASE_PATH, SLOTS_MAX, SLOTS_PATH, SlotRequest, SlotTokens, Token,
+};
+use crate::proxy::attempt::{Attempt, Message};
+use crate::proxy::forward::forward;
+use crate::proxy::metering::Billing;
+use crate::proxy::request_body::{RequestBody, StreamedBody};
+use crate::proxy::tunnel::Upgrade;
+use crate::queue::pool::SlotGuard;
 
 /// The longest time that a poll for slots stays open.
 const POLL_MAX: Duration = Duration::from_secs(60);

@@ -1,0 +1,460 @@
+//! Decides whether a request is admitted: authentication, permissions, and limits of its head.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+
+use http::header::CONTENT_LENGTH;
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, Method, Uri};
+use muster_api::OPENFAAS_NAMESPACE;
+use muster_core::accounts::{Action, Unauthenticated};
+use muster_core::functions::{Callee, Function, Protocol, Spec, Version, Webhook};
+use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
+use muster_core::instance_key::is_instance_key;
+use muster_core::units::Timestamp;
+use muster_core::{ClusterState, Rejection};
+
+use crate::admission::aliases::{AliasCalls, Sender};
+use crate::admission::webhook::{SignatureCheck, is_signed, unsigned};
+use crate::error::{ErrorKind, InvocationError};
+use crate::headers::api_key::no_api_key;
+use crate::headers::prefix::PREFIX;
+use crate::queue::unserved::fails_to_start;
+
+/// The longest path and query. Forwarding to another node adds a prefix, and a request target is limited to 64 KiB.
+const TARGET_MAX_BYTES: usize = 32 * 1024;
+/// With these headers, `muster-adapter` lets a caller with a key choose the event that a Lambda function receives. Such
+/// functions trust their events.
+const LAMBDA_EVENT_HEADERS: [&str; 3] = ["x-amz-invocation-type", "x-function-name", "ce-type"];
+
+/// An admitted request.
+pub(crate) struct AdmittedRequest {
+    /// The API key, which is checked again after the request was queued. `None` for an anonymous caller of a public
+    /// function.
+    pub(crate) key: Option<String>,
+    /// The account that the request is billed to: the caller's, or the function's owner if the caller is anonymous.
+    pub(crate) account: AccountName,
+    pub(crate) callee: Callee,
+    /// The alias that was called. Another of its versions can serve the request, too.
+    pub(crate) alias: Option<AliasName>,
+    pub(crate) spec: Arc<Spec>,
+    /// What follows the function's name: path and query as the function sees them.
+    pub(crate) target: Uri,
+    /// Set if the request must have a valid signature.
+    pub(crate) unverified: Option<SignatureCheck>,
+    pub(crate) checked: PermissionCheck,
+}
+
+/// The state and the time at which permissions were checked. Another check with the same two has the same result.
+#[derive(Default)]
+pub(crate) struct PermissionCheck(Option<(Weak<ClusterState>, Timestamp)>);
+
+impl PermissionCheck {
+    pub(crate) fn new(state: &Arc<ClusterState>, now: Timestamp) -> Self {
+        PermissionCheck(Some((Arc::downgrade(state), now)))
+    }
+
+    pub(crate) fn is_for(&self, state: &Arc<ClusterState>, now: Timestamp) -> bool {
+        // The weak reference keeps other states from getting the same address.
+        self.0.as_ref().is_some_and(|(checked, at)| checked.as_ptr() == Arc::as_ptr(state) && *at == now)
+    }
+}
+
+/// Checks the head of a request. The key comes first, so that callers without one learn only of public functions.
+pub(crate) fn admit(
+    state: &ClusterState,
+    now: Timestamp,
+    head: &Parts,
+    key: Option<&str>,
+    body_max_bytes: u64,
+    address: Option<IpAddr>,
+    alias_calls: &AliasCalls,
+) -> Result<AdmittedRequest, InvocationError> {
+    let caller = authenticate(state, key, now)?;
+    let path = head.uri.path_and_query().map_or("", PathAndQuery::as_str);
+    let (called, target) = split(path);
+    let (name, version) = split_version(called);
+    let refused = |error| if caller.is_none() { no_key(&head.headers) } else { error };
+    let function = FunctionName::new(name).map_err(|_| refused(missing(caller, name)))?;
+    let known = permitted(state, caller, &function).map_err(refused)?;
+    check_calls(state, key, &function)?;
+    if head.method == Method::CONNECT {
+        return Err(InvocationError::not_started(ErrorKind::Malformed, "functions do not support CONNECT"));
+    }
+    let length = head.headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
+    if length.is_some_and(|length: u64| length > body_max_bytes) {
+        let detail = format!("the request's body exceeds the limit of {body_max_bytes} bytes");
+        return Err(InvocationError::not_started(ErrorKind::BodyTooLarge, detail));
+    }
+    if head.headers.get("service-worker").is_some_and(|kind| kind == "script") && !target.starts_with('/') {
+        let detail = "a service worker needs a path below its function, such as `/function/NAME/worker.js`: at this one, it would \
+                      get the requests to other functions too";
+        return Err(InvocationError::not_started(ErrorKind::Malformed, detail));
+    }
+    if target.len() > TARGET_MAX_BYTES {
+        let detail = format!("the path and query are longer than {TARGET_MAX_BYTES} bytes");
+        return Err(InvocationError::not_started(ErrorKind::Malformed, detail));
+    }
+    let malformed = |_| InvocationError::not_started(ErrorKind::Malformed, "the path is not valid");
+    let target = match target.is_empty() {
+        true => PathAndQuery::from_static("/"),
+        false if target.starts_with('/') => PathAndQuery::try_from(target).map_err(malformed)?,
+        false => PathAndQuery::try_from(format!("/{target}")).map_err(malformed)?,
+    };
+    let alias = version.and_then(|version| Some(known.aliases().get_key_value(version)?.0.clone()));
+    let version = match (version, &alias) {
+        (None, _) => None,
+        (Some(_), Some(name)) => {
+            let alias = &known.aliases()[name];
+            let chosen = alias_calls.choose(&function, name, alias, Sender { account: caller, address });
+            Some(other_version(state, &function, name, chosen, now).unwrap_or(chosen))
+        }
+        (Some(version), None) => Some(version.parse::<u64>().map_err(|_| no_version(&function, version))?),
+    };
+    let callee = Callee { function, version };
+    let Some(called) = known.called(callee.version) else {
+        return Err(no_version(&callee.function, version.unwrap_or_default()));
+    };
+    if callee.version.is_some() {
+        check_version(state, caller, &callee.function, called.version, alias.is_none()).map_err(refused)?;
+        let removed =
+            |error: Rejection| InvocationError::not_started(ErrorKind::NoFunction, error.to_string());
+        state.check_package(&callee.function, called.version).map_err(removed)?;
+    }
+    if called.version.spec.protocol == Protocol::Lambda
+        && caller.is_some_and(|caller| !state.allows(caller, Action::Invoke, &callee.function))
+        && LAMBDA_EVENT_HEADERS.iter().any(|name| head.headers.contains_key(*name))
+    {
+        let detail =
+            "only the URL of this function is public: to send it other events, the account needs a grant";
+        return Err(InvocationError::not_started(ErrorKind::Forbidden, detail));
+    }
+    // The current secret also applies to earlier versions.
+    let webhook = known.current().spec.webhook.as_ref().or(called.version.spec.webhook.as_ref());
+    if let Some(webhook) = webhook
+        && caller.is_none()
+        && !is_signed(webhook.scheme, &head.headers)
+    {
+        return Err(unsigned(webhook.scheme));
+    }
+    if let Some(error) = crash_loop(state, &callee, now) {
+        return Err(error.disclosed(manages(state, caller, &callee.function)));
+    }
+    // A caller with a key needs no signature, but an invalid signature is still refused.
+    let webhook = webhook.filter(|webhook| caller.is_none() || is_signed(webhook.scheme, &head.headers));
+    Ok(AdmittedRequest {
+        unverified: webhook
+            .map(|webhook| SignatureCheck { owner: known.owner.clone(), webhook: Webhook::clone(webhook) }),
+        key: key.map(str::to_owned),
+        account: caller.unwrap_or(&known.owner).clone(),
+        callee,
+        alias,
+        spec: Arc::clone(&called.version.spec),
+        target: Uri::from(target),
+        checked: PermissionCheck::default(),
+    })
+}
+
+/// Refuses anonymous callers if the version is not public, even if the current one is. Refuses a version deployed by an
+/// account that may no longer manage the function, because its code could read what the function may read now. Calls
+/// through an alias are exempt from the second rule, because a manager of the function chose that version.
+fn check_version(
+    state: &ClusterState,
+    caller: Option<&AccountName>,
+    function: &FunctionName,
+    version: &Version,
+    by_number: bool,
+) -> Result<(), InvocationError> {
+    if caller.is_none() && !version.spec.admits_anonymous() {
+        return Err(no_key(&HeaderMap::new()));
+    }
+    if by_number && !state.allows(&version.by, Action::Manage, function) && !manages(state, caller, function)
+    {
+        let detail = format!(
+            "version {} of `{function}` was deployed by an account that may not manage the function any more",
+            version.number
+        );
+        return Err(InvocationError::not_started(ErrorKind::Forbidden, detail));
+    }
+    Ok(())
+}
+
+/// The function of a request that was refused although the caller may invoke the function.
+pub(crate) fn permitted_function(
+    state: &ClusterState,
+    head: &Parts,
+    refusal: ErrorKind,
+) -> Option<FunctionName> {
+    if refusal.may_be_stale() || refusal == ErrorKind::NoLease {
+        return None;
+    }
+    let name = called_name(head.uri.path());
+    FunctionName::new(name).ok().filter(|name| state.functions.get(name.as_str()).is_some())
+}
+
+/// Checks again whether an admitted request is permitted: its key or grant may have been revoked since, or the function
+/// may not be public any more.
+pub(crate) fn still_admitted(
+    state: &ClusterState,
+    now: Timestamp,
+    key: Option<&str>,
+    function: &FunctionName,
+) -> Result<(), InvocationError> {
+    let caller = authenticate(state, key, now)?;
+    permitted(state, caller, function)?;
+    check_calls(state, key, function)
+}
+
+/// Whether the caller may read why the function fails. An anonymous caller never may.
+pub(crate) fn manages(state: &ClusterState, caller: Option<&AccountName>, function: &FunctionName) -> bool {
+    caller.is_some_and(|account| state.allows(account, Action::Manage, function))
+}
+
+/// The version of an alias to use if `chosen` fails to start, or is not in use any more: the one with the largest share
+/// that does not fail. `None` if `chosen` can serve, or if there is no other.
+pub(crate) fn other_version(
+    state: &ClusterState,
+    function: &FunctionName,
+    alias: &AliasName,
+    chosen: u64,
+    now: Timestamp,
+) -> Option<u64> {
+    let alias = state.functions.get(function.as_str())?.aliases().get(alias)?;
+    let fails = |version: u64| {
+        crash_loop(state, &Callee { function: function.clone(), version: Some(version) }, now).is_some()
+    };
+    let can_serve =
+        |version: u64| alias.weights.get(&version).is_some_and(|weight| *weight > 0) && !fails(version);
+    if can_serve(chosen) {
+        return None;
+    }
+    let others = alias.weights.iter().filter(|(version, _)| can_serve(**version));
+    others.max_by_key(|(_, weight)| **weight).map(|(version, _)| *version)
+}
+
+fn no_version(function: &FunctionName, version: impl fmt::Display) -> InvocationError {
+    // The client chose the text, so it may be long.
+    let shown: String = version.to_string().chars().take(2 * NAME_MAX).collect();
+    let detail = format!("function `{function}` has no version or alias `{shown}`");
+    InvocationError::not_started(ErrorKind::NoFunction, detail)
+}
+
+/// The error for a callee that keeps failing to start, if it has no instance, none is being launched, and no version
+/// that worked before can serve.
+pub(crate) fn crash_loop(state: &ClusterState, callee: &Callee, now: Timestamp) -> Option<InvocationError> {
+    let health = state.functions.called(callee)?.health;
+    if health.has_given_up(now) && state.fallback(callee, now).is_none() {
+        fails_to_start(state, callee, now)
+    } else {
+        None
+    }
+}
+
+/// Refuses the key of an instance for a function that the instance may not invoke.
+fn check_calls(
+    state: &ClusterState,
+    key: Option<&str>,
+    function: &FunctionName,
+) -> Result<(), InvocationError> {
+    let Some(key) = key.filter(|key| is_instance_key(key)) else { return Ok(()) };
+    let instance = state.calling_instance(key);
+    if instance.is_ok_and(|instance| instance.calls.contains(function)) {
+        return Ok(());
+    }
+    let detail =
+        format!("the instance may not invoke `{function}`: name it in `calls` of the instance's function");
+    Err(InvocationError::not_started(ErrorKind::Forbidden, detail))
+}
+
+/// The account of a key, or `None` without a key. The key of an instance belongs to the owner of its function.
+fn authenticate<'a>(
+    state: &'a ClusterState,
+    key: Option<&str>,
+    now: Timestamp,
+) -> Result<Option<&'a AccountName>, InvocationError> {
+    let refused =
+        |error: Unauthenticated| InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string());
+    let account = |key| match is_instance_key(key) {
+        true => state.calling_instance(key).map(|instance| instance.owner),
+        false => state.authenticate(key, now),
+    };
+    key.map(account).transpose().map_err(refused)
+}
+
+pub(crate) fn permitted<'a>(
+    state: &'a ClusterState,
+    caller: Option<&AccountName>,
+    function: &FunctionName,
+) -> Result<&'a Function, InvocationError> {
+    let known = state.functions.get(function.as_str()).ok_or_else(|| missing(caller, function.as_str()))?;
+    match caller {
+        _ if known.current().spec.public => Ok(known),
+        None if known.current().spec.admits_anonymous() => Ok(known),
+        None => Err(no_key(&HeaderMap::new())),
+        Some(account) if !state.allows(account, Action::Invoke, function) => {
+            let role = state.accounts.get(account.as_str()).map(|known| known.role);
+            let excluded = role.and_then(|role| role.excludes(Action::Invoke, account));
+            let no_grant = || format!("the account `{account}` has no grant to invoke `{function}`");
+            Err(InvocationError::not_started(ErrorKind::Forbidden, excluded.unwrap_or_else(no_grant)))
+        }
+        Some(_) => Ok(known),
+    }
+}
+
+pub(crate) fn no_key(headers: &HeaderMap) -> InvocationError {
+    InvocationError::not_started(ErrorKind::Unauthenticated, no_api_key(headers))
+}
+
+/// The error for a function that does not exist. An anonymous caller gets the same as for one that does.
+fn missing(caller: Option<&AccountName>, name: &str) -> InvocationError {
+    if caller.is_none() {
+        return no_key(&HeaderMap::new());
+    }
+    // The client chose the name, so it may be long.
+    let shown: String = name.chars().take(2 * NAME_MAX).collect();
+    InvocationError::not_started(ErrorKind::NoFunction, format!("there is no function `{shown}`"))
+}
+
+/// The name of the function that a path calls.
+pub(crate) fn called_name(path_and_query: &str) -> &str {
+    split_version(called(path_and_query)).0
+}
+
+/// What a path calls: the name of a function, perhaps with a version or alias, such as `alpha:live`.
+pub(crate) fn called(path_and_query: &str) -> &str {
+    let rest = path_and_query.strip_prefix(PREFIX).unwrap_or_default();
+    rest.bytes().position(|byte| matches!(byte, b'/' | b'?')).map_or(rest, |end| &rest[..end])
+}
+
+/// Splits off the version or alias. Some clients encode the colon, and faas-cli appends a namespace.
+fn split_version(called: &str) -> (&str, Option<&str>) {
+    let called =
+        called.strip_suffix(OPENFAAS_NAMESPACE).and_then(|name| name.strip_suffix('.')).unwrap_or(called);
+    let split = called.bytes().position(|byte| matches!(byte, b':' | b'%')).and_then(|at| {
+        let (name, rest) = called.split_at(at);
+        Some((name, [":", "%3A", "%3a"].iter().find_map(|colon| rest.strip_prefix(colon))?))
+    });
+    split.map_or((called, None), |(name, version)| (name, Some(version)))
+}
+
+/// Splits a path into what it calls and the path and query for the function.
+fn split(path_and_query: &str) -> (&str, &str) {
+    let called = called(path_and_query);
+    (called, path_and_query.get(PREFIX.len() + called.len()..).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::accounts::{self, KeyHash, Role, SECRET_BYTES, format_key, parse_key};
+    use muster_core::functions::{self, Program};
+    use muster_core::ids::{ChangeId, ClusterId, Incarnation, KeyId, NodeId};
+    use muster_core::{Applied, Command, Entry, ProposalId};
+
+    use super::*;
+
+    #[test]
+    fn names_and_targets() {
+        for (path, name, target) in [
+            ("/function/alpha", "alpha", ""),
+            ("/function/alpha/", "alpha", "/"),
+            ("/function/alpha?x=1&y", "alpha", "?x=1&y"),
+            ("/function/alpha/a%20b//c?x=/", "alpha", "/a%20b//c?x=/"),
+            ("/function/", "", ""),
+            ("/function//a", "", "/a"),
+            ("/function/alpha:7/b:c?d", "alpha:7", "/b:c?d"),
+        ] {
+            assert_eq!(split(path), (name, target), "{path}");
+        }
+    }
+
+    #[test]
+    fn versions_and_aliases() {
+        for (called, name, version) in [
+            ("alpha", "alpha", None),
+            ("alpha:7", "alpha", Some("7")),
+            ("alpha%3Alive", "alpha", Some("live")),
+            ("alpha:", "alpha", Some("")),
+            ("alpha:a:b", "alpha", Some("a:b")),
+        ] {
+            assert_eq!(split_version(called), (name, version), "{called}");
+        }
+    }
+
+    /// Its code could read what the function may read now.
+    #[test]
+    fn a_version_of_a_former_manager_cannot_be_called_by_its_number() {
+        let name = |text: &str| text.parse::<AccountName>().unwrap();
+        let (id, key) = (KeyId(7), format_key(KeyId(7), &[7; SECRET_BYTES]));
+        let hash = KeyHash::of(parse_key(&key).unwrap().1);
+        let create = |account| accounts::Command::Create { name: account, role: Role::User };
+        let grant = |account, action| accounts::Command::Grant {
+            account,
+            pattern: "f".parse().unwrap(),
+            actions: [action].into(),
+        };
+        let put = |by: &str, memory_mb| {
+            let spec = Spec { memory_mb, ..Spec::new(Program::Command(vec!["serve".into()]).into()) };
+            let (name, change) = ("f".parse().unwrap(), ChangeId(memory_mb.into()));
+            let owner = by.parse().unwrap();
+            Command::Functions(functions::Command::Put {
+                name,
+                spec,
+                owner,
+                change,
+                image: None,
+                restart: false,
+                if_version: None,
+            })
+        };
+        let key_of_caller = accounts::Command::CreateKey {
+            account: name("caller"),
+            id,
+            hash,
+            expires_at: None,
+            name: None,
+            encrypted: None,
+        };
+        let mut state = ClusterState::default();
+        let mut apply = |sequence, commands: Vec<Command>| {
+            let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence };
+            let Applied::Results(results) =
+                state.apply(&Entry { at: Timestamp(1), proposal, commands: commands.into() })
+            else {
+                panic!("a new entry")
+            };
+            assert!(results.iter().all(Result::is_ok), "{results:?}");
+            let called = |path: &str| {
+                let (head, ()) = http::Request::get(path).body(()).unwrap().into_parts();
+                let admitted =
+                    admit(&state, Timestamp(2), &head, Some(&key), 9, None, &AliasCalls::default());
+                admitted.map(drop).map_err(|error| error.kind)
+            };
+            ["/function/f:1", "/function/f:2", "/function/f"].map(called)
+        };
+        let accounts = [
+            create(name("caller")),
+            create(name("manager")),
+            key_of_caller,
+            grant(name("caller"), Action::Invoke),
+            grant(name("manager"), Action::Manage),
+        ];
+        let mut commands = vec![Command::Bootstrap { cluster: ClusterId(1), key: KeyId(1), hash }];
+        commands.extend(accounts.map(Command::Accounts));
+        commands.extend([put("root", 10), put("manager", 20), put("root", 30)]);
+        assert_eq!(apply(1, commands), [Ok(()), Ok(()), Ok(())]);
+        let revoke = accounts::Command::Revoke { account: name("manager"), pattern: "f".parse().unwrap() };
+        assert_eq!(apply(2, vec![Command::Accounts(revoke)]), [Ok(()), Err(ErrorKind::Forbidden), Ok(())]);
+    }
+
+    #[test]
+    fn a_check_holds_only_for_its_state_and_time() {
+        let mut state = Arc::new(ClusterState::default());
+        let checked = PermissionCheck::new(&state, Timestamp(1));
+        assert!(checked.is_for(&state, Timestamp(1)));
+        assert!(!checked.is_for(&state, Timestamp(2)), "the key may have expired");
+        Arc::make_mut(&mut state).clock = Timestamp(1);
+        assert!(!checked.is_for(&state, Timestamp(1)), "the key may have been revoked");
+    }
+}

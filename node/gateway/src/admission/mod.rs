@@ -1,0 +1,10 @@
+//! Decides whether a request may run, and which function and version it invokes. Start with `admit`.
+
+pub(crate) mod admit;
+pub(crate) mod aliases;
+pub(crate) mod anonymous;
+pub(crate) mod cors;
+pub(crate) mod key_uses;
+pub(crate) mod lease;
+pub(crate) mod routes;
+pub(crate) mod webhook;

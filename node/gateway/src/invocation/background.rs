@@ -1,0 +1,209 @@
+//! Invocations for which no client waits: a request is admitted now, and run later by the node, once or more.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, RETRY_AFTER};
+use http::request::Parts;
+use http::{HeaderMap, Response};
+use muster_api::InvocationState;
+use muster_net::{Body, ClientConnection};
+use tokio::time::{Instant, sleep};
+
+use crate::admission::admit::no_key;
+use crate::admission::anonymous::{Permit, UnverifiedMemory};
+use crate::admission::lease::Needs;
+use crate::admission::webhook::SignatureCheck;
+use crate::error::InvocationError;
+use crate::gateway::Gateway;
+use crate::headers::forwarded::client_address;
+use crate::invocation::background_request::{BackgroundRequest, MaySend};
+use crate::invocation::entry::{
+    admit_fresh, headers_for_function, invoke_in_background, too_many_connections,
+};
+use crate::proxy::timer::InvocationTimer;
+use crate::queue::pool::Pool;
+
+/// How long a background call yields to clients that wait for the same function.
+const YIELD_MAX: Duration = Duration::from_secs(10);
+const YIELD_PAUSE: Duration = Duration::from_millis(20);
+
+/// A request that may run later, once [`Gateway::verify`] has seen its body.
+#[derive(Debug)]
+pub struct BackgroundAdmission {
+    pub request: BackgroundRequest,
+    unverified: Option<SignatureCheck>,
+    _held: Option<(Permit, UnverifiedMemory)>,
+}
+
+impl BackgroundAdmission {
+    /// Whether the request has an API key, and not only a signature that is still to be checked.
+    pub fn has_key(&self) -> bool {
+        self.unverified.is_none()
+    }
+}
+
+/// The result of an attempt.
+#[derive(Debug)]
+pub struct AttemptResult {
+    /// The function's response, or one that describes the error.
+    pub response: Response<Body>,
+    /// Set if the function did not answer: whether it may have received the request.
+    pub failure: Option<InvocationState>,
+}
+
+impl AttemptResult {
+    /// How long the function or the gateway asks to wait before the next attempt.
+    pub fn retry_after(&self) -> Option<Duration> {
+        retry_after(self.response.headers())
+    }
+}
+
+/// The pause that `Retry-After` asks for, in seconds or until a date.
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let value = headers.get(RETRY_AFTER)?.to_str().ok()?;
+    match value.parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).ok(),
+    }
+}
+
+impl Gateway {
+    /// Checks whether a request to `/function/…` is permitted, and prepares it to be run later.
+    ///
+    /// # Errors
+    /// With the response for the client.
+    pub async fn admit_later(
+        &self,
+        mut head: Parts,
+        remote: SocketAddr,
+        invocation: &str,
+    ) -> Result<BackgroundAdmission, Response<Body>> {
+        let refused = |error| self.refuse(error, invocation);
+        let proxies = &self.config.trusted_proxies;
+        let address = client_address(&head.headers, remote.ip(), proxies);
+        let admitted = admit_fresh(self, &head, Some(address), Needs::Quorum).await.map_err(refused)?;
+        if let Some(unverified) = &admitted.unverified {
+            unverified.check_headers(&*self.control, &head.headers).map_err(refused)?;
+        }
+        let held = match (&admitted.key, &admitted.unverified) {
+            (Some(_), _) => {
+                if let Some(client) = head.extensions.get::<Arc<ClientConnection>>() {
+                    let counted = client.set_account(&admitted.account);
+                    counted.map_err(|limit| refused(too_many_connections(limit)))?;
+                }
+                None
+            }
+            (None, Some(_)) => {
+                let permit = self.anonymous.admit(address, &admitted.callee.function).map_err(refused)?;
+                Some((permit, self.anonymous.reserve_memory(address, &head.headers).map_err(refused)?))
+            }
+            // Otherwise anonymous callers could fill the disks.
+            (None, None) => return Err(refused(no_key(&head.headers))),
+        };
+        let (mut headers, lines, _) = headers_for_function(self, &mut head, remote.ip(), invocation);
+        lines.copy_to(&mut headers);
+        // The body is sent in one piece.
+        headers.remove(CONTENT_LENGTH);
+        let request = BackgroundRequest {
+            account: admitted.account,
+            callee: admitted.callee,
+            method: head.method,
+            target: admitted.target,
+            headers,
+            is_anonymous: admitted.key.is_none(),
+        };
+        Ok(BackgroundAdmission { request, unverified: admitted.unverified, _held: held })
+    }
+
+    /// Checks the signature of a request, if it needs one.
+    ///
+    /// # Errors
+    /// With the response for the client.
+    pub async fn verify(
+        &self,
+        admitted: BackgroundAdmission,
+        body: &[u8],
+        invocation: &str,
+    ) -> Result<BackgroundRequest, Response<Body>> {
+        let BackgroundAdmission { request, unverified, _held } = admitted;
+        if let Some(unverified) = unverified {
+            let verified = unverified.verify(&*self.control, &request.headers, body).await;
+            verified.map_err(|error| self.refuse(error, invocation))?;
+        }
+        Ok(request)
+    }
+
+    fn refuse(&self, error: InvocationError, invocation: &str) -> Response<Body> {
+        self.metrics.failed(error.kind);
+        error.into_response(invocation)
+    }
+
+    /// Invokes a function on behalf of an account, if the account still has the right to. Without `may_send`, callers
+    /// who wait for the function go first.
+    pub async fn attempt(
+        self: &Arc<Self>,
+        invocation: &str,
+        request: BackgroundRequest,
+        body: Bytes,
+        may_send: Option<MaySend>,
+    ) -> AttemptResult {
+        let pool = self.instances.pool(&request.callee);
+        if may_send.is_none() {
+            let_callers_go_first(&pool).await;
+        }
+        let mut timer = InvocationTimer::start(&self.metrics);
+        pool.function_counts().started();
+        timer.pool = Some(pool);
+        match invoke_in_background(self, invocation, request, body, may_send, &mut timer).await {
+            Ok((response, held)) => {
+                self.metrics.answered();
+                timer.answered(&response);
+                let response = response.map(|body| held.until_end_of(body.with_timer(timer)));
+                AttemptResult { response, failure: None }
+            }
+            Err(error) => {
+                self.metrics.failed(error.kind);
+                timer.failed(error.kind);
+                let failure = Some(error.state);
+                AttemptResult { response: error.into_response(invocation), failure }
+            }
+        }
+    }
+
+    /// The largest request body.
+    pub fn body_max_bytes(&self) -> u64 {
+        self.config.body_max_bytes
+    }
+}
+
+async fn let_callers_go_first(pool: &Pool) {
+    let end = Instant::now() + YIELD_MAX;
+    while pool.queued() > pool.background_waiting.load(Relaxed) && Instant::now() < end {
+        sleep(YIELD_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_in_seconds_or_a_date() {
+        let hour = Duration::from_secs(3600);
+        for (value, least) in [
+            ("120".to_owned(), Some(Duration::from_secs(120))),
+            (httpdate::fmt_http_date(SystemTime::now() + 2 * hour), Some(hour)),
+            ("Sun, 06 Nov 1994 08:49:37 GMT".to_owned(), None),
+            ("soon".to_owned(), None),
+        ] {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, value.parse().unwrap())]);
+            let pause = retry_after(&headers);
+            assert_eq!(pause.is_some(), least.is_some(), "{value}");
+            assert!(pause >= least, "{value}: {pause:?}");
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! Forwards a request to an instance on this node.
+//!
+//! The futures of rare steps are boxed, so that the future of every request stays small.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, UPGRADE};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use hyper::body::Body as _;
+use muster_core::ids::{AccountName, NodeId};
+use muster_core::with_causes;
+use muster_http1::Upload;
+use muster_net::BoxError;
+
+use crate::error::{ErrorKind, InvocationError, Location};
+use crate::headers::header_value::printable;
+use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders};
+use crate::instance::Instance;
+use crate::instance::h2c::H2cClient;
+use crate::limits::{Interruption, Limits};
+use crate::proxy::attempt::{Attempt, Message};
+use crate::proxy::h2c_response::H2cResponse;
+use crate::proxy::incoming::Incoming;
+use crate::proxy::instance_call::{InstanceCall, InstanceResponse};
+use crate::proxy::metering::{AttemptMeter, Outcome};
+use crate::proxy::request_body::{RequestBody, StreamedBody};
+use crate::proxy::response_body::ResponseBody;
+use crate::proxy::tunnel::Upgrade;
+use crate::queue::instances::Instances;
+use crate::queue::pool::SlotGuard;
+
+/// How long an instance gets no requests after it refused a connection.
+pub(crate) const AVOID_FOR: Duration = Duration::from_millis(100);
+
+/// Sends the request to the slot's instance. The slot is free when the function has finished.
+pub(crate) async fn forward(
+    node: NodeId,
+    instances: &Instances,
+    slot: SlotGuard,
+    attempt: Attempt<'_>,
+    mut message: Message<'_>,
+) -> Result<Response<ResponseBody>, InvocationError> {
+    let instance = Arc::clone(&slot.instance);
+    let was_queued_for_it = attempt.queued_at.is_some_and(|since| since < instance.ready_at);
+    let cold_start = was_queued_for_it && !instance.adopted;
+    let location = Location { node, instance: instance.id, version: instance.version, cold_start };
+    let mut limits = Limits::new(attempt.deadline, Arc::clone(&instance.removal));
+    // Before metering starts, so that callers are not billed for it.
+    if instance.may_be_paused() {
+        Box::pin(resume(instances, &slot, &mut limits)).await.map_err(|error| error.at(location))?;
+    }
+
+    let streamed = message.body.streamed().cloned();
+    let upgrade = message.upgrade.take();
+    let billing = attempt.billing;
+    let caller = billing.caller().cloned();
+    let meter = AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body);
+    // The server may leave a body unread, and the next anonymous request may come from another caller.
+    let is_last = !message.body.is_end_stream() || caller.is_none();
+    let request = InstanceRequest {
+        instance: &instance,
+        caller: caller.as_ref(),
+        invocation: attempt.invocation,
+        protocol: upgrade.as_ref().map(|upgrade| &upgrade.protocol),
+        closes: is_last && !instance.connections.is_shared(),
+        head_max_bytes: instances.config.upstream_head_max_bytes,
+    };
+    let sent = match &instance.h2c {
+        None => {
+            // Some servers send a body with the answer to HEAD.
+            let is_reusable = !is_last && message.method != Method::HEAD;
+            let (instance, caller) = (Arc::clone(&instance), caller.clone());
+            let call = InstanceCall::new(instance, meter, caller, attempt.deadline, is_reusable);
+            let sent = request.send(message, call, &mut limits).await;
+            sent.map(|response| response.map(Incoming::Instance))
+        }
+        Some(client) => {
+            let sent = Box::pin(request.send_h2c(client, message, meter, &mut limits)).await;
+            sent.map(|response| response.map(|body| Incoming::H2c(Box::new(body))))
+        }
+    };
+    instance.last_failed.store(sent.is_err(), Relaxed);
+    let response = sent.map_err(|failure| failure.into_error(streamed.as_deref()).at(location))?;
+    if let Some(body) = &streamed {
+        body.answer_began();
+    }
+
+    if cold_start {
+        instances.metrics.cold_starts.fetch_add(1, Relaxed);
+    }
+    let (mut head, mut incoming) = response.into_parts();
+    // The client's connection has a version of its own.
+    head.version = Version::HTTP_11;
+    let protocol = head.headers.get(UPGRADE).cloned();
+    headers::strip_from_function(&mut head.headers);
+    headers::announce_grpc_trailers(&mut head.headers);
+    location.write_with(&instance.id_text, &mut head.headers);
+    head.headers.insert(INVOCATION_ID, printable(attempt.invocation));
+    if head.status == StatusCode::SWITCHING_PROTOCOLS
+        && let Incoming::Instance(body) = &mut incoming
+        && let Some((mut upgraded, upgrade)) = body.upgrade().zip(upgrade)
+    {
+        let Some(protocol) = protocol.filter(|protocol| upgrade.offers(protocol)) else {
+            if let Some(meter) = &mut upgraded.finish.meter {
+                meter.sent = true;
+                meter.end_in_background(Outcome::Failed);
+            }
+            let detail = "the function changed to a protocol that the client did not ask for";
+            return Err(InvocationError::started(ErrorKind::Broken, detail).at(location));
+        };
+        Upgrade::write(protocol, &mut head.headers);
+        upgrade.connect_instance(upgraded, limits);
+        return Ok(Response::from_parts(head, ResponseBody::empty()));
+    }
+    Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, attempt.client)))
+}
+
+/// Resumes the instance if it is paused.
+async fn resume(instances: &Instances, slot: &SlotGuard, limits: &mut Limits) -> Result<(), InvocationError> {
+    let resuming = slot.instance.resume(instances.pauser(), &instances.metrics);
+    let (kind, detail) = match limits.apply(resuming).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => {
+            slot.avoid_instance(AVOID_FOR);
+            (ErrorKind::Broken, format!("the function's instance was paused and cannot be resumed: {error}"))
+        }
+        Err(Interruption::Removed) => (ErrorKind::Broken, "the function's instance was removed".to_owned()),
+        Err(Interruption::Deadline) => {
+            (ErrorKind::Deadline, "the function's instance was not resumed before the deadline".to_owned())
+        }
+    };
+    Err(InvocationError::not_started(kind, detail))
+}
+
+/// What an instance gets in addition to the client's request.
+struct InstanceRequest<'a> {
+    instance: &'a Instance,
+    /// `None` if the caller is anonymous.
+    caller: Option<&'a AccountName>,
+    invocation: &'a str,
+    /// The protocol that the client wants to speak.
+    protocol: Option<&'a HeaderValue>,
+    /// Whether the server must close the connection after its answer, and so read no further request.
+    closes: bool,
+    head_max_bytes: usize,
+}
+
+type SendError = Box<muster_http1::SendError<RequestBody, InstanceCall>>;
+
+/// Why an instance gave no answer.
+enum Failure {
+    Unreachable(io::Error, Box<InstanceCall>),
+    Broken(SendError),
+    BrokenH2c {
+        was_sent: bool,
+        error: BoxError,
+    },
+    Unrecorded(BoxError),
+    /// With the exchange, if there was one.
+    Removed(Option<SendError>),
+    Deadline {
+        was_sent: bool,
+    },
+}
+
+impl InstanceRequest<'_> {
+    async fn send(
+        &self,
+        message: Message<'_>,
+        mut call: InstanceCall,
+        limits: &mut Limits,
+    ) -> Result<Response<Box<InstanceResponse>>, Failure> {
+        let Message { method, target, headers, lines, body, accepts_trailers, .. } = message;
+        let connections = &self.instance.connections;
+        let host = (!headers.contains_key(HOST)).then(|| connections.address().to_string());
+        let connection = match self.protocol {
+            Some(_) => Some(&b"upgrade"[..]),
+            None => self.closes.then_some(&b"close"[..]),
+        };
+        let added = OptionalHeaders::new([
+            (ACCOUNT, self.caller.map(|account| account.as_str().as_bytes())),
+            (INVOCATION_ID, Some(self.invocation.as_bytes())),
+            (HOST, host.as_deref().map(str::as_bytes)),
+            (TE, accepts_trailers.then_some(&b"trailers"[..])),
+            (CONNECTION, connection),
+            (UPGRADE, self.protocol.map(HeaderValue::as_bytes)),
+        ]);
+        let target = target.path_and_query().map_or("/", |target| target.as_str());
+        let request = muster_http1::Request {
+            lines,
+            added: added.present(),
+            ..muster_http1::Request::new(&method, target, headers)
+        };
+        let mut body = Upload::new(body);
+        loop {
+            let connection = match connections.take(self.caller) {
+                Some(connection) => connection,
+                None => match limits.apply(Box::pin(connections.connect())).await {
+                    Ok(Ok(connection)) => connection,
+                    Ok(Err(error)) => return Err(Failure::Unreachable(error, Box::new(call))),
+                    Err(Interruption::Removed) => return Err(Failure::Removed(None)),
+                    Err(Interruption::Deadline) => return Err(Failure::Deadline { was_sent: false }),
+                },
+            };
+            let mut exchange = connection.send(&request, body, call, self.head_max_bytes);
+            let mut sent = limits.apply(&mut exchange).await;
+            if matches!(sent, Err(Interruption::Removed)) && exchange.is_complete() {
+                // The function has answered. Only its usage has yet to be recorded.
+                limits.ignore_removal();
+                sent = limits.apply(&mut exchange).await;
+            }
+            let mut error = match sent {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(error)) => error,
+                Err(Interruption::Removed) => return Err(Failure::Removed(Some(exchange.abort()))),
+                // Dropping the exchange keeps the slot until the function has finished.
+                Err(Interruption::Deadline) => {
+                    return Err(Failure::Deadline { was_sent: exchange.is_sent() });
+                }
+            };
+            // The server closed an idle connection a moment before it was used.
+            let can_retry = error.was_reused && !error.is_sent && error.error.is_lost_connection();
+            match (error.body.take(), error.finish.take()) {
+                (Some(unsent), Some(finish)) if can_retry => (body, call) = (unsent, finish),
+                (_, finish) => {
+                    error.finish = finish;
+                    return Err(Failure::Broken(error));
+                }
+            }
+        }
+    }
+
+    async fn send_h2c(
+        &self,
+        client: &H2cClient,
+        message: Message<'_>,
+        mut meter: AttemptMeter,
+        limits: &mut Limits,
+    ) -> Result<Response<H2cResponse>, Failure> {
+        let Message { method, target, headers, lines, body, accepts_trailers, .. } = message;
+        let mut headers = headers.clone();
+        if let Some(lines) = lines {
+            lines.copy_to(&mut headers);
+        }
+        headers.remove(CONTENT_LENGTH);
+        if let Some(account) = self.caller {
+            headers.insert(ACCOUNT, printable(account.as_str()));
+        }
+        headers.insert(INVOCATION_ID, printable(self.invocation));
+        if accepts_trailers {
+            headers.insert(TE, HeaderValue::from_static("trailers"));
+        }
+        let mut request = Request::new(body.into());
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, target, headers);
+        let error = match limits.apply(client.send(request, || meter.sent = true)).await {
+            Ok(Ok(response)) => {
+                let (mut head, body) = response.into_parts();
+                headers::strip_invalid_length(&mut head.headers);
+                meter.is_error = head.status.is_server_error();
+                let mut body = H2cResponse::new(body, meter);
+                if body.has_finished() {
+                    limits.ignore_removal();
+                }
+                return match limits.apply(body.finish_if_empty()).await {
+                    Ok(Ok(())) => Ok(Response::from_parts(head, body)),
+                    Ok(Err(error)) => Err(Failure::Unrecorded(error.into())),
+                    Err(_interruption) => Err(Failure::Deadline { was_sent: true }),
+                };
+            }
+            Ok(Err(error)) => Failure::BrokenH2c { was_sent: error.was_sent, error: error.source },
+            Err(Interruption::Deadline) => Failure::Deadline { was_sent: meter.sent },
+            Err(Interruption::Removed) => Failure::BrokenH2c {
+                was_sent: meter.sent,
+                error: "the function's instance was removed".into(),
+            },
+        };
+        if let Failure::BrokenH2c { was_sent, .. } = error {
+            meter.sent = was_sent;
+            if !was_sent {
+                meter.avoid_instance(AVOID_FOR);
+            }
+            meter.end_failed(ErrorKind::Broken);
+        }
+        Err(error)
+    }
+}
+
+impl Failure {
+    /// Ends the metering of the attempt.
+    fn into_error(self, streamed: Option<&StreamedBody>) -> InvocationError {
+        let (was_sent, kind, detail) = match self {
+            Failure::Unreachable(error, call) => {
+                if let Some(meter) = &call.meter {
+                    meter.avoid_instance(AVOID_FOR);
+                }
+                (false, ErrorKind::Broken, format!("the function's instance: cannot connect: {error}"))
+            }
+            Failure::Deadline { was_sent } => {
+                let detail = "the function did not answer before its deadline";
+                (was_sent, ErrorKind::Deadline, detail.to_owned())
+            }
+            Failure::BrokenH2c { was_sent, error } => {
+                let body = streamed.and_then(StreamedBody::error);
+                let detail = format!("the function's instance: {}", with_causes(&*error));
+                body.map_or((was_sent, ErrorKind::Broken, detail), |error| {
+                    (was_sent, error.kind(), error.to_string())
+                })
+            }
+            Failure::Unrecorded(source) => (true, ErrorKind::Unrecorded, with_causes(&*source)),
+            Failure::Removed(error) => {
+                let was_sent = error.is_some_and(|mut error| end_metering(&mut error, ErrorKind::Broken));
+                (was_sent, ErrorKind::Broken, "the function's instance was removed".to_owned())
+            }
+            Failure::Broken(mut error) => {
+                let (kind, detail) = match (streamed.and_then(StreamedBody::error), &error.error) {
+                    (_, muster_http1::Error::Finish(source)) => {
+                        let detail = "the usage of the invocation could not be recorded";
+                        (ErrorKind::Unrecorded, format!("{detail}: {}", with_causes(&**source)))
+                    }
+                    (Some(error), _) => (error.kind(), error.to_string()),
+                    _ => (ErrorKind::Broken, format!("the function's instance: {}", with_causes(&error))),
+                };
+                (end_metering(&mut error, kind), kind, detail)
+            }
+        };
+        match was_sent {
+            true => InvocationError::started(kind, detail),
+            false => InvocationError::not_started(kind, detail),
+        }
+    }
+}
+
+/// Returns whether the function may have received the request.
+fn end_metering(error: &mut SendError, kind: ErrorKind) -> bool {
+    if let Some(meter) = error.finish.as_mut().and_then(|call| call.meter.as_mut()) {
+        meter.sent = error.is_sent;
+        // Not after every broken connection: otherwise a caller whose requests break them could keep other callers from
+        // the instance.
+        if kind == ErrorKind::Broken && !error.is_sent {
+            meter.avoid_instance(AVOID_FOR);
+        }
+        meter.end_failed(kind);
+    }
+    error.is_sent
+}

@@ -1,0 +1,142 @@
+//! One request at an instance: keeps its slot until the function has finished, and records its usage.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use http::StatusCode;
+use http::response::Parts;
+use muster_core::ids::AccountName;
+use muster_http1::{BoxError, End, Finish, Unfinished};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+
+use crate::headers::MUSTER_KEEP_ALIVE;
+use crate::instance::Instance;
+use crate::proxy::metering::{AttemptMeter, Outcome, UsageWrite};
+use crate::proxy::request_body::RequestBody;
+
+/// How much of an abandoned response is drained. If there is more, the connection is closed.
+const UNWANTED_MAX_BYTES: u64 = 64 * 1024;
+/// How long a function may take to finish an abandoned response. It notices at the latest when the connection
+/// is closed.
+const UNWANTED_MAX: Duration = Duration::from_secs(1);
+
+/// The answer of an instance.
+pub(crate) type InstanceResponse = muster_http1::ResponseBody<TcpStream, RequestBody, InstanceCall>;
+
+/// Owns the slot of a request until the function has finished, also if the caller gave up before.
+pub(crate) struct InstanceCall {
+    instance: Arc<Instance>,
+    /// `None` after the exchange has ended.
+    pub(crate) meter: Option<AttemptMeter>,
+    /// `None` if the caller is anonymous.
+    caller: Option<AccountName>,
+    /// Whether the connection may be used again although the server does not share its connections.
+    is_reusable: bool,
+    deadline: Instant,
+    /// The caller gets an error although the function has answered.
+    pub(crate) has_failed: bool,
+    recording: Option<UsageWrite>,
+}
+
+impl InstanceCall {
+    pub(crate) fn new(
+        instance: Arc<Instance>,
+        meter: AttemptMeter,
+        caller: Option<AccountName>,
+        deadline: Instant,
+        is_reusable: bool,
+    ) -> Self {
+        let meter = Some(meter);
+        InstanceCall { instance, meter, caller, is_reusable, deadline, has_failed: false, recording: None }
+    }
+
+    /// Waits until the function has finished, and then frees the slot. The connection stays open meanwhile: it is the
+    /// only way to see when the function has finished.
+    fn await_end(&self, mut unfinished: Unfinished<TcpStream>, mut meter: AttemptMeter) {
+        let outcome = match meter.has_response && !self.has_failed {
+            true => Outcome::Answered,
+            false => Outcome::Failed,
+        };
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        if !meter.sent {
+            return;
+        }
+        let instance = Arc::clone(&self.instance);
+        let until = match meter.has_response {
+            true => Instant::now() + UNWANTED_MAX,
+            false => self.deadline + instance.overrun_max,
+        };
+        runtime.spawn(async move {
+            let finishing = async {
+                // Otherwise the function would wait for the rest of the request, or do work that is discarded.
+                if !unfinished.is_request_complete() || instance.ends_with_connection {
+                    unfinished.end_request().await.map_err(muster_http1::Error::Write)?;
+                }
+                unfinished.wait(UNWANTED_MAX_BYTES).await.map(drop)
+            };
+            let ended = tokio::select! {
+                ended = timeout_at(until, finishing) => ended.is_ok(),
+                () = instance.removal.token.cancelled() => true,
+            };
+            if !ended && !meter.has_response {
+                instance.has_overrun.store(true, Relaxed);
+            }
+            meter.end_in_background(outcome);
+        });
+    }
+}
+
+impl Finish<TcpStream> for InstanceCall {
+    fn answered(&mut self, head: &Parts) {
+        self.instance.unanswered.store(0, Relaxed);
+        if let Some(meter) = &mut self.meter {
+            meter.is_error = head.status.is_server_error();
+        }
+        // Some servers send a body with answers that have none.
+        self.is_reusable &= !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+        let Instance { connections, connection_token, .. } = &*self.instance;
+        // Callers do not know the token, so a function that echoes their headers cannot send it by mistake.
+        if !connections.is_shared()
+            && let (Some(sent), Some(token)) = (head.headers.get(MUSTER_KEEP_ALIVE), connection_token)
+            && token.is(sent.as_bytes())
+        {
+            connections.share();
+        }
+    }
+
+    fn finish(&mut self, outcome: muster_http1::Outcome<TcpStream>) {
+        let Some(mut meter) = self.meter.take() else { return };
+        meter.sent = outcome.is_sent;
+        meter.has_response = outcome.is_answered;
+        meter.response_bytes = outcome.response_bytes;
+        match outcome.end {
+            End::Complete(connection) => {
+                let connections = &self.instance.connections;
+                if let Some(connection) = connection
+                    && (self.is_reusable || connections.is_shared())
+                {
+                    connections.put(connection, self.caller.take());
+                }
+                self.recording = meter.end(Outcome::Answered);
+            }
+            End::Failed => meter.end_in_background(Outcome::Failed),
+            End::Dropped(unfinished) => {
+                if outcome.is_request_complete && !meter.has_response && self.deadline <= Instant::now() {
+                    self.instance.unanswered.fetch_add(1, Relaxed);
+                }
+                self.await_end(unfinished, meter);
+            }
+        }
+    }
+
+    /// The last piece of an answer waits until its usage is recorded.
+    fn poll_release(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        let Some(recording) = &mut self.recording else { return Poll::Ready(Ok(())) };
+        let recorded = ready!(recording.as_mut().poll(context));
+        self.recording = None;
+        Poll::Ready(recorded.map_err(Into::into))
+    }
+}

@@ -1,0 +1,172 @@
+//! Measures and records the usage of each attempt exactly once, however it ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::functions::UsageDurability;
+use muster_core::ids::{AccountName, FunctionName};
+use muster_core::ledger::{Usage, UsageRow};
+use tokio::time::Instant;
+
+use crate::deps::{BoxFuture, Meter, MeterError};
+use crate::error::ErrorKind;
+use crate::proxy::request_body::{RequestBody, StreamedBody};
+use crate::queue::pool::SlotGuard;
+
+/// Resolves when a usage record is durable.
+pub(crate) type UsageWrite = BoxFuture<'static, Result<(), MeterError>>;
+
+/// The outcome of an attempt that reached its function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Answered,
+    /// There was no response, or an incomplete one.
+    Failed,
+    /// It failed and the entry node tries again. Its time counts, but not as an invocation.
+    Retried,
+}
+
+/// Which account is billed for an attempt, and how.
+#[derive(Clone)]
+pub(crate) struct Billing {
+    pub(crate) account: AccountName,
+    pub(crate) function: FunctionName,
+    /// Whether the caller has no key, so that the function's owner is billed.
+    pub(crate) is_anonymous: bool,
+    pub(crate) durability: UsageDurability,
+    /// The entry node tries again if the connection to the instance breaks.
+    pub(crate) may_retry: bool,
+}
+
+impl Billing {
+    /// The account that sent the request. `None` if the caller has no key.
+    pub(crate) fn caller(&self) -> Option<&AccountName> {
+        (!self.is_anonymous).then_some(&self.account)
+    }
+}
+
+enum RequestBytes {
+    Whole(u64),
+    Streamed(Arc<StreamedBody>),
+}
+
+/// Holds the slot of an attempt and measures its usage. Ends with [`AttemptMeter::end`] or when it is dropped.
+pub(crate) struct AttemptMeter {
+    meter: Arc<dyn Meter>,
+    billing: Billing,
+    slot: Option<SlotGuard>,
+    began: Instant,
+    cold_start: bool,
+    request: RequestBytes,
+    pub(crate) response_bytes: u64,
+    /// Whether the function may have received the request. Otherwise nothing is recorded.
+    pub(crate) sent: bool,
+    pub(crate) has_response: bool,
+    /// Whether the response has a status of 500 or higher.
+    pub(crate) is_error: bool,
+}
+
+impl AttemptMeter {
+    pub(crate) fn new(
+        meter: Arc<dyn Meter>,
+        billing: Billing,
+        slot: SlotGuard,
+        cold_start: bool,
+        body: &RequestBody,
+    ) -> Self {
+        AttemptMeter {
+            meter,
+            billing,
+            slot: Some(slot),
+            began: Instant::now(),
+            cold_start,
+            request: match body {
+                RequestBody::Whole(bytes) => RequestBytes::Whole(bytes.len() as u64),
+                RequestBody::Streamed(reader) => RequestBytes::Streamed(Arc::clone(reader.source())),
+            },
+            response_bytes: 0,
+            sent: false,
+            has_response: false,
+            is_error: false,
+        }
+    }
+
+    /// Sends no requests to the instance for a moment.
+    pub(crate) fn avoid_instance(&self, span: Duration) {
+        if let Some(slot) = &self.slot {
+            slot.avoid_instance(span);
+        }
+    }
+
+    /// Counts the bytes of a connection that speaks another protocol.
+    pub(crate) fn count_tunnel(&mut self, sent: u64, received: u64) {
+        self.request = RequestBytes::Whole(sent);
+        self.response_bytes = received;
+        (self.sent, self.has_response) = (true, true);
+    }
+
+    /// Frees the slot and records the usage. If a future is returned, the end of the response must wait for it.
+    pub(crate) fn end(&mut self, outcome: Outcome) -> Option<UsageWrite> {
+        let mut slot = self.slot.take()?;
+        if !self.sent {
+            return None;
+        }
+        slot.mark_served();
+        let row = self.row(&slot, outcome);
+        let recording = self.meter.record(row, self.billing.durability);
+        // Dropped after the usage is recorded: when an instance is drained, the meter has all of its usage.
+        drop(slot);
+        recording
+    }
+
+    /// Ends an attempt without a response.
+    pub(crate) fn end_failed(&mut self, kind: ErrorKind) {
+        let is_retried = kind == ErrorKind::Broken && self.billing.may_retry;
+        self.end_in_background(if is_retried { Outcome::Retried } else { Outcome::Failed });
+    }
+
+    /// Ends an attempt without a response that could wait for the usage record.
+    pub(crate) fn end_in_background(&mut self, outcome: Outcome) {
+        let Some(recording) = self.end(outcome) else { return };
+        // Without a runtime the process is exiting.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                if let Err(error) = recording.await {
+                    tracing::warn!(%error, "the usage of a failed invocation was not recorded");
+                }
+            });
+        }
+    }
+
+    fn row(&self, slot: &SlotGuard, outcome: Outcome) -> UsageRow {
+        // Rounded up: no attempt is free, and a busy instance is never billed as idle.
+        let busy_ms = u64::try_from(self.began.elapsed().as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+        let invocations = u64::from(outcome != Outcome::Retried);
+        UsageRow {
+            account: self.billing.account.clone(),
+            function: self.billing.function.clone(),
+            instance: slot.instance.id,
+            hour: self.meter.hour(),
+            usage: Usage {
+                invocations,
+                failures: u64::from(outcome == Outcome::Failed),
+                errors: u64::from(outcome == Outcome::Answered && self.is_error),
+                cold_starts: if self.cold_start { invocations } else { 0 },
+                busy_ms,
+                memory_mb_ms: busy_ms.saturating_mul(slot.instance.memory_mb),
+                request_bytes: match &self.request {
+                    RequestBytes::Whole(bytes) => *bytes,
+                    RequestBytes::Streamed(source) => source.bytes(),
+                },
+                response_bytes: self.response_bytes,
+            },
+        }
+    }
+}
+
+impl Drop for AttemptMeter {
+    /// The client closed the connection, or the attempt was aborted.
+    fn drop(&mut self) {
+        self.end_in_background(if self.has_response { Outcome::Answered } else { Outcome::Failed });
+    }
+}

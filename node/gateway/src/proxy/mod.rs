@@ -1,0 +1,15 @@
+//! One attempt on an instance of this node. `forward` sends the request, `instance_call` holds the slot until the
+//! function has finished, `metering` records the usage, and `response_body` streams the response to the client.
+//! `tunnel` carries WebSocket and other protocols.
+
+pub(crate) mod attempt;
+pub(crate) mod coalesce;
+pub(crate) mod forward;
+pub(crate) mod h2c_response;
+pub(crate) mod incoming;
+pub(crate) mod instance_call;
+pub(crate) mod metering;
+pub(crate) mod request_body;
+pub(crate) mod response_body;
+pub(crate) mod timer;
+pub(crate) mod tunnel;

@@ -1,0 +1,159 @@
+//! The body of a response that is sent to the client, with the limits of its attempt.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use muster_net::ClientConnection;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::error::ResponseError;
+use crate::headers::strip_from_function;
+use crate::limits::{Interruption, Limits};
+use crate::proxy::coalesce::CoalescedBody;
+use crate::proxy::incoming::Incoming;
+use crate::proxy::timer::InvocationTimer;
+
+/// The deadline's timer is polled only while the client reads. So the client's connection is aborted by another timer,
+/// this long after the deadline.
+const ABORT_AFTER: Duration = Duration::from_millis(50);
+
+impl From<Interruption> for ResponseError {
+    fn from(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Deadline => ResponseError::Deadline,
+            Interruption::Removed => ResponseError::Removed,
+        }
+    }
+}
+
+pub(crate) struct ResponseBody {
+    /// `None` after the end of the body or an error, and for a response without a body.
+    incoming: Option<CoalescedBody>,
+    limits: Option<Limits>,
+    /// On the entry node.
+    timer: Option<InvocationTimer>,
+    client: Option<Arc<ClientConnection>>,
+    abort_timer: Option<AbortOnDropHandle<()>>,
+    /// An error that has not been returned yet.
+    error: Option<ResponseError>,
+}
+
+impl ResponseBody {
+    /// The response fails when a limit is reached.
+    pub(crate) fn new(incoming: Incoming, limits: Limits, client: Option<Arc<ClientConnection>>) -> Self {
+        let incoming = (!incoming.is_end_stream()).then(|| CoalescedBody::new(incoming));
+        ResponseBody { incoming, limits: Some(limits), timer: None, client, abort_timer: None, error: None }
+    }
+
+    pub(crate) fn empty() -> Self {
+        ResponseBody {
+            incoming: None,
+            limits: None,
+            timer: None,
+            client: None,
+            abort_timer: None,
+            error: None,
+        }
+    }
+
+    pub(crate) fn with_timer(mut self, timer: InvocationTimer) -> Self {
+        self.timer = Some(timer);
+        self
+    }
+
+    /// Aborts the client's connection if the client does not read the rest in time.
+    fn start_abort_timer(&mut self) {
+        if let Some((client, limits)) = self.client.take().zip(self.limits.as_ref()) {
+            let at = limits.deadline() + ABORT_AFTER;
+            self.abort_timer = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+                sleep_until(at).await;
+                client.abort();
+            })));
+        }
+    }
+
+    /// Returns the error at the next poll. When a body fails, hyper discards what it has not sent yet, perhaps even the
+    /// head. When a body is pending, hyper sends it.
+    fn fail(
+        &mut self,
+        error: ResponseError,
+        context: &Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+        if let Some(mut incoming) = self.incoming.take() {
+            incoming.mark_failed();
+        }
+        if let Some(timer) = &self.timer {
+            timer.broke_off();
+        }
+        self.error = Some(error);
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = ResponseError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+        let this = &mut *self;
+        if let Some(error) = this.error.take() {
+            return Poll::Ready(Some(Err(error)));
+        }
+        let (Some(incoming), Some(limits)) = (&mut this.incoming, &mut this.limits) else {
+            return Poll::Ready(None);
+        };
+        // Also if the function never pauses.
+        if limits.deadline() <= Instant::now() {
+            return this.fail(ResponseError::Deadline, context);
+        }
+        match incoming.poll_frame(context) {
+            Poll::Ready(Some(Ok(mut frame))) => {
+                if let Some(trailers) = frame.trailers_mut() {
+                    strip_from_function(trailers);
+                }
+                if incoming.is_end_stream() {
+                    this.incoming = None;
+                } else if !frame.is_trailers() {
+                    this.start_abort_timer();
+                }
+                Poll::Ready(Some(Ok(frame)))
+            }
+            Poll::Ready(Some(Err(error))) => this.fail(error, context),
+            Poll::Ready(None) => {
+                this.incoming = None;
+                Poll::Ready(None)
+            }
+            Poll::Pending => {
+                // The slot is free then, so the instance may be removed while the usage is recorded.
+                if incoming.has_finished() {
+                    limits.ignore_removal();
+                }
+                match limits.poll(context) {
+                    Poll::Ready(interruption) => this.fail(interruption.into(), context),
+                    Poll::Pending => Poll::Pending,
+                }
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.incoming.is_none() && self.error.is_none()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.incoming {
+            Some(incoming) => incoming.size_hint(),
+            None if self.error.is_some() => SizeHint::default(),
+            None => SizeHint::with_exact(0),
+        }
+    }
+}

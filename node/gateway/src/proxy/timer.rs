@@ -1,0 +1,90 @@
+//! Counts one invocation and measures its duration.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use http::Response;
+use tokio::time::Instant;
+
+use crate::error::ErrorKind;
+use crate::headers::COLD_START;
+use crate::metrics::Metrics;
+use crate::metrics::traces::TraceRecorder;
+use crate::queue::pool::Pool;
+
+/// The status that is counted if the client closed the connection before it got an answer. nginx logs the same one.
+const CLIENT_GONE: u16 = 499;
+
+/// Counts an invocation, and measures it until it is dropped.
+pub(crate) struct InvocationTimer {
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) arrived: Instant,
+    /// What is called, if the caller may invoke it.
+    pub(crate) pool: Option<Arc<Pool>>,
+    pub(crate) recording: Option<Arc<TraceRecorder>>,
+    /// Set once it is counted.
+    status: Option<u16>,
+    has_failed: bool,
+}
+
+impl InvocationTimer {
+    pub(crate) fn start(metrics: &Arc<Metrics>) -> Self {
+        let metrics = Arc::clone(metrics);
+        InvocationTimer {
+            metrics,
+            arrived: Instant::now(),
+            pool: None,
+            recording: None,
+            status: None,
+            has_failed: false,
+        }
+    }
+
+    pub(crate) fn answered<B>(&mut self, response: &Response<B>) {
+        let cold_start = response.headers().get(&COLD_START).is_some_and(|value| value == "true");
+        if let Some(recording) = &self.recording {
+            recording.answered(response.headers());
+        }
+        let status = response.status();
+        self.count(status.as_u16(), cold_start, status.is_server_error());
+    }
+
+    pub(crate) fn failed(&mut self, kind: ErrorKind) {
+        let by_function = matches!(kind, ErrorKind::Broken | ErrorKind::CrashLoop | ErrorKind::Deadline);
+        self.count(kind.status().as_u16(), false, by_function);
+    }
+
+    /// The answer failed after it had begun.
+    pub(crate) fn broke_off(&self) {
+        self.metrics.answers_cut.fetch_add(1, Relaxed);
+        if let Some(pool) = self.pool.as_ref().filter(|_| !self.has_failed) {
+            pool.count_broken_answer();
+        }
+    }
+
+    /// `failed`: by the fault of the function.
+    fn count(&mut self, status: u16, cold_start: bool, failed: bool) {
+        (self.status, self.has_failed) = (Some(status), failed);
+        if let Some(pool) = &self.pool {
+            pool.count_call(failed);
+            pool.function_metrics.used();
+            pool.function_counts().answered(status, cold_start);
+        }
+    }
+}
+
+impl Drop for InvocationTimer {
+    fn drop(&mut self) {
+        if self.status.is_none() {
+            self.metrics.failed(ErrorKind::ClientGone);
+            self.count(CLIENT_GONE, false, false);
+        }
+        let span = self.arrived.elapsed();
+        self.metrics.lasted(span);
+        let status = self.status.unwrap_or(CLIENT_GONE);
+        let trace = self.recording.as_ref().and_then(|recording| recording.finish(status));
+        if let Some(pool) = &self.pool {
+            pool.function_counts().lasted(status, span, trace);
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Connections that speak another protocol after an answer 101, such as WebSocket. They have the same limits as any
+//! other request: a tunnel ends at the function's deadline.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING, UPGRADE};
+use http::request::Parts;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use muster_http1::Upgraded;
+use muster_net::http1::{Lease, Socket};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional};
+use tokio::net::TcpStream;
+use tokio_util::io::{InspectReader, InspectWriter};
+
+use crate::admission::anonymous::Permit;
+use crate::limits::Limits;
+use crate::proxy::instance_call::InstanceCall;
+use crate::proxy::metering::Outcome;
+
+/// A client's request to switch to another protocol.
+#[derive(Clone)]
+pub(crate) struct Upgrade {
+    pub(crate) protocol: HeaderValue,
+    /// The client's connection, after the answer.
+    client: OnUpgrade,
+    /// Of an anonymous caller. Held until the tunnel ends.
+    _permit: Option<Arc<Permit>>,
+}
+
+impl Upgrade {
+    /// `None` if the request asks for no other protocol, or its connection cannot change it. Also if it has a body: a
+    /// server that leaves the body unread would take it for the next request.
+    pub(crate) fn take(head: &mut Parts, permit: Option<Arc<Permit>>) -> Option<Upgrade> {
+        let client = head.extensions.remove::<OnUpgrade>()?;
+        let length = head.headers.get(CONTENT_LENGTH);
+        if head.headers.contains_key(TRANSFER_ENCODING) || length.is_some_and(|length| length != "0") {
+            return None;
+        }
+        let mut connection = head.headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
+        let asks = connection
+            .any(|value| value.split(',').any(|word| word.trim().eq_ignore_ascii_case(UPGRADE.as_str())));
+        let protocol = head.headers.get(UPGRADE).filter(|protocol| asks && !has_requests(protocol))?.clone();
+        Some(Upgrade { protocol, client, _permit: permit })
+    }
+
+    /// Whether the client has asked for this protocol.
+    pub(crate) fn offers(&self, chosen: &HeaderValue) -> bool {
+        let offered = self.protocol.as_bytes().split(|byte| *byte == b',');
+        offered.into_iter().any(|protocol| protocol.trim_ascii().eq_ignore_ascii_case(chosen.as_bytes()))
+    }
+
+    /// Adds the headers of a request or an answer that changes the protocol.
+    pub(crate) fn write(protocol: HeaderValue, to: &mut HeaderMap) {
+        to.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        to.insert(UPGRADE, protocol);
+    }
+
+    /// Connects the client with an instance of this node, until one of them closes the connection or a limit is
+    /// reached.
+    pub(crate) fn connect_instance(
+        self,
+        upgraded: Upgraded<TcpStream, InstanceCall>,
+        mut limits: Limits,
+    ) -> tokio::task::JoinHandle<()> {
+        tokio::spawn(async move {
+            let Upgraded { io, read, finish: mut call } = upgraded;
+            let (sent, received) = (AtomicU64::new(0), AtomicU64::new(0));
+            let count = |bytes: &[u8], to: &AtomicU64| {
+                to.fetch_add(bytes.len() as u64, Relaxed);
+            };
+            count(&read, &received);
+            let io = InspectReader::new(io, |bytes| count(bytes, &received));
+            let io = InspectWriter::new(io, |bytes| count(bytes, &sent));
+            let ended = limits.apply(self.copy(&read, io)).await;
+            tracing::debug!(?ended, "a tunnel to an instance ended");
+            if let Some(meter) = &mut call.meter {
+                meter.count_tunnel(sent.load(Relaxed), received.load(Relaxed));
+                meter.end_in_background(Outcome::Answered);
+            }
+        })
+    }
+
+    /// Connects the client with another node, which runs the instance.
+    pub(crate) fn connect_node(self, node: Upgraded<Socket, Lease>, mut limits: Limits) {
+        tokio::spawn(async move {
+            let ended = limits.apply(self.copy(&node.read, node.io)).await;
+            tracing::debug!(?ended, "a tunnel to another node ended");
+        });
+    }
+
+    async fn copy(self, first: &[u8], server: impl AsyncRead + AsyncWrite) -> io::Result<()> {
+        let mut client = TokioIo::new(self.client.await.map_err(io::Error::other)?);
+        client.write_all(first).await?;
+        client.flush().await?;
+        let mut server = std::pin::pin!(server);
+        copy_bidirectional(&mut client, &mut server).await.map(drop)
+    }
+}
+
+/// Whether a protocol could carry further requests. Their headers would reach the function unchecked, and could name
+/// another account.
+fn has_requests(protocols: &HeaderValue) -> bool {
+    let Ok(protocols) = protocols.to_str() else { return true };
+    protocols.split(',').any(|protocol| {
+        let name = protocol.split('/').next().unwrap_or_default().trim();
+        ["h2", "h2c", "http", "tls"].iter().any(|refused| name.eq_ignore_ascii_case(refused))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protocols_with_requests_are_refused() {
+        for (protocols, is_refused) in [
+            ("websocket", false),
+            ("echo, foo/2", false),
+            ("h2c", true),
+            ("websocket, H2C", true),
+            ("HTTP/2.0", true),
+            ("TLS/1.0", true),
+        ] {
+            assert_eq!(has_requests(&HeaderValue::from_static(protocols)), is_refused, "{protocols}");
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! The instances on this node, and the queue of each callee.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use muster_core::authority::ConnectionToken;
+use muster_core::functions::{Callee, Protocol};
+use muster_core::ids::{Generation, InstanceId};
+use muster_core::observation::InstanceLoad;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::deps::{InstancePauser, Meter};
+use crate::instance::connections::Connections;
+use crate::instance::h2c::H2cClient;
+use crate::instance::{Instance, PauseState};
+use crate::metrics::Metrics;
+use crate::metrics::functions::FunctionMetrics;
+use crate::queue::pool::Pool;
+use crate::queue::promised_slots::PromisedSlots;
+
+/// An instance that is ready to serve requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadyInstance {
+    pub instance: InstanceId,
+    pub generation: Generation,
+    /// Whose requests it serves.
+    pub callee: Callee,
+    /// The version of the function that it runs.
+    pub version: u64,
+    pub addr: SocketAddr,
+    /// Requests that it serves at a time. Enforced here.
+    pub concurrency: u32,
+    pub memory_mb: u64,
+    /// It was ready before this node restarted, so requests that waited for it had no cold start.
+    pub adopted: bool,
+    /// It may still be paused from before a restart of this node. The first request resumes it.
+    pub maybe_paused: bool,
+    pub protocol: Protocol,
+    /// What its server sends to have its connections shared by all accounts. Without a token they never are.
+    pub connection_token: Option<ConnectionToken>,
+}
+
+pub struct Instances {
+    pub(crate) config: Config,
+    pub(crate) meter: Arc<dyn Meter>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) promised: PromisedSlots,
+    pools: RwLock<HashMap<Callee, Arc<Pool>>>,
+    instances: Mutex<HashMap<InstanceId, Entry>>,
+    pauser: OnceLock<Arc<dyn InstancePauser>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Entry {
+    pub(crate) instance: Arc<Instance>,
+    pub(crate) pool: Arc<Pool>,
+}
+
+impl Instances {
+    pub(crate) fn new(config: &Config, meter: Arc<dyn Meter>, metrics: Arc<Metrics>) -> Self {
+        Instances {
+            config: config.clone(),
+            meter,
+            metrics,
+            promised: PromisedSlots::default(),
+            pools: RwLock::default(),
+            instances: Mutex::default(),
+            pauser: OnceLock::new(),
+        }
+    }
+
+    /// Begins to send requests to an instance. Repeating it is harmless. Another generation of the same instance
+    /// replaces it.
+    pub fn add(&self, ready: ReadyInstance) {
+        let pool = self.pool(&ready.callee);
+        let instance = Arc::new(Instance {
+            id: ready.instance,
+            generation: ready.generation,
+            version: ready.version,
+            concurrency: ready.concurrency,
+            memory_mb: ready.memory_mb,
+            ready_at: Instant::now(),
+            adopted: ready.adopted,
+            connections: Connections::new(ready.addr, &self.config),
+            h2c: (ready.protocol == Protocol::H2c)
+                .then(|| H2cClient::new(ready.addr, ready.concurrency, &self.config)),
+            ends_with_connection: ready.protocol == Protocol::Stdio,
+            connection_token: ready.connection_token,
+            removal: Arc::default(),
+            idle: Notify::new(),
+            unanswered: AtomicU32::new(0),
+            last_failed: AtomicBool::new(false),
+            overrun_max: Duration::from_millis(self.config.overrun_max_ms),
+            has_overrun: AtomicBool::new(false),
+            id_text: ready.instance.to_string(),
+            pause: PauseState::new(ready.maybe_paused),
+        });
+        let replaced = {
+            let mut instances = self.instances.lock();
+            let known = instances.get(&ready.instance);
+            if known.is_some_and(|known| known.instance.is_same_as(&instance)) {
+                return;
+            }
+            let entry = Entry { instance: Arc::clone(&instance), pool: Arc::clone(&pool) };
+            instances.insert(ready.instance, entry)
+        };
+        if let Some(replaced) = replaced {
+            replaced.remove();
+        }
+        pool.add(instance);
+    }
+
+    /// Sends no new requests to an instance. Slots that were granted already can still be used.
+    pub fn drain(&self, id: InstanceId) {
+        if let Some(entry) = self.get(id) {
+            entry.pool.drain(&entry.instance);
+        }
+    }
+
+    /// Waits until no slot of an instance is taken. Returns at once if the instance is not on this node.
+    pub async fn drained(&self, id: InstanceId) {
+        let Some(Entry { instance, pool }) = self.get(id) else { return };
+        loop {
+            let idle = instance.idle.notified();
+            tokio::pin!(idle);
+            // Registered before the count is read, so that the last release is not missed.
+            idle.as_mut().enable();
+            if pool.in_flight(&instance) == 0 {
+                return;
+            }
+            idle.await;
+        }
+    }
+
+    /// Drains all instances and waits until no slot is taken, including slots that were promised to other nodes. To be
+    /// called before the node stops: other nodes then send no more requests here.
+    pub async fn drain_all(&self) {
+        let all: Vec<InstanceId> = self.instances.lock().keys().copied().collect();
+        for id in &all {
+            self.drain(*id);
+        }
+        for id in all {
+            self.drained(id).await;
+        }
+    }
+
+    /// Removes an instance. Requests that still run on it get a 502.
+    pub fn remove(&self, id: InstanceId) {
+        let removed = self.instances.lock().remove(&id);
+        if let Some(entry) = removed {
+            entry.remove();
+        }
+    }
+
+    /// What each instance did since it was added.
+    pub fn loads(&self) -> Vec<InstanceLoad> {
+        self.pools().iter().flat_map(|pool| pool.loads()).collect()
+    }
+
+    /// Requests in a row that reached their deadline before the instance had sent a response head.
+    pub fn unanswered(&self, id: InstanceId) -> u32 {
+        self.get(id).map_or(0, |entry| entry.instance.unanswered.load(Relaxed))
+    }
+
+    /// Instances that still work on a request long after its deadline. They should be replaced.
+    pub fn overrun(&self) -> Vec<InstanceId> {
+        let instances = self.instances.lock();
+        let overrun = instances.iter().filter(|(_, entry)| entry.instance.has_overrun.load(Relaxed));
+        overrun.map(|(id, _)| *id).collect()
+    }
+
+    /// Where an instance on this node listens.
+    pub fn address(&self, id: InstanceId) -> Option<SocketAddr> {
+        self.get(id).map(|entry| entry.instance.connections.address())
+    }
+
+    pub fn may_be_paused(&self, id: InstanceId) -> bool {
+        self.get(id).is_some_and(|entry| entry.instance.may_be_paused())
+    }
+
+    /// Sets how instances are paused and resumed. Only the first call has an effect.
+    pub fn set_pauser(&self, pauser: Arc<dyn InstancePauser>) {
+        let _first_call = self.pauser.set(pauser);
+    }
+
+    pub(crate) fn pauser(&self) -> Option<&dyn InstancePauser> {
+        self.pauser.get().map(AsRef::as_ref)
+    }
+
+    pub(crate) fn get(&self, id: InstanceId) -> Option<Entry> {
+        self.instances.lock().get(&id).cloned()
+    }
+
+    /// The pool of a callee, created if needed. The caller must have checked that the callee exists.
+    pub(crate) fn pool(&self, callee: &Callee) -> Arc<Pool> {
+        if let Some(pool) = self.pools.read().get(callee) {
+            return Arc::clone(pool);
+        }
+        // All versions count in the metrics of their function.
+        let of_function = callee.version.map(|_| self.pool(&callee.function.clone().into()));
+        let mut pools = self.pools.write();
+        let has_own_metrics = pools.len() < self.config.metrics_functions_max;
+        let new = || {
+            let counts = match of_function {
+                Some(pool) => Arc::clone(&pool.function_metrics),
+                None => Arc::new(FunctionMetrics::new(has_own_metrics)),
+            };
+            Pool::new(callee.clone(), Arc::clone(&self.metrics), counts)
+        };
+        Arc::clone(pools.entry(callee.clone()).or_insert_with(new))
+    }
+
+    pub(crate) fn pools(&self) -> Vec<Arc<Pool>> {
+        self.pools.read().values().cloned().collect()
+    }
+
+    /// Removes unused pools of callees that do not exist.
+    pub(crate) fn remove_unused_pools(&self, exists: impl Fn(&Callee) -> bool) {
+        // Under this lock, a count of one means that the pool is not in use.
+        self.pools
+            .write()
+            .retain(|callee, pool| Arc::strong_count(pool) > 1 || !pool.is_unused() || exists(callee));
+    }
+}
+
+impl Entry {
+    fn remove(&self) {
+        self.pool.remove(&self.instance);
+        self.instance.removal.token.cancel();
+    }
+}
+
+impl std::fmt::Debug for Instances {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Instances").field("node", &self.config.node).finish_non_exhaustive()
+    }
+}

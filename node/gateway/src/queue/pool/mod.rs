@@ -1,0 +1,442 @@
+//! One callee on this node, which is a function or one version of it: its instances, their slots, and one queue for the
+//! slots.
+//!
+//! Accounts take turns in the [`queue`], across the cluster: a poll of another node is for one account, and counts as
+//! old as the oldest request that this account has there. So a node serves its own requests and those of other nodes
+//! alike. While the queue is not empty, no slot is free: each change ends with [`Pool::grant_slots`].
+
+mod queue;
+mod state;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use muster_core::functions::{Callee, Calls};
+use muster_core::ids::{AccountName, NodeId};
+use muster_core::instances::CAUSE_ACCOUNTS_MAX;
+use muster_core::mutant;
+use muster_core::observation::{InstanceLoad, QueueLoad, VersionCalls};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until};
+
+use self::queue::{Position, Waiter};
+use self::state::{Member, State};
+use crate::error::{ErrorKind, InvocationError, SOON_S};
+use crate::instance::Instance;
+use crate::metrics::Metrics;
+use crate::metrics::functions::{Counts, FunctionMetrics};
+use crate::queue::remote_slot::RemoteSlot;
+
+/// Polls of other nodes in one queue: enough for 128 nodes with [`POLLED_ACCOUNTS_MAX`] each.
+const POLLS_MAX: usize = 1024;
+/// Polls of one node at a time, each for another account. Each occupies a connection. If more accounts wait, they are
+/// next.
+const POLLED_ACCOUNTS_MAX: usize = 8;
+
+/// The right to send one request to one instance.
+pub(crate) enum Slot {
+    Local(SlotGuard),
+    Remote(RemoteSlot),
+}
+
+/// What a queued request gets.
+pub(crate) type Grant = Result<Slot, InvocationError>;
+
+pub(crate) struct Pool {
+    pub(crate) callee: Callee,
+    metrics: Arc<Metrics>,
+    /// Shared by all versions of the function.
+    pub(crate) function_metrics: Arc<FunctionMetrics>,
+    /// Calls that entered at this node.
+    ended_calls: AtomicU64,
+    failed_calls: AtomicU64,
+    /// Queued requests for which no client waits.
+    pub(crate) background_waiting: AtomicU32,
+    state: Mutex<State>,
+}
+
+/// A slot of an instance on this node. Dropping it frees the slot.
+pub(crate) struct SlotGuard {
+    pool: Arc<Pool>,
+    pub(crate) instance: Arc<Instance>,
+    taken_at: Instant,
+    served: bool,
+}
+
+/// A position in the queue. Dropping it leaves the queue.
+pub(crate) struct Ticket<T> {
+    pool: Arc<Pool>,
+    position: Position,
+    grant: oneshot::Receiver<T>,
+}
+
+/// The requests of one account that are queued here.
+pub(crate) struct WaitingAccount {
+    pub(crate) account: AccountName,
+    pub(crate) requests: u32,
+    pub(crate) oldest_wait: Duration,
+}
+
+/// Slots for waiters. Sent after the lock is released, because a slot whose receiver is gone is freed at once.
+#[derive(Default)]
+struct Grants {
+    local: Vec<(oneshot::Sender<Grant>, Slot)>,
+    polls: Vec<(oneshot::Sender<Vec<SlotGuard>>, Vec<SlotGuard>)>,
+}
+
+impl Pool {
+    pub(crate) fn new(
+        callee: Callee,
+        metrics: Arc<Metrics>,
+        function_metrics: Arc<FunctionMetrics>,
+    ) -> Arc<Self> {
+        Arc::new(Pool {
+            callee,
+            metrics,
+            function_metrics,
+            ended_calls: AtomicU64::new(0),
+            failed_calls: AtomicU64::new(0),
+            background_waiting: AtomicU32::new(0),
+            state: Mutex::default(),
+        })
+    }
+
+    /// Counts a call that was answered or failed. `failed`: by the fault of the function.
+    pub(crate) fn count_call(&self, failed: bool) {
+        self.ended_calls.fetch_add(1, Relaxed);
+        self.failed_calls.fetch_add(u64::from(failed), Relaxed);
+    }
+
+    /// Counts a call that failed after its response had begun.
+    pub(crate) fn count_broken_answer(&self) {
+        self.failed_calls.fetch_add(1, Relaxed);
+    }
+
+    /// `None` if the pool is not for one version.
+    pub(crate) fn version_calls(&self) -> Option<VersionCalls> {
+        let calls = Calls { ended: self.ended_calls.load(Relaxed), failed: self.failed_calls.load(Relaxed) };
+        Some(VersionCalls { function: self.callee.function.clone(), version: self.callee.version?, calls })
+    }
+
+    /// Where the function's next event is counted.
+    pub(crate) fn function_counts(&self) -> &Counts {
+        self.function_metrics.counts(&self.metrics.other_functions)
+    }
+
+    /// Counts the time that a request spent in the queue.
+    pub(crate) fn count_wait(&self, span: Duration) {
+        self.metrics.waited(span);
+        self.function_counts().waited(span);
+    }
+
+    /// Takes a free slot if the queue is empty.
+    pub(crate) fn try_take(self: &Arc<Self>) -> Option<SlotGuard> {
+        let mut state = self.state.lock();
+        if !state.queue.is_empty() {
+            return None;
+        }
+        state.take_free().map(|instance| self.guard(instance))
+    }
+
+    /// Queues a request that has waited since `since`. If `max` requests are queued already, it displaces a request of
+    /// the account that has the most. `None` if its own account would then have as many.
+    pub(crate) fn queue(
+        self: &Arc<Self>,
+        account: &AccountName,
+        since: Instant,
+        max: Option<u32>,
+    ) -> Option<Ticket<Grant>> {
+        let mut state = self.state.lock();
+        let displaced = match max.is_some_and(|max| state.queue.requests() >= max) {
+            true => Some(state.queue.displace_for(account)?),
+            false => None,
+        };
+        let (grant, receiver) = oneshot::channel();
+        let position = state.queue.push(account, since, Waiter::Request(grant));
+        self.grant_slots(state);
+        match displaced {
+            Some(displaced) => drop(displaced.send(Err(self.displaced()))),
+            None => drop(self.metrics.waiting.fetch_add(1, Relaxed)),
+        }
+        Some(Ticket { pool: Arc::clone(self), position, grant: receiver })
+    }
+
+    fn displaced(&self) -> InvocationError {
+        let detail = format!(
+            "too many requests wait for `{}` on this node; this account has the most, so this one was dropped",
+            self.callee
+        );
+        InvocationError::not_started(ErrorKind::QueueFull, detail).retry_after(SOON_S)
+    }
+
+    /// Whether a new request of an account is likely to get one of `slots` slots within `left`. Only a long queue makes
+    /// this unlikely. A request that reaches its deadline in the queue takes a place from others.
+    pub(crate) fn serves_within(&self, account: &AccountName, slots: u32, left: Duration) -> bool {
+        // A quarter of the time is for the request itself and for errors of the estimate.
+        self.state.lock().expected_wait(account, slots).is_none_or(|wait| wait <= left * 3 / 4)
+    }
+
+    /// Queues a poll of another node, where the oldest request of `account` has waited since `since`. `None` if there
+    /// are too many polls.
+    pub(crate) fn queue_poll(
+        self: &Arc<Self>,
+        account: &AccountName,
+        slots: u32,
+        since: Instant,
+    ) -> Option<Ticket<Vec<SlotGuard>>> {
+        let mut state = self.state.lock();
+        if state.queue.polls() >= POLLS_MAX {
+            return None;
+        }
+        let (grant, receiver) = oneshot::channel();
+        let position = state.queue.push(account, since, Waiter::Poll { slots, grant });
+        self.grant_slots(state);
+        Some(Ticket { pool: Arc::clone(self), position, grant: receiver })
+    }
+
+    /// Grants a slot on another node to the oldest request of the account for which the node has given it. If there is
+    /// none left, the next account in turn gets it. If the queue is empty, the slot is given back.
+    pub(crate) fn grant_remote(&self, account: &AccountName, slot: RemoteSlot) {
+        let mut slot = Slot::Remote(slot);
+        loop {
+            let Some(grant) = self.pop_request(Some(account)) else { return };
+            match grant.send(Ok(slot)) {
+                Ok(()) => return,
+                Err(unsent) => slot = unsent.expect("a slot was sent"),
+            }
+        }
+    }
+
+    /// Fails all queued requests.
+    pub(crate) fn fail_queued(&self, error: &InvocationError) {
+        loop {
+            let Some(grant) = self.pop_request(None) else { return };
+            let _sent_or_gone = grant.send(Err(error.clone()));
+        }
+    }
+
+    fn pop_request(&self, preferred: Option<&AccountName>) -> Option<oneshot::Sender<Grant>> {
+        let grant = self.state.lock().queue.pop_request(preferred)?;
+        self.metrics.waiting.fetch_sub(1, Relaxed);
+        Some(grant)
+    }
+
+    /// The number of queued requests.
+    pub(crate) fn queued(&self) -> u32 {
+        self.state.lock().queue.requests()
+    }
+
+    /// `None` if no request is queued.
+    pub(crate) fn queue_load(&self) -> Option<QueueLoad> {
+        let state = self.state.lock();
+        let waiting = state.queue.requests();
+        if waiting == 0 {
+            return None;
+        }
+        let mut accounts: Vec<_> =
+            state.queue.requests_by_account().map(|(name, n)| (name.clone(), n)).collect();
+        accounts.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+        accounts.truncate(CAUSE_ACCOUNTS_MAX);
+        let oldest_ms = whole_ms(state.queue.oldest_wait());
+        Some(QueueLoad { callee: self.callee.clone(), waiting, oldest_ms, accounts })
+    }
+
+    /// The next account for which `node` must be polled, which is marked as polled. `previous` was polled until now.
+    /// `None` if there is none. Both happen under one lock, so a request that is queued later starts polling again.
+    pub(crate) fn next_poll(&self, node: NodeId, previous: Option<&AccountName>) -> Option<WaitingAccount> {
+        let mut state = self.state.lock();
+        if let Some(previous) = previous {
+            state.end_polling(node, previous);
+        }
+        let polled = state.polled.get(&node).unwrap_or(const { &BTreeSet::new() });
+        if polled.len() >= POLLED_ACCOUNTS_MAX {
+            return None;
+        }
+        let (account, requests, oldest_wait) = state.queue.next_account(polled)?;
+        state.polled.entry(node).or_default().insert(account.clone());
+        Some(WaitingAccount { account, requests, oldest_wait })
+    }
+
+    pub(crate) fn end_polling(&self, node: NodeId, account: &AccountName) {
+        self.state.lock().end_polling(node, account);
+    }
+
+    pub(crate) fn add(self: &Arc<Self>, instance: Arc<Instance>) {
+        let mut state = self.state.lock();
+        state.members.push(Member {
+            instance,
+            in_flight: 0,
+            draining: false,
+            avoided_until: None,
+            busy: Duration::ZERO,
+            counted_at: Instant::now(),
+            completed: 0,
+        });
+        if !mutant!("waiters-not-woken") {
+            self.grant_slots(state);
+        }
+    }
+
+    pub(crate) fn drain(&self, instance: &Arc<Instance>) {
+        if let Some(member) = self.state.lock().member(instance) {
+            member.draining = true;
+        }
+    }
+
+    pub(crate) fn remove(&self, instance: &Arc<Instance>) {
+        let mut state = self.state.lock();
+        state.members.retain(|member| !Arc::ptr_eq(&member.instance, instance));
+    }
+
+    /// The number of slots of an instance that are taken. Zero if the instance is not in this pool.
+    pub(crate) fn in_flight(&self, instance: &Arc<Instance>) -> u32 {
+        self.state.lock().member(instance).map_or(0, |member| member.in_flight)
+    }
+
+    /// Whether an instance on this node accepts requests.
+    pub(crate) fn can_serve(&self) -> bool {
+        self.state.lock().members.iter().any(|member| !member.draining)
+    }
+
+    pub(crate) fn is_unused(&self) -> bool {
+        let state = self.state.lock();
+        state.members.is_empty() && state.queue.is_empty() && state.polled.is_empty()
+    }
+
+    pub(crate) fn loads(&self) -> Vec<InstanceLoad> {
+        let mut state = self.state.lock();
+        let now = Instant::now();
+        let load = |member: &mut Member| {
+            member.count(now);
+            InstanceLoad {
+                instance: member.instance.id,
+                in_flight: member.in_flight,
+                busy_ms: whole_ms(member.busy),
+                ready_ms: whole_ms(now.duration_since(member.instance.ready_at)),
+                completed: member.completed,
+            }
+        };
+        state.members.iter_mut().map(load).collect()
+    }
+
+    /// Grants free slots to the oldest waiters.
+    fn grant_slots(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        let mut grants = Grants::default();
+        self.collect_grants(&mut state, &mut grants);
+        drop(state);
+        grants.send();
+    }
+
+    fn collect_grants(self: &Arc<Self>, state: &mut State, grants: &mut Grants) {
+        while !state.queue.is_empty() {
+            let Some(instance) = state.take_free() else { return };
+            let slot = self.guard(instance);
+            match state.queue.pop().expect("the queue is not empty") {
+                Waiter::Request(grant) => {
+                    self.metrics.waiting.fetch_sub(1, Relaxed);
+                    grants.local.push((grant, Slot::Local(slot)));
+                }
+                Waiter::Poll { slots: wanted, grant } => {
+                    let mut slots = vec![slot];
+                    // More than one only if the queue is empty: otherwise it is the turn of another account, and that
+                    // node polls again.
+                    while state.queue.is_empty() && slots.len() < wanted as usize {
+                        let Some(instance) = state.take_free() else { break };
+                        slots.push(self.guard(instance));
+                    }
+                    grants.polls.push((grant, slots));
+                }
+            }
+        }
+    }
+
+    fn release(self: &Arc<Self>, instance: &Arc<Instance>, served_in: Option<Duration>) {
+        let mut state = self.state.lock();
+        if let Some(duration) = served_in {
+            state.served_in(duration);
+        }
+        self.metrics.in_flight.fetch_sub(1, Relaxed);
+        let mut is_idle = true;
+        if let Some(member) = state.member(instance) {
+            member.count(Instant::now());
+            member.in_flight -= 1;
+            member.completed += u64::from(served_in.is_some());
+            is_idle = member.in_flight == 0;
+        }
+        self.grant_slots(state);
+        if is_idle {
+            instance.idle.notify_waiters();
+        }
+    }
+
+    fn guard(self: &Arc<Self>, instance: Arc<Instance>) -> SlotGuard {
+        self.metrics.in_flight.fetch_add(1, Relaxed);
+        SlotGuard { pool: Arc::clone(self), instance, taken_at: Instant::now(), served: false }
+    }
+}
+
+impl SlotGuard {
+    /// Counts a served request when the slot is freed.
+    pub(crate) fn mark_served(&mut self) {
+        self.served = true;
+    }
+
+    /// Sends no requests to the instance for a moment.
+    pub(crate) fn avoid_instance(&self, span: Duration) {
+        let until = Instant::now() + span;
+        if let Some(member) = self.pool.state.lock().member(&self.instance) {
+            member.avoided_until = Some(until);
+        }
+        let pool = Arc::downgrade(&self.pool);
+        tokio::spawn(async move {
+            sleep_until(until).await;
+            if let Some(pool) = pool.upgrade() {
+                pool.grant_slots(pool.state.lock());
+            }
+        });
+    }
+}
+
+impl Drop for SlotGuard {
+    fn drop(&mut self) {
+        self.pool.release(&self.instance, self.served.then(|| self.taken_at.elapsed()));
+    }
+}
+
+impl<T> Ticket<T> {
+    /// Waits for the grant. `None` if the queue was dropped, which happens only at shutdown.
+    pub(crate) async fn granted(&mut self) -> Option<T> {
+        (&mut self.grant).await.ok()
+    }
+}
+
+impl<T> Drop for Ticket<T> {
+    fn drop(&mut self) {
+        let waiter = self.pool.state.lock().queue.remove(&self.position);
+        if let Some(Waiter::Request(_)) = waiter {
+            self.pool.metrics.waiting.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+impl Grants {
+    fn send(self) {
+        // A slot whose receiver is gone is dropped, which frees it for the next waiter.
+        for (grant, slot) in self.local {
+            drop(grant.send(Ok(slot)));
+        }
+        for (grant, slots) in self.polls {
+            drop(grant.send(slots));
+        }
+    }
+}
+
+fn whole_ms(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests;
