@@ -3,26 +3,20 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
-use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use muster_core::ids::FunctionName;
-use muster_net::{Body, network};
+use muster_net::network;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::admission::webhook::BODY_MAX_BYTES;
 use crate::config::Config;
-use crate::deps::LimitedCall;
 use crate::error::{ErrorKind, InvocationError};
-use crate::proxy::response_body::ResponseBody;
 
 /// Addresses that are remembered. If there are more, new ones are not limited until others have paused for a second.
 const ADDRESSES_MAX: usize = 100_000;
@@ -171,56 +165,6 @@ impl Rates {
             self.due.insert(client, next);
         }
         true
-    }
-}
-
-/// The permits that a request holds until its response ends.
-#[derive(Default)]
-pub(crate) struct RequestPermits {
-    /// Of a request without a key.
-    pub(crate) permit: Option<Arc<Permit>>,
-    pub(crate) limited: Option<Box<dyn LimitedCall>>,
-}
-
-impl RequestPermits {
-    /// Sets whether the request may have reached an instance. Otherwise it costs nothing, also if its client leaves.
-    pub(crate) fn set_charged(&mut self, is_charged: bool) {
-        if let Some(limited) = &mut self.limited {
-            limited.set_charged(is_charged);
-        }
-    }
-
-    pub(crate) fn until_end_of(self, body: ResponseBody) -> Body {
-        match self.permit.is_none() && self.limited.is_none() {
-            true => Body::stream(body),
-            false => Body::stream(PermittedBody { body, _held: self }),
-        }
-    }
-}
-
-/// The body of a response to a request that is in flight until the body ends.
-struct PermittedBody<B> {
-    body: B,
-    _held: RequestPermits,
-}
-
-impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for PermittedBody<B> {
-    type Data = Bytes;
-    type Error = B::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

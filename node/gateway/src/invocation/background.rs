@@ -13,17 +13,20 @@ use muster_api::InvocationState;
 use muster_net::{Body, ClientConnection};
 use tokio::time::{Instant, sleep};
 
-use crate::admission::admit::no_key;
+use super::background_request::{BackgroundRequest, MaySend};
+use super::payload::Payload;
+use super::permits::{RequestPermits, not_reserved, too_many_connections};
+use super::stages::headers_for_function;
+use super::{Caller, FunctionRequest, Invocation, Origin};
+use crate::admission::admit::{crash_loop, manages, no_key, permitted};
 use crate::admission::anonymous::{Permit, UnverifiedMemory};
+use crate::admission::fresh::admit_fresh;
 use crate::admission::lease::Needs;
 use crate::admission::webhook::SignatureCheck;
 use crate::error::InvocationError;
 use crate::gateway::Gateway;
 use crate::headers::forwarded::client_address;
-use crate::invocation::background_request::{BackgroundRequest, MaySend};
-use crate::invocation::entry::{
-    admit_fresh, headers_for_function, invoke_in_background, too_many_connections,
-};
+use crate::proxy::response_body::ResponseBody;
 use crate::proxy::timer::InvocationTimer;
 use crate::queue::pool::Pool;
 
@@ -178,6 +181,50 @@ impl Gateway {
     pub fn body_max_bytes(&self) -> u64 {
         self.config.body_max_bytes
     }
+}
+
+/// Invokes a function for an account that does not wait for the response.
+async fn invoke_in_background(
+    gateway: &Arc<Gateway>,
+    id: &str,
+    request: BackgroundRequest,
+    body: Bytes,
+    may_send: Option<MaySend>,
+    timer: &mut InvocationTimer,
+) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
+    gateway.renew_lease(Needs::Quorum).await?;
+    let BackgroundRequest { account, mut callee, method, target, mut headers, is_anonymous } = request;
+    timer.recording =
+        gateway.tracer.get().and_then(|tracer| tracer.record(&mut headers, id, &callee, timer.arrived));
+    let state = gateway.control.state();
+    let function = permitted(&state, Some(&account), &callee.function)?;
+    let version = match function.called(callee.version) {
+        Some(called) => called.version,
+        // The version was removed since the invocation was accepted.
+        None => {
+            callee.version = None;
+            function.current()
+        }
+    };
+    let spec = Arc::clone(&version.spec);
+    if let Some(error) = crash_loop(&state, &callee, gateway.control.now()) {
+        return Err(error);
+    }
+    let mut held = RequestPermits::default();
+    if let Some(reserving) = gateway.control.reserve(&account, &callee.function) {
+        held.limited = Some(reserving.await.map_err(|why| not_reserved(why, is_anonymous))?);
+    }
+    let caller = Caller { account, origin: Origin::Background { is_anonymous, may_send } };
+    let request =
+        FunctionRequest { headers, payload: Payload::Whole(body), ..FunctionRequest::new(method, target) };
+    let mut invocation = Invocation::new(gateway, id, caller, callee, spec, request, timer.arrived);
+    invocation.recording = timer.recording.clone();
+    let served = invocation.serve(&mut held).await.map_err(|error| {
+        let may_read = error.reason.is_some()
+            && manages(&state, Some(&invocation.caller.account), &invocation.callee.function);
+        error.disclosed(may_read)
+    });
+    served.map(|response| (response, held))
 }
 
 async fn let_callers_go_first(pool: &Pool) {

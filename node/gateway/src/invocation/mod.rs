@@ -1,6 +1,145 @@
 //! One invocation on its entry node.
+//!
+//! An [`Invocation`] comes from a client that waits (`entry`, with its `stages`), from the node on behalf of an account
+//! (`background`), or from the `simulation`. `attempts` then runs it and retries if that is safe, and `routing` finds a
+//! slot for each attempt.
 
+mod attempts;
 pub(crate) mod background;
 pub(crate) mod background_request;
-pub(crate) mod entry;
+mod entry;
+mod payload;
+mod permits;
+mod routing;
 pub(crate) mod simulation;
+mod stages;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, Uri};
+use muster_core::functions::{Callee, Spec};
+use muster_core::ids::AccountName;
+use muster_http1::HeaderLines;
+use muster_net::ClientConnection;
+use tokio::time::Instant;
+
+use self::background_request::MaySend;
+use self::payload::Payload;
+use crate::admission::admit::PermissionCheck;
+use crate::gateway::Gateway;
+use crate::metrics::traces::TraceRecorder;
+use crate::proxy::metering::Billing;
+use crate::proxy::tunnel::Upgrade;
+use crate::queue::pool::Pool;
+
+/// An admitted invocation.
+struct Invocation<'a> {
+    gateway: &'a Arc<Gateway>,
+    id: &'a str,
+    caller: Caller,
+    callee: Callee,
+    spec: Arc<Spec>,
+    pool: Arc<Pool>,
+    deadline: Instant,
+    request: FunctionRequest,
+    /// Set if the invocation is traced.
+    recording: Option<Arc<TraceRecorder>>,
+}
+
+/// Who invokes the function.
+struct Caller {
+    /// The account that is billed.
+    account: AccountName,
+    origin: Origin,
+}
+
+enum Origin {
+    /// A client waits for the response. Its key must permit the invocation, unless the function is public.
+    Client { key: Option<String>, checked: PermissionCheck, connection: Option<Arc<ClientConnection>> },
+    /// No client waits. The account itself must have the right to invoke the function.
+    Background { is_anonymous: bool, may_send: Option<MaySend> },
+}
+
+/// The request that each attempt sends to the function.
+struct FunctionRequest {
+    method: Method,
+    /// Path and query, as the function sees them.
+    target: Uri,
+    headers: HeaderMap,
+    /// The headers that this node adds.
+    lines: HeaderLines,
+    accepts_trailers: bool,
+    upgrade: Option<Upgrade>,
+    payload: Payload,
+}
+
+impl<'a> Invocation<'a> {
+    /// The function's time limit counts from `arrived`.
+    fn new(
+        gateway: &'a Arc<Gateway>,
+        id: &'a str,
+        caller: Caller,
+        callee: Callee,
+        spec: Arc<Spec>,
+        request: FunctionRequest,
+        arrived: Instant,
+    ) -> Self {
+        let pool = gateway.instances.pool(&callee);
+        let deadline = arrived + spec.time_limit().to_duration();
+        Invocation { gateway, id, caller, callee, spec, pool, deadline, request, recording: None }
+    }
+
+    fn billing(&self, may_retry: bool) -> Billing {
+        Billing {
+            account: self.caller.account.clone(),
+            is_anonymous: self.caller.is_anonymous(),
+            function: self.callee.function.clone(),
+            durability: self.spec.usage_durability,
+            may_retry,
+        }
+    }
+}
+
+impl Caller {
+    fn key(&self) -> Option<&str> {
+        match &self.origin {
+            Origin::Client { key, .. } => key.as_deref(),
+            Origin::Background { .. } => None,
+        }
+    }
+
+    fn connection(&self) -> Option<&Arc<ClientConnection>> {
+        match &self.origin {
+            Origin::Client { connection, .. } => connection.as_ref(),
+            Origin::Background { .. } => None,
+        }
+    }
+
+    /// Whether the function does not learn the account.
+    fn is_anonymous(&self) -> bool {
+        match &self.origin {
+            Origin::Client { key, .. } => key.is_none(),
+            Origin::Background { is_anonymous, .. } => *is_anonymous,
+        }
+    }
+
+    fn is_background(&self) -> bool {
+        matches!(self.origin, Origin::Background { .. })
+    }
+}
+
+impl FunctionRequest {
+    /// A request without headers and with an empty body. Allocates nothing.
+    fn new(method: Method, target: Uri) -> Self {
+        FunctionRequest {
+            method,
+            target,
+            headers: HeaderMap::new(),
+            lines: HeaderLines::default(),
+            accepts_trailers: false,
+            upgrade: None,
+            payload: Payload::Whole(Bytes::new()),
+        }
+    }
+}

@@ -2,13 +2,22 @@
 
 use std::sync::Arc;
 
+use http::Method;
 use http::request::Parts;
 use muster_core::ids::InstanceId;
+use tokio::time::Instant;
 
+use super::routing::Route;
+use super::{Caller, FunctionRequest, Invocation, Origin};
+use crate::admission::admit::{AdmittedRequest, PermissionCheck, called_name};
+use crate::admission::fresh::admit_fresh;
+use crate::admission::lease::Needs;
+use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
-use crate::invocation::entry::reserve_slot;
-use crate::proxy::metering::{AttemptMeter, Outcome, UsageWrite};
+use crate::proxy::forward::AVOID_FOR;
+use crate::proxy::metering::{AttemptMeter, Billing, Outcome, UsageWrite};
 use crate::proxy::request_body::RequestBody;
+use crate::queue::pool::{Slot, SlotGuard};
 
 /// A slot, held until this is ended or dropped.
 pub struct Reservation {
@@ -56,5 +65,27 @@ impl Reservation {
     /// Frees the slot and records the usage, as the end of a response does.
     pub fn end(mut self) -> Option<UsageWrite> {
         self.meter.end(Outcome::Answered)
+    }
+}
+
+/// A slot on this node for an invocation with this head, and its billing.
+async fn reserve_slot(gateway: &Arc<Gateway>, head: &Parts) -> Result<(SlotGuard, Billing), InvocationError> {
+    let arrived = Instant::now();
+    let AdmittedRequest { key, account, callee, spec, target, .. } =
+        admit_fresh(gateway, head, None, Needs::Instance(called_name(head.uri.path()))).await?;
+    let origin = Origin::Client { key, checked: PermissionCheck::default(), connection: None };
+    let request = FunctionRequest::new(Method::POST, target);
+    let invocation =
+        Invocation::new(gateway, "reserved", Caller { account, origin }, callee, spec, request, arrived);
+    let mut queued_at = None;
+    loop {
+        let Route::Slot(Slot::Local(slot)) = invocation.route(&mut queued_at, &mut false).await? else {
+            return Err(InvocationError::not_started(ErrorKind::NoCapacity, "the slot is on another node"));
+        };
+        let resumed = slot.instance.resume(gateway.instances.pauser(), &gateway.metrics).await;
+        if resumed.is_ok() {
+            return Ok((slot, invocation.billing(false)));
+        }
+        slot.avoid_instance(AVOID_FOR);
     }
 }

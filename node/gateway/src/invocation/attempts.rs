@@ -1,0 +1,122 @@
+//! Runs the attempts of an invocation: one, and more if a retry is safe.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use http::Response;
+use muster_api::InvocationState;
+use muster_core::mutant;
+use tokio::time::Instant;
+
+use super::permits::RequestPermits;
+use super::routing::Route;
+use super::{Invocation, Origin};
+use crate::error::{ErrorKind, InvocationError, SOON_S};
+use crate::gateway::Gateway;
+use crate::proxy::attempt::{Attempt, Message};
+use crate::proxy::forward::forward;
+use crate::proxy::request_body::RequestBody;
+use crate::proxy::response_body::ResponseBody;
+use crate::queue::pool::Slot;
+
+/// How often an idempotent function may run for one invocation.
+const RUNS_MAX: u32 = 3;
+
+impl Invocation<'_> {
+    pub(super) async fn serve(
+        &self,
+        held: &mut RequestPermits,
+    ) -> Result<Response<ResponseBody>, InvocationError> {
+        let mut earlier = None;
+        self.attempt_until_served(held, &mut earlier).await.map_err(|error| error.after(earlier))
+    }
+
+    /// `earlier` is set to the state after attempts that were followed by another.
+    async fn attempt_until_served(
+        &self,
+        held: &mut RequestPermits,
+        earlier: &mut Option<InvocationState>,
+    ) -> Result<Response<ResponseBody>, InvocationError> {
+        let mut queued_at = None;
+        let mut may_guess = self.request.payload.is_replayable();
+        let mut runs = 0;
+        loop {
+            let route = self.route(&mut queued_at, &mut may_guess).await?;
+            if let Origin::Background { may_send: Some(may_send), .. } = &self.caller.origin
+                && !may_send.clone().await
+            {
+                let detail = "no leader has recorded that the function gets the request; send it again";
+                return Err(InvocationError::not_started(ErrorKind::NoQuorum, detail).retry_after(SOON_S));
+            }
+            let Some(body) = self.request.payload.body() else {
+                // An attempt that failed has read a part of a streamed body, which cannot be sent again.
+                let detail = "the slot was withdrawn while the request was being forwarded; send it again";
+                return Err(InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(SOON_S));
+            };
+            let may_retry =
+                self.spec.idempotent && self.request.payload.is_replayable() && runs + 1 < RUNS_MAX;
+            held.set_charged(true);
+            let error = match self.attempt(route, queued_at, may_retry, body).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            let is_safe = match error.state {
+                InvocationState::NotStarted => true,
+                state @ (InvocationState::Started | InvocationState::Unknown) => {
+                    runs += 1;
+                    if *earlier != Some(InvocationState::Started) {
+                        *earlier = Some(state);
+                    }
+                    may_retry || mutant!("retry-after-start")
+                }
+            };
+            held.set_charged(runs > 0);
+            if error.kind != ErrorKind::Broken || !is_safe {
+                return Err(error);
+            }
+            self.gateway.metrics.retries.fetch_add(1, Relaxed);
+            tracing::debug!(invocation = %self.id, detail = error.detail, "retrying");
+        }
+    }
+
+    async fn attempt(
+        &self,
+        route: Route,
+        queued_at: Option<Instant>,
+        may_retry: bool,
+        body: RequestBody,
+    ) -> Result<Response<ResponseBody>, InvocationError> {
+        let Gateway { config, instances, remote, metrics, .. } = &**self.gateway;
+        if let Some(recording) = &self.recording {
+            recording.sent();
+        }
+        let attempt = Attempt {
+            invocation: self.id,
+            billing: self.billing(may_retry),
+            queued_at,
+            deadline: self.deadline,
+            client: self.caller.connection().cloned(),
+            version: self.callee.version,
+        };
+        let message = Message {
+            method: self.request.method.clone(),
+            target: self.request.target.clone(),
+            headers: &self.request.headers,
+            lines: Some(&self.request.lines),
+            body,
+            accepts_trailers: self.request.accepts_trailers,
+            upgrade: self.request.upgrade.clone(),
+        };
+        let (node, token) = match route {
+            Route::Slot(Slot::Local(slot)) => {
+                return forward(config.node, instances, slot, attempt, message).await;
+            }
+            Route::Slot(Slot::Remote(slot)) => {
+                let (node, token) = slot.into_token();
+                (node, Some(token))
+            }
+            Route::Node(node) => (node, None),
+        };
+        // Boxed, so that the future of an attempt on this node stays small.
+        Box::pin(remote.invoke(node, token, attempt, message, metrics)).await
+    }
+}

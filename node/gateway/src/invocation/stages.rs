@@ -1,0 +1,203 @@
+//! The stages of a client's invocation, in the order in which `entry` runs them.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::LOCATION;
+use http::request::Parts;
+use http::{HeaderMap, Response};
+use muster_api::InvocationState;
+use muster_core::ids::AliasName;
+use muster_http1::HeaderLines;
+use muster_net::ClientConnection;
+
+use super::payload::{Payload, UnreadBody};
+use super::permits::{RequestPermits, not_reserved, too_many_connections};
+use super::{Caller, FunctionRequest, Invocation, Origin};
+use crate::admission::admit::{AdmittedRequest, called, called_name, manages, permitted_function};
+use crate::admission::fresh::admit_fresh;
+use crate::admission::lease::Needs;
+use crate::admission::webhook::{BODY_MAX_BYTES, SignatureCheck};
+use crate::deps::{CallLimitError, LimitedCall};
+use crate::error::{ErrorKind, InvocationError};
+use crate::gateway::Gateway;
+use crate::headers::forwarded::{Arrival, add_prefix_to_location};
+use crate::headers::{self, Stamp, header_value, trace_context};
+use crate::proxy::response_body::ResponseBody;
+use crate::proxy::timer::InvocationTimer;
+
+/// Authenticates and authorizes the caller, and finds the function. Also returns the alias that the request names, and
+/// the signature that its body must have, if any.
+pub(super) async fn admit<'a>(
+    gateway: &'a Arc<Gateway>,
+    id: &'a str,
+    head: &Parts,
+    address: IpAddr,
+    connection: Option<Arc<ClientConnection>>,
+    timer: &mut InvocationTimer,
+) -> Result<(Invocation<'a>, Option<AliasName>, Option<SignatureCheck>), InvocationError> {
+    let admitted =
+        admit_fresh(gateway, head, Some(address), Needs::Instance(called_name(head.uri.path()))).await;
+    let AdmittedRequest { key, account, callee, alias, spec, target, unverified, checked } = admitted
+        .inspect_err(|error| {
+            let function = permitted_function(&gateway.control.state(), head, error.kind);
+            timer.pool = function.map(|function| gateway.instances.pool(&function.into()));
+        })?;
+    let caller = Caller { account, origin: Origin::Client { key, checked, connection } };
+    let request = FunctionRequest::new(head.method.clone(), target);
+    let invocation = Invocation::new(gateway, id, caller, callee, spec, request, timer.arrived);
+    if let Some(key) = invocation.caller.key() {
+        gateway.key_uses.note(key);
+    }
+    invocation.pool.function_counts().started();
+    timer.pool = Some(Arc::clone(&invocation.pool));
+    Ok((invocation, alias, unverified))
+}
+
+/// Applies this node's limits: on the requests of anonymous callers, or on the connections of an account.
+pub(super) fn limit_caller(
+    invocation: &Invocation<'_>,
+    address: IpAddr,
+) -> Result<RequestPermits, InvocationError> {
+    let Invocation { gateway, caller, callee, .. } = invocation;
+    let permit = match (caller.key(), caller.connection()) {
+        // Connections of anonymous callers do not count for the owner, and are closed first if there are too many.
+        (None, _) => Some(Arc::new(gateway.anonymous.admit(address, &callee.function)?)),
+        (Some(_), Some(client)) => {
+            client.set_account(&caller.account).map_err(too_many_connections)?;
+            None
+        }
+        (Some(_), None) => None,
+    };
+    Ok(RequestPermits { permit, limited: None })
+}
+
+/// Reads the body of a webhook into memory and verifies its signature. This comes before [`reserve_quota`], so that
+/// forged requests do not use up the owner's quota.
+pub(super) async fn receive_signed_body(
+    invocation: &mut Invocation<'_>,
+    signature: &SignatureCheck,
+    head: &Parts,
+    address: IpAddr,
+    unread: &mut UnreadBody,
+) -> Result<(), InvocationError> {
+    let gateway = invocation.gateway;
+    signature.check_headers(&*gateway.control, &head.headers)?;
+    let _memory = gateway.anonymous.reserve_memory(address, &head.headers)?;
+    let max_bytes = gateway.config.body_max_bytes.min(BODY_MAX_BYTES);
+    let body = unread.receive_whole(invocation, max_bytes).await?;
+    signature.verify(&*gateway.control, &head.headers, &body).await?;
+    invocation.request.payload = Payload::Whole(body);
+    Ok(())
+}
+
+/// Counts the invocation against the cluster-wide limits of the account and the function, if they have any.
+pub(super) async fn reserve_quota(
+    invocation: &Invocation<'_>,
+) -> Result<Option<Box<dyn LimitedCall>>, InvocationError> {
+    let Invocation { gateway, caller, callee, .. } = invocation;
+    let needs = Needs::Instance(callee.function.as_str());
+    let Some(reserving) = gateway.control.reserve(&caller.account, &callee.function) else { return Ok(None) };
+    if gateway.serves_alone(needs) {
+        return Ok(None);
+    }
+    match reserving.await {
+        // Only the leader counts invocations, so limits apply again when the quorum is back.
+        Err(CallLimitError::NoLeader) if !gateway.control.has_quorum() && gateway.outlives_quorum(needs) => {
+            Ok(None)
+        }
+        reserved => reserved.map(Some).map_err(|why| not_reserved(why, caller.is_anonymous())),
+    }
+}
+
+/// Moves the headers into the request for the function. The response repeats the returned stamp.
+pub(super) fn prepare_headers(invocation: &mut Invocation<'_>, head: &mut Parts, peer: IpAddr) -> Stamp {
+    let request = &mut invocation.request;
+    request.accepts_trailers = headers::accept_trailers(&head.headers);
+    let (headers, lines, stamp) = headers_for_function(invocation.gateway, head, peer, invocation.id);
+    (request.headers, request.lines) = (headers, lines);
+    stamp
+}
+
+/// Begins to record the invocation, if tracing is on and samples it.
+pub(super) fn start_trace(invocation: &mut Invocation<'_>, timer: &mut InvocationTimer) {
+    let Some(tracer) = invocation.gateway.tracer.get() else { return };
+    let FunctionRequest { headers, lines, .. } = &mut invocation.request;
+    std::mem::take(lines).copy_to(headers);
+    timer.recording = tracer.record(headers, invocation.id, &invocation.callee, timer.arrived);
+    invocation.recording = timer.recording.clone();
+}
+
+/// Reads a short body into memory before a slot is taken. Other bodies are streamed.
+pub(super) async fn receive_body(
+    invocation: &mut Invocation<'_>,
+    unread: &mut UnreadBody,
+) -> Result<(), InvocationError> {
+    let config = &invocation.gateway.config;
+    invocation.request.payload = if unread.length().is_some_and(|bytes| bytes <= config.replay_max_bytes) {
+        Payload::Whole(unread.receive_whole(invocation, config.body_max_bytes).await?)
+    } else {
+        let streamed = unread.stream(invocation, config.body_max_bytes);
+        streamed.map_or(Payload::Whole(Bytes::new()), Payload::Streamed)
+    };
+    Ok(())
+}
+
+/// Gets a slot, forwards the request and retries if that is safe. If the chosen version of an alias cannot serve,
+/// another one does.
+pub(super) async fn run(
+    invocation: &mut Invocation<'_>,
+    alias: Option<&AliasName>,
+    held: &mut RequestPermits,
+    timer: &mut InvocationTimer,
+) -> Result<Response<ResponseBody>, InvocationError> {
+    let mut served = invocation.serve(held).await;
+    if let (Err(error), Some(alias)) = (&served, alias)
+        && matches!(error.kind, ErrorKind::CrashLoop | ErrorKind::NoFunction)
+        && error.state == InvocationState::NotStarted
+        && invocation.use_other_version(alias)
+    {
+        timer.pool = Some(Arc::clone(&invocation.pool));
+        served = invocation.serve(held).await;
+    }
+    served.map_err(|error| {
+        let Invocation { gateway, caller, callee, .. } = invocation;
+        let account = caller.key().map(|_| &caller.account);
+        let may_read = error.reason.is_some() && manages(&gateway.control.state(), account, &callee.function);
+        error.disclosed(may_read)
+    })
+}
+
+/// Adds the function's path prefix to a redirect, and the stamp of the request.
+pub(super) fn finish_headers(invocation: &mut Invocation<'_>, stamp: Stamp, response: &mut HeaderMap) {
+    if response.contains_key(LOCATION) {
+        let FunctionRequest { headers, lines, .. } = &mut invocation.request;
+        lines.copy_to(headers);
+        add_prefix_to_location(response, headers);
+    }
+    stamp.repeat(response);
+}
+
+/// Takes the client's headers that the function may get, and makes those that this node adds.
+pub(super) fn headers_for_function(
+    gateway: &Gateway,
+    head: &mut Parts,
+    peer: IpAddr,
+    invocation: &str,
+) -> (HeaderMap, HeaderLines, Stamp) {
+    let (mut headers, mut lines) = (std::mem::take(&mut head.headers), header_value::lines());
+    headers::strip_from_client(&mut headers);
+    let arrival = Arrival {
+        peer,
+        is_https: gateway.config.is_https,
+        uri: &head.uri,
+        called: called(head.uri.path()),
+        route: head.extensions.get(),
+        proxies: &gateway.config.trusted_proxies,
+    };
+    arrival.describe(&mut headers, &mut lines);
+    trace_context::start_if_missing(&mut headers, &mut lines, invocation);
+    let stamp = Stamp::new(&headers, &mut lines, invocation);
+    (headers, lines, stamp)
+}
