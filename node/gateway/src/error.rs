@@ -225,7 +225,7 @@ impl InvocationError {
 /// Why a response is incomplete.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ResponseError {
-    #[error("the function's answer broke off")]
+    #[error("the function's response was interrupted")]
     Broken(#[source] BoxError),
     #[error("the function's deadline passed")]
     Deadline,

@@ -18,17 +18,17 @@ pub enum Error {
     Stale,
     #[error("the request cannot be written")]
     Write(#[source] io::Error),
-    #[error("the answer cannot be read")]
+    #[error("the response cannot be read")]
     Read(#[source] io::Error),
-    #[error("the server closed the connection before it answered")]
+    #[error("the server closed the connection before it responded")]
     Closed,
     /// The connection was closed before the end that the answer's head announced.
-    #[error("the answer was cut off")]
+    #[error("the response was truncated")]
     CutOff,
     /// The answer breaks the rules of HTTP/1.1. Where it ends is not known.
-    #[error("the answer is not valid HTTP/1.1: {0}")]
+    #[error("the response is not valid HTTP/1.1: {0}")]
     Answer(&'static str),
-    #[error("the head of the answer is too large")]
+    #[error("the response head is too large")]
     HeadTooLarge,
     #[error("the request's body failed")]
     RequestBody(#[source] BoxError),

@@ -124,7 +124,7 @@ where
 
     fn poll_head(&mut self, context: &mut Context<'_>) -> Poll<Result<Parts, Error>> {
         let body = self.body.as_mut().expect("polled after it was ready");
-        let link = body.link.as_mut().expect("there is no answer yet");
+        let link = body.link.as_mut().expect("there is no response yet");
         if !self.is_started {
             if let Some(error) = self.error.take() {
                 return Poll::Ready(Err(error));

@@ -44,12 +44,12 @@ impl Invocation<'_> {
             if let Origin::Background { may_send: Some(may_send), .. } = &self.caller.origin
                 && !may_send.clone().await
             {
-                let detail = "no leader has recorded that the function gets the request; send it again";
+                let detail = "no leader has recorded that the function gets the request; retry it";
                 return Err(InvocationError::not_started(ErrorKind::NoQuorum, detail).retry_after(SOON_S));
             }
             let Some(body) = self.request.payload.body() else {
                 // An attempt that failed has read a part of a streamed body, which cannot be sent again.
-                let detail = "the slot was withdrawn while the request was being forwarded; send it again";
+                let detail = "the slot was withdrawn while the request was being forwarded; retry it";
                 return Err(InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(SOON_S));
             };
             let may_retry =

@@ -76,7 +76,7 @@ pub(super) fn not_reserved(why: CallLimitError, is_anonymous: bool) -> Invocatio
         }
         CallLimitError::NoLeader => {
             let detail =
-                "the account or the function has limits, which cannot be checked because no leader answers";
+                "the account or the function has limits, which cannot be checked because no leader responds";
             InvocationError::not_started(ErrorKind::NoQuorum, detail).retry_after(SOON_S)
         }
     }

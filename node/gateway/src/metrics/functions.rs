@@ -178,7 +178,7 @@ pub(crate) fn encode<'a>(
     let each = || rows.iter().map(|row| ([("function", row.function)], row));
     let help = "Admitted invocations that entered at this node, by function and status.";
     out.counters("muster_function_invocations_total", help, each().flat_map(by_code))?;
-    let help = "Time from an invocation's arrival to the end of its answer, by function.";
+    let help = "Time from an invocation's arrival to the end of its response, by function.";
     let durations = each().map(|(label, row)| (label, &row.counts.durations));
     out.family("muster_function_duration_seconds", MetricType::Histogram, help, durations)?;
     let help = "Time invocations waited for a slot, by function.";
@@ -199,12 +199,12 @@ fn encode_for_openfaas(out: &mut MetricWriter<'_>, rows: &[Row<'_>], state: &Clu
     let named = rows.iter().filter(|row| row.function != OTHERS);
     let rows: Vec<_> = named.map(|row| (format!("{}.{OPENFAAS_NAMESPACE}", row.function), row)).collect();
     let each = || rows.iter().map(|(function, row)| ([("function_name", function.as_str())], *row));
-    let help = "Answered invocations that entered at this node.";
+    let help = "Completed invocations that entered at this node.";
     out.counters("gateway_function_invocation_total", help, each().flat_map(by_code))?;
     let help = "Invocations that this node has admitted.";
     let started = each().map(|(label, row)| (label, gauge(row.counts.started.load(Relaxed))));
     out.family("gateway_function_invocation_started", MetricType::Unknown, help, started)?;
-    let help = "Time from an invocation's arrival to the end of its answer.";
+    let help = "Time from an invocation's arrival to the end of its response.";
     let durations = each().flat_map(|(label, row)| {
         let used = row.counts.codes.iter().filter(|place| place.count.load(Relaxed) > 0);
         used.map(move |place| ((label, [("code", place.code.load(Relaxed))]), &place.durations))

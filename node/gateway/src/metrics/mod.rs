@@ -63,7 +63,7 @@ impl Metrics {
             .map(|((_, reason), count)| ([("reason", *reason)], count.load(Relaxed)));
         let help = "Requests to the public port without a valid key or without permission.";
         out.counters("muster_refused_requests_total", help, refusals)?;
-        let durations = "Time from an invocation's arrival to the end of its answer.";
+        let durations = "Time from an invocation's arrival to the end of its response.";
         for (name, help, histogram) in [
             ("muster_invocation_duration_seconds", durations, &self.durations),
             ("muster_queue_wait_seconds", "Time invocations waited for a slot.", &self.waits),

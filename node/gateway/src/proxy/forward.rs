@@ -299,7 +299,7 @@ impl Failure {
                 (false, ErrorKind::Broken, format!("the function's instance: cannot connect: {error}"))
             }
             Failure::Deadline { was_sent } => {
-                let detail = "the function did not answer before its deadline";
+                let detail = "the function did not respond before its deadline";
                 (was_sent, ErrorKind::Deadline, detail.to_owned())
             }
             Failure::BrokenH2c { was_sent, error } => {

@@ -23,7 +23,7 @@ pub(crate) enum BodyError {
     TooLarge,
     #[error("the request's body arrives too slowly")]
     TooSlow,
-    #[error("the request's body broke off")]
+    #[error("the request's body was interrupted")]
     BrokeOff,
 }
 

@@ -38,7 +38,7 @@ impl Drop for RemoteSlot {
             let tokens = SlotTokens { tokens: vec![token.to_string()] };
             let message = serde_json::to_vec(&tokens).expect("tokens are plain text");
             if let Err(error) = peer.call(RELEASE_PATH, message.into(), RELEASE_LIMIT).await {
-                tracing::debug!(%node, %error, "cannot give back a slot");
+                tracing::debug!(%node, %error, "cannot release a slot");
             }
         });
     }

@@ -152,7 +152,7 @@ impl RemoteGateways {
             () = lost => return Err(failed(ErrorKind::Broken, format!("node {node} went down"))),
             () = deadline => {
                 self.avoid(node);
-                let detail = format!("node {node} did not answer before the deadline");
+                let detail = format!("node {node} did not respond before the deadline");
                 return Err(failed(ErrorKind::Deadline, detail));
             }
         };
