@@ -1,4 +1,4 @@
-# For one cluster. docs/operations/monitoring.md explains the metrics. `promtool test rules alerts_test.yml` tests the rules.
+# For one cluster. docs/reference/metrics.md explains the metrics. `promtool test rules alerts_test.yml` tests the rules.
 groups:
   - name: muster
     rules:
@@ -7,7 +7,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.instance }} does not answer. Read its log."
+          summary: "Node {{ $labels.instance }} does not respond. Read its log."
 
       - alert: MusterNoQuorum
         expr: absent(muster_quorum == 1)
@@ -21,7 +21,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.instance }} does not reach a majority. Check the peer port."
+          summary: "Node {{ $labels.instance }} has no quorum. Check the peer port."
 
       - alert: MusterMemberDown
         expr: max by (peer) (muster_peer_up) == 0
@@ -71,7 +71,7 @@ groups:
         for: 0m
         labels: { severity: warning }
         annotations:
-          summary: "The leader changes often. Check disks, network and processor load."
+          summary: "The leader changes often. Check disks, network and CPU load."
 
       - alert: MusterNodeBehind
         expr: scalar(max(muster_raft_applied_index offset 2m)) > muster_raft_applied_index
@@ -93,7 +93,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "More than 5 % of the calls of {{ $labels.function }} fail. Run `muster logs`."
+          summary: "More than 5 % of the invocations of {{ $labels.function }} fail. Run `muster logs`."
 
       - alert: MusterRequestsWaiting
         expr: sum by (function) (muster_function_requests_waiting) > 0
@@ -107,14 +107,14 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Background calls wait for more than ten minutes. Run `muster calls`."
+          summary: "Async invocations have been waiting for more than ten minutes. Run `muster calls`."
 
       - alert: MusterNewDeadLetters
         expr: max(muster_calls_dead) > max(muster_calls_dead offset 30m)
         for: 0m
         labels: { severity: warning }
         annotations:
-          summary: "Background calls have failed for good. Run `muster calls --dead`."
+          summary: "There are new dead letters. Run `muster calls --dead`."
 
       - alert: MusterCertificateNotIssued
         expr: max(muster_certificates_failing) > 0

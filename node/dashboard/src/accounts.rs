@@ -25,7 +25,7 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
         }
     };
     let rows = accounts.iter().map(row).collect();
-    let columns = ["Account", "Role", "May", "Plan", "Keys", "Last key used"];
+    let columns = ["Account", "Role", "Grants", "Plan", "Keys", "Last key used"];
     let content = html! {
         h1 { "Accounts" }
         (table("Accounts", &columns, rows, "You may see no accounts."))

@@ -45,9 +45,9 @@ pub(crate) async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
     let calls: Vec<InvocationStatus> = visitor.get(&path).await?;
     let last = calls.last().filter(|_| calls.len() == 100).map(|call| call.id.clone());
     let rows = calls.iter().map(|call| row(&visitor, call)).collect();
-    let columns = ["Call", "Function", "State", "Attempts", "Accepted", "Problem", "Change"];
+    let columns = ["Invocation", "Function", "State", "Attempts", "Accepted", "Problem", "Actions"];
     let content = html! {
-        h1 { "Background calls" }
+        h1 { "Async invocations" }
         form.filter method="get" action="/ui/calls" {
             label { "Function" input name="function" value=(function); }
             label {
@@ -61,12 +61,12 @@ pub(crate) async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
             }
             button { "Show" }
         }
-        (live("calls", table("Background calls, the newest first", &columns, rows, "There are none that you may see.")))
+        (live("calls", table("Async invocations, newest first", &columns, rows, "There are none that you may see.")))
         @if let Some(last) = last {
-            p { a href={ "/ui/calls?function=" (function) "&state=" (state) "&before=" (last) } { "Older ones" } }
+            p { a href={ "/ui/calls?function=" (function) "&state=" (state) "&before=" (last) } { "Older" } }
         }
     };
-    Ok(page(&visitor, "/ui/calls", "Background calls", content).await)
+    Ok(page(&visitor, "/ui/calls", "Async invocations", content).await)
 }
 
 fn row(visitor: &Visitor, call: &InvocationStatus) -> Markup {
@@ -84,7 +84,7 @@ fn row(visitor: &Visitor, call: &InvocationStatus) -> Markup {
 fn problem(call: &InvocationStatus) -> String {
     match (&call.problem, call.status) {
         (Some(problem), _) => problem.clone(),
-        (None, Some(status)) if status >= 400 => format!("the function answered {status}"),
+        (None, Some(status)) if status >= 400 => format!("the function returned {status}"),
         _ => String::new(),
     }
 }
@@ -98,7 +98,7 @@ fn actions(visitor: &Visitor, call: &InvocationStatus) -> Markup {
             }
             CallState::Failed => {}
             CallState::Dead | CallState::Succeeded | CallState::Cancelled => {
-                (button(visitor, &path, &[("action", "redrive")], "Send again"))
+                (button(visitor, &path, &[("action", "redrive")], "Redrive"))
             }
         }
     }
@@ -115,7 +115,7 @@ pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Mar
         None
     };
     let content = html! {
-        h1 { "Call of " a href={ "/ui/functions/" (call.function) } { (call.function) } }
+        h1 { "Invocation of " a href={ "/ui/functions/" (call.function) } { (call.function) } }
         (live("call", html! {
             p { (badge(&call.state.to_string())) " " (problem(&call)) }
             dl.facts {
@@ -123,16 +123,16 @@ pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Mar
                 dt { "Request" } dd { code { (call.method.as_deref().unwrap_or_default()) " " (call.path.as_deref().unwrap_or_default()) } }
                 dt { "Account" } dd { (call.account) }
                 dt { "Accepted" } dd { (time(&call.accepted_at)) }
-                dt { "Attempts" } dd { (call.attempts) ", together " (duration(call.run_ms)) }
+                dt { "Attempts" } dd { (call.attempts) ", in total " (duration(call.run_ms)) }
                 @if let Some(next) = &call.next_attempt_at { dt { "Next attempt" } dd { (time(next)) } }
                 @if let Some(status) = call.status { dt { "Status" } dd { (status) } }
             }
-            @if let Some(answer) = &answer { h2 { "Answer" } pre { (answer) } }
+            @if let Some(answer) = &answer { h2 { "Response" } pre { (answer) } }
         }))
         @if let Some(request) = request.filter(|text| !text.is_empty()) { h2 { "Request" } pre { (request) } }
         (live("actions", actions(&visitor, &call)))
     };
-    Ok(page(&visitor, "/ui/calls", "Background call", content).await)
+    Ok(page(&visitor, "/ui/calls", "Async invocation", content).await)
 }
 
 fn get(path: &str) -> Result<Request<Body>, Failure> {
@@ -145,7 +145,7 @@ async fn text(response: Result<Response<Body>, Failure>) -> Option<String> {
     let body = read(response).await.ok()?;
     match std::str::from_utf8(&body) {
         Ok(text) => Some(text.chars().take(SHOWN_MAX).collect()),
-        Err(_) => Some(format!("{} bytes that are no text", body.len())),
+        Err(_) => Some(format!("{} bytes of binary data", body.len())),
     }
 }
 

@@ -40,7 +40,7 @@ impl Failure {
     }
 
     pub(crate) fn unexpected(why: impl Display) -> Self {
-        Failure::new(StatusCode::BAD_GATEWAY, format!("the answer of the API cannot be shown: {why}"))
+        Failure::new(StatusCode::BAD_GATEWAY, format!("the response of the API cannot be shown: {why}"))
     }
 
     /// From an answer of the API.
@@ -60,7 +60,7 @@ impl IntoResponse for Failure {
                 (StatusCode::FORBIDDEN, "The dashboard needs HTTPS".to_owned(), text.to_owned())
             }
             Failure::NoHost => {
-                let text = "Functions answer under this host name, so the dashboard needs one of its own: \
+                let text = "Functions are served under this host name, so the dashboard needs one of its own: \
                             `http.dashboard_host` in the configuration of the nodes. Or open it through a tunnel: \
                             `ssh -L 8080:localhost:PORT HOST`, then http://dashboard.localhost:8080/ui/";
                 (

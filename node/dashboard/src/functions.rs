@@ -38,7 +38,7 @@ pub(crate) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
         h1 { (name) }
         (live("state", html! {
             p { (state(&function)) }
-            @if let Some(reason) = &function.blocked { p.problem { "No further instance is started: " (reason) } }
+            @if let Some(reason) = &function.blocked { p.problem { "No more instances can start: " (reason) } }
             @if let Some(failure) = &function.last_failure { pre.problem { (failure) } }
             (figures(&usage))
             (speed(&function, &usage, &instances))
@@ -53,12 +53,12 @@ pub(crate) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
             h2 { "Schedules" }
             (schedules_table(&visitor, name, &schedules))
         }
-        h2 { "Call it" }
+        h2 { "Invoke" }
         (invoke_form(&visitor, name))
         h2 { "Log" }
         pre #log data-log=(name) aria-label="Log" tabindex="0" { }
         noscript { p { "The log needs JavaScript. " code { "muster logs " (name) } " shows it too." } }
-        p { a href={ "/ui/calls?function=" (name) } { "Background calls of this function" } }
+        p { a href={ "/ui/calls?function=" (name) } { "Async invocations of this function" } }
     };
     Ok(page(&visitor, "/ui/", name, content).await)
 }
@@ -82,14 +82,14 @@ fn figures(usage: &[Usage]) -> Markup {
     };
     html! {
         @if let Some(now) = hours.values().next_back().filter(|sum| sum.failed > 0) {
-            p.problem { (percent(now.failed, now.calls)) " of the calls in this hour failed. The " a href="#log" { "log" } " may say why." }
+            p.problem { (percent(now.failed, now.calls)) " of the invocations in this hour failed. The " a href="#log" { "log" } " may say why." }
         }
         div.figures {
-            (bars("Calls in each hour", &values(|sum| (sum.calls, number(sum.calls)))))
-            (bars("Average time of a call", &values(|sum| {
+            (bars("Invocations per hour", &values(|sum| (sum.calls, number(sum.calls)))))
+            (bars("Average duration", &values(|sum| {
                 (sum.busy_ms.checked_div(sum.calls).unwrap_or_default(), sum.average())
             })))
-            (bars("Failed calls", &values(|sum| (sum.failed, number(sum.failed)))))
+            (bars("Failed invocations", &values(|sum| (sum.failed, number(sum.failed)))))
         }
     }
 }
@@ -106,21 +106,21 @@ fn speed(function: &Function, usage: &[Usage], instances: &[Instance]) -> Markup
         h2 { "Why is it slow?" }
         ul {
             li {
-                "The function itself needs " strong { (sum.average()) } " for a call, on average. It is interrupted after "
+                "The function itself needs " strong { (sum.average()) } " per invocation, on average. It times out after "
                 (duration(spec.timeout_ms)) "."
             }
             li {
-                strong { (percent(sum.cold_starts, sum.calls)) } " of the calls waited for the start of an instance"
+                strong { (percent(sum.cold_starts, sum.calls)) } " of the invocations waited for a cold start"
                 @if let Some(start) = start { ", which takes " strong { (duration(start)) } }
                 ". "
                 @if sum.cold_starts * 20 > sum.calls { code { "scaling.min = 1" } " keeps one ready." }
             }
             li {
-                (in_flight) " of " (slots) " slots are taken now. "
+                (in_flight) " of " (slots) " slots are in use. "
                 @if function.instances.ready >= spec.scaling.max && in_flight >= slots && slots > 0 {
-                    strong { "All are taken, and there may be no more instances, so callers wait. " }
+                    strong { "All are in use and no more instances are allowed, so requests are queued. " }
                     "Raise " code { "scaling.max" } " (" (spec.scaling.max) ") or " code { "concurrency" } " (" (spec.concurrency) ")"
-                    " in the function's file, and deploy it again."
+                    " in function.toml, and deploy it again."
                 }
             }
         }
@@ -141,7 +141,12 @@ fn instances_table(instances: &[Instance]) -> Markup {
         }
     };
     let columns = ["Instance", "State", "Node", "Version", "Requests", "Utilization", "Started", "Why"];
-    table("Instances", &columns, instances.iter().map(row).collect(), "None runs. The next call starts one.")
+    table(
+        "Instances",
+        &columns,
+        instances.iter().map(row).collect(),
+        "None is running. The next invocation starts one.",
+    )
 }
 
 fn decisions_table(decisions: &[Decision]) -> Markup {
@@ -159,7 +164,7 @@ fn decisions_table(decisions: &[Decision]) -> Markup {
         "Scaling decisions",
         &["When", "What", "Why", "Waiting", "Utilization"],
         rows,
-        "Nothing was decided lately.",
+        "No recent decisions.",
     )
 }
 
@@ -177,7 +182,7 @@ fn versions_table(visitor: &Visitor, function: &str, versions: &[Version]) -> Ma
                 @if let Some(earlier) = version.restores { " restores version " (earlier) }
             }
             td {
-                @if !version.current && restored != Some(version.version) { (button(visitor, &back, &[("to", &number)], &format!("Go back to {number}"))) }
+                @if !version.current && restored != Some(version.version) { (button(visitor, &back, &[("to", &number)], &format!("Roll back to {number}"))) }
             }
         }
     };
@@ -186,7 +191,7 @@ fn versions_table(visitor: &Visitor, function: &str, versions: &[Version]) -> Ma
     let rows = newest.into_iter().take(VERSIONS_SHOWN).map(row).collect();
     table(
         "Versions",
-        &["Version", "Deployed", "By", "State", "Change"],
+        &["Version", "Deployed", "By", "State", "Actions"],
         rows,
         "You may not see the versions.",
     )
@@ -214,7 +219,7 @@ fn schedules_table(visitor: &Visitor, function: &str, schedules: &[ScheduleStatu
         }
     };
     let rows = schedules.iter().map(row).collect();
-    table("Schedules", &["Schedule", "When", "Next", "Last run", "Change"], rows, "")
+    table("Schedules", &["Schedule", "When", "Next", "Last run", "Actions"], rows, "")
 }
 
 fn invoke_form(visitor: &Visitor, function: &str) -> Markup {
@@ -224,7 +229,7 @@ fn invoke_form(visitor: &Visitor, function: &str) -> Markup {
             label { "Path" input name="path" value="/" required; }
             label { "Body" textarea name="body" rows="4" {} }
             button { "Send" }
-            small { " It runs in the background, and the next page shows the answer." }
+            small { " It runs asynchronously, and the next page shows the response." }
         }
     }
 }

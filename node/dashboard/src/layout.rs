@@ -9,7 +9,7 @@ use crate::visitor::Visitor;
 
 const PAGES: [(&str, &str); 5] = [
     ("/ui/", "Functions"),
-    ("/ui/calls", "Background calls"),
+    ("/ui/calls", "Async invocations"),
     ("/ui/nodes", "Nodes"),
     ("/ui/usage", "Usage"),
     ("/ui/accounts", "Accounts"),

@@ -30,8 +30,8 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
                 " " (number(reserved.memory_mb)) " of " (number(capacity.memory_mb)) " MiB"
             }
             td {
-                (meter("Reserved processor time", reserved.cpu_millis, capacity.cpu_millis * u64::from(node.cpu_overcommit)))
-                " " (number(reserved.cpu_millis)) " of " (number(capacity.cpu_millis * u64::from(node.cpu_overcommit))) " millis"
+                (meter("Reserved CPU", reserved.cpu_millis, capacity.cpu_millis * u64::from(node.cpu_overcommit)))
+                " " (number(reserved.cpu_millis)) " of " (number(capacity.cpu_millis * u64::from(node.cpu_overcommit))) " millicores"
             }
             td.number { (node.instances) }
             td { (node.address) }
@@ -43,21 +43,21 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
                         @let question = format!("Move all instances away from node {}?", node.id);
                         (button_with_question(&visitor, &path, &[("action", "drain")], "Drain", &question))
                     }
-                    "draining" => (button(&visitor, &path, &[("action", "undrain")], "Use again")),
+                    "draining" => (button(&visitor, &path, &[("action", "undrain")], "Undrain")),
                     _ => {}
                 }
             }
         }
     };
     let rows = nodes.iter().map(row).collect();
-    let columns = ["Node", "State", "Memory", "Processor", "Instances", "Address", "Release", "Change"];
+    let columns = ["Node", "State", "Memory", "CPU", "Instances", "Address", "Release", "Actions"];
     let content = html! {
         h1 { "Nodes" }
         (live("nodes", html! {
             p { (tolerance(&cluster)) }
             (table("Nodes", &columns, rows, "You may see no nodes."))
         }))
-        p.quiet { "A node that is drained gets no new instances, and those that it has move to others." }
+        p.quiet { "A drained node gets no new instances, and its instances move to other nodes." }
     };
     Ok(page(&visitor, "/ui/nodes", "Nodes", content).await)
 }

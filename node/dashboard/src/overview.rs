@@ -50,27 +50,35 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
     let mut sorted: Vec<&Function> = functions.iter().collect();
     sorted.sort_by_key(|function| std::cmp::Reverse(of(function).calls));
     let rows = sorted.into_iter().map(|function| row(function, of(function))).collect();
-    let columns =
-        ["Function", "State", "Calls", "Failed", "Average time", "Cold starts", "Instances", "Owner"];
+    let columns = [
+        "Function",
+        "State",
+        "Invocations",
+        "Failed",
+        "Average duration",
+        "Cold starts",
+        "Instances",
+        "Owner",
+    ];
     let content = html! {
         h1 { "Functions" }
         (live("summary", html! {
             dl.cards {
-                div { dt { "Calls in 24 hours" } dd { (number(all.calls)) } }
+                div { dt { "Invocations in 24 hours" } dd { (number(all.calls)) } }
                 div { dt { "Failed" } dd { (percent(all.failed, all.calls)) } }
-                div { dt { "Average time" } dd { (all.average()) } }
+                div { dt { "Average duration" } dd { (all.average()) } }
                 div {
-                    dt { "Dead background calls" }
+                    dt { "Dead letters" }
                     dd { a href="/ui/calls?state=dead" { (number(dead.len() as u64)) } }
                 }
                 @if let Some(cluster) = &cluster { (nodes(cluster)) }
             }
         }))
         (live("functions", table(
-            "Functions, and their calls in the last 24 hours", &columns, rows,
+            "Functions, and their invocations in the last 24 hours", &columns, rows,
             "There are none that you may see. `muster deploy` makes one.",
         )))
-        p.quiet { "Calls and times are those of the last 24 hours. The most called functions come first. A call has failed if it got no answer, or a status from 500." }
+        p.quiet { "Figures cover the last 24 hours, busiest function first. An invocation has failed if it got no response or a 5xx status." }
     };
     Ok(page(&visitor, "/ui/", "Functions", content).await)
 }
@@ -108,7 +116,7 @@ pub(crate) fn state(function: &Function) -> Markup {
         (badge(&function.health))
         @if function.blocked.is_some() { " " small { "needs more instances" } }
         @if let Some(version) = function.fallback_version {
-            " " small { "version " (function.version) " does not start, so calls go to version " (version) }
+            " " small { "version " (function.version) " does not start, so invocations go to version " (version) }
         }
         @if let Some(warning) = &function.warning { " " small { (warning) } }
     }

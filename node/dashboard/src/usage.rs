@@ -44,14 +44,14 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
             td { a href={ "/ui/functions/" (row.function) } { (row.function) } }
             td.number { (number(row.invocations)) }
             td.number { (percent(row.failures + row.errors, row.invocations)) }
-            td { (meter("Share of the time", row.busy_ms, total)) " " (duration(row.busy_ms)) }
+            td { (meter("Share of busy time", row.busy_ms, total)) " " (duration(row.busy_ms)) }
             td.number { (duration(row.instance_ms)) }
         }
     };
     let bar = |(day, busy): (&String, &u64)| (day.clone(), *busy, duration(*busy));
     let days: Vec<_> = days.iter().map(bar).collect();
     let rows = users.iter().map(row).collect();
-    let columns = ["Account", "Function", "Calls", "Failed", "Time of calls", "Time of instances"];
+    let columns = ["Account", "Function", "Invocations", "Failed", "Busy time", "Instance time"];
     let account = account(&visitor, &filter.account).await?;
     let content = html! {
         h1 { "Usage on " (day) }
@@ -64,9 +64,9 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
             button { "Show" }
         }
         @if !users.is_empty() { (accounts_table(&users, total)) h2 { "By function" } }
-        (table("Usage by account and function, the most first", &columns, rows, "Nothing was used on this day."))
-        p.quiet { "Calls count for their callers. Instances count for those who pay for them, usually the function's owner." }
-        (bars("Time of all calls in the last 30 days", &days))
+        (table("Usage by account and function, highest first", &columns, rows, "Nothing was used on this day."))
+        p.quiet { "Invocations are charged to their callers. Instance time is charged to the payer, usually the function's owner." }
+        (bars("Total busy time in the last 30 days", &days))
         @if let Some(account) = account {
             h2 { "Statement of " (account) }
             (statement(&visitor.get(&format!("/v1/statements/{}", name(&account)?)).await?))
@@ -86,12 +86,12 @@ fn accounts_table(usage: &[&Usage], total_ms: u64) -> Markup {
         html! {
             th scope="row" { (account) }
             td.number { (number(sum.calls)) }
-            td { (meter("Share of the time", sum.busy_ms, total_ms)) " " (duration(sum.busy_ms)) }
+            td { (meter("Share of busy time", sum.busy_ms, total_ms)) " " (duration(sum.busy_ms)) }
         }
     };
     table(
-        "Usage by account, the most first",
-        &["Account", "Calls", "Time of calls"],
+        "Usage by account, highest first",
+        &["Account", "Invocations", "Busy time"],
         sums.into_iter().map(row).collect(),
         "",
     )

@@ -98,15 +98,15 @@ def person(page):
     # The page changes by itself when the call has ended.
     expect(page.get_by_text("succeeded")).to_be_visible(timeout=30_000)
     page.goto(DASHBOARD + "/ui/functions/visited")
-    page.get_by_role("button", name="Go back to 1").click()
+    page.get_by_role("button", name="Roll back to 1").click()
     expect(page.get_by_role("rowheader", name="3", exact=True)).to_be_visible()
     expect(page.get_by_text("restores version 1")).to_be_visible()
     page.get_by_role("link", name="Nodes").click()
     page.once("dialog", lambda question: question.accept())
-    page.get_by_role("button", name="Drain").last.click()
-    page.get_by_role("button", name="Use again").click()
-    expect(page.get_by_role("button", name="Use again")).to_have_count(0)
-    for name in ["Background calls", "Usage", "Accounts"]:
+    page.get_by_role("button", name="Drain", exact=True).last.click()
+    page.get_by_role("button", name="Undrain").click()
+    expect(page.get_by_role("button", name="Undrain")).to_have_count(0)
+    for name in ["Async invocations", "Usage", "Accounts"]:
         page.get_by_role("link", name=name, exact=True).click()
         expect(page.get_by_role("heading", level=1)).to_contain_text(name)
 

@@ -1,4 +1,4 @@
-//! `muster-adapter stdio|lines|lambda PROGRAM [ARGUMENT…]`: wraps a program in an HTTP server.
+//! `muster-adapter stdio|lines|lambda COMMAND [ARGUMENT…]`: wraps a program in an HTTP server.
 //!
 //! * [`stdio`] starts a process for each request.
 //! * [`lines`] keeps one process, and exchanges a line of JSON with it for each request and answer; [`message`] has
@@ -35,7 +35,7 @@ use tokio::sync::Semaphore;
 
 use lines::Lines;
 
-const USAGE: &str = "usage: muster-adapter stdio|lines|lambda PROGRAM [ARGUMENT…]";
+const USAGE: &str = "usage: muster-adapter stdio|lines|lambda COMMAND [ARGUMENT…]";
 /// The exit status for wrong usage, and for a program that cannot be started, as shells have it.
 const BAD_USAGE: u8 = 2;
 const CANNOT_START: u8 = 127;
@@ -177,13 +177,13 @@ where
 fn describe(status: std::process::ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
-        (Some(code), _) => format!("exited with status {code}"),
+        (Some(code), _) => format!("exited with code {code}"),
         (None, Some(signal)) => match Signal::try_from(signal) {
             Ok(Signal::SIGKILL) => {
-                "was ended by SIGKILL, perhaps because it needed more than `memory_mb`".to_owned()
+                "was killed by SIGKILL, perhaps because it needed more than `memory_mb`".to_owned()
             }
-            Ok(signal) => format!("was ended by {signal}"),
-            Err(_) => format!("was ended by signal {signal}"),
+            Ok(signal) => format!("was killed by {signal}"),
+            Err(_) => format!("was killed by signal {signal}"),
         },
         (None, None) => "ended".to_owned(),
     }

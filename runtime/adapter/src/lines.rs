@@ -108,12 +108,12 @@ impl Lines {
         match timeout(self.settings.timeout, exchange).await {
             Ok(Ok(answer)) => message::response(answer),
             Ok(Err(_ended)) => {
-                let detail = "the function ended before it had answered; its log says why";
+                let detail = "the function exited before it responded; its log says why";
                 Err(Failure::new(StatusCode::BAD_GATEWAY, detail))
             }
             Err(_elapsed) => {
                 eprintln!(
-                    "the program is started again: it took longer than {} ms for a request",
+                    "restarting the process: it took longer than {} ms for a request",
                     self.settings.timeout.as_millis()
                 );
                 self.replace(&program);
@@ -193,7 +193,7 @@ async fn supervise(
     }
     let Ok(status) = process.reap() else { return 1 };
     if !is_asked_to_end.into_inner() {
-        eprintln!("the program {}", describe(status));
+        eprintln!("the process {}", describe(status));
     }
     status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
@@ -218,7 +218,7 @@ async fn read(stdout: ChildStdout, loaded: oneshot::Sender<()>, waiting: &Pendin
             _ => return,
         }
         if line.len() as u64 == LINE_MAX_BYTES {
-            eprintln!("the program has written a line of more than {LINE_MAX_BYTES} bytes");
+            eprintln!("the process wrote a line of more than {LINE_MAX_BYTES} bytes");
             return;
         }
         let (id, answer) = match serde_json::from_slice::<ProgramMessage>(&line) {

@@ -90,8 +90,8 @@ pub(crate) fn response(answer: Result<ProgramMessage, String>) -> Result<Respons
         return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the function failed; its log says why"));
     }
     answer.and_then(ProgramMessage::checked).map_err(|problem| {
-        eprintln!("the program's answer is invalid: {problem}");
-        Failure::new(StatusCode::BAD_GATEWAY, "the function's answer is invalid; its log says why")
+        eprintln!("the function's response is invalid: {problem}");
+        Failure::new(StatusCode::BAD_GATEWAY, "the function's response is invalid; its log says why")
     })
 }
 

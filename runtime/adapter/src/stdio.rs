@@ -103,11 +103,11 @@ impl ExecutionFailure {
     fn into_failure(self, timeout: Duration) -> Failure {
         match self {
             ExecutionFailure::Exited(status) => {
-                eprintln!("the program {}", describe(status));
+                eprintln!("the process {}", describe(status));
                 Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the function failed; its log says why")
             }
             ExecutionFailure::TooLate => {
-                eprintln!("the program was ended: it took longer than {} ms", timeout.as_millis());
+                eprintln!("the process was killed: it took longer than {} ms", timeout.as_millis());
                 Failure::new(StatusCode::GATEWAY_TIMEOUT, "the function took too long")
             }
             ExecutionFailure::Request(error) => {

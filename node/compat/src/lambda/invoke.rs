@@ -234,10 +234,7 @@ pub(super) fn init_error(reason: &str) -> Option<&str> {
 
 async fn collect_body(body: Body) -> Result<Bytes, Bytes> {
     let too_large = || {
-        error(
-            "Function.ResponseSizeTooLarge",
-            "the answer has more than 6 MiB: invoke with a response stream",
-        )
+        error("Function.ResponseSizeTooLarge", "the response exceeds 6 MiB: invoke with a response stream")
     };
     if body.size_hint().lower() > ANSWER_MAX_BYTES as u64 {
         return Err(too_large());
@@ -252,7 +249,7 @@ fn error(kind: &str, message: &str) -> Bytes {
 }
 
 fn broken() -> Bytes {
-    error("Runtime.ExitError", "the function's answer broke off; its log says why")
+    error("Runtime.ExitError", "the function's response was cut off; its log says why")
 }
 
 fn describe(to: &mut HeaderMap, media_type: &'static str, target: &Target, answer: &HeaderMap) {

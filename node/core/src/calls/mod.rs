@@ -289,18 +289,18 @@ impl Calls {
         is_admin: bool,
     ) -> Result<(), Rejection> {
         if self.lanes.get(lane).is_some_and(|lane| lane.open >= CALLS_PER_FUNCTION_MAX) {
-            return limit("unfinished calls of a function", CALLS_PER_FUNCTION_MAX.into());
+            return limit("unfinished async invocations per function", CALLS_PER_FUNCTION_MAX.into());
         }
         if let Some(share) = self.shares.get(account).filter(|_| !is_admin) {
             if share.open >= CALLS_PER_ACCOUNT_MAX {
-                return limit("unfinished calls of an account", CALLS_PER_ACCOUNT_MAX.into());
+                return limit("unfinished async invocations per account", CALLS_PER_ACCOUNT_MAX.into());
             }
             if share.bytes - share.kept_bytes + bytes > BYTES_PER_ACCOUNT_MAX {
-                return limit("bytes of an account's calls", BYTES_PER_ACCOUNT_MAX);
+                return limit("bytes of async invocations per account", BYTES_PER_ACCOUNT_MAX);
             }
         }
         if self.len() >= CALLS_MAX && self.ended.is_empty() {
-            return limit("unfinished calls in the cluster", CALLS_MAX as u64);
+            return limit("unfinished async invocations in the cluster", CALLS_MAX as u64);
         }
         Ok(())
     }
@@ -375,7 +375,7 @@ impl Calls {
             Some((call, Phase::Running { since, .. })) if call.attempts == attempt => {
                 Ok((Call::clone(call), since))
             }
-            _ => Err(Rejection::Stale(format!("attempt {attempt} of the call {id} is not running"))),
+            _ => Err(Rejection::Stale(format!("attempt {attempt} of the invocation {id} is not running"))),
         }
     }
 
@@ -428,7 +428,7 @@ impl Calls {
         match call.phase {
             Phase::Cancelled => Ok(()),
             Phase::Succeeded | Phase::Dead => {
-                Err(Rejection::Conflict(format!("the invocation {id} has ended already")))
+                Err(Rejection::Conflict(format!("the invocation {id} has already ended")))
             }
             Phase::Waiting { .. } | Phase::Running { .. } => {
                 let call = Call { phase: Phase::Cancelled, ended_at: now, ..Arc::unwrap_or_clone(call) };
@@ -460,7 +460,7 @@ impl Calls {
     pub(crate) fn redrive(&mut self, id: CallId, now: Timestamp) -> Result<(), Rejection> {
         let call = self.get(id).ok_or_else(|| Rejection::missing(ResourceKind::Invocation, id))?;
         if call.kind == CallKind::Awaited {
-            let why = format!("a client waited for the answer of the invocation {id}: send a new request");
+            let why = format!("a client waited for the response of the invocation {id}: send a new request");
             return Err(Rejection::Conflict(why));
         }
         if call.phase.is_ended() {

@@ -84,7 +84,7 @@ impl Background {
                 return check(false, "schedules.name", &format!("`{name}`: {}", error.rule));
             }
             let is_new = self.schedules[..at].iter().all(|earlier| earlier.name != *name);
-            check(is_new, "schedules.name", &format!("`{name}` is there twice"))?;
+            check(is_new, "schedules.name", &format!("`{name}` is listed twice"))?;
         }
         Ok(())
     }

@@ -40,7 +40,7 @@ impl EventFilter {
             "each entry must have a `source`, a `type` or a `subject`",
         )?;
         let has_inner = self.texts().any(|text| text.trim_end_matches(ANY).contains(ANY));
-        check(!has_inner, "events", "`*` is allowed only at the end of a text")
+        check(!has_inner, "events", "`*` is allowed only at the end of a string")
     }
 
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {

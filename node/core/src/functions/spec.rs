@@ -340,7 +340,7 @@ impl Spec {
         check(
             self.protocol == Protocol::Http1 || self.readiness_path.is_none(),
             "readiness_path",
-            "is asked for with HTTP/1: leave it out if `protocol` is not \"http\"",
+            "is probed with HTTP/1: leave it out if `protocol` is not \"http\"",
         )?;
         check(
             !matches!(self.protocol, Protocol::Stdio | Protocol::Lines) || self.source.command().is_some(),
@@ -350,7 +350,7 @@ impl Spec {
         check(
             self.text_bytes() <= SPEC_TEXT_MAX,
             "env",
-            "all texts of the spec together must have at most 24 KiB",
+            "all strings of the spec together must have at most 24 KiB",
         )
     }
 
@@ -364,7 +364,11 @@ impl Spec {
                 Err(rule) => check(false, "image", rule),
             },
             Program::Command(words) => {
-                check(words.first().is_some_and(|w| !w.is_empty()), "command", "must begin with a program")?;
+                check(
+                    words.first().is_some_and(|w| !w.is_empty()),
+                    "command",
+                    "must begin with an executable",
+                )?;
                 within("command", words.len() as u64, 1, COMMAND_WORDS_MAX as u64)?;
                 check(!words.iter().any(|w| w.contains('\0')), "command", "must not contain a NUL character")
             }
@@ -376,7 +380,7 @@ impl Spec {
         let mut seen = BTreeSet::new();
         self.routes.iter().try_for_each(|route| {
             route.validate()?;
-            check(seen.insert(route.to_string()), "routes", &format!("`{route}` is there twice"))
+            check(seen.insert(route.to_string()), "routes", &format!("`{route}` is listed twice"))
         })
     }
 

@@ -132,7 +132,7 @@ impl ClusterState {
             .engine_for(source)
             .ok_or_else(|| Rejection::NoCapacity(format!("node {id} has no {} engine", source.engine())))?;
         if !demand.fits(&node.free()) {
-            return Err(Rejection::NoCapacity(format!("node {id} has not enough free memory or CPU")));
+            return Err(Rejection::NoCapacity(format!("node {id} does not have enough free memory or CPU")));
         }
         Ok(engine)
     }
