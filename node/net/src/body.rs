@@ -4,8 +4,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http_body_util::BodyExt;
+use futures_util::{Stream, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
 use crate::error::BoxError;
@@ -29,6 +30,13 @@ impl Body {
         B::Error: Into<BoxError>,
     {
         Body(BodyContent::Stream(body.map_err(Into::into).boxed_unsync()))
+    }
+
+    pub fn from_chunks<E>(chunks: impl Stream<Item = Result<Bytes, E>> + Send + 'static) -> Self
+    where
+        E: Into<BoxError> + 'static,
+    {
+        Body::stream(StreamBody::new(chunks.map_ok(Frame::data)))
     }
 }
 

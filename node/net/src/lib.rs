@@ -4,6 +4,8 @@
 //!   without losing requests.
 //! * [`peers`]: [`PeerClient`], the one client for all calls between nodes. Raft, load reports, invocations, logs and
 //!   packages share its connections.
+//! * [`rpc`]: typed endpoints for those calls, and the router that serves them.
+//! * [`tasks`]: supervises background tasks, and schedules their rounds and retries.
 //! * [`http1`]: the client's end of HTTP/1.1 connections, and a pool of idle ones.
 //! * [`Body`]: the body of each request and response.
 //! * `lingering_close`: answers a request before its body has been read.
@@ -16,6 +18,9 @@ mod lingering_close;
 pub mod listener;
 mod log_limiter;
 pub mod peers;
+pub mod rpc;
+pub mod tasks;
+mod while_allowed;
 
 pub use body::Body;
 pub use error::{BoxError, CallError, SendError};
@@ -25,3 +30,4 @@ pub use listener::connection_table::{ConnectionLimits, network};
 pub use listener::{CONNECTIONS_MAX, Caller, IDLE_TIMEOUT, Limits, ListenerTls, serve};
 pub use log_limiter::{LogLimiter, shortened};
 pub use peers::{CallAnswer, MESSAGE_MAX_BYTES, PeerClient, Transport, call_without_certificate};
+pub use while_allowed::while_allowed;
