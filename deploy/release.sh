@@ -57,7 +57,7 @@ build() { # architecture, its name in the archive
     variable=CARGO_TARGET_$(tr 'a-z-' 'A-Z_' <<<"$target")_LINKER
     # The C compiler has the headers of glibc, so mimalloc would call `backtrace`, which musl does not have.
     (cd "$root" && env MIMALLOC_DEFINES=MI_HAS_EXECINFOH=0 "$variable=$linker" "CC_${target//-/_}=$linker" RUSTFLAGS='-C target-feature=+crt-static' \
-        cargo build --profile static --locked --target "$target" -p muster-node -p muster-client -p muster-adapter)
+        cargo build --profile static --locked --target "$target" -p muster)
     folder=${CARGO_TARGET_DIR:-$root/target}/$target/static
     name=muster-$version-linux-$2
     mkdir -p "$staging/$name"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes the Debian package from built programs, and prints its path.
+# Makes the Debian package from built binaries, and prints its path.
 set -euo pipefail
-[ $# -ge 2 ] || { echo "usage: build.sh FOLDER_WITH_PROGRAMS OUTPUT_FOLDER [ARCHITECTURE]" >&2; exit 2; }
+[ $# -ge 2 ] || { echo "usage: build.sh BINARY_DIR OUTPUT_DIR [ARCHITECTURE]" >&2; exit 2; }
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$here/../..
@@ -15,7 +15,8 @@ chmod 755 "$tree"
 install -D -t "$tree/usr/bin" "$1"/{muster,muster-node,muster-adapter}
 install -D -m 644 -t "$tree/lib/systemd/system" "$root"/deploy/systemd/{muster.service,muster-backup.service,muster-backup.timer}
 install -D -m 644 -t "$tree/usr/share/muster/monitoring" "$root"/deploy/monitoring/*
-install -D -m 644 -t "$tree/usr/share/doc/muster" "$root"/{README,CHANGELOG}.md "$root"/docs/*.md
+install -D -m 644 -t "$tree/usr/share/doc/muster" "$root"/{README,CHANGELOG}.md
+cp -r --no-preserve=mode "$root/docs" "$tree/usr/share/doc/muster/"
 install -m 644 "$root/LICENSE" "$tree/usr/share/doc/muster/copyright"
 install -D -t "$tree/DEBIAN" "$here"/{postinst,prerm,postrm}
 cat >"$tree/DEBIAN/control" <<CONTROL

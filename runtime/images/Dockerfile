@@ -1,6 +1,6 @@
-# Only a static binary: no shell and no libraries.
+# Only the binary and, if it is not static, its libraries: no shell.
 FROM scratch
-COPY function /function
+COPY root/ /
 USER 65534:65534
 EXPOSE 8080
 ENTRYPOINT ["/function"]

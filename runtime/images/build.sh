@@ -16,7 +16,7 @@ usage: build.sh [--engine docker|process] [--profile release|dev] [--function NA
   --engine process   build only the binaries and print their directory
   --profile          cargo profile, release by default
   --function NAME    a workspace package to build; default: alpha, beta and faulty
-  --binary PATH      build an image from an existing static binary
+  --binary PATH      build an image from an existing binary, with the shared libraries that it needs
   --tag NAME         that image's name, such as example/greet:latest
 USAGE
 }
@@ -44,34 +44,37 @@ build_binaries() {
     echo "$base/$target/$folder"
 }
 
-# The image has no C library, so a dynamically linked binary would fail to start with the misleading error
-# "no such file or directory".
-check_static() {
+check_binary() {
     [[ -f $1 && -x $1 ]] || fail "$1 is not an executable file"
     command -v readelf >/dev/null || return 0
     readelf -h "$1" >/dev/null 2>&1 || fail "$1 is not an ELF binary"
-    if readelf -l "$1" 2>/dev/null | grep -q INTERP; then
-        fail "$1 is dynamically linked; build it with RUSTFLAGS='-C target-feature=+crt-static' and --target"
-    fi
+}
+
+# The shared libraries of a binary, with its loader. A static binary has none.
+libraries() {
+    local listed
+    listed=$(ldd "$1" 2>/dev/null) || return 0
+    [[ $listed != *"not found"* ]] || fail "$1 needs a library that this host lacks: $listed"
+    sed -n 's|^[^/]*\(/.*\) (0x[0-9a-f]*)$|\1|p' <<<"$listed"
 }
 
 check_docker() {
     command -v docker >/dev/null || fail "docker not found; --engine process needs none"
     timeout 20 docker version --format '{{.Server.Version}}' >/dev/null 2>&1 \
-        || fail "no Docker Engine answers; is it running, and may $(id -un) use it?"
+        || fail "Docker does not respond; is it running, and may $(id -un) use it?"
 }
 
-# Builds an image that contains only the binary.
+# Builds an image that contains only the binary and its shared libraries.
 build_image() (
     binary=$1 tag=$2
-    check_static "$binary"
+    check_binary "$binary"
     context=$(mktemp -d)
     trap 'rm -rf "$context" "$context.log"' EXIT
-    cp "$binary" "$context/function"
+    install -D "$binary" "$context/root/function"
+    libraries "$binary" | while read -r library; do install -D "$library" "$context/root$library"; done
     cp "$here/Dockerfile" "$context/Dockerfile"
-    chmod 0755 "$context/function"
     # The image has no debugger that could use debug information.
-    if command -v strip >/dev/null; then strip "$context/function" || say "left unstripped: $tag"; fi
+    if command -v strip >/dev/null; then strip "$context/root/function" || say "left unstripped: $tag"; fi
     # Without the buildx plugin, use the classic builder.
     if docker buildx version >/dev/null 2>&1; then
         builder=(docker buildx build --load)
