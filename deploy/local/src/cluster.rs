@@ -81,7 +81,7 @@ impl Cluster {
     /// # Errors
     /// If a node cannot be killed.
     pub async fn kill_abandoned(dir: &Path) -> Result<usize, Error> {
-        let dir = std::path::absolute(dir).during("find the folder")?;
+        let dir = std::path::absolute(dir).during("find the directory")?;
         // The nodes were started with a resolved path.
         let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(dir.strip_prefix(above).ok()?));
         let Some(dir) = dir.ancestors().find_map(resolve) else { return Ok(0) };
@@ -109,7 +109,7 @@ impl Cluster {
         };
         if engine == Engine::Docker && !docker::answers() {
             return Err(Error::refused(
-                "no Docker Engine answers: is it running, and may you use it? `--engine process` needs none",
+                "Docker does not respond: is it running, and may you use it? `--engine process` needs none",
             ));
         }
         let settings = Settings {
@@ -253,7 +253,9 @@ impl Cluster {
     pub async fn start(&self) -> Result<Vec<u64>, Error> {
         let dead: Vec<u64> = self.numbers().filter(|n| self.process(*n).is_none()).collect();
         if !have_ended(&self.processes(&dead)).await {
-            return Err(Error::refused("a node that was killed or has crashed does not end: check its disk"));
+            return Err(Error::refused(
+                "a node that was killed or has crashed does not exit: check its disk",
+            ));
         }
         dead.iter().try_for_each(|n| self.check_ports(*n))?;
         for process in self.numbers().filter_map(|n| self.process(n)) {
@@ -268,7 +270,7 @@ impl Cluster {
         match taken.into_iter().find(|port| !ports::is_free(*port)) {
             None => Ok(()),
             Some(port) => Err(Error::refused(format!(
-                "port {port}, which node {n} needs, is taken; choose others with --port-base or \
+                "port {port}, which node {n} needs, is in use; choose others with --port-base or \
                  MUSTER_LOCAL_PORT_BASE"
             ))),
         }
@@ -341,7 +343,7 @@ impl Cluster {
                 return Ok(());
             }
             let problem = match condition {
-                Condition::Dead => "has ended".to_owned(),
+                Condition::Dead => "has exited".to_owned(),
                 Condition::Failed => format!("cannot run functions; remove the cause and use `restart {n}`"),
                 _ if began.elapsed() >= READY_WITHIN => {
                     format!("is {condition}, not {wanted}, after {} s", READY_WITHIN.as_secs())
@@ -477,7 +479,7 @@ impl Cluster {
             sessions.contains(&process.session) && process.has_variable("MUSTER_FUNCTION")
         };
         for process in Process::all().iter().filter(is_left) {
-            process.signal(Signal::SIGKILL).during("end a process that a node left")?;
+            process.signal(Signal::SIGKILL).during("kill a process that a node left")?;
         }
         self.folder.write(SESSIONS_FILE, "")
     }
@@ -495,7 +497,7 @@ async fn kill(nodes: &[Process]) -> Result<(), Error> {
     nodes.iter().try_for_each(|node| node.signal(Signal::SIGKILL)).during("kill a node")?;
     match have_ended(nodes).await {
         true => Ok(()),
-        false => Err(Error::refused("a node has not ended after SIGKILL: check its disk")),
+        false => Err(Error::refused("a node has not exited after SIGKILL: check its disk")),
     }
 }
 

@@ -53,14 +53,14 @@ impl Folder {
         let shown = path.display();
         let metadata = fs::metadata(&path).during(format_args!("look at {shown}"))?;
         if !metadata.is_dir() {
-            return Err(Error::refused(format!("{shown} is not a folder")));
+            return Err(Error::refused(format!("{shown} is not a directory")));
         }
         if metadata.uid() != nix::unistd::geteuid().as_raw() {
             let owner = metadata.uid();
             return Err(Error::refused(format!("{shown} belongs to another user (uid {owner})")));
         }
         let is_empty = fs::read_dir(&path).during(format_args!("read {shown}"))?.next().is_none();
-        let foreign = format!("{shown} holds files that are not a local cluster's; choose another folder");
+        let foreign = format!("{shown} holds files that are not a local cluster's; choose another directory");
         let folder = Folder { path };
         match folder.settings() {
             // The settings name a program, which another user could replace.
@@ -71,7 +71,7 @@ impl Folder {
             Some(_) => Ok(Some(folder)),
             None if is_empty => Ok(None),
             None if folder.file("node1.toml").exists() => Err(Error::refused(format!(
-                "{} is missing or damaged. If this was a local cluster, delete the folder; `down` then ends its nodes",
+                "{} is missing or damaged. If this was a local cluster, delete the directory; `down` then kills its nodes",
                 folder.file(SETTINGS_FILE).display()
             ))),
             None => Err(Error::refused(foreign)),
@@ -88,12 +88,12 @@ impl Folder {
         }
         if std::path::absolute(path).is_ok_and(|path| path.to_str().is_none()) {
             return Err(Error::refused(format!(
-                "{} is not valid UTF-8; choose another folder",
+                "{} is not valid UTF-8; choose another directory",
                 path.display()
             )));
         }
         let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.during(format_args!("make the folder {}", path.display()))?;
+        made.during(format_args!("create the directory {}", path.display()))?;
         let path = fs::canonicalize(path).during(format_args!("open {}", path.display()))?;
         // The folder may have existed, with another mode.
         let private = fs::set_permissions(&path, Permissions::from_mode(0o700));

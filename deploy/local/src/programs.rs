@@ -20,7 +20,7 @@ pub fn find_program(name: &str) -> Result<PathBuf, Error> {
     folders.find_map(|dir| in_folder(&dir, name)).ok_or_else(|| {
         let beside = beside.map(|dir| format!("in {} or ", dir.display())).unwrap_or_default();
         Error::refused(format!(
-            "there is no {name} {beside}in PATH: install it, or set MUSTER_BIN_DIR to the folder that has it"
+            "there is no {name} {beside}in PATH: install it, or set MUSTER_BIN_DIR to the directory that has it"
         ))
     })
 }

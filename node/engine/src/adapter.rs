@@ -8,14 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_core::functions::Spec;
-
-const NAME: &str = "muster-adapter";
-
-/// Where the adapter is installed: beside the running program.
-pub(crate) fn default_path() -> PathBuf {
-    // This fails only without /proc. Then the launch will say what is missing.
-    std::env::current_exe().unwrap_or_default().with_file_name(NAME)
-}
+pub(crate) use muster_image::adapter::default_path;
+use muster_image::adapter::missing;
 
 /// The command for a program, behind the adapter if the function needs it.
 pub(crate) fn command(adapter: &Path, spec: &Spec, program: PathBuf) -> io::Result<Command> {
@@ -26,15 +20,6 @@ pub(crate) fn command(adapter: &Path, spec: &Spec, program: PathBuf) -> io::Resu
     let mut command = Command::new(adapter);
     command.arg(protocol).arg(program);
     Ok(command)
-}
-
-/// The error message if there is no adapter at this path.
-pub(crate) fn missing(path: &Path) -> String {
-    let path = path.display();
-    format!(
-        "there is no {path}, which functions without a server need. An operator can install `{NAME}` there, or set \
-         `engine.adapter`"
-    )
 }
 
 /// The adapter's settings, as environment variables.
@@ -67,7 +52,7 @@ impl MountedAdapter {
                 return Err(io::Error::other(missing(&program)));
             }
             let libraries =
-                crate::host_runtime::libraries(std::slice::from_ref(&program))?.into_iter().collect();
+                muster_image::host_runtime::libraries(std::slice::from_ref(&program))?.into_iter().collect();
             Ok(MountedAdapter { program, libraries })
         };
         tokio::task::spawn_blocking(find).await?

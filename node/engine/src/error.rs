@@ -10,7 +10,7 @@ use crate::package::PackageError;
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// The engine did not answer. The operation may have succeeded or not.
-    #[error("the container engine does not answer: {operation}")]
+    #[error("the container engine does not respond: {operation}")]
     Unavailable { operation: &'static str, source: Cause },
     /// The engine did not finish the operation in time. It may still succeed.
     #[error("timed out: {operation}")]

@@ -5,22 +5,12 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path};
 
+pub use muster_image::measure;
+pub use muster_image::tarball::{ENTRIES_MAX, PackageError, UNPACKED_BYTES_MAX, UnpackedSize};
+use muster_image::tarball::{each_entry, open, unpacked_max};
 use tar::EntryType;
 
 use crate::disk::Disk;
-use crate::image_archive::ImageArchive;
-pub use crate::tarball::{ENTRIES_MAX, PackageError, UNPACKED_BYTES_MAX, UnpackedSize};
-use crate::tarball::{each_entry, open, unpacked_max};
-
-/// The size of a package when it is unpacked as a folder or loaded into Docker, whichever is larger.
-///
-/// # Errors
-/// If it is not a tar, or larger than a host accepts.
-pub fn measure(file: &Path) -> Result<UnpackedSize, PackageError> {
-    let archive = ImageArchive::open(file)?;
-    let images = archive.images_unpacked()?;
-    Ok(if images.bytes > archive.folder.bytes { images } else { archive.folder })
-}
 
 /// Limits a reader whose content is written to `disk`. Fails when the disk's free space reaches the reserve.
 struct DiskCheckingReader<'a, R> {
@@ -87,7 +77,7 @@ fn unpack_within(
                     return refuse("is a link out of the package");
                 }
             }
-            _ => return refuse("is neither a file nor a folder nor a link"),
+            _ => return refuse("is not a file, a directory or a link"),
         }
         // The library checks on the disk that the parent is in the folder, also through links.
         if !entry.unpack_in(to)? {
@@ -155,7 +145,7 @@ mod tests {
 
     use super::*;
     use crate::disk::Reserve;
-    use crate::tarball::DESCRIPTION_BYTES_MAX;
+    use muster_image::tarball::DESCRIPTION_BYTES_MAX;
 
     /// Adds an entry to a tar. Its name is written directly, since the library rejects some.
     fn add(tar: &mut Builder<Vec<u8>>, name: &str, kind: EntryType, link: &str, content: &[u8]) {

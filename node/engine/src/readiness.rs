@@ -25,13 +25,13 @@ pub struct NotReady {
 pub enum ReadinessError {
     #[error("cannot connect")]
     Connect(#[source] std::io::Error),
-    #[error("no answer to GET {path}")]
+    #[error("no response to GET {path}")]
     Request { path: String, source: hyper::Error },
-    #[error("GET {path} answered {status}")]
+    #[error("GET {path} returned {status}")]
     Status { path: String, status: StatusCode },
     #[error("the readiness path `{path}` is not valid")]
     Path { path: String },
-    #[error("no answer within 5 s")]
+    #[error("no response within 5 s")]
     Hung,
 }
 

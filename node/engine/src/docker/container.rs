@@ -18,6 +18,7 @@ use bollard::models::{
 use muster_core::functions::Spec;
 use muster_core::ids::{ClusterId, FunctionName, Generation, InstanceId, NodeId};
 use muster_core::units::Timestamp;
+use muster_image::program_image;
 
 use super::api::docker_status;
 use super::inherited::InheritedSettings;
@@ -28,7 +29,7 @@ use crate::error::{Cause, EngineError};
 use crate::instance::{Exit, Launch, RunState};
 use crate::listening::{ListeningPorts, sockets};
 use crate::logs::Origin;
-use crate::{program_image, secrets};
+use crate::secrets;
 
 pub(super) const CLUSTER: &str = "muster.cluster";
 const NODE: &str = "muster.node";
@@ -395,7 +396,7 @@ pub(super) fn listed(
 }
 
 fn exit_without_network() -> Exit {
-    let last_output = "another program stopped the pause container that held its network".to_owned();
+    let last_output = "another process stopped the pause container that held its network".to_owned();
     Exit { last_output, ..Exit::default() }
 }
 

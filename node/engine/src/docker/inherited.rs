@@ -45,7 +45,7 @@ impl InheritedSettings {
 }
 
 /// The same checks for an image that Docker has not read.
-pub(crate) fn check_image_settings(settings: &crate::image_archive::Settings) -> Result<(), String> {
+pub(crate) fn check_image_settings(settings: &muster_image::image_archive::Settings) -> Result<(), String> {
     check(serde_json::from_value(serde_json::json!(settings)).map_err(|error| error.to_string())?).map(drop)
 }
 

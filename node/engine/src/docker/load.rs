@@ -12,6 +12,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use muster_core::functions::{NODES_REPOSITORY, Source};
 use muster_core::ids::PackageDigest;
+use muster_image::image_archive::ImageArchive;
+use muster_image::program_image::ProgramImage;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -21,9 +23,7 @@ use super::DockerEngine;
 use super::api::{LOAD_DEADLINE, READ_DEADLINE, docker_status, reference, within};
 use super::images::PULLED;
 use crate::error::EngineError;
-use crate::image_archive::ImageArchive;
 use crate::package::PackageError;
-use crate::program_image::ProgramImage;
 
 /// The most pieces that are buffered on their way to Docker.
 const PIECES_AHEAD: usize = 8;

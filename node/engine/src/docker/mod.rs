@@ -141,7 +141,7 @@ impl DockerEngine {
         let version = within("ask Docker for its version", READ_DEADLINE, docker.version()).await?;
         let components = version.components.unwrap_or_default();
         let has_init = components.iter().any(|c| c.name == "docker-init" && c.version != "N/A");
-        let info = within("ask Docker for its data folder", READ_DEADLINE, docker.info()).await?;
+        let info = within("ask Docker for its data directory", READ_DEADLINE, docker.info()).await?;
         let disk = logs.disk().of(Path::new(info.docker_root_dir.as_deref().unwrap_or(DOCKER_ROOT)));
         let changes = Arc::new(Notify::new());
         let firewall = Arc::new(firewall::Firewall::new(network::device(cluster)));

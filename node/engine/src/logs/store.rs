@@ -83,7 +83,7 @@ impl Store {
     pub fn open(dir: impl Into<PathBuf>, limits: Limits) -> Result<Store, EngineError> {
         let dir = dir.into();
         let failed = |error: io::Error| EngineError::Refused {
-            operation: "prepare the folder for the output of instances",
+            operation: "prepare the directory for the output of instances",
             source: error.into(),
         };
         fs::create_dir_all(&dir).map_err(failed)?;

@@ -106,7 +106,7 @@ impl ProcessEngine {
     ) -> Result<ProcessEngine, EngineError> {
         let work_dir = work_dir.into();
         prepare(&work_dir).map_err(|error| EngineError::Refused {
-            operation: "prepare the folder of the process engine",
+            operation: "prepare the directory of the process engine",
             source: error.into(),
         })?;
         let table = Table {
@@ -164,7 +164,7 @@ impl Engine for ProcessEngine {
         assert_eq!((launch.cluster, launch.node), (self.cluster, self.node), "a launch for another node");
         let operation = "spawn the process";
         let (reply, answer) = oneshot::channel();
-        let gone = || EngineError::Unexpected { operation, problem: "the spawning thread has ended".into() };
+        let gone = || EngineError::Unexpected { operation, problem: "the spawning thread has exited".into() };
         self.requests.send(Request { launch: launch.clone(), reply }).await.map_err(|_| gone())?;
         answer.await.map_err(|_| gone())?
     }
@@ -199,7 +199,7 @@ impl Engine for ProcessEngine {
         }
         // This blocks only briefly, since the folder has few files.
         if let Err(error) = std::fs::remove_dir_all(self.table.folder(instance)) {
-            tracing::warn!(%instance, %error, "the working folder of an instance cannot be removed");
+            tracing::warn!(%instance, %error, "the working directory of an instance cannot be removed");
         }
         self.table.secrets.remove(instance);
         self.table.children.lock().remove(&instance);
@@ -265,7 +265,7 @@ impl Engine for ProcessEngine {
             io::Result::Ok(())
         });
         let removed = removing.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
-        let operation = "remove the folder of a package";
+        let operation = "remove the directory of a package";
         removed.map_err(|error| EngineError::Refused { operation, source: error.into() })
     }
 

@@ -24,7 +24,7 @@ pub(super) fn start() -> mpsc::Sender<InstanceId> {
         while ended.recv_many(&mut instances, PROCESSES_MAX).await > 0 {
             let instances = std::mem::take(&mut instances);
             if let Err(error) = tokio::task::spawn_blocking(move || kill_all(instances)).await {
-                tracing::warn!(%error, "cannot look for processes of instances that have ended");
+                tracing::warn!(%error, "cannot look for processes of instances that have exited");
             }
         }
     });

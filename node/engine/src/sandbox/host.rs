@@ -194,7 +194,7 @@ impl Host {
         .await?;
         match sandbox.answer().await?.as_str() {
             "\n" => Ok(sandbox),
-            "" => Err(io::Error::other("the sandbox has ended before it was complete")),
+            "" => Err(io::Error::other("the sandbox exited before its setup was complete")),
             failure => Err(io::Error::other(serde_json::from_str::<Failure>(failure)?.reason)),
         }
     }

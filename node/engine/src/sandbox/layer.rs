@@ -9,12 +9,12 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use muster_image::image_archive::FILES_MAX;
+use muster_image::tarball::{PackageError, UNPACKED_BYTES_MAX, UnpackedSize, each_entry};
 use nix::sys::stat::{Mode, SFlag, mknod};
 use tar::{Entry, EntryType};
 
 use crate::disk::Disk;
-use crate::image_archive::FILES_MAX;
-use crate::tarball::{PackageError, UNPACKED_BYTES_MAX, UnpackedSize, each_entry};
 
 /// Marks a file that hides one of a lower layer, and a folder that hides all of them (OCI image specification, "Whiteouts").
 const WHITEOUT: &str = ".wh.";

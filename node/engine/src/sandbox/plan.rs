@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use muster_core::functions::Spec;
+use muster_image::host_runtime::{self, HostProgram};
+use muster_image::program_image::FOLDER as PACKAGE;
 use muster_sandbox::Plan;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -19,9 +21,7 @@ use super::{layer, network};
 use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::EngineError;
-use crate::host_runtime::{self, HostProgram};
 use crate::instance::Launch;
-use crate::program_image::FOLDER as PACKAGE;
 use crate::secrets;
 
 /// The host paths that host programs can read in a sandbox. Most of `/etc` is left out, because it has credentials.
@@ -167,7 +167,7 @@ impl Planner {
             && !by_admin
             && !(self.is_visible(&path) && self.is_visible(&path.canonicalize()?))
         {
-            let advice = "sandboxes see only the host's system folders and `engine.host_paths`: deploy it as a package";
+            let advice = "sandboxes see only the host's system directories and `engine.host_paths`: deploy it as a package";
             return Err(io::Error::other(advice));
         }
         let real = path.canonicalize()?;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use muster_core::functions::{ImageDigest, PinnedImage};
+use muster_image::image_archive::{LAYERS_MAX, TEXT_MAX, uncompressed};
+use muster_image::tarball::{UNPACKED_BYTES_MAX, UnpackedSize};
 use oci_client::client::{ClientConfig, ClientProtocol};
 use oci_client::manifest::OciDescriptor;
 use oci_client::secrets::RegistryAuth;
@@ -19,10 +21,8 @@ use super::steps::{blocking, refused};
 use super::store::{Image, ImageStore, Key};
 use crate::credentials;
 use crate::error::EngineError;
-use crate::image_archive::{LAYERS_MAX, TEXT_MAX, uncompressed};
 use crate::images::{ImageRules, WantedImage};
 use crate::instance::Progress;
-use crate::tarball::{UNPACKED_BYTES_MAX, UnpackedSize};
 
 const OPERATION: &str = "pull the image";
 /// If a registry sends nothing for this long, it hangs.

@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use muster_core::functions::{ImageDigest, Source};
 use muster_core::ids::PackageDigest;
+use muster_image::image_archive::{Config, ImageArchive, Settings};
+use muster_image::tarball::{self, PackageError, SizeCappedReader, UNPACKED_BYTES_MAX, UnpackedSize};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -20,9 +22,7 @@ use tokio::sync::RwLock;
 use super::layer::Unpacker;
 use crate::disk::Disk;
 use crate::error::EngineError;
-use crate::image_archive::{Config, ImageArchive, Settings};
 use crate::instance::Launch;
-use crate::tarball::{self, PackageError, SizeCappedReader, UNPACKED_BYTES_MAX, UnpackedSize};
 
 /// The file with the id of the host's boot and all [`Image`]s. The number is the version of its format.
 const INDEX: &str = "index-1.json";
@@ -61,7 +61,7 @@ impl Image {
         let bad = |problem: String| EngineError::BadImage { image: name.to_owned(), problem };
         let config: Config = serde_json::from_slice(config).map_err(|error| bad(error.to_string()))?;
         let image_platform = format!("{:.32}/{:.32}", config.os, config.architecture);
-        let host_platform = format!("linux/{}", crate::program_image::architecture());
+        let host_platform = format!("linux/{}", muster_image::program_image::architecture());
         if image_platform != host_platform {
             return Err(EngineError::WrongPlatform { image: name.to_owned(), image_platform, host_platform });
         }

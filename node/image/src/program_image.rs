@@ -14,13 +14,13 @@ use crate::host_runtime::{HostRuntime, LayerWriter};
 use crate::tarball::{self, PackageError};
 
 /// The folder with the package.
-pub(crate) const FOLDER: &str = "/function";
+pub const FOLDER: &str = "/function";
 const ADAPTER: &str = "/usr/local/bin/muster-adapter";
 /// A name is first looked up in the package, as the process engine does it.
 const PATH: &str = "PATH=/function:/usr/local/bin:/usr/bin:/bin";
 
 #[derive(Debug)]
-pub(crate) struct ProgramImage {
+pub struct ProgramImage {
     runtime: HostRuntime,
     package: PathBuf,
     /// In the order in which they are applied.
@@ -35,7 +35,7 @@ struct Layer {
 }
 
 /// The command of a function's container. `None` if the function has an image with its own command.
-pub(crate) fn command(spec: &Spec) -> Option<Vec<String>> {
+pub fn command(spec: &Spec) -> Option<Vec<String>> {
     entrypoint(spec.source.command()?, spec.protocol.adapted())
 }
 
@@ -65,7 +65,7 @@ pub fn build_image(
 }
 
 /// This host's architecture, as images name it.
-pub(crate) fn architecture() -> &'static str {
+pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -75,7 +75,7 @@ pub(crate) fn architecture() -> &'static str {
 
 impl ProgramImage {
     /// Collects the runtime and measures the layers. `program` is the first word of the command.
-    pub(crate) fn new(program: &str, package: &Path, adapter: &Path) -> Result<ProgramImage, PackageError> {
+    pub fn new(program: &str, package: &Path, adapter: &Path) -> Result<ProgramImage, PackageError> {
         if !adapter.is_file() {
             return Err(io::Error::other(adapter::missing(adapter)).into());
         }
@@ -91,12 +91,12 @@ impl ProgramImage {
         })
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.layers.iter().map(|layer| layer.bytes).sum()
     }
 
     /// Writes an archive for `docker load`, in which the image has the name `name`.
-    pub(crate) fn write(self, name: &str, to: impl Write) -> Result<(), PackageError> {
+    pub fn write(self, name: &str, to: impl Write) -> Result<(), PackageError> {
         let config = json!({
             "architecture": architecture(),
             "os": "linux",
@@ -143,7 +143,7 @@ fn end(archive: &mut Builder<impl Write>, layer: &Layer) -> io::Result<()> {
     archive.get_mut().write_all(&[0; 512][..rest])
 }
 
-/// Writes the package as a layer. The rules are those of [`package::unpack`](crate::package::unpack); links cannot lead out
+/// Writes the package as a layer. The rules are those of the engines' `package::unpack`; links cannot lead out
 /// of the container.
 fn write_package(package: &Path, to: impl Write) -> Result<(), PackageError> {
     let packed = tarball::open(package, tarball::unpacked_max(package)?)?;
@@ -181,7 +181,7 @@ fn write_package(package: &Path, to: impl Write) -> Result<(), PackageError> {
                 };
                 layer.link(&place(&path), kind, &target)?;
             }
-            _ => return refuse("is neither a file nor a folder nor a link"),
+            _ => return refuse("is not a file, a directory or a link"),
         }
         Ok(())
     })?;

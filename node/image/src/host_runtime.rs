@@ -3,8 +3,8 @@
 //! a registry.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Metadata;
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
@@ -187,9 +187,8 @@ impl HostRuntime {
                 Content::File(from) => {
                     let file = std::fs::File::open(from)?;
                     let found = file.metadata()?;
-                    let is_program = found.permissions().mode() & 0o111 != 0;
                     let mut header = Header::new_gnu();
-                    header.set_mode(if is_program { 0o755 } else { 0o644 });
+                    header.set_mode(if is_executable(&found) { 0o755 } else { 0o644 });
                     header.set_size(found.len());
                     // Python uses this time to check that its compiled files match the source.
                     let changed = found.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -205,14 +204,14 @@ impl HostRuntime {
 
 /// A program of this host, for a sandbox that mounts what it needs.
 #[derive(Debug)]
-pub(crate) struct HostProgram {
-    pub(crate) path: PathBuf,
+pub struct HostProgram {
+    pub path: PathBuf,
     /// The program, its shared libraries, and the standard library of an interpreter.
-    pub(crate) needs: Vec<PathBuf>,
+    pub needs: Vec<PathBuf>,
 }
 
 impl HostProgram {
-    pub(crate) fn examine(program: &Path) -> io::Result<HostProgram> {
+    pub fn examine(program: &Path) -> io::Result<HostProgram> {
         if !program.is_file() {
             return Err(io::Error::other("it is not a file"));
         }
@@ -290,17 +289,27 @@ fn relative(path: &Path) -> &Path {
     path.strip_prefix("/").unwrap_or(path)
 }
 
+#[cfg(unix)]
+fn is_executable(file: &Metadata) -> bool {
+    std::os::unix::fs::PermissionsExt::mode(&file.permissions()) & 0o111 != 0
+}
+
+/// Such a host has no binaries that run in a Linux container.
+#[cfg(not(unix))]
+fn is_executable(_file: &Metadata) -> bool {
+    false
+}
+
 /// Looks a program up in the node's PATH.
-pub(crate) fn find(program: &str) -> Option<PathBuf> {
+pub fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    let is_program = |path: &PathBuf| {
-        path.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
-    };
+    let is_program =
+        |path: &PathBuf| path.metadata().is_ok_and(|found| found.is_file() && is_executable(&found));
     std::env::split_paths(&path).map(|folder| folder.join(program)).find(is_program)
 }
 
 /// The shared libraries of some binaries, as the host's loader finds them.
-pub(crate) fn libraries(binaries: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> {
+pub fn libraries(binaries: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> {
     // The exit status is ignored: it only shows that a file is a script or a static binary.
     let listed = Command::new("ldd").args(binaries).stdin(Stdio::null()).output();
     let listed = listed.map_err(|error| io::Error::other(format!("`ldd` cannot be run: {error}")))?;

@@ -20,13 +20,13 @@ use crate::tarball::{self, LimitedReader, PackageError, SizeCappedReader, Unpack
 const MANIFEST: &str = "manifest.json";
 const CONFIG: &str = "config.json";
 /// Docker's storage driver supports 128 layers, and a container needs one of its own.
-pub(crate) const LAYERS_MAX: usize = 127;
+pub const LAYERS_MAX: usize = 127;
 /// The most images in one archive.
 const IMAGES_MAX: usize = 64;
 /// The most bytes of the manifest and of an image's configuration. Those of large images have some tens of kilobytes.
-pub(crate) const TEXT_MAX: u64 = 1 << 20;
+pub const TEXT_MAX: u64 = 1 << 20;
 /// The most files in all layers of an image. Each takes an inode on every host. Large images have 200,000.
-pub(crate) const FILES_MAX: u64 = 500_000;
+pub const FILES_MAX: u64 = 500_000;
 /// The most links to follow. `docker save` only makes links to files.
 const LINKS_MAX: usize = 4;
 /// The memory for reading a Zstandard layer, as a power of two: 16 MiB.
@@ -40,12 +40,12 @@ const MAGIC_BYTES: u64 = 6;
 
 /// An archive whose manifest was read.
 #[derive(Debug)]
-pub(crate) struct ImageArchive {
+pub struct ImageArchive {
     file: PathBuf,
     /// The most bytes that the archive and its layers may unpack to.
     bytes_max: u64,
     /// Its size when it is unpacked as a plain folder.
-    pub(crate) folder: UnpackedSize,
+    folder: UnpackedSize,
     images: Vec<Image>,
     /// `docker save` writes a repeated layer as a link to the first.
     links: BTreeMap<String, String>,
@@ -65,36 +65,36 @@ struct Image {
 
 /// The used part of an image's configuration.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Config {
-    pub(crate) architecture: String,
-    pub(crate) os: String,
+pub struct Config {
+    pub architecture: String,
+    pub os: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     variant: Option<String>,
     #[serde(default)]
-    pub(crate) config: Option<Settings>,
-    pub(crate) rootfs: RootFs,
+    pub config: Option<Settings>,
+    pub rootfs: RootFs,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Settings {
-    pub(crate) user: Option<String>,
-    pub(crate) env: Option<Vec<String>>,
-    pub(crate) entrypoint: Option<Vec<String>>,
-    pub(crate) cmd: Option<Vec<String>>,
-    pub(crate) working_dir: Option<String>,
+pub struct Settings {
+    pub user: Option<String>,
+    pub env: Option<Vec<String>>,
+    pub entrypoint: Option<Vec<String>>,
+    pub cmd: Option<Vec<String>>,
+    pub working_dir: Option<String>,
     /// Folders that the program may write to.
-    pub(crate) volumes: Option<BTreeMap<String, Volume>>,
+    pub volumes: Option<BTreeMap<String, Volume>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Volume {}
+pub struct Volume {}
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RootFs {
+pub struct RootFs {
     #[serde(rename = "type")]
     kind: String,
-    pub(crate) diff_ids: Vec<String>,
+    pub diff_ids: Vec<String>,
 }
 
 /// The parts of images, by their names in the archive.
@@ -111,9 +111,19 @@ struct Layer {
     unpacked: UnpackedSize,
 }
 
+/// The size of a package when it is unpacked as a folder or loaded into Docker, whichever is larger.
+///
+/// # Errors
+/// If it is not a tar, or larger than a host accepts.
+pub fn measure(file: &Path) -> Result<UnpackedSize, PackageError> {
+    let archive = ImageArchive::open(file)?;
+    let images = archive.images_unpacked()?;
+    Ok(if images.bytes > archive.folder.bytes { images } else { archive.folder })
+}
+
 impl ImageArchive {
     /// Reads the manifest. A tar without one has no images.
-    pub(crate) fn open(file: &Path) -> Result<ImageArchive, PackageError> {
+    pub fn open(file: &Path) -> Result<ImageArchive, PackageError> {
         let bytes_max = tarball::unpacked_max(file)?;
         let mut archive = ImageArchive {
             file: file.to_owned(),
@@ -159,7 +169,7 @@ impl ImageArchive {
     }
 
     /// The size of all images once they are loaded. Docker stores a layer again if other layers are below it.
-    pub(crate) fn images_unpacked(&self) -> Result<UnpackedSize, PackageError> {
+    fn images_unpacked(&self) -> Result<UnpackedSize, PackageError> {
         let parts = self.parts(&self.images.iter().collect::<Vec<_>>())?;
         let mut sum = UnpackedSize::default();
         let mut stacks = BTreeMap::new();
@@ -181,7 +191,7 @@ impl ImageArchive {
     }
 
     /// Selects one image and checks it. `None` if there is no such image.
-    pub(crate) fn select(self, wanted: &ImageRef) -> Result<Option<SelectedImage>, PackageError> {
+    pub fn select(self, wanted: &ImageRef) -> Result<Option<SelectedImage>, PackageError> {
         if self.images.is_empty() {
             let problem = format!(
                 "it is not an image archive, since it has no `{MANIFEST}`: make it with `docker save`"
@@ -262,7 +272,7 @@ impl ImageArchive {
 
 /// A checked image that can be loaded.
 #[derive(Debug)]
-pub(crate) struct SelectedImage {
+pub struct SelectedImage {
     archive: ImageArchive,
     config: Vec<u8>,
     /// The names of the layers in the new archive.
@@ -274,12 +284,12 @@ pub(crate) struct SelectedImage {
 
 impl SelectedImage {
     /// The image's configuration in JSON.
-    pub(crate) fn config(&self) -> &[u8] {
+    pub fn config(&self) -> &[u8] {
         &self.config
     }
 
     /// Gives `read` each different layer once, uncompressed and with its position. Returns its results for all positions.
-    pub(crate) fn map_layers<T: Clone>(
+    pub fn map_layers<T: Clone>(
         mut self,
         mut read: impl FnMut(usize, &mut dyn Read) -> Result<T, PackageError>,
     ) -> Result<Vec<T>, PackageError> {
@@ -298,12 +308,12 @@ impl SelectedImage {
 
     /// The disk space that Docker needs to load the image. Docker writes all tars to a temporary folder before it
     /// unpacks them.
-    pub(crate) fn bytes_to_load(&self) -> u64 {
+    pub fn bytes_to_load(&self) -> u64 {
         self.unpacked_bytes + self.files.values().map(|(_, bytes)| bytes).sum::<u64>()
     }
 
     /// Writes a new archive, in which the image has the name `name`.
-    pub(crate) fn write(mut self, name: &str, to: impl Write) -> Result<(), PackageError> {
+    pub fn write(mut self, name: &str, to: impl Write) -> Result<(), PackageError> {
         let mut out = Builder::new(to);
         let manifest = json!([{ "Config": CONFIG, "RepoTags": [name], "Layers": self.layers }]);
         append(&mut out, MANIFEST, manifest.to_string().as_bytes())?;
@@ -388,7 +398,7 @@ fn measure_layer(layer: impl Read, bytes_max: u64) -> Result<Layer, PackageError
 }
 
 /// Uncompresses a layer. Docker gets no compressed layers, since it would unpack them without a limit.
-pub(crate) fn uncompressed<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>, PackageError> {
+pub fn uncompressed<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>, PackageError> {
     let magic = magic_of(&mut layer)?;
     let is = |of: &[u8]| magic.starts_with(of);
     let (gzip, zstd) = (is(GZIP), is(ZSTD));
@@ -404,7 +414,7 @@ pub(crate) fn uncompressed<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read
     };
     let magic = magic_of(&mut plain)?;
     if [GZIP, ZSTD].iter().chain(&UNSUPPORTED).any(|compressed| magic.starts_with(compressed)) {
-        let problem = "is compressed twice, or by another program than gzip and Zstandard";
+        let problem = "is compressed twice, or in a format other than gzip or Zstandard";
         return Err(PackageError::Refused { path: "a layer".to_owned(), problem });
     }
     Ok(Box::new(io::Cursor::new(magic).chain(plain)))

@@ -179,7 +179,7 @@ fn the_unpacked_size_of_a_package() {
     let file = dir.path().join("package");
     let measured = |archive: &[u8]| {
         std::fs::write(&file, archive).unwrap();
-        crate::package::measure(&file).map_err(|error| error.to_string())
+        measure(&file).map_err(|error| error.to_string())
     };
     let layer = tar_of(&[("zeros", &vec![0; 1 << 20]), ("b", b"x")]);
     let packed = gzip(&layer);

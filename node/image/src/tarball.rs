@@ -26,7 +26,7 @@ const BLOCK_BYTES: u64 = 4 << 10;
 
 /// The most bytes that describe one entry of a tar: its header, a long name, attributes. The library reads them into
 /// memory. Linux allows 4 KiB for a name and 64 KiB for an attribute.
-pub(crate) const DESCRIPTION_BYTES_MAX: u64 = 256 << 10;
+pub const DESCRIPTION_BYTES_MAX: u64 = 256 << 10;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -60,17 +60,12 @@ pub struct UnpackedSize {
 
 impl UnpackedSize {
     /// Adds a file.
-    pub(crate) fn count(&mut self, bytes: u64) {
+    pub fn count(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes.max(BLOCK_BYTES));
         self.entries += 1;
     }
 
-    pub(crate) fn add(
-        &mut self,
-        more: UnpackedSize,
-        bytes_max: u64,
-        entries_max: u64,
-    ) -> Result<(), PackageError> {
+    pub fn add(&mut self, more: UnpackedSize, bytes_max: u64, entries_max: u64) -> Result<(), PackageError> {
         self.bytes = self.bytes.saturating_add(more.bytes);
         self.entries += more.entries;
         if self.bytes > bytes_max {
@@ -84,13 +79,13 @@ impl UnpackedSize {
 }
 
 /// The most bytes to which this package may unpack.
-pub(crate) fn unpacked_max(file: &Path) -> io::Result<u64> {
+pub fn unpacked_max(file: &Path) -> io::Result<u64> {
     let packed = file.metadata()?.len();
     Ok(packed.saturating_mul(UNPACKED_RATIO_MAX).clamp(UNPACKED_BYTES_FREE, UNPACKED_BYTES_MAX))
 }
 
 /// Reads a tar, compressed or not. Fails after `bytes_max` bytes.
-pub(crate) fn open(path: &Path, bytes_max: u64) -> io::Result<Box<dyn Read + Send>> {
+pub fn open(path: &Path, bytes_max: u64) -> io::Result<Box<dyn Read + Send>> {
     let mut file = File::open(path)?;
     let mut magic = Vec::new();
     Read::by_ref(&mut file).take(GZIP_MAGIC.len() as u64).read_to_end(&mut magic)?;
@@ -103,19 +98,20 @@ pub(crate) fn open(path: &Path, bytes_max: u64) -> io::Result<Box<dyn Read + Sen
 
 /// Limits a reader. Fails at the limit instead of ending there, so that a truncated file is not mistaken for a complete
 /// one.
-pub(crate) struct SizeCappedReader<R> {
+#[derive(Debug)]
+pub struct SizeCappedReader<R> {
     inner: R,
     count: u64,
     max: u64,
 }
 
 impl<R> SizeCappedReader<R> {
-    pub(crate) fn new(inner: R, max: u64) -> Self {
+    pub fn new(inner: R, max: u64) -> Self {
         SizeCappedReader { inner, count: 0, max }
     }
 
     /// The number of bytes read so far.
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.count
     }
 }
@@ -133,7 +129,8 @@ impl<R: Read> Read for SizeCappedReader<R> {
 }
 
 /// Limits a reader by an allowance that can be changed meanwhile.
-pub(crate) struct LimitedReader<R> {
+#[derive(Debug)]
+pub struct LimitedReader<R> {
     inner: R,
     left: Rc<Cell<u64>>,
 }
@@ -153,7 +150,7 @@ impl<R: Read> Read for LimitedReader<R> {
 }
 
 /// Visits each entry of a tar. Only the descriptions of entries are read into memory, and these are limited.
-pub(crate) fn each_entry<R: Read>(
+pub fn each_entry<R: Read>(
     tar: R,
     mut visit: impl FnMut(&mut Entry<'_, LimitedReader<R>>) -> Result<(), PackageError>,
 ) -> Result<(), PackageError> {

@@ -1,0 +1,17 @@
+//! Container images and packages as files. The engines and `muster build` use this crate.
+//!
+//! [`tarball`] reads untrusted tar files within limits, and [`image_archive`] finds and checks the images in one.
+//! [`program_image`] builds an image from a package, the [`adapter`], and the interpreter and libraries that
+//! [`host_runtime`] collects.
+//!
+//! **Invariant.** This crate starts no container and depends on no engine, async runtime or Linux-only crate.
+
+pub mod adapter;
+pub mod host_runtime;
+pub mod image_archive;
+pub mod program_image;
+pub mod tarball;
+
+pub use image_archive::measure;
+pub use program_image::build_image;
+pub use tarball::{PackageError, UnpackedSize};
