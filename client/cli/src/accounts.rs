@@ -1,8 +1,7 @@
 //! `muster accounts`: list and manage accounts.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, ValueEnum};
@@ -15,6 +14,7 @@ use super::failure::{ErrorContext, Failure};
 use super::grants::{self, ActionName, action_name};
 use super::human::moment;
 use super::output::{Table, note};
+use super::private;
 
 /// List and manage accounts
 #[derive(clap::Args)]
@@ -48,6 +48,7 @@ enum Command {
     List,
     /// Show an account with its keys and grants
     Show {
+        /// The account's name
         #[arg(add = completion::accounts())]
         name: String,
     },
@@ -58,12 +59,15 @@ enum Command {
     Create(CreateArguments),
     /// Change an account's role
     Role {
+        /// The account's name
         #[arg(add = completion::accounts())]
         name: String,
+        /// Its new role
         role: RoleName,
     },
     /// Delete an account with its keys and grants
     Delete {
+        /// The account's name
         #[arg(add = completion::accounts())]
         name: String,
         #[command(flatten)]
@@ -73,6 +77,7 @@ enum Command {
 
 #[derive(clap::Args)]
 struct CreateArguments {
+    /// The new account's name
     name: String,
     /// What the account may do besides what it is granted
     #[arg(long, value_enum, default_value = "user")]
@@ -164,9 +169,8 @@ struct NewKeyFile<'a> {
 
 impl<'a> NewKeyFile<'a> {
     fn create(path: &'a Path) -> Result<Self, Failure> {
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-        let file =
-            file.map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
+        let file = private::create_file(path)
+            .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
         Ok(NewKeyFile { path, file, written: false })
     }
 

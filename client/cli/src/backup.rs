@@ -3,10 +3,9 @@
 mod retention;
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufReader, Write};
 use std::num::NonZeroUsize;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::bytes;
 use super::output::{Output, Table, note};
-use super::packages;
+use super::{packages, private};
 
 const DOING: &str = "back up the cluster";
 /// The longest pause between two parts of the backup. The node may fetch a package of gigabytes from another one first.
@@ -97,7 +96,10 @@ pub(super) fn verify(output: &Output, file: &Path) -> Result<(), Failure> {
 
 /// Has `muster-node` check a backup without an inventory: only the state says which files it needs.
 fn verify_with_node(file: &Path) -> Result<(), Failure> {
+    #[cfg(target_os = "linux")]
     let node = muster_local::find_program("muster-node").ok();
+    #[cfg(not(target_os = "linux"))]
+    let node = None::<PathBuf>;
     let mut archive = OsString::from("--archive=");
     archive.push(file);
     // A pipe cannot be read again.
@@ -153,7 +155,7 @@ async fn save(
         }
         _ => {}
     }
-    let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
+    let made = private::create_file(&partial);
     let mut out = made.map_err(|error| cannot(&format!("write {}", partial.display()), error))?;
     let receiving = async {
         let report = receive(context, packages, &mut out).await?;
@@ -229,6 +231,10 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
 }
 
 fn sync_folder_of(file: &Path) -> io::Result<()> {
+    // Windows cannot open a directory as a file.
+    if cfg!(windows) {
+        return Ok(());
+    }
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -12,14 +12,14 @@ use super::output::{Output, note};
 use super::project::{self, BUILD_DIR, Project};
 use super::shell::quoted;
 
-/// Build a container image of the function in a folder, without Docker
+/// Build a container image of the function in a directory, without Docker
 ///
 /// The image has the function, its dependencies and this machine's interpreter. So it runs on nodes that have no interpreter,
 /// and in any container engine.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  muster build hello\n  muster build --tag shop/hello:2")]
 pub(super) struct Arguments {
-    /// Folder with a `function.toml` that has a `command`
+    /// Directory with a `function.toml` that has a `command`
     #[arg(default_value = ".", value_name = "DIR")]
     dir: PathBuf,
     /// The name of the image [default: muster/FUNCTION:latest]
@@ -53,7 +53,7 @@ pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Fai
     let package = tempfile::NamedTempFile::new().map_err(cannot)?;
     files.pack(package.as_file())?;
     let to = BufWriter::new(File::create(&archive).map_err(cannot)?);
-    muster_engine::build_image(&image, package.path(), &command, protocol, to).map_err(cannot)?;
+    muster_image::build_image(&image, package.path(), &command, protocol, to).map_err(cannot)?;
     fs::write(&file, format!("name = {name:?}\n{}", toml::to_string(&spec).map_err(cannot)?))
         .map_err(cannot)?;
     note(&format!("the image `{image}` is built. This deploys it:"));

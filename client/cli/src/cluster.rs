@@ -2,9 +2,7 @@
 
 pub(super) mod status;
 
-use std::fs;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -17,6 +15,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{moment, parse_duration};
 use super::output::note;
+use super::private;
 
 /// How long to wait for a removal, unless `--timeout` is given. The removal continues after that.
 const REMOVED_WITHIN: Duration = Duration::from_secs(120);
@@ -54,6 +53,7 @@ enum Command {
     Token(JoinTokenArguments),
     /// Remove a node permanently, after its instances were moved to other nodes
     Remove {
+        /// The node's id
         id: u64,
         /// Remove it immediately, without moving anything: for a node that is dead
         #[arg(long)]
@@ -66,6 +66,7 @@ enum Command {
     },
     /// Create a token for a new node that replaces a lost one
     Replace {
+        /// The id of the lost node
         id: u64,
         #[command(flatten)]
         joining: JoinTokenArguments,
@@ -110,7 +111,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
         Command::Remove { id, force, no_wait, confirmation } => {
             let lost = if force { ", with its instances and the usage that it has not reported" } else { "" };
-            confirmation.require(&format!("remove node {id} for ever{lost}"))?;
+            confirmation.require(&format!("remove node {id} permanently{lost}"))?;
             client.remove_node(id, force).await.changing(format_args!("remove node {id}"))?;
             if no_wait {
                 note(&format!("node {id} is being removed: `muster cluster status` shows the progress"));
@@ -125,7 +126,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
         Command::Transfer { to } => {
             let leader = client.transfer_leadership(to).await.changing("transfer the leadership")?;
-            note(&format!("node {leader} leads"));
+            note(&format!("node {leader} is the leader"));
             Ok(())
         }
     }
@@ -169,8 +170,7 @@ async fn join(context: &Context, joining: &JoinTokenArguments, replaces: Option<
 }
 
 fn write_secret(path: &Path, secret: &str) -> std::io::Result<()> {
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    writeln!(file, "{secret}")
+    writeln!(private::create_file(path)?, "{secret}")
 }
 
 async fn wait_until_removed(context: &Context, id: u64) -> Result<(), Failure> {

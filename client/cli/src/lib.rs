@@ -1,6 +1,6 @@
 //! The command line. Each command has a file; `failure` has their errors, `output` and `human` the formatting.
 //!
-//! **Rules.** Data goes to standard output, everything else to standard error. The exit status is 0 for success,
+//! **Rules.** Data goes to standard output, everything else to standard error. The exit code is 0 for success,
 //! 1 if the command was refused or failed, and 2 for wrong usage. A closed standard output ends a command silently.
 
 mod accounts;
@@ -8,6 +8,7 @@ mod alias;
 mod audit;
 mod backup;
 mod bench;
+#[cfg(target_os = "linux")]
 mod build;
 mod calls;
 mod changes;
@@ -19,6 +20,7 @@ mod correct;
 mod decisions;
 mod delete;
 mod deploy;
+#[cfg(target_os = "linux")]
 mod dev;
 mod domains;
 mod examples;
@@ -31,6 +33,8 @@ mod instances;
 mod invoke;
 mod keys;
 mod limit;
+#[cfg(not(target_os = "linux"))]
+mod linux_only;
 mod login;
 mod logins;
 mod logs;
@@ -42,8 +46,10 @@ mod output;
 mod owner;
 mod packages;
 mod plans;
+mod private;
 mod project;
 mod rollback;
+#[cfg(target_os = "linux")]
 mod run;
 mod schedule;
 mod secrets;
@@ -64,11 +70,13 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use context::{Context, GlobalOptions, context};
 use failure::Failure;
 use output::Output;
+#[cfg(not(target_os = "linux"))]
+use {linux_only as build, linux_only as dev, linux_only as run};
 
 /// Deploy and invoke functions on a Muster cluster, and manage the cluster
 #[derive(Parser)]
 #[command(name = "muster", version, propagate_version = true)]
-#[command(after_help = "Exit status: 0 success, 1 refused or failed, 2 wrong usage")]
+#[command(after_help = "Exit code: 0 success, 1 refused or failed, 2 wrong usage")]
 struct Arguments {
     #[command(flatten)]
     global: GlobalOptions,
@@ -122,7 +130,7 @@ enum Command {
     Completion(completion::Arguments),
 }
 
-/// The program `muster`.
+/// The binary `muster`.
 pub fn main() -> ExitCode {
     // Ends the process if a shell asks for completions.
     completion::complete_if_requested(command);
@@ -135,10 +143,19 @@ pub fn main() -> ExitCode {
     let result = match command {
         Command::Completion(arguments) => completion::run(&arguments),
         Command::Logout(arguments) => login::logout(arguments),
-        Command::Dev(arguments) => return dev::main(&output, arguments),
-        Command::Build(arguments) => build::run(&output, arguments),
         Command::New(arguments) => new::run(&output, arguments),
+        #[cfg(target_os = "linux")]
+        Command::Dev(arguments) => return dev::main(&output, arguments),
+        #[cfg(target_os = "linux")]
+        Command::Build(arguments) => build::run(&output, arguments),
+        #[cfg(target_os = "linux")]
         Command::Run(arguments) => return run::main(&arguments),
+        #[cfg(not(target_os = "linux"))]
+        Command::Dev(_) => linux_only::refuse("dev"),
+        #[cfg(not(target_os = "linux"))]
+        Command::Build(_) => linux_only::refuse("build"),
+        #[cfg(not(target_os = "linux"))]
+        Command::Run(_) => linux_only::refuse("run"),
         Command::Cluster(arguments) if arguments.backup_to_verify().is_some() => {
             arguments.backup_to_verify().map_or(Ok(()), |file| backup::verify(&output, file))
         }

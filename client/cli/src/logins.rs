@@ -1,17 +1,19 @@
 //! The clusters that `muster login` remembers: their addresses and keys, in a file that only its owner can read.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::failure::Failure;
+use super::private;
 
 /// The name of a login that was given none.
 pub(super) const DEFAULT: &str = "default";
+/// The variable that leads to the user's configuration directory, unless `XDG_CONFIG_HOME` is set.
+const HOME: &str = if cfg!(windows) { "APPDATA" } else { "HOME" };
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,7 +49,8 @@ impl Logins {
     }
 
     pub(super) fn save(&self) -> Result<PathBuf, Failure> {
-        let file = file().ok_or_else(|| Failure::Usage("HOME is not set, so nothing can be saved".into()))?;
+        let file =
+            file().ok_or_else(|| Failure::Usage(format!("{HOME} is not set, so nothing can be saved")))?;
         let text = toml::to_string(self).map_err(|error| Failure::failed(error.to_string()))?;
         let saved = write_private(&file, &text);
         saved.map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
@@ -76,20 +79,20 @@ impl Logins {
     }
 }
 
-/// `muster/logins.toml` in the user's configuration folder.
+/// `muster/logins.toml` in the user's configuration directory.
 fn file() -> Option<PathBuf> {
     let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let folder = absolute("XDG_CONFIG_HOME").or_else(|| Some(absolute("HOME")?.join(".config")))?;
-    Some(folder.join("muster/logins.toml"))
+    let usual = || absolute(HOME).map(|home| if cfg!(windows) { home } else { home.join(".config") });
+    Some(absolute("XDG_CONFIG_HOME").or_else(usual)?.join("muster").join("logins.toml"))
 }
 
 /// Replaces a file as a whole, readable only by its owner.
 fn write_private(file: &Path, text: &str) -> io::Result<()> {
     if let Some(folder) = file.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        private::create_dir_all(folder)?;
     }
     let new = file.with_extension(format!("{}.new", std::process::id()));
-    let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+    let mut out = private::create_file(&new)?;
     out.write_all(text.as_bytes()).and_then(|()| out.sync_all()).and_then(|()| fs::rename(&new, file))
 }
 

@@ -1,8 +1,8 @@
 //! Reads single keys from the terminal, without showing them.
 
 use std::io::{self, Read, Write};
-use std::os::fd::AsFd;
 
+#[cfg(unix)]
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 
 const INTERRUPT: u8 = 3;
@@ -11,26 +11,48 @@ const BACKSPACE: [u8; 2] = [8, 127];
 
 /// While this exists, the terminal on standard input gives each key at once and does not show it. Ctrl-C is a key, too.
 pub(super) struct RawModeGuard {
+    #[cfg(unix)]
     before: Termios,
 }
 
+#[cfg(unix)]
 impl RawModeGuard {
     /// # Errors
     /// If standard input is no terminal.
     pub(super) fn begin() -> io::Result<Self> {
         let stdin = io::stdin();
-        let before = tcgetattr(stdin.as_fd())?;
+        let before = tcgetattr(&stdin)?;
         let mut silent = before.clone();
         silent.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG);
-        tcsetattr(stdin.as_fd(), SetArg::TCSADRAIN, &silent)?;
+        tcsetattr(&stdin, SetArg::TCSADRAIN, &silent)?;
         Ok(RawModeGuard { before })
     }
 }
 
+#[cfg(unix)]
 impl Drop for RawModeGuard {
     fn drop(&mut self) {
         // If the terminal is gone, there is nothing to restore.
-        let _gone = tcsetattr(io::stdin().as_fd(), SetArg::TCSADRAIN, &self.before);
+        let _gone = tcsetattr(io::stdin(), SetArg::TCSADRAIN, &self.before);
+    }
+}
+
+#[cfg(windows)]
+impl RawModeGuard {
+    /// # Errors
+    /// If there is no console.
+    pub(super) fn begin() -> io::Result<Self> {
+        // This also turns on escape sequences, with which `muster top` draws.
+        let _is_supported = crossterm::ansi_support::supports_ansi();
+        crossterm::terminal::enable_raw_mode().map(|()| RawModeGuard {})
+    }
+}
+
+#[cfg(windows)]
+impl Drop for RawModeGuard {
+    fn drop(&mut self) {
+        // If the console is gone, there is nothing to restore.
+        let _gone = crossterm::terminal::disable_raw_mode();
     }
 }
 

@@ -114,7 +114,7 @@ impl Description {
         }
         let examples = lines.join("\n    ");
         format!(
-            "A Muster cluster of {nodes} runs{place}.\n\n\
+            "A Muster cluster of {nodes} is running{place}.\n\n\
              URL        {}\nDashboard  {pages}\nKey        {}\nState      {dir}\nLogs       {dir}/node*.log\n{isolation}\n\
              Try it{}:\n\n    {examples}\n\n{end} Its state stays for the next start; `{dev} wipe` removes it.",
             self.urls.join(","),

@@ -21,7 +21,7 @@ pub(super) async fn run(output: &Output, dir: &Path, start: &Start) -> Result<()
     if !running.is_empty() {
         let shown = folder.path().display();
         return Err(Failure::failed(format!(
-            "the cluster in {shown} runs already: use it, stop it with `{} down`, or choose another --dir",
+            "the cluster in {shown} is already running: use it, stop it with `{} down`, or choose another --dir",
             description::command(folder.path())
         )));
     }
@@ -66,9 +66,9 @@ async fn watch(cluster: &Cluster) {
             }
             let runs = cluster.process(*n).is_some();
             if !runs && running.remove(n) {
-                note(&format!("node {n} has ended; `{dev} restart {n}` starts it"));
+                note(&format!("node {n} has exited; `{dev} restart {n}` starts it"));
             } else if runs && running.insert(*n) {
-                note(&format!("node {n} runs again"));
+                note(&format!("node {n} is running again"));
             }
         }
         tokio::time::sleep(LOOK_EVERY).await;

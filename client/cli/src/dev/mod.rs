@@ -21,13 +21,13 @@ use populate::Account;
 
 /// Run a cluster on this machine, for development
 ///
-/// Without a command, it runs until Ctrl-C and shows the nodes' problems. The state stays in a folder, and the next
+/// Without a command, it runs until Ctrl-C and shows the nodes' problems. The state stays in a directory, and the next
 /// start continues with it. `muster-node` has to be installed beside `muster` or in PATH.
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
     start: Start,
-    /// Folder with the cluster's state [default: ~/.local/state/muster/dev]
+    /// Directory with the cluster's state [default: ~/.local/state/muster/dev]
     #[arg(long, global = true, env = "MUSTER_LOCAL_DIR", hide_env_values = true, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -67,21 +67,21 @@ enum Command {
     Up(Start),
     /// Stop all nodes and everything that they ran; the state stays
     Down,
-    /// Show each node's condition; the exit status is 0 if all are ready
+    /// Show each node's condition; the exit code is 0 if all are ready
     Status,
-    /// End a node with SIGKILL
+    /// Kill a node with SIGKILL
     Kill(Node),
     /// Stop a node if it runs, and start it
     Restart(Node),
-    /// Stop a node from running (SIGSTOP)
+    /// Pause a node (SIGSTOP)
     Pause(Node),
-    /// Let a paused node run again (SIGCONT)
+    /// Resume a paused node (SIGCONT)
     Resume(Node),
     /// Print a node's log
     Logs {
         #[command(flatten)]
         node: Node,
-        /// Continue with new lines
+        /// Keep printing new lines
         #[arg(long, short)]
         follow: bool,
     },
@@ -94,6 +94,7 @@ enum Command {
 
 #[derive(clap::Args)]
 struct Node {
+    /// The node's number
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
     node: u64,
 }
@@ -157,7 +158,8 @@ async fn run(output: &Output, arguments: Arguments) -> Result<(), Failure> {
         Command::Wipe => {
             let removed = cluster.folder().path().to_owned();
             cluster.wipe().await?;
-            let rest = if removed.exists() { "; the folder stays, because it has other files" } else { "" };
+            let rest =
+                if removed.exists() { "; the directory stays, because it has other files" } else { "" };
             note(&format!("removed the cluster in {}{rest}", removed.display()));
         }
         Command::Kill(node) => {
@@ -170,7 +172,7 @@ async fn run(output: &Output, arguments: Arguments) -> Result<(), Failure> {
             match cluster.restart(n).await? {
                 muster_local::Condition::Ready => note(&format!("node {n} is ready")),
                 _ => note(&format!(
-                    "node {n} runs, but is not ready: most nodes are down, so there is no quorum"
+                    "node {n} is running, but is not ready: most nodes are down, so there is no quorum"
                 )),
             }
         }
@@ -182,7 +184,7 @@ async fn run(output: &Output, arguments: Arguments) -> Result<(), Failure> {
         Command::Resume(node) => {
             let n = known(&cluster, &node)?;
             cluster.resume(n)?;
-            note(&format!("node {n} runs again"));
+            note(&format!("node {n} is running again"));
         }
         Command::Up(_) | Command::Status | Command::Logs { .. } | Command::ServeHello => {
             unreachable!("done above")
@@ -197,7 +199,7 @@ fn default_dir() -> Result<PathBuf, Failure> {
     absolute("XDG_STATE_HOME")
         .or_else(|| Some(absolute("HOME")?.join(".local/state")))
         .map(|state| state.join("muster/dev"))
-        .ok_or_else(|| Failure::Usage("HOME is not set: choose a folder with --dir".to_owned()))
+        .ok_or_else(|| Failure::Usage("HOME is not set: choose a directory with --dir".to_owned()))
 }
 
 async fn lock(folder: &Folder) -> Result<Lock, Failure> {

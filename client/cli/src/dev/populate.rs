@@ -86,7 +86,7 @@ pub(super) async fn populate(
 /// The example function, whose program is this one. `None` if a function of the user has its name.
 async fn example(client: &Client) -> Result<Option<FunctionSpec>, Failure> {
     let program = std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned));
-    let program = program.ok_or_else(|| Failure::failed("cannot tell the path of this program"))?;
+    let program = program.ok_or_else(|| Failure::failed("cannot find the path of this binary"))?;
     let command: Vec<String> = std::iter::once(program).chain(EXAMPLE_ARGUMENTS.map(str::to_owned)).collect();
     match client.function(EXAMPLE).await {
         // The program may have moved. Settings that the user has changed stay.

@@ -1,10 +1,8 @@
 //! The files of a function's package.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -12,6 +10,7 @@ use ignore::{DirEntry, WalkBuilder};
 use tar::{Builder, EntryType, Header};
 
 use super::super::failure::Failure;
+use super::platform;
 
 /// The folder for build output. It is never packed itself.
 pub(in super::super) const BUILD_DIR: &str = ".muster";
@@ -53,7 +52,7 @@ impl Files {
     fn check_link(&self, path: &Path) -> Result<(), Failure> {
         let link = self.dir.join(path);
         let Ok(target) = fs::read_link(&link) else { return Ok(()) };
-        let found = fs::canonicalize(&link).ok();
+        let found = dunce::canonicalize(&link).ok();
         let packed = found.as_deref().and_then(|found| found.strip_prefix(&self.dir).ok());
         let is_packed = |target: &Path| {
             self.own.iter().any(|file| file.starts_with(target))
@@ -63,7 +62,7 @@ impl Files {
             _ if found.is_none() => "which does not exist",
             Some(packed) if target.is_relative() && is_packed(packed) => return Ok(()),
             Some(_) if target.is_relative() => "which does not belong to the package",
-            _ => "which is outside of the folder or an absolute path",
+            _ => "which is outside of the directory or an absolute path",
         };
         Err(Failure::Usage(format!(
             "{} is a link to {}, {why}: replace the link by a copy, or name it in {IGNORE_FILE}",
@@ -88,6 +87,7 @@ impl Files {
     }
 
     /// Copies the files to an empty folder. Folders that tools have made are linked, since they may be large.
+    #[cfg(target_os = "linux")]
     pub(in super::super) fn copy(&self, to: &Path) -> io::Result<()> {
         for path in &self.own {
             let (from, to) = (self.dir.join(path), to.join(path));
@@ -102,14 +102,16 @@ impl Files {
 }
 
 /// The path, size and modification time of each file.
-pub(in super::super) type State = Vec<(PathBuf, u64, Option<SystemTime>)>;
+#[cfg(target_os = "linux")]
+pub(in super::super) type State = Vec<(PathBuf, u64, Option<std::time::SystemTime>)>;
 
 /// Differs whenever a file of the folder has changed.
+#[cfg(target_os = "linux")]
 pub(in super::super) fn state(dir: &Path) -> State {
     let stat = |path: PathBuf| {
         let found = fs::symlink_metadata(dir.join(&path)).ok();
         let (size, changed) =
-            (found.as_ref().map_or(0, Metadata::len), found.and_then(|found| found.modified().ok()));
+            (found.as_ref().map_or(0, |found| found.len()), found.and_then(|found| found.modified().ok()));
         (path, size, changed)
     };
     walk(dir, true).unwrap_or_default().into_iter().map(stat).collect()
@@ -161,20 +163,23 @@ fn append(tar: &mut Builder<impl Write>, path: &Path, from: &Path) -> Result<(),
             return tar.append_link(&mut header, path, fs::read_link(from)?);
         }
         if !found.is_file() {
-            return Err(io::Error::other("it is neither a file nor a folder nor a link"));
+            return Err(io::Error::other("it is not a file, a directory or a link"));
         }
-        let mode = found.permissions().mode();
+        let mut file = File::open(from)?;
+        let mode = platform::mode(&mut file)?;
         let usual = if mode & 0o111 != 0 { 0o755 } else { 0o644 };
         // Some programs refuse a private key that others may read.
         header.set_mode(if mode & 0o077 == 0 { usual & 0o700 } else { usual });
         header.set_size(found.len());
-        tar.append_data(&mut header, path, File::open(from)?)
+        tar.append_data(&mut header, path, file)
     };
     add().map_err(|why| Failure::failed(format!("cannot pack {}: {why}", from.display())))
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn packed(files: &Files) -> Vec<u8> {
@@ -240,8 +245,8 @@ mod tests {
         for (target, why) in [
             ("nowhere", "does not exist"),
             ("notes/x", "does not belong to the package"),
-            ("/etc/passwd", "outside of the folder"),
-            ("../..", "outside of the folder"),
+            ("/etc/passwd", "outside of the directory"),
+            ("../..", "outside of the directory"),
         ] {
             add_link("bad", target);
             let Err(Failure::Usage(text)) = Files::list(dir.path(), Vec::new(), None) else {

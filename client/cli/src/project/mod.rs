@@ -1,18 +1,23 @@
 //! A function's folder: its `function.toml`, its files, and its build output.
 //!
 //! [`tools`] installs dependencies, if their [`inputs`] have changed, and compiles. [`files`] lists what belongs into the
-//! package, and packs it.
+//! package, and packs it. [`platform`] has what differs on macOS and Windows.
 
 mod files;
 mod inputs;
+mod platform;
 mod tools;
 
 use std::path::{Path, PathBuf};
 
 use muster_client::api::FunctionSpec;
 
-pub(super) use files::{BUILD_DIR, Files, State, state};
-pub(super) use tools::prepare;
+pub(super) use files::Files;
+#[cfg(target_os = "linux")]
+pub(super) use {
+    files::{BUILD_DIR, State, state},
+    tools::prepare,
+};
 
 use super::failure::Failure;
 use super::function_file;
@@ -57,8 +62,8 @@ impl Project {
 
 /// The absolute path of a folder that exists.
 pub(super) fn folder(dir: &Path) -> Result<PathBuf, Failure> {
-    std::fs::canonicalize(dir)
+    dunce::canonicalize(dir)
         .ok()
         .filter(|dir| dir.is_dir())
-        .ok_or_else(|| Failure::Usage(format!("there is no folder {}", dir.display())))
+        .ok_or_else(|| Failure::Usage(format!("there is no directory {}", dir.display())))
 }

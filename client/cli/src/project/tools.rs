@@ -14,6 +14,7 @@ use super::super::failure::Failure;
 use super::super::output::note;
 use super::files::BUILD_DIR;
 use super::inputs::{self, NpmInputs};
+use super::platform::{self, IS_LINUX};
 
 /// Remembers for which input dependencies were installed.
 const STAMP: &str = "installed";
@@ -45,7 +46,7 @@ pub(super) async fn run(
     let has = |name: &str| dir.join(name).is_file();
     if has("requirements.txt") {
         let to = build.join("python");
-        let mut pip = Command::new("python3");
+        let mut pip = Command::new(platform::PYTHON);
         pip.args([
             "-m",
             "pip",
@@ -58,6 +59,7 @@ pub(super) async fn run(
         // Paths in the file are relative to the folder.
         pip.env("PIP_ROOT_USER_ACTION", "ignore").current_dir(dir);
         pip.arg(to.join("packages")).arg("--requirement").arg(dir.join("requirements.txt"));
+        pip.args(platform::pip_options());
         let wanted = inputs::hash(&inputs::of_python(dir))?;
         if !is_installed(&to, &wanted) {
             begin(&to, "requirements.txt")?;
@@ -75,10 +77,11 @@ pub(super) async fn run(
         if !is_installed(&to, &wanted) {
             begin(&to, "package.json")?;
             files.write(&to).map_err(|why| cannot_write(&to, &why))?;
-            let mut npm = Command::new("npm");
+            let mut npm = Command::new(platform::NPM);
             npm.arg(if files.has_lock && !files.has_local { "ci" } else { "install" });
             // Otherwise local dependencies become links, which lead out of the package.
             npm.args(files.has_local.then_some("--install-links"));
+            npm.args((!IS_LINUX).then_some("--os=linux"));
             npm.args(["--omit=dev", "--no-audit", "--no-fund", "--loglevel=error"]).current_dir(&to);
             check(npm, "package.json").await?;
             finish(&to, "node_modules", &wanted)?;
@@ -93,6 +96,7 @@ pub(super) async fn run(
         prepare(&to).map_err(|why| cannot_write(&to, &why))?;
         let mut go = Command::new("go");
         go.args(["build", "-trimpath", "-o"]).arg(&to).arg(".").env("CGO_ENABLED", "0").current_dir(dir);
+        go.envs((!IS_LINUX).then_some(("GOOS", "linux")));
         check(go, "go").await?;
         made.push(("bin", to));
     }
@@ -125,7 +129,7 @@ fn finish(to: &Path, name: &str, wanted: &[u8]) -> Result<(), Failure> {
 /// Compiles the installed packages, because instances cannot write to their package and would compile them at each start. The
 /// compiled files are valid for any modification time of their source.
 async fn compile_python(to: &Path) {
-    let mut python = Command::new("python3");
+    let mut python = Command::new(platform::PYTHON);
     python.args([
         "-m",
         "compileall",
@@ -151,6 +155,7 @@ async fn cargo(dir: &Path, build: &Path) -> Result<PathBuf, Failure> {
     let version = Command::new("rustc").arg("-vV").output().await.map_err(|why| cannot_run("rustc", &why))?;
     let version = String::from_utf8_lossy(&version.stdout).into_owned();
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).unwrap_or_default();
+    let (target, flags) = platform::rust_target(host);
     let mut cargo = Command::new("cargo");
     cargo.args([
         "build",
@@ -158,9 +163,9 @@ async fn cargo(dir: &Path, build: &Path) -> Result<PathBuf, Failure> {
         "--quiet",
         "--message-format=json-render-diagnostics",
         "--target",
-        host,
+        &target,
     ]);
-    cargo.env("RUSTFLAGS", "-C target-feature=+crt-static").current_dir(dir);
+    cargo.env("RUSTFLAGS", flags).current_dir(dir);
     let output = cargo.stdin(Stdio::null()).stderr(Stdio::inherit()).output().await;
     let output = output.map_err(|why| cannot_run("cargo", &why))?;
     if !output.status.success() {

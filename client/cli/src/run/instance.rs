@@ -72,11 +72,11 @@ impl Instance {
         let began = Instant::now();
         while TcpStream::connect(self.address).await.is_err() {
             if self.has_ended() {
-                return Err(Failure::failed("the program has ended; its output says why"));
+                return Err(Failure::failed("the function has exited; its output says why"));
             }
             if began.elapsed() >= limit {
                 return Err(Failure::failed(format!(
-                    "the program does not listen on the port in `PORT` after {} ms",
+                    "the function does not listen on the port in `PORT` after {} ms",
                     limit.as_millis()
                 )));
             }
@@ -168,7 +168,7 @@ async fn supervise(
         status = child.wait() => {
             has_ended.store(true, Relaxed);
             let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-            note(&format!("the function's program has ended: {status}"));
+            note(&format!("the function has exited: {status}"));
         }
         _ = unwanted => {
             // This fails only if the program has just ended.

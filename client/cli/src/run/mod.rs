@@ -26,14 +26,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause before a program that has ended is started again.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
-/// Run the function in a folder on this machine, without a cluster
+/// Run the function in a directory on this machine, without a cluster
 ///
 /// When a file changes, the new code is started, and gets all requests as soon as it is ready. Requests in flight are
 /// finished by the old code. The function's output goes to standard error. Its secrets are files in `.muster/secrets`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  muster run\n  muster run hello --port 9000")]
 pub(super) struct Arguments {
-    /// Folder with a `function.toml`, as `muster new` creates it
+    /// Directory with a `function.toml`, as `muster new` creates it
     #[arg(default_value = ".", value_name = "DIR")]
     dir: PathBuf,
     /// Port to listen on, at 127.0.0.1; 0 takes a free one
@@ -94,7 +94,7 @@ async fn serve(
     let state = project::state(dir);
     let (name, first) = start(dir, running.clone()).await?;
     *current.lock() = Some(Arc::new(first));
-    note(&format!("`{name}` runs at http://{}; Ctrl-C ends it", listener.local_addr()?));
+    note(&format!("`{name}` runs at http://{}; Ctrl-C stops it", listener.local_addr()?));
     tokio::join!(proxy::serve(listener, current), reload(dir, state, current, running));
     Ok(())
 }

@@ -63,7 +63,7 @@ async fn answer(instance: Option<Arc<Instance>>, request: http::Request<Incoming
     };
     answered.map(|response| response.map(Either::Left)).unwrap_or_else(|error| {
         let mut response =
-            Response::new(Either::Right(Full::from(format!("no answer from the function: {error}\n"))));
+            Response::new(Either::Right(Full::from(format!("no response from the function: {error}\n"))));
         *response.status_mut() = StatusCode::BAD_GATEWAY;
         response
     })

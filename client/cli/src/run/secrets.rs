@@ -41,7 +41,7 @@ pub(super) fn provide(dir: &Path, spec: &mut FunctionSpec) -> Result<(), Failure
                     let first = value.split(',').next().unwrap_or_default().to_owned();
                     spec.env.insert(there.to_owned(), first);
                 }
-                Err(_) => note(&format!("the function cannot call others: set {here} for `muster run`")),
+                Err(_) => note(&format!("the function cannot invoke others: set {here} for `muster run`")),
             }
         }
     }
