@@ -1,4 +1,4 @@
-//! Invocations in the background.
+//! Async invocations and schedules.
 
 use http::header::{HeaderName, HeaderValue};
 use http::{Method, StatusCode};
@@ -11,8 +11,8 @@ use crate::{Client, Error, Invocation, Request};
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 impl Client {
-    /// Sends a request that a function processes in the background. When this returns, the request is durable, and the
-    /// function is called until it succeeds or its attempts are used up. Returns the id of the invocation.
+    /// Invokes a function asynchronously. When this returns, the request is durable, and the
+    /// invocation is retried until it succeeds or becomes a dead letter. Returns the id of the invocation.
     ///
     /// The request gets an idempotency key if it has none, so that it is accepted once even if it is sent again.
     pub async fn invoke_async(&self, function: &str, mut request: Request) -> Result<String, Error> {
@@ -49,7 +49,7 @@ impl Client {
         self.get(&["v1", "invocations", id], &[]).await
     }
 
-    /// The function's answer. Its status is 202 while the invocation has not ended.
+    /// The function's response. Its status is 202 while the invocation has not ended.
     pub async fn invocation_result(&self, id: &str) -> Result<Invocation, Error> {
         let path = route(&["v1", "invocations", id, "result"], &[])?;
         self.invoke_at(
@@ -69,7 +69,7 @@ impl Client {
         .await
     }
 
-    /// Sends an invocation that has ended again.
+    /// Retries an invocation that has ended, such as a dead letter.
     pub async fn redrive(&self, id: &str) -> Result<InvocationStatus, Error> {
         self.post(&["v1", "invocations", id, "redrive"], &serde_json::json!({})).await
     }
@@ -102,5 +102,10 @@ impl Client {
     /// The secret that signs the account's callbacks.
     pub async fn webhook_secret(&self, account: &str) -> Result<WebhookSecret, Error> {
         self.get(&["v1", "accounts", account, "webhook-secret"], &[]).await
+    }
+
+    /// Replaces the secret that signs the account's callbacks. For a day they are also signed with the previous one.
+    pub async fn rotate_webhook_secret(&self, account: &str) -> Result<WebhookSecret, Error> {
+        self.post(&["v1", "accounts", account, "webhook-secret"], &serde_json::json!({})).await
     }
 }

@@ -43,7 +43,7 @@ pub enum Consistency {
     /// Includes every write that was acknowledged before the read was sent.
     #[default]
     Linearizable,
-    /// The state of the node that answers. Works without a quorum, but may be stale.
+    /// The state of the node that responds. Works without a quorum, but may be stale.
     Local,
 }
 
@@ -52,12 +52,12 @@ pub enum Consistency {
 pub struct Options {
     /// Time to connect to a node before the next one is tried.
     pub connect_timeout: Duration,
-    /// Time for one node to answer an administrative request before the next one is tried.
+    /// Time for one node to respond to an administrative request before the next one is tried.
     pub attempt_timeout: Duration,
     /// Total time for an administrative request. For an invocation: how long it is retried while the
     /// function has not started.
     pub deadline: Duration,
-    /// Time for the whole response to an invocation. `None`: no limit here; the node answers 504 after the
+    /// Time for the whole response to an invocation. `None`: no limit here; the node returns 504 after the
     /// function's own timeout.
     pub invoke_timeout: Option<Duration>,
     /// Whether to wait and try again after every node has failed. If `false`, each node is tried at most
@@ -114,7 +114,7 @@ impl Client {
         self
     }
 
-    /// The address of the node that answered last.
+    /// The address of the node that responded last.
     pub fn node(&self) -> &str {
         self.transport.current().as_str().trim_end_matches('/')
     }
@@ -246,7 +246,13 @@ impl Client {
     }
 }
 
-fn admin(transport: &Transport, method: Method, path: String, body: Body, repeat: RetryRule) -> Call {
+pub(crate) fn admin(
+    transport: &Transport,
+    method: Method,
+    path: String,
+    body: Body,
+    repeat: RetryRule,
+) -> Call {
     let mut headers = HeaderMap::new();
     if !body.is_empty() {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -267,7 +273,7 @@ fn admin(transport: &Transport, method: Method, path: String, body: Body, repeat
     }
 }
 
-fn json(value: &impl Serialize) -> Result<Body, Error> {
+pub(crate) fn json(value: &impl Serialize) -> Result<Body, Error> {
     let bytes = serde_json::to_vec(value).map_err(|e| Error::invalid("the request", e.to_string()))?;
     Ok(Body::from(bytes))
 }

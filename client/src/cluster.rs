@@ -8,7 +8,7 @@ use crate::transport::{Call, RetryRule};
 use crate::{Body, Client, Consistency, Error, ResponseBody};
 
 impl Client {
-    /// Leader, term and members, as the node that answers knows them.
+    /// Leader, term and members, as the node that responds knows them.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
         self.get(&["v1", "cluster"], &[]).await
     }
@@ -104,5 +104,20 @@ impl Client {
     /// The error of the last node.
     pub async fn readyz(&self) -> Result<(), Error> {
         self.probe("/readyz").await
+    }
+
+    /// As [`readyz`](Self::readyz), for a node that has started its engines and can run instances.
+    pub async fn engine_readyz(&self) -> Result<(), Error> {
+        self.probe("/readyz/engine").await
+    }
+
+    /// As [`readyz`](Self::readyz), for a node whose process responds, with or without a quorum.
+    pub async fn livez(&self) -> Result<(), Error> {
+        self.probe("/livez").await
+    }
+
+    /// The OpenAPI document of the HTTP API.
+    pub async fn openapi(&self) -> Result<serde_json::Value, Error> {
+        self.call(Method::GET, "/openapi.json".to_owned(), Body::empty(), RetryRule::Harmless).await?.json()
     }
 }

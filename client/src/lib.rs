@@ -7,9 +7,9 @@
 //!
 //! let key = Key::new("mk_…")?;
 //! let client = Client::new(["http://10.0.0.1:8081", "http://10.0.0.2:8081"], Some(key))?;
-//! let answer = client.invoke("alpha", Request::post(r#"{"args":{"prompt":"hello"}}"#)).await?;
-//! println!("{} from {:?}", answer.status, answer.instance);
-//! let body = answer.body.bytes().await?;
+//! let response = client.invoke("alpha", Request::post(r#"{"args":{"prompt":"hello"}}"#)).await?;
+//! println!("{} from {:?}", response.status, response.instance);
+//! let body = response.body.bytes().await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -25,6 +25,7 @@ mod calls;
 mod client;
 mod cluster;
 mod error;
+mod events;
 mod functions;
 mod invoke;
 mod key;

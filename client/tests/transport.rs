@@ -63,7 +63,7 @@ async fn a_node_that_accepts_the_connection_but_sends_no_logs_times_out() {
     let options = Options { attempt_timeout: Duration::from_millis(50), ..Options::default() };
     let client = Client::with_options([&url], None, options).unwrap();
     let error = client.logs("alpha", &Default::default()).await.map(drop).unwrap_err();
-    assert_eq!(error.to_string(), format!("{url} did not answer in time"));
+    assert_eq!(error.to_string(), format!("{url} did not respond in time"));
 }
 
 /// Which requests are retried on the next node after the first one closed the connection.
@@ -351,4 +351,41 @@ async fn the_earlier_names_still_work() {
     };
     let muster_client::Tried { url, why, .. } = &tried[0];
     assert!(*url == closed.url && why.contains("refused"), "{tried:?}");
+}
+
+#[tokio::test]
+async fn events_are_sent_as_a_batch_and_retried_after_a_lost_response() {
+    let (breaking, node) =
+        (FakeNode::breaking(), FakeNode::new(|_, _| Reply::json(202, &json!({"invocations": ["a1"]}))));
+    let events = [
+        json!({"specversion": "1.0", "id": "1", "source": "/shop", "type": "order.paid", "data": {"total": 5}}),
+    ];
+    let deliveries = client(&[&breaking.url, &node.url]).send_events(&events).await.unwrap();
+    assert_eq!(deliveries.invocations, ["a1"]);
+    assert_eq!([breaking.lines(), node.lines()], [["POST /events"]; 2]);
+    let request = &node.seen()[0];
+    assert_eq!(request.header("content-type"), Some("application/cloudevents-batch+json"));
+    assert_eq!(request.json(), json!(events));
+}
+
+#[tokio::test]
+async fn rotating_the_webhook_secret_is_not_retried_after_a_lost_response() {
+    let (breaking, node) =
+        (FakeNode::breaking(), FakeNode::new(|_, _| Reply::json(200, &json!({"secret": "whsec_a"}))));
+    client(&[&breaking.url, &node.url]).rotate_webhook_secret("bob").await.unwrap_err();
+    assert_eq!(client(&[&node.url]).rotate_webhook_secret("bob").await.unwrap().secret, "whsec_a");
+    assert_eq!(node.lines(), ["POST /v1/accounts/bob/webhook-secret"]);
+}
+
+#[tokio::test]
+async fn probes_and_the_openapi_document_have_their_own_paths() {
+    let node = FakeNode::new(|request, _| match request.target.as_str() {
+        "/readyz/engine" => Reply::problem(503, "Service Unavailable", "the engine is starting"),
+        _ => Reply::json(200, &json!({"openapi": "3.1.0"})),
+    });
+    let client = client(&[&node.url]);
+    client.livez().await.unwrap();
+    assert_eq!(client.engine_readyz().await.unwrap_err().status(), Some(503));
+    assert_eq!(client.openapi().await.unwrap()["openapi"], "3.1.0");
+    assert_eq!(node.lines(), ["GET /livez", "GET /readyz/engine", "GET /openapi.json"]);
 }
