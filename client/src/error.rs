@@ -9,7 +9,7 @@ use muster_api::{InvocationState, Problem};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Muster answered with a problem document.
+    /// Muster returned a problem document.
     #[error("{problem}")]
     Problem {
         problem: Box<Problem>,
@@ -27,14 +27,14 @@ pub enum Error {
         source: reqwest::Error,
     },
     /// The response did not arrive in time. The node may have executed the request.
-    #[error("{node} did not answer in time")]
+    #[error("{node} did not respond in time")]
     Timeout {
         node: String,
         #[source]
         source: Option<reqwest::Error>,
     },
-    /// A response without the JSON that the API promises. Usually a proxy or another program answered.
-    #[error("{node} answered {}: {what}", status.as_u16())]
+    /// A response without the JSON that the API promises. Usually a proxy or another server responded.
+    #[error("{node} returned {}: {what}", status.as_u16())]
     Malformed {
         node: String,
         status: StatusCode,
@@ -68,7 +68,7 @@ impl Error {
         }
     }
 
-    /// The HTTP status, where there was an answer.
+    /// The HTTP status, where there was a response.
     pub fn status(&self) -> Option<u16> {
         match self {
             Error::Problem { problem, .. } => Some(problem.status),

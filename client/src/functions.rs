@@ -123,7 +123,7 @@ impl Client {
             let fallback = function.fallback_version;
             let gave_up = |mut why: String| {
                 if let Some(version) = fallback {
-                    why = format!("{why}\n  calls go to version {version}, which worked last");
+                    why = format!("{why}\n  invocations go to version {version}, which worked last");
                 }
                 Err(Error::NotReady { function: name.to_owned(), why })
             };

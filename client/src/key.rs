@@ -19,7 +19,7 @@ impl Key {
     /// Parses a key. Surrounding white space is ignored.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the text cannot be a key.
+    /// [`Error::Invalid`] if the string cannot be a key.
     pub fn new(text: &str) -> Result<Self, Error> {
         let text = text.trim();
         let rule = match text.len() {

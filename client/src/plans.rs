@@ -38,7 +38,7 @@ impl Client {
         Ok(assigned)
     }
 
-    /// What an account pays for a month, such as `2026-11`; `None` for the present one. With `plan`, what it would pay
+    /// What an account pays for a month, such as `2026-11`; `None` for the current one. With `plan`, what it would pay
     /// with that plan.
     pub async fn statement(
         &self,
@@ -51,7 +51,7 @@ impl Client {
         self.get(&["v1", "statements", account], &given).await
     }
 
-    /// Adds an amount to an account's statement of the present month. Returns the statement.
+    /// Adds an amount to an account's statement of the current month. Returns the statement.
     pub async fn correct(&self, account: &str, correction: &Correction) -> Result<Statement, Error> {
         self.post(&["v1", "statements", account, "corrections"], correction).await
     }
@@ -69,7 +69,7 @@ impl Client {
         Ok(text)
     }
 
-    /// What accounts are charged for a month, and what the hosts cost. `None`: the present month.
+    /// What accounts are charged for a month, and what the hosts cost. `None`: the current month.
     pub async fn margin(&self, period: Option<&str>) -> Result<Margin, Error> {
         let query: Vec<_> = period.map(|period| ("period", period)).into_iter().collect();
         self.get(&["v1", "margin"], &query).await

@@ -10,25 +10,27 @@ use super::output::{Table, note};
 
 const EXAMPLES: &str = "Examples:
   muster alias hello                      list the aliases
-  muster alias hello live 7=90 8=10       /function/hello:live calls version 8 for 10 % of the requests
+  muster alias hello live 7=90 8=10       /function/hello:live sends 10 % of the requests to version 8
   muster alias hello live 8               and now for all
   muster alias hello live --delete";
 
-/// List, set and delete the aliases of a function, which share calls among its versions
+/// List, set and delete the aliases of a function, which split traffic among its versions
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Arguments {
+    /// The function
     #[arg(value_name = "NAME")]
     name: String,
+    /// The alias. Without it, all aliases are listed
     #[arg(value_name = "ALIAS")]
     alias: Option<String>,
-    /// A version and its share of the calls
+    /// A version and its share of the traffic
     #[arg(value_name = "VERSION=WEIGHT")]
     weights: Vec<VersionWeight>,
-    /// Send all calls of one caller to the same version
+    /// Send all invocations of one caller to the same version
     #[arg(long, requires = "weights")]
     sticky: bool,
-    /// Take the newest version out if its part of failed calls is higher than that of the others by more than this
+    /// Remove the newest version if its error rate exceeds that of the others by more than this
     #[arg(long, value_name = "PART", requires = "weights")]
     rollback_above: Option<f64>,
     /// Delete the alias

@@ -20,13 +20,13 @@ const ID_DIGITS: usize = 32;
 /// How many cancel requests are sent concurrently.
 const CANCEL_CONCURRENCY: usize = 16;
 
-/// List invocations in the background
+/// List async invocations
 #[derive(clap::Args)]
 pub(super) struct ListArguments {
     /// Only invocations of this function
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// Only invocations whose attempts are used up. The same as `--state dead`
+    /// Only dead letters. The same as `--state dead`
     #[arg(long, conflicts_with = "state")]
     dead: bool,
     /// Only invocations in this state, such as `queued` or `failed`
@@ -42,31 +42,32 @@ fn state(text: &str) -> Result<CallState, String> {
     serde_json::from_value(text.into()).map_err(|error| error.to_string())
 }
 
-/// Print the answer of an invocation in the background
+/// Print the response of an async invocation
 #[derive(clap::Args)]
 pub(super) struct ResultArguments {
+    /// The id of the invocation
     #[arg(value_name = "ID")]
     id: String,
     /// Wait until the invocation has ended
     #[arg(long, short)]
     wait: bool,
-    /// Print the body of the request instead, for example to see why the invocation is dead
+    /// Print the body of the request instead, for example to see why the invocation became a dead letter
     #[arg(long, conflicts_with = "wait")]
     request: bool,
 }
 
-/// Send invocations in the background again
+/// Retry dead letters, or another async invocation that has ended
 #[derive(clap::Args)]
 pub(super) struct RedriveArguments {
-    /// An invocation, or a function of which all dead invocations are sent again
+    /// An invocation id, or a function name to retry all of its dead letters
     #[arg(value_name = "ID|NAME")]
     target: String,
 }
 
-/// Cancel invocations in the background
+/// Cancel async invocations
 #[derive(clap::Args)]
 pub(super) struct CancelArguments {
-    /// An invocation, or a function of which all invocations are cancelled that have not ended
+    /// An invocation id, or a function name to cancel all of its unfinished invocations
     #[arg(value_name = "ID|NAME")]
     target: String,
     #[command(flatten)]
@@ -86,7 +87,7 @@ pub(super) async fn list(context: &Context, arguments: ListArguments) -> Result<
         found.extend(page);
     }
     found.truncate(arguments.limit);
-    context.output.list(&found, "invocations in the background", || table(&found))
+    context.output.list(&found, "async invocations", || table(&found))
 }
 
 pub(super) async fn result(context: &Context, arguments: ResultArguments) -> Result<(), Failure> {
@@ -112,7 +113,7 @@ pub(super) async fn result(context: &Context, arguments: ResultArguments) -> Res
     print(answer, &doing).await?;
     match status.as_u16() {
         ..400 => Ok(()),
-        status => Err(Failure::failed(format!("the function answered {status}"))),
+        status => Err(Failure::failed(format!("the function returned {status}"))),
     }
 }
 
@@ -126,10 +127,10 @@ async fn print(mut answer: Invocation, doing: &str) -> Result<(), Failure> {
 
 pub(super) async fn redrive(context: &Context, arguments: RedriveArguments) -> Result<(), Failure> {
     let (client, target) = (&context.client, arguments.target);
-    let doing = format!("send `{target}` again");
+    let doing = format!("redrive `{target}`");
     if is_id(&target) {
         client.redrive(&target).await.changing(&doing)?;
-        note(&format!("invocation `{target}` is sent again"));
+        note(&format!("invocation `{target}` will be retried"));
         return Ok(());
     }
     let (mut before, mut count) = (None, 0);
@@ -147,7 +148,7 @@ pub(super) async fn redrive(context: &Context, arguments: RedriveArguments) -> R
         // Fails if there is no such function.
         client.function(&target).await.doing(&doing)?;
     }
-    note(&format!("{count} dead invocations of `{target}` are sent again"));
+    note(&format!("{count} dead letters of `{target}` will be retried"));
     Ok(())
 }
 

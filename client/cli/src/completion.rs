@@ -22,6 +22,7 @@ const NAMES_WITHIN: Duration = Duration::from_millis(1500);
 /// Print a completion script: `source <(muster completion bash)`
 #[derive(clap::Args)]
 pub(super) struct Arguments {
+    /// The shell
     #[arg(value_enum)]
     shell: Shell,
 }

@@ -6,14 +6,15 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 
-/// Add an amount to an account's statement of the present month, or take it off
+/// Add a charge or a credit to an account's statement for the current month
 #[derive(clap::Args)]
 pub(super) struct Arguments {
+    /// The account
     account: String,
     /// In the currency of the account's plan. Negative for a credit, such as -12.50
     #[arg(allow_negative_numbers = true)]
     amount: String,
-    /// Why. It is on the statement
+    /// The reason, which the statement shows
     #[arg(long, value_name = "TEXT")]
     reason: String,
 }

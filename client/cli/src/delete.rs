@@ -9,6 +9,7 @@ use super::output::note;
 /// Delete a function
 #[derive(clap::Args)]
 pub(super) struct Arguments {
+    /// The function
     #[arg(value_name = "NAME", add = completion::functions())]
     name: String,
     /// Delete it even if it has live instances or aliases

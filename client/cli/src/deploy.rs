@@ -20,7 +20,7 @@ const WAIT_MARGIN: Duration = Duration::from_secs(30);
 /// A function from an image archive or package keeps it until another one is given.
 #[derive(clap::Args)]
 pub(super) struct Arguments {
-    /// The function file (TOML, or JSON if it is named *.json) or its folder; `-` for standard input [default:
+    /// The function file (TOML, or JSON if it is named *.json) or its directory; `-` for standard input [default:
     /// ./function.toml]
     #[arg(value_name = "PATH")]
     path: Option<PathBuf>,
@@ -35,7 +35,7 @@ pub(super) struct Arguments {
     /// may be omitted if the archive has only one
     #[arg(long, value_name = "FILE", conflicts_with = "package")]
     image_archive: Option<PathBuf>,
-    /// Tar file, plain or gzip, of the folder with the function's program; `command` is relative to this folder
+    /// Tar file, plain or gzip, of the directory with the function's code; `command` is relative to this directory
     #[arg(long, value_name = "FILE")]
     package: Option<PathBuf>,
     /// Replace all instances even if nothing has changed

@@ -56,12 +56,15 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         &[
             "muster login https://muster.example:8081",
             "muster login 10.0.0.1:8081 < root.key",
-            "muster login --print-key                for curl and other programs",
+            "muster login --print-key                for curl and other tools",
         ],
     ),
     ("logout", &["muster logout", "muster logout --name staging"]),
     ("calls", &["muster calls", "muster calls hello --dead"]),
-    ("result", &["muster result ID", "muster result ID --wait > answer.json", "muster result ID --request"]),
+    (
+        "result",
+        &["muster result ID", "muster result ID --wait > response.json", "muster result ID --request"],
+    ),
     ("redrive", &["muster redrive ID", "muster redrive hello"]),
     ("cancel", &["muster cancel ID", "muster cancel hello --yes"]),
     ("schedule", &["muster schedule list hello", "muster schedule pause hello nightly"]),

@@ -11,7 +11,7 @@ use muster_core::with_causes;
 use super::output::printable;
 use super::similar;
 
-const UNKNOWN_OUTCOME: &str = "the change may have been made: check before you repeat the command";
+const UNKNOWN_OUTCOME: &str = "the change may have been made: check before you retry the command";
 
 #[derive(Debug)]
 pub(super) enum Failure {
@@ -145,7 +145,7 @@ fn hint(error: &Error, with_key: bool, changes: bool) -> Option<&'static str> {
         (Error::Problem { problem, .. }, _) => match problem.invocation_state? {
             // A wrong request fails again, so there is no hint to repeat it.
             InvocationState::NotStarted if problem.status < 500 && problem.status != 429 => None,
-            InvocationState::NotStarted => Some("the function did not run: it is safe to invoke it again"),
+            InvocationState::NotStarted => Some("the function did not run: it is safe to retry"),
             InvocationState::Started => Some("the function has run, or is still running"),
             InvocationState::Unknown => Some("the function may have run"),
         },

@@ -20,6 +20,8 @@ const FILE_MAX: u64 = 1024 * 1024;
 
 #[derive(Debug)]
 pub(super) struct FunctionFile {
+    /// The function's name: 1 to 64 of `A-Z`, `a-z`, `0-9`, `-` and `_`, case-sensitive. Only the file has this key;
+    /// the HTTP API takes the name from the path.
     pub(super) name: String,
     pub(super) spec: FunctionSpec,
     /// The file's path, for messages.
@@ -31,15 +33,15 @@ pub(super) struct FunctionFile {
 pub(super) fn locate(argument: Option<&Path>) -> Result<PathBuf, Failure> {
     let missing = |what: String| {
         Failure::Usage(format!(
-            "{what}: name a function file or its folder, or create one with `muster new NAME`"
+            "{what}: name a function file or its directory, or create one with `muster new NAME`"
         ))
     };
     match argument {
         None if Path::new(NAME).exists() => Ok(NAME.into()),
-        None => Err(missing(format!("there is no {NAME} in this folder"))),
+        None => Err(missing(format!("there is no {NAME} in this directory"))),
         Some(folder) if folder.is_dir() => match folder.join(NAME) {
             file if file.exists() => Ok(file),
-            _ => Err(missing(format!("there is no {NAME} in the folder {}", folder.display()))),
+            _ => Err(missing(format!("there is no {NAME} in the directory {}", folder.display()))),
         },
         Some(file) => match file.with_extension("toml") {
             meant if !file.exists() && file != Path::new("-") && meant.exists() => Err(Failure::Usage(

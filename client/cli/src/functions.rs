@@ -14,6 +14,7 @@ const SOURCE_WIDTH: usize = 40;
 /// List functions, or show one in detail
 #[derive(clap::Args)]
 pub(super) struct Arguments {
+    /// The function to show. Without it, all functions are listed
     #[arg(value_name = "NAME", add = completion::functions())]
     name: Option<String>,
 }
@@ -141,7 +142,7 @@ fn details(function: &Function) -> String {
         ("Payer", payer.to_owned()),
         ("Callers", callers.to_owned()),
         ("Secrets", spec.secrets.join(", ")),
-        ("May call", spec.calls.join(", ")),
+        ("May invoke", spec.calls.join(", ")),
         ("Schedules", schedules.collect::<Vec<_>>().join(", ")),
         ("On success", spec.on_success.clone().unwrap_or_default()),
         ("On failure", spec.on_failure.clone().unwrap_or_default()),

@@ -14,6 +14,7 @@ use super::similar::closest;
 /// Allow an account to use functions
 #[derive(clap::Args)]
 pub(super) struct GrantArguments {
+    /// The account
     #[arg(add = completion::accounts())]
     account: String,
     /// The function's name, or a pattern such as 'team-*'
@@ -27,6 +28,7 @@ pub(super) struct GrantArguments {
 /// Delete a grant
 #[derive(clap::Args)]
 pub(super) struct RevokeArguments {
+    /// The account
     #[arg(add = completion::accounts())]
     account: String,
     /// The name or pattern, exactly as it was granted

@@ -24,9 +24,10 @@ const FILE_MAX: u64 = 256 * 1024 * 1024;
 /// Invoke a function and print the body of its response
 #[derive(clap::Args)]
 pub(super) struct Arguments {
+    /// The function: NAME, NAME:VERSION or NAME:ALIAS
     #[arg(value_name = "NAME", add = completion::functions())]
     name: String,
-    /// Request body: the text itself, @FILE, or - for standard input
+    /// Request body: a string, @FILE, or - for standard input
     #[arg(long, short, value_name = "DATA", allow_hyphen_values = true)]
     data: Option<String>,
     /// Path and query to append to the function's URL, such as /items?page=2
@@ -41,7 +42,7 @@ pub(super) struct Arguments {
     /// Print status, invocation, node and instance to standard error
     #[arg(long, short = 'i', visible_short_alias = 'v')]
     verbose: bool,
-    /// Invoke the function in the background, and print the invocation's id
+    /// Invoke the function asynchronously, and print the invocation's id
     #[arg(long = "async")]
     in_background: bool,
 }
@@ -76,7 +77,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
     match answer.status.as_u16() {
         ..400 => Ok(()),
-        status => Err(Failure::failed(format!("function `{name}` answered {status}"))),
+        status => Err(Failure::failed(format!("function `{name}` returned {status}"))),
     }
 }
 

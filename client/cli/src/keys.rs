@@ -22,11 +22,13 @@ pub(super) struct Arguments {
 enum Command {
     /// List an account's keys. Their secrets are not shown
     List {
+        /// The account
         #[arg(add = completion::accounts())]
         account: String,
     },
     /// Create a key and print it. It cannot be shown again: `muster keys create alice > alice.key`
     Create {
+        /// The account
         #[arg(add = completion::accounts())]
         account: String,
         /// How long the key is valid, such as 30d [default: until it is revoked]
@@ -41,7 +43,9 @@ enum Command {
     },
     /// Replace a key by a new one and print it. The old key still works for a while: `muster keys rotate ci ID > ci.key`
     Rotate {
+        /// The account
         account: String,
+        /// The id of the key, as `muster keys list` shows it
         id: String,
         /// How long the old key still works, such as 7d
         #[arg(long, value_parser = parse_duration, default_value = "1d", value_name = "DURATION")]
@@ -49,8 +53,10 @@ enum Command {
     },
     /// Revoke a key. When the command returns, every node refuses it
     Revoke {
+        /// The account
         #[arg(add = completion::accounts())]
         account: String,
+        /// The id of the key, as `muster keys list` shows it
         id: String,
     },
 }

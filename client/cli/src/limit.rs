@@ -16,6 +16,7 @@ use super::output::{Table, note};
     after_help = "Without options, the limits are shown. For a number, `default` restores the default."
 )]
 pub(super) struct Arguments {
+    /// The account
     #[arg(add = completion::accounts())]
     account: String,
     /// Number of functions
@@ -30,7 +31,7 @@ pub(super) struct Arguments {
     /// Memory that its instances reserve, in MiB
     #[arg(long, value_name = "MIB")]
     memory_mb: Option<LimitValue>,
-    /// Processor time that its instances reserve, in thousandths of a core
+    /// CPU that its instances reserve, in thousandths of a core
     #[arg(long, value_name = "N")]
     cpu_millis: Option<LimitValue>,
     /// Unpacked size of its packages in bytes
@@ -39,16 +40,16 @@ pub(super) struct Arguments {
     /// Changes through the API per minute
     #[arg(long, value_name = "N")]
     changes_per_minute: Option<LimitValue>,
-    /// Its calls to functions per second, through all nodes
+    /// Its invocations per second, through all nodes
     #[arg(long, value_name = "N")]
     requests_per_second: Option<LimitValue>,
-    /// Its calls that run or wait at the same time, through all nodes
+    /// Its invocations that run or wait at the same time, through all nodes
     #[arg(long, value_name = "N")]
     in_flight: Option<LimitValue>,
     /// What it may use in a month, in the currency of its plan, such as 50.00; `none` removes the budget
     #[arg(long, value_name = "AMOUNT")]
     budget: Option<String>,
-    /// What happens when the budget is used up: refuse calls, admit one per second, or only warn
+    /// What happens when the budget is used up: refuse invocations, admit one per second, or only warn
     #[arg(long, value_enum, value_name = "HOW")]
     at_end: Option<BudgetEndAction>,
 }

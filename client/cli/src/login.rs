@@ -13,7 +13,7 @@ use super::terminal::read_secret;
 
 /// Remember a cluster and its API key, so that commands need neither --url nor --key
 ///
-/// The key is asked for, or read from standard input. It is kept in the user's configuration folder, in a file that only
+/// The key is asked for, or read from standard input. It is kept in the user's configuration directory, in a file that only
 /// the user can read. MUSTER_URL, MUSTER_KEY and options take precedence.
 #[derive(clap::Args)]
 pub(super) struct LoginArguments {
@@ -29,7 +29,7 @@ pub(super) struct LoginArguments {
     /// A name for this cluster, for `--cluster NAME` [default: default]. Without URL: use this login from now on
     #[arg(long)]
     name: Option<String>,
-    /// Print the API key that commands use, for other programs such as curl
+    /// Print the API key that commands use, for other tools such as curl
     #[arg(long, conflicts_with_all = ["address", "name"])]
     print_key: bool,
 }

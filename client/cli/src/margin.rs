@@ -10,7 +10,7 @@ use super::output::Table;
 #[derive(clap::Args)]
 #[command(after_help = "The cost of a host is `cost_per_hour` in its node's configuration.")]
 pub(super) struct Arguments {
-    /// The month in UTC, such as 2026-11 [default: the present month]
+    /// The month in UTC, such as 2026-11 [default: the current month]
     #[arg(long, value_name = "MONTH")]
     month: Option<String>,
 }

@@ -9,13 +9,13 @@ use serde::Serialize;
 use super::failure::Failure;
 use super::output::{Output, note};
 
-/// Create a folder with a new function
+/// Create a directory with a new function
 ///
 /// `muster run NAME` runs it on this machine, and `muster up NAME` deploys it.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  muster new hello\n  muster new resize --lang node")]
 pub(super) struct Arguments {
-    /// The function's name, which becomes the name of the folder
+    /// The function's name, which becomes the name of the directory
     #[arg(value_parser = function_name)]
     name: String,
     /// What the function is written in
@@ -77,7 +77,7 @@ pub(super) fn run(output: &Output, Arguments { name, lang }: Arguments) -> Resul
     };
     if folder.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::failed(format!(
-            "the folder {name} exists and is not empty: choose another name"
+            "the directory {name} exists and is not empty: choose another name"
         )));
     }
     let image = format!("function-{}", name.to_lowercase());

@@ -27,13 +27,17 @@ pub(super) struct Arguments {
 enum Command {
     /// Move a node's instances to other nodes and place no new ones there
     Drain {
+        /// The id of the node
         id: u64,
         /// Wait until no instance is left; if some remain, say why
         #[arg(long)]
         wait: bool,
     },
     /// Allow new instances on a node again
-    Undrain { id: u64 },
+    Undrain {
+        /// The id of the node
+        id: u64,
+    },
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {

@@ -23,7 +23,7 @@ const MANIFEST: &str = "manifest.json";
 const MANIFEST_MAX: u64 = 4 << 20;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// List the stored packages: image archives and folders of programs
+/// List the stored packages: image archives and directories of code
 #[derive(clap::Args)]
 pub(super) struct Arguments {}
 

@@ -24,7 +24,10 @@ enum Command {
     /// List plans
     List,
     /// Show a plan as a file for `muster plans set`
-    Show { name: String },
+    Show {
+        /// The plan
+        name: String,
+    },
     /// Create a plan or change its prices. What was used before keeps its price
     Set {
         /// TOML file with the plan; `-` reads standard input
@@ -33,14 +36,19 @@ enum Command {
     },
     /// Give an account a plan
     Assign {
+        /// The account
         account: String,
+        /// The plan
         plan: String,
-        /// From when on, instead of now: 2026-12-01, or 2026-12-01T00:00:00Z
+        /// When the plan takes effect, instead of now: 2026-12-01, or 2026-12-01T00:00:00Z
         #[arg(long, value_parser = parse_time, value_name = "TIME")]
         from: Option<String>,
     },
     /// Delete a plan that no account has had
-    Delete { name: String },
+    Delete {
+        /// The plan
+        name: String,
+    },
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {

@@ -7,13 +7,14 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 
-/// Go back to an earlier version of a function, and wait until it serves
+/// Roll back to an earlier version of a function, and wait until it serves
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  muster rollback hello\n  muster rollback hello --to 3")]
 pub(super) struct Arguments {
+    /// The function
     #[arg(value_name = "NAME")]
     name: String,
-    /// The version to restore [default: the last one that worked, except those from which you went back]
+    /// The version to restore [default: the last one that worked, except those that were rolled back]
     #[arg(long, value_name = "VERSION")]
     to: Option<u64>,
 }

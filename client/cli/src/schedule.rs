@@ -20,6 +20,7 @@ pub(super) struct Arguments {
 enum Action {
     /// List schedules with their next due time and last run
     List {
+        /// The function
         #[arg(value_name = "FUNCTION")]
         function: String,
     },
@@ -35,8 +36,10 @@ enum Action {
 
 #[derive(clap::Args)]
 struct ScheduleArguments {
+    /// The function
     #[arg(value_name = "FUNCTION")]
     function: String,
+    /// The name of the schedule
     #[arg(value_name = "SCHEDULE")]
     schedule: String,
 }

@@ -16,7 +16,7 @@ const VALUE_MAX: u64 = 128 * 1024;
 /// Set, list and delete secrets, which functions read from files
 #[derive(clap::Args)]
 #[command(after_help = "A function with `secrets = [\"db-password\"]` finds the value in the file
-db-password, in the folder that MUSTER_SECRETS_DIR names.")]
+db-password, in the directory that MUSTER_SECRETS_DIR names.")]
 pub(super) struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -25,11 +25,15 @@ pub(super) struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Read a value from standard input and store it, byte by byte. Running instances are replaced
-    Set { name: String },
+    Set {
+        /// The name of the secret: 1 to 64 of A-Z, a-z, 0-9, `-`, `_` and `.`, starting with a letter or digit
+        name: String,
+    },
     /// List your secrets. Their values are never shown
     List,
     /// Delete a secret
     Delete {
+        /// The name of the secret
         name: String,
         /// Delete it even if functions use it. They cannot start new instances then
         #[arg(long)]

@@ -9,8 +9,9 @@ use super::output::{Table, note};
 /// Show what an account pays for a month
 #[derive(clap::Args)]
 pub(super) struct Arguments {
+    /// The account
     account: String,
-    /// The month in UTC, such as 2026-11 [default: the present month]
+    /// The month in UTC, such as 2026-11 [default: the current month]
     #[arg(long, value_name = "MONTH")]
     month: Option<String>,
     /// Show what the account would pay with each plan

@@ -20,14 +20,14 @@ use super::shell::quoted;
 /// Wait this much longer than the function's own start-up timeout.
 const WAIT_MARGIN: Duration = Duration::from_secs(30);
 
-/// Deploy the function in a folder, and wait until it is ready
+/// Deploy the function in a directory, and wait until it is ready
 ///
-/// Installs the function's dependencies, compiles it if needed, and stores the folder as a package in the cluster. Files
+/// Installs the function's dependencies, compiles it if needed, and stores the directory as a package in the cluster. Files
 /// that `.musterignore` lists are left out.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  muster up\n  muster up hello")]
 pub(super) struct Arguments {
-    /// Folder with a `function.toml`, as `muster new` creates it
+    /// Directory with a `function.toml`, as `muster new` creates it
     #[arg(default_value = ".", value_name = "DIR")]
     dir: PathBuf,
 }

@@ -39,12 +39,13 @@ pub(super) struct Arguments {
 enum Command {
     /// Send usage to a URL, such as that of a billing service, or show where it is sent
     Webhook {
+        /// The URL that receives usage events. Without it, the current receiver is shown
         #[arg(value_name = "URL")]
         receiver: Option<String>,
         /// The time between two events about the same account and function
         #[arg(long, value_parser = parse_duration, default_value = "1m", value_name = "DURATION", requires = "receiver")]
         interval: Duration,
-        /// Send usage nowhere any more. What the receiver has not confirmed is dropped
+        /// Stop sending usage. What the receiver has not confirmed is dropped
         #[arg(long, conflicts_with = "receiver")]
         remove: bool,
     },

@@ -17,6 +17,7 @@ const DIGITS: usize = 8;
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  muster versions hello\n  muster rollback hello --to 3")]
 pub(super) struct Arguments {
+    /// The function
     #[arg(value_name = "NAME")]
     name: String,
 }

@@ -72,16 +72,16 @@ pub struct Limits {
     pub instances: Option<u64>,
     /// The memory that is reserved for its instances, in mebibytes. The default is half of the cluster's memory.
     pub memory_mb: Option<u64>,
-    /// The processor time that is reserved for its instances, in thousandths of a core. The default is half of the
+    /// The CPU that is reserved for its instances, in thousandths of a core. The default is half of the
     /// cluster's.
     pub cpu_millis: Option<u64>,
     /// The size of its unpacked packages, in bytes.
     pub package_bytes: Option<u64>,
     /// The number of changes through the API in one minute.
     pub changes_per_minute: Option<u64>,
-    /// The number of its calls to functions in one second, through all nodes. No limit if absent, like the next two.
+    /// The number of its invocations in one second, through all nodes. No limit if absent, like the next two.
     pub requests_per_second: Option<u64>,
-    /// The number of its calls that run or wait at the same time, through all nodes.
+    /// The number of its invocations that run or wait at the same time, through all nodes.
     pub in_flight: Option<u64>,
     pub budget: Option<Budget>,
 }
@@ -91,7 +91,7 @@ pub struct Limits {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Budget {
-    /// A decimal number as text, in the currency of the account's plan.
+    /// A decimal number as a string, in the currency of the account's plan.
     pub amount: String,
     #[serde(default)]
     pub period: BudgetPeriod,
@@ -113,10 +113,10 @@ pub enum BudgetPeriod {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum AtEnd {
-    /// Calls are refused until the next month.
+    /// Invocations are refused until the next month.
     #[default]
     Stop,
-    /// One call per second is admitted.
+    /// One invocation per second is admitted.
     Throttle,
     /// Only a warning in the leader's log.
     Warn,
@@ -197,7 +197,7 @@ pub struct RotateKey {
     pub overlap_ms: Option<u64>,
 }
 
-/// A new API key. No other answer contains it.
+/// A new API key. No other response contains it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CreatedKey {
@@ -230,7 +230,7 @@ pub struct PutGrant {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// Call the function.
+    /// Invoke the function.
     Invoke,
     /// Create, change and delete the function, and read its logs.
     Manage,

@@ -9,13 +9,13 @@ pub const LIMITATIONS_LABEL: &str = "muster.limitations";
 /// The condition of a member that does not respond and was not declared down.
 pub const SILENT: &str = "silent";
 
-/// The cluster's members, as the answering node knows them.
+/// The cluster's members, as the responding node knows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Cluster {
     /// Absent before the cluster was created.
     pub cluster_id: Option<String>,
-    /// Whether the answering node is in contact with a majority of the voters. If not, everything else may be stale.
+    /// Whether the responding node is in contact with a majority of the voters. If not, everything else may be stale.
     /// Nodes of earlier releases omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum: Option<bool>,
@@ -36,14 +36,14 @@ pub struct Cluster {
     /// The next cluster version, if some nodes support it already and others do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_version: Option<NextVersion>,
-    /// The digest of the answering node.
+    /// The digest of the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<AppliedDigest>,
     pub nodes: Vec<ClusterNode>,
 }
 
 impl Cluster {
-    /// Whether the answering node has a quorum. One that does not report it is judged by whether it knows a leader.
+    /// Whether the responding node has a quorum. One that does not report it is judged by whether it knows a leader.
     pub fn has_quorum(&self) -> bool {
         self.quorum.unwrap_or(self.leader.is_some())
     }
@@ -100,18 +100,18 @@ pub struct ClusterNode {
     /// `ready`, `draining`, `down`, `unknown` before it registered, or `silent` if it does not respond and was not declared
     /// down.
     pub condition: String,
-    /// Whether it does not respond to the answering node.
+    /// Whether it does not respond to the responding node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub silent: bool,
-    /// The index of the last log entry that it has applied. Absent if the answering node does not know it.
+    /// The index of the last log entry that it has applied. Absent if the responding node does not know it.
     pub applied: Option<u64>,
-    /// How many entries it is behind the most advanced node. Absent if the answering node does not know it.
+    /// How many entries it is behind the most advanced node. Absent if the responding node does not know it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
     /// The version of `muster-node`. Absent before the node has registered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// The cluster versions that it supports. Absent if it did not report them to the leader lately.
+    /// The cluster versions that it supports. Absent if it did not report them to the leader recently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versions: Option<VersionRange>,
 }
@@ -153,7 +153,7 @@ pub struct CreateToken {
     pub replaces: Option<u64>,
 }
 
-/// A new token to join the cluster. No other answer contains it.
+/// A new token to join the cluster. No other response contains it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CreatedToken {
@@ -209,7 +209,7 @@ pub struct Node {
     pub version: String,
     /// What it offers to instances.
     pub capacity: Resources,
-    /// How many times its processor time may be reserved.
+    /// The factor by which its CPU may be overcommitted.
     pub cpu_overcommit: u32,
     /// What is reserved for its live instances.
     pub reserved: Resources,
@@ -217,7 +217,7 @@ pub struct Node {
     pub instances: u32,
 }
 
-/// Memory and processor time.
+/// Memory and CPU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Resources {

@@ -1,4 +1,4 @@
-//! Host names under which the cluster answers.
+//! Host names under which the cluster serves functions.
 
 use serde::{Deserialize, Serialize};
 

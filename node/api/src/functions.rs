@@ -8,51 +8,59 @@ use serde::{Deserialize, Serialize};
 
 use crate::invocations::{EventFilter, Retry, Schedule};
 
-/// The specification of a function. It must have either `image` or `command`.
+/// The specification of a function. It must have either `image` or `command`. All of its strings together may take at
+/// most 24 KiB.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct FunctionSpec {
-    /// A container image, for the Docker engine.
+    /// A container image, `[host[:port]/]name[:tag]` or `name@sha256:…`, for the sandbox and Docker engines. Hosts pull
+    /// it, or load it from `package`. Each version is pinned to one exact image, even if the tag moves: deploy again to
+    /// use the new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// A program and its arguments, for the process engine. With a package, Docker runs it too.
+    /// An executable and its arguments, at most 256 strings. A relative path starts at the package, which is the
+    /// function's directory. A bare name such as `python3` is a binary of the host. The Docker engine runs a command
+    /// only with a `package`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
-    /// The package that contains the image or the program: `sha256:` and 64 hexadecimal digits. It must have been
-    /// uploaded. The path of a program may be relative to the package.
+    /// The digest of an uploaded package that contains the image or the executable: `sha256:` and 64 hexadecimal
+    /// digits. `muster up`, `muster deploy --package` and `muster deploy --image-archive` set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub package: Option<String>,
-    /// Environment variables. `PORT` and those that describe the instance (`MUSTER_FUNCTION` and others) are set by
-    /// Muster.
+    /// Environment variables, at most 256. `PORT` and the variables that describe the instance, such as
+    /// `MUSTER_FUNCTION`, are set by Muster and cannot be overridden.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// The port on which an instance listens in its container. The process engine instead passes a free port to each
-    /// instance, in `PORT`.
+    /// The port on which an instance listens inside its container, 1 to 65535. A process gets a free port instead. In
+    /// both cases the variable `PORT` holds the port to use.
     #[serde(default = "defaults::port")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::port))]
     pub port: u16,
-    /// A path that answers with status 2xx once the instance is ready. If absent, an instance is ready when it accepts
-    /// connections.
+    /// The path of the readiness probe, starting with `/`. An instance is ready once a GET returns 2xx; after that, any
+    /// response shows that it is alive. If absent, an instance is ready once it accepts a TCP connection. Only for the
+    /// protocol `http`.
     #[serde(default)]
     pub readiness_path: Option<String>,
-    /// The memory that is reserved on the instance's host, in mebibytes.
+    /// The memory reserved for each instance on its host, in MiB: 4 to 1,048,576.
     #[serde(default = "defaults::memory_mb")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::memory_mb))]
     pub memory_mb: u32,
-    /// The processor time that is reserved on the instance's host, in thousandths of a core.
+    /// The CPU of each instance, in thousandths of a core: 1 to 1,024,000. This is its limit, and its share while the
+    /// host is busy. Hosts overcommit CPU.
     #[serde(default = "defaults::cpu_millis")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::cpu_millis))]
     pub cpu_millis: u32,
-    /// The number of requests that an instance serves at the same time.
+    /// How many requests an instance serves at the same time: 1 to 10,000.
     #[serde(default = "defaults::concurrency")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::concurrency))]
     pub concurrency: u32,
-    /// How long an invocation may take, including the queue and a cold start, in milliseconds.
+    /// The time limit of an invocation, including the queue and a cold start, in milliseconds: 1 to 86,400,000, so an
+    /// invocation may run for up to 24 hours. It also ends WebSocket connections and event streams.
     #[serde(default = "defaults::timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::timeout_ms))]
     pub timeout_ms: u64,
-    /// How long an instance may take to become ready, in milliseconds.
+    /// How long an instance may take from launch to ready, in milliseconds: 1 to 3,600,000 (one hour).
     #[serde(default = "defaults::startup_timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::startup_timeout_ms))]
     pub startup_timeout_ms: u64,
@@ -60,63 +68,66 @@ pub struct FunctionSpec {
     pub scaling: Scaling,
     #[serde(default)]
     pub queue: Queue,
+    /// Who pays for instance time.
     #[serde(default)]
     pub payer: Payer,
+    /// How durable the usage record of an invocation must be before its response ends.
     #[serde(default)]
     pub usage_durability: UsageDurability,
-    /// Whether a request can be run twice without harm. Muster then repeats it after a failure.
+    /// Whether running a request twice is harmless. Muster then retries a request that failed even if the function may
+    /// have received it.
     #[serde(default)]
     pub idempotent: bool,
-    /// Whether anyone may invoke the function without a key. The owner pays for these requests.
+    /// Whether anyone may invoke the function without an API key. The owner pays for these requests.
     #[serde(default)]
     pub public: bool,
     #[serde(default)]
     pub cors: Cors,
-    /// The protocol of the instances.
+    /// How the function receives requests.
     #[serde(default)]
     pub protocol: Protocol,
-    /// The owner's secrets that instances need. Each is a file in the folder that `MUSTER_SECRETS_DIR` names:
-    /// `/run/secrets` in a container.
+    /// The names of the owner's secrets that instances need, at most 32. Each is a file in the directory that
+    /// `MUSTER_SECRETS_DIR` names: `/run/secrets` in a container.
     #[serde(default)]
     pub secrets: Vec<String>,
-    /// The functions that instances may invoke in the name of the owner, with `MUSTER_URL` and `MUSTER_KEY`.
+    /// The functions that instances may invoke, at most 64, with the address in `MUSTER_URL` and the key in
+    /// `MUSTER_KEY`. The owner must be allowed to invoke them, and pays for these invocations.
     #[serde(default)]
     pub calls: Vec<String>,
-    /// How often calls in the background are tried.
     #[serde(default)]
     pub retry: Retry,
-    /// A function or URL that gets the answers of calls in the background that succeeded.
+    /// A function name or URL that receives the response of each async invocation that succeeds, as a POST.
     #[serde(default)]
     pub on_success: Option<String>,
-    /// A function or URL that gets the last answers of calls in the background that failed.
+    /// A function name or URL that receives the request of each async invocation that becomes a dead letter, as a POST.
     #[serde(default)]
     pub on_failure: Option<String>,
-    /// When the function is called by the clock.
+    /// A function may have at most 20 schedules.
     #[serde(default)]
     pub schedules: Vec<Schedule>,
-    /// The events that the function gets: those that one of these filters selects.
+    /// The function receives an event if any of its filters matches. It may have at most 20 filters.
     #[serde(default)]
     pub events: Vec<EventFilter>,
     #[serde(default)]
     pub rate: Rate,
-    /// A service that may invoke the function without a key, because it signs its requests.
     #[serde(default)]
     pub webhook: Option<Webhook>,
     #[serde(default)]
     pub background: Background,
-    /// Host names and paths under which the function answers too.
+    /// A function may have at most 32 routes.
     #[serde(default, alias = "route")]
     pub routes: Vec<Route>,
     #[serde(default)]
     pub container: Container,
-    /// Names and values for people and tools. Muster does not interpret them.
+    /// Metadata for people and tools, at most 64 entries. Muster does not interpret them.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Like labels, but only accounts that manage the function see them.
+    /// Like `labels`, but visible only to accounts that manage the function.
     #[serde(default)]
     pub annotations: BTreeMap<String, String>,
-    /// Whether a node without a quorum keeps serving the instances that it reaches, with the last permissions that it knew.
-    /// Revocations, limits and budgets take effect when the quorum is back. Omitted if false.
+    /// Whether a node without a quorum keeps serving the instances that it reaches, with the last permissions that it
+    /// knew. Revocations, rate limits and budgets take effect only when the quorum is back. No instance can be launched
+    /// meanwhile, so set `scaling.min` too. Needs cluster version 2. Responses omit it if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serve_without_quorum: bool,
 }
@@ -128,34 +139,38 @@ impl Default for FunctionSpec {
     }
 }
 
-/// Limits on a function's calls in the background.
+/// Limits on the function's async invocations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Background {
-    /// The number of calls that run at the same time. If absent, as many as the instances can serve.
+    /// How many async invocations run at the same time, at least 1. If absent, as many as the instances can serve:
+    /// `scaling.max` times `concurrency`.
     pub concurrency: Option<u32>,
-    /// How long after its acceptance a call may begin an attempt, in milliseconds. At most a day, which is the default.
+    /// How long after it was accepted an invocation may still begin an attempt, in milliseconds: 1,000 to 86,400,000.
+    /// After that it becomes a dead letter. If absent, 24 hours.
     pub max_age_ms: Option<u64>,
 }
 
-/// Sends requests for a host name to a function.
+/// Serves the function under a custom domain. Callers need the same permissions as at `/function/NAME`. Only an admin
+/// can add a new host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Route {
-    /// A host name without a port, such as `shop.example.com`.
+    /// A host name without a port or wildcard, such as `shop.example.com`.
     pub host: String,
-    /// The beginning of the path, in whole segments. The longest match wins. The function gets the rest of the path.
+    /// A path prefix in whole segments, such as `/api/v2`: at most 200 letters, digits and `-._~`. The longest match
+    /// wins. The function receives the rest of the path, and the prefix in `X-Forwarded-Prefix`.
     #[serde(default = "defaults::path")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::path))]
     pub path: String,
-    /// The alias that gets the requests. If absent, the current version.
+    /// The alias that receives the requests, which must exist. If absent, the current version does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alias: Option<String>,
 }
 
-/// Replaces settings of the function's image.
+/// Overrides settings of the function's `image`, with at most 256 strings in all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -164,18 +179,21 @@ pub struct Container {
     pub entrypoint: Option<Vec<String>>,
     /// Replaces `CMD`.
     pub args: Option<Vec<String>>,
-    /// Replaces `WORKDIR`.
+    /// Replaces `WORKDIR`. An absolute path.
     pub working_dir: Option<String>,
 }
 
-/// Lets another service invoke a function. Each request without an API key needs a valid signature, also if the function is
-/// `public`.
+/// Lets a service that signs its requests invoke the function without an API key. Every request without a key then
+/// needs a valid signature, even if the function is `public`; any other returns 401 and starts no instance. A signed
+/// timestamp may be at most five minutes old. The owner pays.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
+    /// How the service signs its requests.
     pub scheme: WebhookScheme,
-    /// The owner's secret with which the service signs. It may contain several, one on each line.
+    /// The name of the owner's secret that holds the signing key. During a rotation it may hold several keys, one per
+    /// line.
     pub secret: String,
 }
 
@@ -184,77 +202,87 @@ pub struct Webhook {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum WebhookScheme {
+    /// `X-Hub-Signature-256`. It has no timestamp, so the function must detect replays by `X-GitHub-Delivery`.
     GitHub,
+    /// `Stripe-Signature`.
     Stripe,
+    /// `X-Slack-Signature`.
     Slack,
-    /// As <https://www.standardwebhooks.com> describes. Muster signs its own callbacks like this.
+    /// Standard Webhooks (<https://www.standardwebhooks.com>), which Muster's own callbacks use too.
     Standard,
 }
 
-/// Limits on all calls of the function together, through all nodes. If one is absent, there is no limit. More calls are
-/// answered with 429.
+/// Rate limits on the function's invocations, across all accounts and nodes. A request above a limit returns 429; an
+/// async invocation waits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Rate {
+    /// Invocations per second: 1 to 1,000,000,000. If absent, there is no limit.
     pub requests_per_second: Option<u64>,
-    /// Calls that run or wait at the same time.
+    /// Invocations that run or wait at the same time: 0 to 1,000,000,000. If absent, there is no limit.
     pub in_flight: Option<u64>,
 }
 
-/// The protocol between Muster and a function's program.
+/// The protocol between Muster and a function.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
-    /// HTTP/1.1.
+    /// The function is an HTTP/1.1 server.
     #[default]
     Http,
-    /// HTTP/2 without TLS (prior knowledge), as gRPC servers speak it.
+    /// The function is an HTTP/2 server without TLS (prior knowledge), such as a gRPC server.
     H2c,
-    /// The `command` is started for each request. Its stdin is the request's body, and its stdout the answer's.
+    /// The `command` is started for each request. It reads the request body from stdin and writes the response body to
+    /// stdout.
     Stdio,
-    /// The `command` stays alive and exchanges one line of JSON with Muster for each request and answer.
+    /// The `command` keeps running and exchanges one line of JSON for each request and response.
     Lines,
-    /// The program asks for requests with the Runtime API of AWS Lambda.
+    /// The function polls for requests with the AWS Lambda Runtime API.
     Lambda,
 }
 
-/// Cross-origin resource sharing: which web pages may call the function from a browser. If `origins` is empty, the
-/// function answers browsers itself.
+/// Cross-origin resource sharing (CORS): which web pages may invoke the function from a browser. Muster responds to
+/// preflight requests without a key and without starting an instance, and replaces the function's `Access-Control-…`
+/// headers. If `origins` is empty, the function handles CORS itself, which works only if it is public. Each list may
+/// have 100 entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Cors {
-    /// The origins of the pages, such as `https://app.example`, or `*` for all.
+    /// The allowed origins, such as `https://app.example`, or `*` for all.
     pub origins: Vec<String>,
     /// The methods that pages may use besides GET, HEAD and POST, or `*` for all.
     pub methods: Vec<String>,
     /// The request headers that pages may send, for example `content-type` for JSON, or `*` for all.
     pub headers: Vec<String>,
-    /// The function's response headers that pages may read. They can always read those of Muster.
+    /// The function's response headers that pages may read. Muster's own headers are always exposed.
     pub exposed_headers: Vec<String>,
-    /// Whether browsers send cookies. Needs named origins.
+    /// Whether browsers may send cookies. Not allowed with `*` in `origins`.
     pub credentials: bool,
 }
 
-/// When instances are launched and stopped.
+/// When instances are launched and stopped. A version that is invoked by its number or an alias is scaled separately:
+/// `max` applies to each version, and `min` to each version with a share of an alias.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Scaling {
-    /// The smallest number of instances, also without requests.
+    /// The number of instances that are kept even without requests: 0 to `max`.
     pub min: u32,
-    /// The largest number of instances.
+    /// The maximum number of instances: 1 to 1,000.
     pub max: u32,
-    /// The largest number of instances that start at the same time. If absent, as many as are ready, and at least 10.
+    /// How many instances may be starting at the same time: 1 to 1,000. If absent, as many as are ready, and at least
+    /// 10.
     pub step: Option<u32>,
-    /// The utilization that the autoscaler aims for, between 0.001 and 1.
+    /// The utilization that the autoscaler aims for, as the fraction of request slots that are busy: 0.001 to 1. A
+    /// lower value gives fewer cold starts for more instance time.
     pub target_utilization: f64,
-    /// The time over which utilization is averaged, in milliseconds. Demand must be lower for this long before
-    /// instances are stopped.
+    /// The window over which utilization is averaged, in milliseconds: 500 to 3,600,000. Demand must stay lower for
+    /// this long before the function is scaled down.
     pub window_ms: u64,
-    /// How long the last instances are kept without requests, in milliseconds; or `"adaptive"`.
+    /// How long the function may be idle before it is scaled to zero, or to `min`.
     pub keep_alive_ms: KeepAlive,
 }
 
@@ -263,10 +291,10 @@ pub struct Scaling {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum KeepAlive {
-    /// A number of milliseconds.
+    /// A fixed time in milliseconds: 0 to 2,592,000,000 (30 days).
     Millis(u64),
-    /// Depends on when the function was called in the past: instances are stopped when no request is expected soon, and
-    /// launched before the next one is.
+    /// Learned from the function's past idle times. Instances stop when no request is expected soon, and are prewarmed
+    /// before the next one.
     Named(NamedKeepAlive),
 }
 
@@ -338,7 +366,9 @@ impl Default for Scaling {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Queue {
-    /// The largest number of waiting requests on each node.
+    /// The maximum number of waiting requests on each node: 0 to 100,000. Further requests return 429, except that
+    /// accounts with fewer waiting requests still get places. 0 also refuses the request that would start the first
+    /// instance.
     pub max_waiting: u32,
 }
 
@@ -360,7 +390,7 @@ pub enum Payer {
     Callers,
 }
 
-/// How durable the usage record of an invocation is when its answer ends.
+/// How durable the usage record of an invocation is when its response ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
@@ -368,7 +398,7 @@ pub enum UsageDurability {
     /// In memory. A crash may lose the usage of the last 100 ms.
     #[default]
     Interval,
-    /// On the disk of the instance's host.
+    /// In the journal on the disk of the instance's host.
     Acknowledged,
     /// In the replicated ledger.
     Replicated,
@@ -410,12 +440,12 @@ pub struct Function {
     pub retry_at: Option<String>,
     /// Why a needed instance is not launched. Absent in lists of functions.
     pub blocked: Option<String>,
-    /// The earlier version that gets the calls, because the current one cannot start or is not ready yet. Absent if no
+    /// The earlier version that serves invocations, because the current one cannot start or is not ready yet. Absent if no
     /// other version serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_version: Option<u64>,
-    /// Why the answering node could not run the function, or which protection of the function a rollback has removed. Only
-    /// in the answer to a deployment or rollback.
+    /// Why the receiving node could not run the function, or which protection of the function a rollback has removed. Only
+    /// in the response to a deployment or rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -444,9 +474,9 @@ pub struct Instance {
     /// `placed`, `starting`, `ready`, `draining`, `stopped`, `failed` or `lost`.
     pub phase: String,
     /// The fraction of its time since it became ready in which it served requests. Absent if its host did not report
-    /// lately.
+    /// recently.
     pub utilization: Option<f64>,
-    /// The number of requests that it serves now. Absent if its host did not report lately.
+    /// The number of requests that it serves now. Absent if its host did not report recently.
     pub in_flight: Option<u32>,
     /// The memory that is reserved for it, in mebibytes.
     pub memory_mb: u64,
@@ -460,7 +490,7 @@ pub struct Instance {
     pub ready_at: Option<String>,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub ended_at: Option<String>,
-    /// Whether it serves only calls that name its version, by its number or an alias.
+    /// Whether it serves only invocations that name its version, by its number or an alias.
     #[serde(default)]
     pub by_version: bool,
 }
@@ -479,7 +509,7 @@ pub struct Decision {
     /// The reason, for people.
     pub reason: String,
     pub inputs: DecisionInputs,
-    /// The version, if the decision is about calls that name it, by its number or an alias.
+    /// The version, if the decision is about invocations that name it, by its number or an alias.
     pub version: Option<u64>,
 }
 

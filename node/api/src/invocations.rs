@@ -1,10 +1,10 @@
-//! Invocations in the background.
+//! Async invocations, schedules and events.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An invocation that no client waits for, or one with an idempotency key.
+/// An async invocation, or a synchronous one with an idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct InvocationStatus {
@@ -15,28 +15,28 @@ pub struct InvocationStatus {
     pub state: CallState,
     /// Why it was made: `request`, `callback`, `destination`, `schedule` or `event`.
     pub cause: String,
-    /// The method of the request. Only in the answer about a single invocation.
+    /// The method of the request. Only in the response about a single invocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
-    /// Path and query as the function sees them, or the URL of a callback. Only in the answer about a single invocation.
+    /// Path and query as the function sees them, or the URL of a callback. Only in the response about a single invocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// How often the function was called for it.
+    /// The number of attempts so far.
     pub attempts: u32,
     /// The time that all attempts took together, in milliseconds.
     pub run_ms: u64,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub accepted_at: String,
-    /// When the next attempt begins, or could begin if the function had room.
+    /// When the next attempt begins, or could begin if the function had a free slot.
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub next_attempt_at: Option<String>,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub ended_at: Option<String>,
-    /// The status of the last answer.
+    /// The HTTP status of the last response.
     pub status: Option<u16>,
     /// Why the last attempt failed.
     pub problem: Option<String>,
-    /// Invocations that deliver the answer to a URL or another function.
+    /// Invocations that deliver the response to a URL or another function.
     pub deliveries: Vec<String>,
 }
 
@@ -47,12 +47,12 @@ pub enum CallState {
     /// Waits for its first attempt.
     Queued,
     Running,
-    /// Waits for another attempt.
+    /// Waits for a retry.
     Retrying,
     Succeeded,
-    /// Its attempts are used up. It can be sent again.
+    /// A dead letter: it failed and is not retried any more. It can be redriven.
     Dead,
-    /// It failed, and its client waited for the answer.
+    /// A synchronous invocation that failed.
     Failed,
     Cancelled,
 }
@@ -79,16 +79,20 @@ pub struct WebhookSecret {
     pub secret: String,
 }
 
-/// How often calls in the background are tried.
+/// How async invocations are retried. An attempt is retried if the function returns 408, 425, 429 or 5xx, or does not
+/// respond. After any other 4xx, or after the last retry, the invocation becomes a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Retry {
-    /// The number of attempts, including the first one.
+    /// The number of attempts, including the first: 1 to 100. Waiting for a rate limit, a budget or a free instance
+    /// uses no attempt.
     pub attempts: u32,
-    /// The pause after the first attempt, in milliseconds. It doubles with each further one.
+    /// The backoff after the first attempt, in milliseconds: 1 to `max_wait_ms`. It doubles with each retry, with up to
+    /// 25 % of jitter.
     pub min_wait_ms: u64,
-    /// The longest pause, in milliseconds. A function can ask for a longer one with `Retry-After`.
+    /// The longest backoff, in milliseconds: 1 to 43,200,000 (12 hours). A function can ask for a longer one with
+    /// `Retry-After`.
     pub max_wait_ms: u64,
 }
 
@@ -98,25 +102,31 @@ impl Default for Retry {
     }
 }
 
-/// Calls a function by the clock.
+/// Invokes the function on a cron schedule. Each run is an async invocation, so it is retried if it fails. Its request
+/// is a CloudEvent whose `ce-time` is the due time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
-    /// Unique in the function.
+    /// The schedule's name, unique within the function.
     pub name: String,
-    /// A cron pattern of five fields, or six with seconds first, or `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly`.
+    /// A cron expression with five fields, or six with seconds first, or one of `@hourly`, `@daily`, `@weekly`,
+    /// `@monthly` and `@yearly`.
     pub cron: String,
-    /// The time zone of the pattern, such as `Europe/Berlin`.
+    /// The IANA time zone of the expression, such as `Europe/Berlin`. A time that daylight saving skips is due right
+    /// after the change, and a repeated time is due once. Expressions with `*` or a step in the hours or minutes follow
+    /// real time.
     #[serde(default = "utc")]
     #[cfg_attr(feature = "openapi", schema(default = utc))]
     pub time_zone: String,
-    /// The body of the requests: a text, or any other value, which is sent as JSON.
+    /// The request body. A string is sent as it is, any other value as JSON.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
     pub body: Option<serde_json::Value>,
+    /// What happens if a run is due before the previous one has ended. A run that waits for a retry has not ended.
     #[serde(default)]
     pub overlap: Overlap,
+    /// What happens to due times that were missed by more than a minute, because the cluster was unavailable.
     #[serde(default)]
     pub catch_up: CatchUp,
 }
@@ -130,26 +140,26 @@ fn utc() -> String {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Overlap {
-    /// There is no run for this time.
+    /// The new run is skipped.
     #[default]
     Skip,
-    /// The run begins when the last one has ended.
+    /// The new run starts when the previous one has ended.
     Queue,
     /// Both run at the same time.
     Allow,
 }
 
-/// What happens with due times that passed more than a minute ago, because the cluster did not work.
+/// What happens to due times that were missed by more than a minute, because the cluster was unavailable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CatchUp {
-    /// They have no run.
+    /// They are skipped.
     #[default]
     None,
-    /// They have one run together.
+    /// Only the newest one runs.
     One,
-    /// Each has its run.
+    /// All of them run, one after the other unless `overlap` is `allow`.
     All,
 }
 
@@ -177,18 +187,22 @@ pub struct ScheduleRun {
     pub invocation: Option<String>,
     /// The state of the invocation. Absent if the run was skipped, or the invocation is no longer kept.
     pub state: Option<CallState>,
-    /// The status of the function's last answer.
+    /// The HTTP status of the function's last response.
     pub status: Option<u16>,
 }
 
-/// Selects events whose attributes all match. A text that ends with `*` matches all that begin like it.
+/// Selects CloudEvents that are sent to `POST /events`. A filter needs at least one attribute, and all of its
+/// attributes must match. A string that ends with `*` matches by prefix; `*` is allowed nowhere else.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct EventFilter {
+    /// The event's `source`, such as `/shop`.
     pub source: Option<String>,
+    /// The event's `type`, such as `order.*`.
     #[serde(rename = "type")]
     pub kind: Option<String>,
+    /// The event's `subject`.
     pub subject: Option<String>,
 }
 

@@ -41,12 +41,12 @@ pub use versions::*;
 /// The only namespace that clients of OpenFaaS see. They append it to the names of functions, after a dot.
 pub const OPENFAAS_NAMESPACE: &str = "openfaas-fn";
 
-/// Headers of answers, and headers that functions receive.
+/// Headers of responses, and headers that functions receive.
 pub mod headers {
     pub const INVOCATION_ID: &str = "muster-invocation-id";
     pub const NODE: &str = "muster-node";
     pub const INSTANCE: &str = "muster-instance";
-    /// The version of the function that answered.
+    /// The version of the function that responded.
     pub const VERSION: &str = "muster-version";
     pub const COLD_START: &str = "muster-cold-start";
     /// The caller's account. The function receives it instead of the caller's credentials.
@@ -58,6 +58,6 @@ pub mod headers {
     /// Sent by a function with the value of `MUSTER_CONNECTION_TOKEN`, to declare that its server reads and writes
     /// messages completely, so that connections to it can be reused. It is not passed to callers.
     pub const KEEP_ALIVE: &str = "muster-keep-alive";
-    /// In answers under `/v1`: the index of the last log entry that the answering node had applied.
+    /// In responses under `/v1`: the index of the last log entry that the responding node had applied.
     pub const APPLIED: &str = "muster-applied";
 }

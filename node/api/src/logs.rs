@@ -10,7 +10,7 @@ pub struct LogLine {
     pub node: u64,
     /// Absent in a message about the node.
     pub instance: Option<String>,
-    /// `stdout`, `stderr`, or `muster` for a message from Muster, such as that a node does not answer.
+    /// `stdout`, `stderr`, or `muster` for a message from Muster, such as that a node does not respond.
     pub stream: String,
     /// The line without its end. Invalid UTF-8 is replaced by U+FFFD.
     pub text: String,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/margin`. Amounts are exact decimal numbers as texts; a margin can be negative.
+/// `GET /v1/margin`. Amounts are exact decimal numbers as strings; a margin can be negative.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Margin {
@@ -12,7 +12,7 @@ pub struct Margin {
     pub currency: String,
     /// What all accounts are charged.
     pub charged: String,
-    /// What the present nodes have cost in the month so far.
+    /// What the current nodes have cost in the month so far.
     pub cost: String,
     pub margin: String,
     /// The part of the cost for memory that no instance had reserved.

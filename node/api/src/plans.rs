@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// `PUT /v1/plans/{name}`. Prices are decimal numbers as texts, with at most 12 decimals. A price that is left out: not
+/// `PUT /v1/plans/{name}`. Prices are decimal numbers as strings, with at most 12 decimals. An omitted price is not
 /// charged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -11,7 +11,7 @@ pub struct Plan {
     pub model: Model,
     /// Three capital letters, such as `EUR`.
     pub currency: String,
-    /// From when on these prices hold. If absent, from now on. Prices never change for the past.
+    /// When these prices take effect. If absent, now. Prices never change for the past.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub from: Option<String>,
@@ -19,7 +19,7 @@ pub struct Plan {
     pub prices: Prices,
     #[serde(default)]
     pub free: Free,
-    /// The least that a month costs.
+    /// The minimum charge for a month.
     #[serde(default = "zero")]
     pub minimum: String,
     #[serde(default, skip_serializing_if = "Tiers::is_empty")]
@@ -35,7 +35,7 @@ pub struct Plan {
 pub enum Model {
     /// Instance time is charged, from launch to end.
     InstanceTime,
-    /// Calls are charged, and so is the start-up of instances that were launched for a burst of them.
+    /// Invocations are charged, and so is the start-up of instances that were launched for a burst of them.
     PerInvocation,
 }
 
@@ -43,7 +43,7 @@ pub enum Model {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Prices {
-    /// A GiB of memory for a second. `instance_time`: while an instance exists. `per_invocation`: while it serves calls.
+    /// A GiB of memory for a second. `instance_time`: while an instance exists. `per_invocation`: while it serves requests.
     pub gib_second: String,
     pub million_invocations: String,
     /// The start-up of short-lived instances, with `per_invocation` only.
@@ -109,7 +109,7 @@ pub struct MemorySize {
     pub gib_second: String,
 }
 
-/// A plan with its present prices.
+/// A plan with its current prices.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamedPlan {
@@ -127,7 +127,7 @@ pub struct NamedPlan {
 #[serde(deny_unknown_fields)]
 pub struct AssignPlan {
     pub plan: String,
-    /// From when on the account has the plan. If absent, from now on.
+    /// When the plan takes effect for the account. If absent, now.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub from: Option<String>,

@@ -16,10 +16,10 @@ pub struct Problem {
     pub title: String,
     /// What went wrong. Names the field, function or account.
     pub detail: String,
-    /// The failed invocation. Only in answers to invocations.
+    /// The failed invocation. Only in responses to invocations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invocation_id: Option<String>,
-    /// Whether the function may have run. Only in answers to invocations.
+    /// Whether the function may have run. Only in responses to invocations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invocation_state: Option<InvocationState>,
 }
@@ -29,7 +29,7 @@ pub struct Problem {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum InvocationState {
-    /// The function did not receive the request, which can be repeated safely.
+    /// The function did not receive the request, which can be retried safely.
     NotStarted,
     /// The function received the request. Whether it finished is unknown.
     Started,

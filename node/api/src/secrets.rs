@@ -9,7 +9,7 @@ pub struct Secret {
     pub name: String,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub created_at: String,
-    /// When the present value was set.
+    /// When the current value was set.
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub changed_at: String,
     /// The functions that use it.

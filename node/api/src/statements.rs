@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What an account pays for a month. Quantities, prices and amounts are exact decimal numbers as texts.
+/// What an account pays for a month. Quantities, prices and amounts are exact decimal numbers as strings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Statement {
@@ -13,7 +13,7 @@ pub struct Statement {
     pub plan: String,
     pub currency: String,
     pub lines: Vec<StatementLine>,
-    /// The sum of the lines. Negative if more was taken off than was used.
+    /// The sum of the lines. Negative if credits exceed the charges.
     pub total: String,
     /// Present and `true` once the month is closed, so that the statement cannot change any more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -37,12 +37,12 @@ pub struct StatementLine {
     /// The month of the usage, if it was recorded after that month was closed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_in: Option<String>,
-    /// Of a correction.
+    /// The reason for a correction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// An amount that is added to a statement, or taken off it.
+/// A charge or credit on a statement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

@@ -16,9 +16,9 @@ pub struct Usage {
     pub from: Option<String>,
     /// Invocations by this account that ended in the period.
     pub invocations: u64,
-    /// Invocations without an answer from the function.
+    /// Invocations without a response from the function.
     pub failures: u64,
-    /// Invocations that the function answered with a status from 500.
+    /// Invocations for which the function returned 5xx.
     #[serde(default)]
     pub errors: u64,
     /// Invocations that waited for the launch of an instance.
@@ -78,7 +78,7 @@ pub struct UsageWebhook {
     pub secret: String,
     /// Events that the receiver has confirmed.
     pub confirmed: u64,
-    /// Sums of usage that the receiver has not got.
+    /// Sums of usage that the receiver has not received.
     pub unsent: u64,
     /// Why the receiver did not accept the last request.
     pub problem: Option<String>,

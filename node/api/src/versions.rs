@@ -10,9 +10,9 @@ use crate::FunctionSpec;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Version {
-    /// From 1. `/function/NAME:VERSION` calls it.
+    /// From 1. `/function/NAME:VERSION` invokes it.
     pub version: u64,
-    /// Whether `/function/NAME` calls it.
+    /// Whether `/function/NAME` invokes it.
     pub current: bool,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub created_at: String,
@@ -44,23 +44,23 @@ pub struct Rollback {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PutAlias {
-    /// The versions that share the calls, each with its weight: `{"7": 90, "8": 10}` gives 90 % to version 7.
+    /// The versions that share the traffic, each with its weight: `{"7": 90, "8": 10}` gives 90 % to version 7.
     pub weights: BTreeMap<String, u32>,
-    /// Whether all calls of one account, or of one address without a key, go to the same version.
+    /// Whether all invocations of one account, or of one address without a key, go to the same version.
     #[serde(default)]
     pub sticky: bool,
-    /// Takes the newest version out if its part of failed calls exceeds that of the others by more than this, such as
+    /// Removes the newest version if its error rate exceeds that of the others by more than this, such as
     /// `0.01`. If absent, versions stay however often they fail.
     #[serde(default)]
     pub rollback_above: Option<f64>,
 }
 
-/// An alias of a function. `/function/NAME:ALIAS` calls it.
+/// An alias of a function. `/function/NAME:ALIAS` invokes it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Alias {
     pub name: String,
-    /// The versions that share the calls, each with its weight.
+    /// The versions that share the traffic, each with its weight.
     pub weights: BTreeMap<String, u32>,
     pub sticky: bool,
     pub rollback_above: Option<f64>,

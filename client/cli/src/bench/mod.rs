@@ -32,13 +32,14 @@ const DEFAULT_DURATION: Duration = Duration::from_secs(10);
 /// Send many requests to a function and measure the latency
 #[derive(clap::Args)]
 pub(super) struct Arguments {
+    /// The function
     #[arg(value_name = "NAME")]
     name: String,
     /// Concurrent requests. Without --rate, each connection sends its next request after the response to the last one.
     /// With --rate, this is the most at a time [default: 1, or 1000 with --rate]
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..=i64::from(CONNECTIONS_MAX)))]
     connections: Option<u32>,
-    /// Requests per second. They start on schedule, whether earlier ones were answered or not, and the latency counts
+    /// Requests per second. They start on schedule, whether earlier ones have completed or not, and the latency counts
     /// from the scheduled start
     #[arg(long, short, value_parser = clap::value_parser!(u64).range(1..=RATE_MAX))]
     rate: Option<u64>,
@@ -72,7 +73,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let measured = tokio::select! {
         measured = running => measured?,
         () = interrupted_twice(&load) => {
-            return Err(Failure::failed("interrupted before all requests were answered"));
+            return Err(Failure::failed("interrupted before all requests completed"));
         }
     };
     let elapsed = load.measured_from.elapsed();
@@ -113,8 +114,8 @@ async fn interrupted_twice(load: &Load) {
 fn finish(function: &str, measured: Measurements) -> Result<(), Failure> {
     if measured.not_started > 0 {
         note(&format!(
-            "{} requests could not be started on schedule, because the most allowed by --connections were waiting for an \
-             answer. The latencies do not include them",
+            "{} requests could not be started on schedule, because the most allowed by --connections were waiting for a \
+             response. The latencies do not include them",
             measured.not_started
         ));
     }

@@ -30,7 +30,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// Show what functions, instances, queues and nodes do now, until q is pressed
 #[derive(clap::Args)]
 pub(super) struct Arguments {
-    /// Measure for a second, print the result and end. The default without a terminal
+    /// Measure for a second, print the result and exit. The default without a terminal
     #[arg(long)]
     once: bool,
 }

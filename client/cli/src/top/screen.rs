@@ -92,7 +92,7 @@ fn lines(report: &Report, width: usize, height: Option<usize>) -> Vec<Line> {
     let lead =
         report.leader.map_or_else(|| format!("NO QUORUM  {name}"), |id| format!("{name}  leader {id}"));
     let head = format!(
-        "{lead}  {ready} of {} nodes ready  {calls:.1} calls/s  {waiting} waiting",
+        "{lead}  {ready} of {} nodes ready  {calls:.1} requests/s  {waiting} waiting",
         report.nodes.len(),
     );
     let failing = report.functions.iter().map(|function| function.health != "ok").collect();
@@ -213,7 +213,7 @@ fn nodes(report: &Report) -> Table {
             ),
             match (node.condition.as_str(), row.calls_per_second) {
                 ("ready", Some(_)) => String::new(),
-                ("ready", None) => "no answer".to_owned(),
+                ("ready", None) => "no response".to_owned(),
                 _ => node.reason.clone(),
             },
         ]);
