@@ -11,7 +11,7 @@ use muster_core::nodes::Resources;
 use muster_scaling::machine::replay;
 use muster_scaling::measure::ReplayMetrics;
 use muster_scaling::policies::{self, Cluster, FixedKeepAlive, Knative, Muster, Policy, TEN_MINUTES};
-use muster_scaling::report::{Results, Row};
+use muster_scaling::report::{self, Results, Row};
 use muster_scaling::trace::{Function, Invocation, Trace};
 use muster_scaling::{picture, workloads};
 
@@ -44,9 +44,9 @@ enum SimulatorCommand {
     },
     /// A trace from a CSV file: function,at_ms,duration_ms[,memory_mb[,startup_ms[,concurrency]]]
     Trace { file: PathBuf },
-    /// Write the results of all workloads into the documentation: the tables in scaling.md, and the pictures
+    /// Write the results of all workloads into the documentation: the table in scaling.md, and the pictures
     Docs {
-        #[arg(default_value = "docs")]
+        #[arg(default_value = "docs/internals")]
         folder: PathBuf,
         #[arg(long, default_value_t = 1)]
         seed: u64,
@@ -118,9 +118,8 @@ fn document(folder: &std::path::Path, seed: u64, cluster: Cluster) -> Result<()>
         .iter()
         .map(|name| compare(&workloads::make(name, seed, None).expect("a name of the list"), cluster, None))
         .collect();
-    let tables: Vec<String> = all.iter().map(Results::markdown).collect();
-    let tables = format!("{BEGIN}\nSeed {seed}.\n\n{}\n{END}", tables.join("\n"));
-    fs::write(&page, format!("{before}{tables}{after}"))?;
+    let table = format!("{BEGIN}\nSeed {seed}.\n\n{}\n{END}", report::summary(&all));
+    fs::write(&page, format!("{before}{table}{after}"))?;
     fs::write(pictures.join("compare.svg"), picture::compare(&all))?;
     Ok(())
 }

@@ -96,3 +96,21 @@ impl Results {
         text
     }
 }
+
+/// One Markdown table for several workloads with the same policies. A cell has the cold starts and the instance time, in
+/// percent of those of the first policy.
+pub fn summary(all: &[Results]) -> String {
+    let names: Vec<String> = all.iter().map(|results| format!("`{}`", results.workload)).collect();
+    let mut text = format!("| Policy | {} |\n|---|{}\n", names.join(" | "), "---|".repeat(all.len()));
+    let policies = all.iter().take(1).flat_map(|results| &results.rows);
+    for (place, Row { policy, .. }) in policies.enumerate().skip(1) {
+        let cell = |results: &Results| {
+            let (row, first) = (&results.rows[place], &results.rows[0]);
+            let cold_starts = 100.0 * ratio(row.cold_starts, first.cold_starts);
+            format!("{cold_starts:.0} / {:.0}", 100.0 * ratio(row.instance_ms, first.instance_ms))
+        };
+        let cells: Vec<String> = all.iter().map(cell).collect();
+        writeln!(text, "| {policy} | {} |", cells.join(" | ")).expect("a string takes it");
+    }
+    text
+}

@@ -36,13 +36,7 @@ pub fn compare(all: &[Results]) -> String {
         x += 34.0 + row.policy.len() as f64 * 7.0;
     }
     svg.rect(16.0, 66.0, 14.0, 12.0, AIM);
-    svg.text(
-        38.0,
-        76.0,
-        12,
-        Anchor::Start,
-        "the aim: no more instance time, and at most half of the cold starts",
-    );
+    svg.text(38.0, 76.0, 12, Anchor::Start, "no more instance time, and at most half of the cold starts");
     for (place, results) in all.iter().enumerate() {
         let left = 56.0 + (place % COLUMNS) as f64 * (PANEL.0 + gap_x);
         let upper = top + 22.0 + (place / COLUMNS) as f64 * (PANEL.1 + gap_y);
