@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use clap::Parser;
 use muster_consensus::{Machine, Member, TypeConfig, Versions};
-use muster_core::accounts::{self, KeyHash, Role, SECRET_BYTES};
+use muster_core::accounts::{self, Action, KeyHash, Pattern, Role, SECRET_BYTES};
 use muster_core::functions::{self, Program, Spec};
 use muster_core::ids::{
     AccountName, ChangeId, ClusterId, FunctionName, Incarnation, InstanceId, KeyId, NodeId, StoreId,
@@ -42,9 +42,9 @@ struct Arguments {
     functions: u64,
     #[arg(long, default_value_t = 1_000_000)]
     rows: u64,
-    /// `cargo bench` passes this to every benchmark.
-    #[arg(long, hide = true)]
-    bench: bool,
+    /// Further accounts, each with one key and one grant.
+    #[arg(long, default_value_t = 0)]
+    users: u64,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -53,6 +53,7 @@ async fn main() -> anyhow::Result<()> {
     let mut history = History::new(members(&arguments.members)?);
     let key = history.bootstrap()?;
     history.functions(arguments.functions)?;
+    history.users(arguments.users)?;
     history.usage(arguments.functions, arguments.rows)?;
     let mut snapshot_bytes = 0;
     for number in (1..).take(arguments.members.len()) {
@@ -154,6 +155,25 @@ impl History {
                 if_version: None,
             };
             self.apply(vec![Command::Functions(command)])?;
+        }
+        Ok(())
+    }
+
+    fn users(&mut self, count: u64) -> anyhow::Result<()> {
+        for number in 0..count {
+            let account = AccountName::new(&format!("user-{number:05}"))?;
+            let create = accounts::Command::Create { name: account.clone(), role: Role::User };
+            let key = accounts::Command::CreateKey {
+                account: account.clone(),
+                id: KeyId(getrandom::u64()?),
+                hash: KeyHash::of(&number.to_string()),
+                expires_at: None,
+                name: None,
+                encrypted: None,
+            };
+            let pattern = Pattern::new(function(number)?.as_str())?;
+            let grant = accounts::Command::Grant { account, pattern, actions: [Action::Invoke].into() };
+            self.apply([create, key, grant].map(Command::Accounts).into())?;
         }
         Ok(())
     }

@@ -48,9 +48,6 @@ struct Arguments {
     /// A file with the API key.
     #[arg(long)]
     key_file: Option<PathBuf>,
-    /// `cargo bench` passes this to every benchmark.
-    #[arg(long, hide = true)]
-    bench: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

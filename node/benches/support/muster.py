@@ -14,11 +14,11 @@ from .web import Failure, Http, answers
 ROOT = Path(__file__).resolve().parents[3]
 # `muster dev` puts a node's port for other nodes this far above its port for clients.
 PEER_PORTS = 1000
-# What the programs are made of. Built together, as `deploy/local-cluster.sh` builds them, they share dependencies.
-SOURCES = ["Cargo.lock", "Cargo.toml", "client", "deploy/local", "node", "runtime"]
-PACKAGES = ["muster-node", "muster-client", "muster-adapter", "alpha", "beta"]
-# The programs that a benchmark's cluster and its functions need.
-PROGRAMS = ["muster", "muster-node", "muster-adapter", "alpha", "beta", "faulty"]
+# What the programs are made of.
+SOURCES = ["Cargo.lock", "Cargo.toml", "client", "deploy/local", "deploy/muster", "node", "runtime"]
+PACKAGES = ["muster", "faulty", "muster-bench"]
+# The programs that a benchmark's cluster, its functions and its load need.
+PROGRAMS = ["muster", "muster-node", "muster-adapter", "faulty", "fill", "load"]
 
 
 def binary(name):
@@ -26,18 +26,22 @@ def binary(name):
     given = os.environ.get("MUSTER_BIN_DIR")
     path = Path(given or target() / "release") / name
     if not given and not is_built(path):
-        packages = PACKAGES if name in ("muster", *PACKAGES) else [*PACKAGES, name]
-        cargo("build", "--release", *(f"--package={package}" for package in packages))
+        build()
     if not path.is_file():
         raise FileNotFoundError(f"{path} is missing")
     return path
 
 
+def build():
+    """Builds all of `PROGRAMS`, and returns their directory."""
+    cargo("build", "--release", *(f"--package={package}" for package in PACKAGES))
+    return target() / "release"
+
+
 def bench_binary(name):
     """A helper program of this folder: from MUSTER_BIN_DIR, or built by cargo, which names its path."""
-    given = os.environ.get("MUSTER_BIN_DIR")
-    if given:
-        return Path(given) / name
+    if name in PROGRAMS or os.environ.get("MUSTER_BIN_DIR"):
+        return binary(name)
     arguments = ["--package=muster-bench", "--bench", name, "--no-run", "--message-format=json-render-diagnostics"]
     for line in cargo("bench", *arguments).splitlines():
         message = json.loads(line)
@@ -48,7 +52,7 @@ def bench_binary(name):
 
 def programs_with(node, folder):
     """A new folder in `folder` with links to the programs of this build, and to the given node."""
-    programs = {name: binary(name) for name in PROGRAMS} | {"load": bench_binary("load"), "muster-node": node}
+    programs = {name: binary(name) for name in PROGRAMS} | {"muster-node": node}
     folder = folder / "programs"
     folder.mkdir()
     for name, path in programs.items():

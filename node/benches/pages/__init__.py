@@ -1,0 +1,1 @@
+"""Turns the results of the benchmark scripts into pages of the manual."""

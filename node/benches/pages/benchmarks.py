@@ -1,0 +1,158 @@
+"""The benchmarks of the published run, and the page that shows their results."""
+
+import statistics
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from .markdown import bullet, number, paragraph, table
+
+# The line of JSON that a script prints, or a part of it.
+Json = Mapping[str, Any]
+# What is measured, Muster's figure, and what it is compared with.
+Row = tuple[str, str, str]
+
+
+@dataclass(frozen=True)
+class Benchmark:
+    command: str
+    # Options that replace those of the command in a run that only shows that everything works.
+    smoke: str
+    # Binaries in `PATH`, or `sandbox` and `docker` for these engines.
+    needs: tuple[str, ...]
+    rows: Callable[[Json], Iterator[Row]]
+    method: str = ""
+
+
+def ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """The median of the ratios within a round."""
+    return f"{statistics.median(a / b for a, b in zip(ours, theirs, strict=True)):.2f}"
+
+
+def warm_path(results: Json) -> Iterator[Row]:
+    for title, measure, route, unit in (
+        ("Warm requests/s, 32 connections", "per_second_32", "Muster", ""),
+        ("The same through another node", "per_second_32", "another node", ""),
+        ("Warm p50, 1 connection", "p50_us_1", "Muster", " µs"),
+        ("Warm p99, 1 connection", "p99_us_1", "Muster", " µs"),
+        ("Download", "download", "Muster", " MiB/s"),
+    ):
+        ours, nginx = results[measure][route], results[measure]["nginx"]
+        compared = f"nginx: {number(statistics.median(nginx))}{unit} ({ratio(ours, nginx)})"
+        yield title, number(statistics.median(ours)) + unit, compared
+
+
+def beside_etcd(title: str) -> Callable[[Json], Iterator[Row]]:
+    def rows(results: Json) -> Iterator[Row]:
+        for clients, result in results.items():
+            ours, etcd = ([each["per_second"] for each in result["rounds"][name]] for name in ("muster", "etcd"))
+            compared = f"etcd: {number(statistics.median(etcd))} ({ratio(ours, etcd)})"
+            who = "1 client" if clients == "1" else f"{clients} clients"
+            yield f"{title}, {who}", number(statistics.median(ours)), compared
+
+    return rows
+
+
+def cold_start(results: Json) -> Iterator[Row]:
+    for engine, result in results.items():
+        p50 = {name: f"{number(statistics.median(times))} ms" for name, times in result["times_ms"].items()}
+        alone = f"Docker alone: {p50['joined']}" if engine == "docker" else f"bare process: {p50['bare']}"
+        yield f"Cold start, `{engine}`", p50["muster"], alone
+        yield f"Paused instance, `{engine}`", p50["muster, paused"], ""
+
+
+def failover(results: Json) -> Iterator[Row]:
+    gap = {name: f"{number(result['median_ms'])} ms" for name, result in results.items()}
+    yield "Failover after SIGKILL", gap["muster"], f"etcd: {gap['etcd']}; tuned: {gap['etcd-50-250']}"
+    yield "Failover after SIGTERM", gap["muster-planned"], ""
+
+
+def density(results: Json) -> Iterator[Row]:
+    yield "Memory of an idle sandbox", f"{number(results['MiB for each'], 2)} MiB", ""
+
+
+def idle_memory(results: Json) -> Iterator[Row]:
+    yield "Memory of an idle node (RSS)", f"{number(results['three nodes']['median_memory_bytes'] / 2**20, 2)} MiB", ""
+
+
+COSTS = Benchmark(
+    "costs.py",
+    "--functions 5000 --accounts 5000 --rows 20000 --seconds 1",
+    ("ss",),
+    idle_memory,
+    "also measures the costs in [Cluster size](cluster-size.md).",
+)
+
+BENCHMARKS = (
+    Benchmark(
+        "warm_path.py --rounds 5 --seconds 1 --large-mib 256",
+        "--rounds 1 --large-mib 8",
+        ("nginx", "haproxy", "wrk", "curl"),
+        warm_path,
+        """nginx is a plain proxy in front of the same function. Muster also authenticates, authorizes, limits
+        concurrency, records usage and adds headers.""",
+    ),
+    Benchmark(
+        "writes.py --rounds 3 --seconds 2 --clients 1,256",
+        "--rounds 1 --seconds 1",
+        ("etcd",),
+        beside_etcd("Writes/s"),
+        "each client sets an account's limits in a closed loop. Revocations are slower: they wait for every node.",
+    ),
+    Benchmark(
+        "calls.py --rounds 3 --seconds 2 --clients 256",
+        "--rounds 1 --seconds 1",
+        ("etcd", "redis-server", "redis-benchmark", "redis-cli"),
+        beside_etcd("Async invocations accepted/s"),
+        "bodies of 200 bytes, synced by a majority.",
+    ),
+    Benchmark(
+        "cold_start.py --engine process --trials 15",
+        "--trials 1",
+        (),
+        cold_start,
+        "from the request to the complete response.",
+    ),
+    Benchmark("cold_start.py --engine sandbox --trials 15", "--trials 1", ("sandbox",), cold_start),
+    Benchmark("cold_start.py --engine docker --trials 7", "--trials 1", ("docker",), cold_start),
+    Benchmark(
+        "failover.py --trials 9 --planned-trials 3 --etcd-trials 3",
+        "--trials 1 --planned-trials 1 --etcd-trials 1",
+        ("etcd",),
+        failover,
+        """the longest gap between acknowledged writes when the leader stops. Tuned etcd has timers like Muster's, and
+        does not wait for a leader lease first.""",
+    ),
+    Benchmark("density.py --instances 500", "--instances 20", ("sandbox",), density, "includes the kernel's memory."),
+    COSTS,
+)
+
+
+def page(records: Mapping[Benchmark, Json], not_run: Mapping[Benchmark, str], seconds: float) -> str:
+    """`not_run` has the reason for each benchmark without a record."""
+    first = next(iter(records.values()))
+    machine = first["machine"]
+    introduction = f"""`python3 node/benches/run.py` builds the release profile, runs the benchmarks and writes this page.
+        This run of commit {first["commit"]} took {seconds / 60:.0f} minutes on {first["date"][:10]}:
+        {machine["cpus"]} cores ({machine["model"]}), {machine["memory_gb"]} GiB, Linux {machine["kernel"]}, median
+        `fdatasync` {number(first["fdatasync_p50_ms"], 2)} ms."""
+    reading = """Three nodes and the load generator share the machine, so ratios say more than absolute figures. Figures
+        are medians, and the compared systems alternate. Parentheses give the median ratio of Muster to the other system."""
+    rows = [row for benchmark, record in records.items() for row in benchmark.rows(record["results"])]
+    methods = [
+        bullet(f"`{benchmark.command}`" + (f": {benchmark.method}" if benchmark.method else "")) for benchmark in records
+    ]
+    methods += [bullet(f"Not run: `{benchmark.command}` {reason}.") for benchmark, reason in not_run.items()]
+    others = """`compare.py OTHER/muster-node` compares two builds in alternating rounds. `fairness.py`, `growth.py`,
+        `launches.py`, `memory.py`, `allocations.py` and `cargo bench -p muster-bench --bench billing` or `placements`
+        measure more, and are not part of this run. The scripts take built binaries from `MUSTER_BIN_DIR`."""
+    parts = [
+        "# Benchmarks",
+        paragraph(introduction),
+        paragraph(reading),
+        table(("Measure", "Muster", "Compared with"), rows),
+        "## Method",
+        "\n".join(methods),
+        paragraph(others),
+    ]
+    return "\n\n".join(parts) + "\n"

@@ -1,0 +1,38 @@
+"""Tables, paragraphs and numbers as the manual writes them."""
+
+import math
+import textwrap
+from collections.abc import Iterable, Sequence
+
+WIDTH = 120
+
+
+def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    lines = [f"| {' | '.join(row)} |" for row in (header, *rows)]
+    lines.insert(1, "|---" * len(header) + "|")
+    return "\n".join(lines)
+
+
+def paragraph(text: str, indent: str = "") -> str:
+    words = " ".join(text.split())
+    return textwrap.fill(words, WIDTH, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
+
+
+def bullet(text: str) -> str:
+    return paragraph(f"* {text}", indent="  ")
+
+
+def number(value: float, digits: int = 3) -> str:
+    """Rounds to significant digits, without an exponent."""
+    if value == 0:
+        return "0"
+    decimals = digits - 1 - math.floor(math.log10(abs(value)))
+    return f"{round(value, decimals):,.{max(0, decimals)}f}"
+
+
+def size(count: float) -> str:
+    """A number of bytes."""
+    for unit, scale in (("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10)):
+        if abs(count) >= scale:
+            return f"{number(count / scale, 2)} {unit}"
+    return f"{number(count, 2)} B"

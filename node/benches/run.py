@@ -1,0 +1,88 @@
+#!/usr/bin/env python3
+"""Runs the published benchmarks, and writes benchmarks.md and the measured part of cluster-size.md.
+
+It builds the release profile, unless MUSTER_BIN_DIR names a directory with the binaries of
+`cargo build --release -p muster -p faulty -p muster-bench`. The comparisons need Debian's packages nginx-light, haproxy, wrk, curl,
+etcd-server, redis-server and iproute2. Docker needs the image from `runtime/images/build.sh --function faulty`. A benchmark that
+lacks something is listed as not run. So is one that fails, and then the exit code is 1.
+"""
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from cold_start import IMAGE
+from pages import benchmarks, cluster_size
+from pages.benchmarks import BENCHMARKS, COSTS, Benchmark, Json
+from support import docker, proxies, report
+from support.muster import PROGRAMS, ROOT, binary, build
+
+DOCS = ROOT / "docs/internals"
+
+
+def is_available(need: str) -> bool:
+    if need == "sandbox":
+        return subprocess.run([binary("muster-node"), "check-sandbox"], check=False, capture_output=True).returncode == 0
+    if need == "docker":
+        return bool(docker.available(IMAGE))
+    return bool(proxies.find(need))
+
+
+def describe(need: str) -> str:
+    return {"sandbox": "the sandbox engine", "docker": f"Docker with the image `{IMAGE}`"}.get(need, f"`{need}`")
+
+
+def measure(benchmark: Benchmark, smoke: bool) -> Json | None:
+    """Runs a script, and returns its last line, or nothing if it fails."""
+    words = f"{benchmark.command} {benchmark.smoke if smoke else ''}".split()
+    report.say(f"\n== {' '.join(words)}")
+    began = time.monotonic()
+    script = subprocess.run(
+        [sys.executable, *words], cwd=Path(__file__).parent, check=False, stdout=subprocess.PIPE, text=True
+    )
+    print(script.stdout, flush=True)
+    report.say(f"== exit code {script.returncode} after {time.monotonic() - began:.0f} s")
+    return json.loads(script.stdout.splitlines()[-1]) if script.returncode == 0 else None
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--output", type=Path, help="write the pages to this directory, not to docs/internals")
+    parser.add_argument("--smoke", action="store_true", help="only show that everything runs; needs --output")
+    arguments = parser.parse_args()
+    if arguments.smoke and not arguments.output:
+        parser.error("--smoke needs --output, because its figures mean nothing")
+    output = arguments.output or DOCS
+    output.mkdir(parents=True, exist_ok=True)
+    binaries = Path(os.environ.get("MUSTER_BIN_DIR") or build()).resolve()
+    if absent := [name for name in PROGRAMS if not (binaries / name).is_file()]:
+        parser.error(f"{binaries} lacks {', '.join(absent)}")
+    os.environ["MUSTER_BIN_DIR"] = str(binaries)
+
+    began = time.monotonic()
+    records: dict[Benchmark, Json] = {}
+    lacking: dict[Benchmark, str] = {}
+    failed: dict[Benchmark, str] = {}
+    for benchmark in BENCHMARKS:
+        if missing := [describe(need) for need in benchmark.needs if not is_available(need)]:
+            lacking[benchmark] = f"needs {', '.join(missing)}"
+            report.say(f"\n== not run: {benchmark.command} {lacking[benchmark]}")
+        elif record := measure(benchmark, arguments.smoke):
+            records[benchmark] = record
+        else:
+            failed[benchmark] = "failed"
+
+    if records:
+        (output / "benchmarks.md").write_text(benchmarks.page(records, lacking | failed, time.monotonic() - began))
+    if COSTS in records:
+        page = (DOCS / "cluster-size.md").read_text()
+        (output / "cluster-size.md").write_text(cluster_size.with_costs(page, records[COSTS]))
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
