@@ -13,10 +13,12 @@
 //! use [`Since`].
 
 mod accounts;
+mod attempts;
 mod audit;
 mod calls;
 mod capacity;
 mod command_versions;
+mod dispatch;
 mod functions;
 mod idle_histogram;
 mod instances;

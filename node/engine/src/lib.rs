@@ -15,7 +15,6 @@
 
 mod adapter;
 mod credentials;
-pub mod disk;
 mod docker;
 mod engine;
 pub mod error;
@@ -38,6 +37,7 @@ pub use images::{ImageRules, WantedImage};
 pub use instance::{CallCredentials, Exit, Launch, LocalInstance, Progress, RunState};
 pub use logs::{LogRead, LogStream, Origin};
 pub use muster_image::build_image;
+pub use muster_util::disk;
 pub use process::ProcessEngine;
 pub use sandbox::{SandboxEngine, SandboxNetwork, SandboxSettings};
 pub use secrets::{SecretValue, SecretValues};

@@ -19,7 +19,9 @@ pub mod listener;
 mod log_limiter;
 pub mod peers;
 pub mod rpc;
+pub mod socket;
 pub mod tasks;
+pub mod web_client;
 mod while_allowed;
 
 pub use body::Body;

@@ -15,11 +15,11 @@ use muster_core::accounts::{
 };
 use muster_core::ids::{AccountName, KeyId};
 use muster_core::{ClusterState, Command as Any};
+use muster_util::random;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::config::Config;
-use crate::random;
 
 const FILE: &str = "admin-key.request";
 /// How often a running node checks for a request.

@@ -18,9 +18,9 @@ use muster_core::accounts::{self, KeyHash, SECRET_BYTES};
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::{ClusterId, KeyId, NodeId};
 use muster_core::{Command, Rejection};
+use muster_util::random;
 
 use crate::config::Bootstrap;
-use crate::random;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

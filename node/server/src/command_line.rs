@@ -12,12 +12,12 @@ use muster_core::ids::NodeId;
 #[cfg(debug_assertions)]
 use muster_core::version::{NEXT_RELEASE, Range, Version};
 use muster_engine::SandboxEngine;
+use muster_telemetry::log_output::LogOutput;
 use nix::sys::prctl::set_dumpable;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::stat::{Mode, umask};
 use tracing_subscriber::EnvFilter;
 
-use crate::log_output::LogOutput;
 use crate::offline::{self, StoppedNode};
 use crate::{Config, Node, admin_key, config, signals};
 
@@ -225,7 +225,7 @@ async fn run_command(command: Command) -> anyhow::Result<String> {
             let data_dir = config::data_dir_in(&config)?;
             let is_running = muster_storage::is_in_use(&data_dir);
             anyhow::ensure!(!is_running, "a node still uses {}: stop it first", data_dir.display());
-            let sandbox_dir = data_dir.join(config::SANDBOX_DIR);
+            let sandbox_dir = data_dir.join(muster_agent::SANDBOX_DIR);
             if sandbox_dir.exists() {
                 SandboxEngine::remove_all(&sandbox_dir).await?;
             }

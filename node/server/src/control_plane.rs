@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_consensus::Consensus;
+use muster_controller::quotas::Quotas;
 use muster_core::ClusterState;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::secrets::SecretName;
 use muster_core::units::Timestamp;
 use muster_gateway::{BoxFuture, CallLimitError, ControlPlane, LimitedCall};
+use muster_identity::secrets::Secrets;
 use tokio::sync::watch;
-
-use crate::quotas::Quotas;
-use crate::secrets::Secrets;
 
 /// How long the gateway waits for a newer state before it refuses a caller.
 const REFRESH_LIMIT: Duration = Duration::from_millis(500);

@@ -7,13 +7,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use muster_agent::packages::Packages;
 use muster_consensus::Consensus;
 use muster_core::ids::{NodeId, PackageDigest};
+use muster_identity::secrets::Secrets;
+use muster_jobs::Contents;
 use tokio::time::{Instant, sleep};
-
-use crate::calls::Contents;
-use crate::packages::Packages;
-use crate::secrets::Secrets;
 
 /// With fewer voters, learners keep copies too, because they take over when a voter leaves.
 const HOLDERS_MIN: usize = 3;

@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::join_all;
+use muster_agent::engines::{EngineConnector, Engines};
 use muster_consensus::Consensus;
+use muster_controller::metering::Meter;
 use muster_core::ids::{ClusterId, Incarnation, NodeId};
 use muster_core::members::Command as Members;
 use muster_core::units::Millis;
 use muster_core::{Command, mutant};
 use muster_engine::{Engine, EngineError};
 use tokio::time::timeout;
-
-use crate::engines::{EngineConnector, Engines};
-use crate::metering::Meter;
 
 /// The pause before a failed step is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

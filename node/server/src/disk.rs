@@ -12,7 +12,7 @@ use muster_storage::Store;
 use nix::fcntl::{FallocateFlags, fallocate};
 use tokio::time::sleep;
 
-pub(crate) use muster_engine::disk::Disk;
+pub(crate) use muster_util::disk::Disk;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// The space that is allocated for the store: enough for hours of the cluster's own writes. By then old log entries are
@@ -101,7 +101,7 @@ pub(crate) fn clear_before_start(data_dir: &Path, disk: &Disk) {
 
 #[cfg(test)]
 mod tests {
-    use muster_engine::disk::Reserve;
+    use muster_util::disk::Reserve;
 
     use super::*;
 

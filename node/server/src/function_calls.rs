@@ -9,14 +9,14 @@ use axum::response::IntoResponse;
 use http::Request;
 use hyper::body::Incoming;
 use muster_engine::Engine;
+use muster_jobs::Calls;
+use muster_jobs::{answer_call, is_call};
+use muster_net::socket::listen;
 use muster_net::{Body, Caller, Limits, ListenerTls};
+use muster_problem::ApiError;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use crate::calls::Calls;
-use crate::http::{ApiError, answer_call, is_call};
-use crate::socket::listen;
 
 /// Connections of all instances of this host.
 const CONNECTIONS_MAX: usize = 1_000;

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
+use muster_util::random;
 use nix::unistd::{User, geteuid};
 
-use crate::{Config, random};
+use crate::Config;
 
 const UNIT: &str = include_str!("../../../deploy/systemd/muster.service");
 const BACKUP_UNIT: &str = include_str!("../../../deploy/systemd/muster-backup.service");

@@ -11,14 +11,15 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use muster_consensus::Consensus;
-use muster_core::accounts::{KeyHash, SECRET_BYTES};
+use muster_core::accounts::KeyHash;
 use muster_core::ids::{NodeId, StoreId, TokenId};
 use muster_core::members::{Addresses, Command as Members};
 use muster_core::version::Range;
 use muster_core::{Command, Reply, with_causes};
+use muster_identity::join_token::Token;
 use muster_net::LogLimiter;
 use muster_storage::codec;
-use muster_tls::{Authority, Chain, Credentials, Fingerprint, JoinTls, NodeKey, Validity};
+use muster_tls::{Authority, Chain, Credentials, JoinTls, NodeKey, Validity};
 use rustls::pki_types::CertificateSigningRequestDer;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -36,46 +37,6 @@ const ATTEMPT_LIMIT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The environment variable with the token, if the configuration names no file.
 const TOKEN_VARIABLE: &str = "MUSTER_JOIN_TOKEN";
-
-/// A token to join: `mj_<token id>_<secret>_<fingerprint of the authority>`.
-#[derive(Clone)]
-pub(crate) struct Token {
-    pub(crate) id: TokenId,
-    secret: String,
-    authority: Fingerprint,
-}
-
-impl Token {
-    pub(crate) fn new(id: TokenId, secret: &[u8; SECRET_BYTES], authority: Fingerprint) -> Self {
-        let secret = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-        Token { id, secret, authority }
-    }
-
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let mut fields = text.trim().strip_prefix("mj_")?.split('_');
-        let (id, secret, authority) = (fields.next()?, fields.next()?, fields.next()?);
-        let is_valid = secret.len() == 2 * SECRET_BYTES && secret.bytes().all(|b| b.is_ascii_hexdigit());
-        if !is_valid || fields.next().is_some() {
-            return None;
-        }
-        Some(Token { id: id.parse().ok()?, secret: secret.to_owned(), authority: authority.parse().ok()? })
-    }
-
-    /// The text of the token, with its secret.
-    pub(crate) fn reveal(&self) -> String {
-        format!("mj_{}_{}_{}", self.id, self.secret, self.authority)
-    }
-
-    pub(crate) fn hash(&self) -> KeyHash {
-        KeyHash::of(&self.secret)
-    }
-}
-
-impl std::fmt::Debug for Token {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Token({})", self.id)
-    }
-}
 
 /// The request of a new node.
 #[derive(Serialize, Deserialize)]
@@ -231,25 +192,6 @@ mod tests {
     use muster_core::version::Version;
 
     use super::*;
-
-    fn token() -> Token {
-        let authority = Authority::from_secret("0123456789abcdef0123456789abcdef").unwrap();
-        Token::new(TokenId(7), &[0xab; SECRET_BYTES], authority.fingerprint())
-    }
-
-    #[test]
-    fn a_token_is_parsed_from_its_text_and_hidden_in_debug_output() {
-        let text = token().reveal();
-        let read = Token::parse(&format!("{text}\n")).unwrap();
-        assert_eq!(read.reveal(), text);
-        assert_eq!(read.hash(), token().hash());
-        assert!(!format!("{read:?}").contains("abab"), "{read:?}");
-        for bad in
-            ["", "mj_", &text[1..], &text[..text.len() - 1], &format!("{text}_x"), &text.replace("ab", "zz")]
-        {
-            assert!(Token::parse(bad).is_none(), "{bad}");
-        }
-    }
 
     /// Nodes of other releases must understand the messages.
     #[test]

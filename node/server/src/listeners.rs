@@ -8,16 +8,18 @@ use anyhow::Context;
 use axum::response::IntoResponse;
 use http::{Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
+use muster_admin::{App, ClientAddress};
 use muster_api::headers;
 use muster_gateway::{Gateway, Refusal, Routing};
+use muster_jobs::{answer_call, is_call, redirect_cancel};
 use muster_net::{Body, Caller, Limits, ListenerTls, LogLimiter, with_lingering_close};
+use muster_problem::ApiError;
 use muster_tls::{PeerTls, PublicTls};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use crate::config::Config;
-use crate::http::{ApiError, App, ClientAddress, answer_call, is_call, redirect_cancel};
 use crate::open_files::OpenFiles;
 use crate::peer::PeerService;
 
@@ -76,7 +78,7 @@ pub(crate) async fn serve_public(
     limits: Limits,
     stop: CancellationToken,
 ) {
-    let admin = crate::http::router(app.clone());
+    let admin = muster_admin::router(app.clone());
     let service = Arc::new(PublicService { gateway, app, admin, log_limiter: LogLimiter::default() });
     let handler = move |request, caller| Arc::clone(&service).handle(request, caller);
     muster_net::serve(listener, tls, handler, limits, stop).await;

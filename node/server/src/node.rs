@@ -13,24 +13,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use muster_agent::engines::EngineConnector;
+use muster_agent::last_alive;
 use muster_consensus::Identity;
 use muster_core::ids::{Incarnation, NodeId, StoreId};
+use muster_identity::acme;
 use muster_net::ListenerTls;
+use muster_net::socket::listen;
 use muster_storage::{Options, Store};
+use muster_util::random;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
 use crate::credentials::NodeCredentials;
 use crate::disk::{self, Disk};
-use crate::engines::EngineConnector;
-use crate::host_engines::HostEngines;
 use crate::listeners::{keep_reloaded, public_tls, serve_peers, serve_public};
 use crate::open_files::OpenFiles;
 use crate::peer::PeerService;
 use crate::services::{Dependencies, Services};
-use crate::socket::listen;
-use crate::{acme, admin_key, decommission, join, last_alive, random};
+use crate::{admin_key, decommission, join};
 
 /// How long a stopping node waits until its usage is in the ledger. The rest stays in the journal.
 const SETTLE_LIMIT: Duration = Duration::from_secs(2);
@@ -53,7 +55,7 @@ impl Node {
     /// Opens the store, joins the cluster and listens. Returns when the listeners are bound. `/readyz` shows whether
     /// the node can serve.
     pub async fn start(config: Config) -> anyhow::Result<Self> {
-        Self::start_with(config, |config| Box::new(HostEngines(config.clone()))).await
+        Self::start_with(config, |config| Box::new(config.host_engines())).await
     }
 
     /// Like [`Node::start`], with other engines than the configuration names. For benchmarks and tests. `engines` is
@@ -84,7 +86,7 @@ impl Node {
             engines: engines(&config),
             calls_dir: Some(config.data_dir.join("calls")),
             previous_run: last_alive::previous_run(&config.data_dir),
-            packages_dir: Some(config.data_dir.join(crate::packages::FOLDER)),
+            packages_dir: Some(config.data_dir.join(muster_agent::packages::FOLDER)),
         };
         let (own_address, hints) = (config.peer_address(), config.hints());
         let services = Services::start(config, dependencies).await?;

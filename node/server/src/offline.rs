@@ -12,15 +12,16 @@ mod restore;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use muster_agent::packages;
 use muster_archive::{FileKind, INCOMPLETE};
 use muster_consensus::{Founder, Member};
 use muster_core::ClusterState;
 use muster_core::ids::{ClusterId, NodeId};
 use muster_storage::Store;
+use muster_util::random;
 
 use crate::config::Config;
 use crate::config::addresses::check_address;
-use crate::{packages, random};
 use backup_file::BackupFile;
 pub(crate) use recover::recover;
 pub(crate) use restore::restore;

@@ -11,9 +11,13 @@ use http::header::{CONNECTION, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use muster_admin::while_allowed;
+use muster_agent::logs;
+use muster_agent::packages;
 use muster_consensus::RPC_BODY_MAX;
 use muster_core::ClusterState;
 use muster_core::ids::NodeId;
+use muster_identity::secrets;
 use muster_net::peers::GREETING_PATH;
 use muster_net::{Body, Caller, LogLimiter, MESSAGE_MAX_BYTES, shortened};
 use tokio::sync::Semaphore;
@@ -21,8 +25,6 @@ use tokio::time::timeout;
 
 use crate::join::{self, ENROLL_PATH};
 use crate::services::Services;
-use crate::while_allowed::while_allowed;
-use crate::{calls, logs, packages, secrets};
 
 /// The peer listener's paths that belong to the gateway.
 const GATEWAY_PREFIX: &str = "/peer/gateway/";
@@ -101,7 +103,7 @@ impl PeerService {
         if path == packages::READ_PATH || path == packages::COPY_PATH {
             return self.packages(node, path == packages::READ_PATH, request).await;
         }
-        if path == calls::KEEP_PATH || path == calls::READ_PATH {
+        if path == muster_jobs::KEEP_PATH || path == muster_jobs::READ_PATH {
             return self.call_content(&path, request).await;
         }
         let body = match read(request, RPC_BODY_MAX).await {

@@ -13,7 +13,17 @@ use std::time::Duration;
 use anyhow::Context;
 use axum::body::Body;
 use http::{Request, Response};
+use muster_admin::{App, Handles};
+use muster_agent::engines::EngineConnector;
+use muster_agent::images::Images;
+use muster_agent::logs::Logs;
+use muster_agent::packages::Packages;
+use muster_agent::{Agent, host, last_alive};
 use muster_consensus::{Consensus, CriticalTasks, Identity, Member, RPC_PREFIX, Transport};
+use muster_controller::key_uses;
+use muster_controller::metering::{Meter, SETTLE_LIMIT, SETTLE_PATH};
+use muster_controller::quotas::Quotas;
+use muster_controller::{Controller, REPORT_PREFIX};
 use muster_core::authority::AuthoritySeed;
 use muster_core::functions::EngineKind;
 use muster_core::ids::{ClusterId, NodeId};
@@ -21,44 +31,31 @@ use muster_core::nodes::PreviousRun;
 use muster_core::{Command, nodes, with_causes};
 use muster_engine::Engine;
 use muster_gateway::Gateway;
+use muster_identity::acme::AcmeConfig;
+use muster_identity::oidc::Identities;
+use muster_identity::secrets::Secrets;
+use muster_jobs::Calls;
 use muster_net::PeerClient;
 use muster_storage::Store;
+use muster_storage::blobs::Files;
+use muster_telemetry::{Telemetry, export_traces, forward_output};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
-use crate::acme::AcmeConfig;
-use crate::agent::{self, Agent};
-use crate::calls::Calls;
 use crate::config::Config;
 use crate::control_plane::ReplicatedControlPlane;
-use crate::controller::{Controller, REPORT_PREFIX};
 use crate::copies::Copies;
 use crate::disk::Disk;
-use crate::engines::EngineConnector;
+use crate::environment::NodeEnvironment;
 use crate::function_calls::FunctionCalls;
-use crate::http::{App, Handles};
-use crate::images::Images;
-use crate::logs::Logs;
-use crate::metering::Meter;
-use crate::oidc::Identities;
-use crate::packages::{Files, Packages};
-use crate::quotas::Quotas;
-use crate::secrets::Secrets;
-use crate::telemetry::{Telemetry, export_traces, forward_output};
-use crate::{bootstrap, decommission, host, key_uses, last_alive};
+use crate::{bootstrap, decommission};
 
 /// The pause before a proposal without a quorum is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The pause before the creation of the cluster is retried. An operator may have to correct something first.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_secs(2);
-
-/// The path at which a node that writes a backup asks another one to ship its usage. The response is the byte 1 if all of it
-/// is in the ledger.
-pub(crate) const SETTLE_PATH: &str = "/peer/usage/1/settle";
-/// How long a node tries that.
-pub(crate) const SETTLE_LIMIT: Duration = Duration::from_secs(3);
 
 /// What the services need from outside of the process.
 pub struct Dependencies {
@@ -149,9 +146,20 @@ impl Services {
             is_https: gateway_config.is_https,
             has_proxy: !gateway_config.trusted_proxies.is_empty(),
         };
-        let controller = Controller::new(&config, consensus.clone(), transport);
+        let controller = Controller::new(
+            &config.controller,
+            &config.ledger,
+            config.raft.voters_max,
+            consensus.clone(),
+            transport,
+        );
         let quotas = Quotas::new(consensus.clone(), controller.clone());
-        let secrets = Secrets::open(&config, consensus.clone(), peers.clone())?;
+        let secrets = Secrets::open(
+            &config.secrets,
+            config.peer_secret()?.as_deref(),
+            consensus.clone(),
+            peers.clone(),
+        )?;
         let control_plane = Arc::new(ReplicatedControlPlane {
             consensus: consensus.clone(),
             quotas: quotas.clone(),
@@ -265,7 +273,7 @@ impl Services {
 
     /// Answers a request to the admin API.
     pub async fn answer_admin(&self, request: Request<Body>) -> Response<Body> {
-        let router = crate::http::router(self.app(self.stop.clone()));
+        let router = muster_admin::router(self.app(self.stop.clone()));
         router.oneshot(request).await.unwrap_or_else(|never| match never {})
     }
 
@@ -361,7 +369,7 @@ async fn host_instances(
             tokio::spawn(services.images.clone().pull_ahead(stop.clone()));
         }
     }
-    let context = agent::Context {
+    let context = muster_agent::Context {
         node: config.node(),
         incarnation: identity.incarnation,
         cluster,
@@ -373,10 +381,12 @@ async fn host_instances(
         packages: services.packages.clone(),
         images: services.images.clone(),
         secrets: services.secrets.clone(),
-        function_calls: services.function_calls.clone(),
+        environment: Box::new(NodeEnvironment {
+            function_calls: services.function_calls.clone(),
+            telemetry: config.telemetry.clone(),
+        }),
         stopping: services.stopping.clone(),
         settings: config.agent.clone(),
-        telemetry: config.telemetry.clone(),
     };
     Agent::new(context).run(stop).await;
     match consensus.is_removed() {
@@ -466,7 +476,7 @@ async fn register(
     engines: &BTreeMap<EngineKind, Arc<dyn Engine>>,
 ) -> anyhow::Result<()> {
     let Identity { node, store, incarnation } = identity;
-    let profile = host::profile(config, engines)?;
+    let profile = host::profile(config.host(), engines)?;
     // The claim comes first: it fails if another store already uses this node id.
     for command in
         [nodes::Command::Claim { node, store }, nodes::Command::Register { node, incarnation, profile }]

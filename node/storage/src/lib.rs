@@ -29,6 +29,7 @@
 
 mod backend;
 mod background;
+pub mod blobs;
 pub mod codec;
 mod database;
 mod durability;

@@ -57,6 +57,17 @@ impl Retry {
     }
 }
 
+/// What decides the next step of an invocation after an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AttemptResult {
+    /// `None` if there was no response.
+    pub status: Option<u16>,
+    /// Whether it is certain that the function did not receive the request.
+    pub not_started: bool,
+    /// The response's `Retry-After`.
+    pub retry_after: Option<Millis>,
+}
+
 /// What the status of an answer means for its call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {

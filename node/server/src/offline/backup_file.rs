@@ -11,11 +11,11 @@ use muster_archive::{FileKind, Piece, Report};
 use muster_consensus::{DecodedBackup, read_archive};
 use muster_core::ClusterState;
 use muster_core::ids::PackageDigest;
+use muster_storage::blobs::{digest_of_file, path_in};
 use sha2::{Digest, Sha256};
 
 use super::missing::Missing;
 use super::{counts, files_dir};
-use crate::packages::{digest_of_file, path_in};
 
 type FileId = (FileKind, PackageDigest);
 

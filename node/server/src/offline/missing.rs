@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_archive::FileKind;
 use muster_core::ClusterState;
 use muster_core::ids::{PackageDigest, SealingKeyId};
+use muster_identity::secrets::configured_key_ids;
 
 use crate::config::Config;
-use crate::secrets::configured_key_ids;
 
 /// The lines of one list. A backup may lack a million bodies.
 const LISTED_MAX: usize = 1_000;
@@ -122,11 +122,12 @@ pub(super) fn describe_keys(state: &ClusterState, config: Option<&Config>) -> St
     if needed.is_empty() {
         return String::new();
     }
-    let (present, verdict) = match config.map(configured_key_ids) {
-        Some(Ok(present)) => (present, "which this node does not have".to_owned()),
-        Some(Err(error)) => (BTreeSet::new(), format!("which this node may not have ({error:#})")),
-        None => (BTreeSet::new(), "which no backup contains".to_owned()),
-    };
+    let (present, verdict) =
+        match config.map(|config| configured_key_ids(&config.secrets, config.peer_secret()?.as_deref())) {
+            Some(Ok(present)) => (present, "which this node does not have".to_owned()),
+            Some(Err(error)) => (BTreeSet::new(), format!("which this node may not have ({error:#})")),
+            None => (BTreeSet::new(), "which no backup contains".to_owned()),
+        };
     let file = config.and_then(|config| config.secrets.key_file.as_ref());
     let file = file.map_or_else(|| "`secrets.key_file`".to_owned(), |file| file.display().to_string());
     let describe = |(key, values): (SealingKeyId, Vec<String>)| {

@@ -7,12 +7,12 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use muster_agent::SANDBOX_DIR;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::unistd::{Uid, User, geteuid};
 
 use super::StoppedNode;
-use crate::config::SANDBOX_DIR;
 
 /// Directories in a data directory whose files may belong to functions. No offline command writes to them.
 const OF_FUNCTIONS: [&str; 2] = [SANDBOX_DIR, "instances"];

@@ -3,12 +3,12 @@
 use anyhow::{Context, bail, ensure};
 use muster_consensus::SurvivingData;
 use muster_core::ids::NodeId;
+use muster_storage::blobs::path_in;
 use muster_storage::{Options, Store};
 
 use super::missing::{self, Missing};
 use super::owner::Owner;
 use super::{PAUSED, StoppedNode, close, counts, files_dir};
-use crate::packages::path_in;
 
 /// Creates a cluster of one node. Without `accept_data_loss` it changes nothing, and the error describes what would be lost.
 ///
@@ -100,7 +100,7 @@ fn describe_losses(data: &SurvivingData, node: NodeId) -> String {
         "node {node} of cluster {cluster} has everything up to log entry {last} of term {term}, cluster time {clock}: \
          {counts}{uncommitted}\nchanges that were acknowledged after entry {last} and are only on the other nodes ({others}) \
          are lost, and so is the usage that those nodes had not shipped. Never start those nodes again with their data",
-        clock = crate::http::time(state.clock),
+        clock = muster_util::time::time(state.clock),
         counts = counts(&state),
         others = others.join(", "),
     )

@@ -6,11 +6,11 @@ use anyhow::Context;
 use muster_consensus::Founder;
 use muster_core::ids::StoreId;
 use muster_storage::{Options, Store};
+use muster_util::random;
 
 use super::backup_file::BackupFile;
 use super::owner::Owner;
 use super::{PAUSED, StoppedNode, close, missing};
-use crate::random;
 
 /// Creates a cluster of one node. The data directory must be empty or not exist. Files that the backup lacks are taken from
 /// `other_dirs`.

@@ -1,0 +1,206 @@
+//! Accounts. Admins manage them, auditors read them, and other accounts can only read their own.
+
+use axum::Json;
+use axum::extract::State;
+use http::StatusCode;
+use muster_api as api;
+use muster_core::accounts::{self, Account, Command, Limits, Right};
+use muster_core::ids::AccountName;
+use muster_core::rejection::{Rejection, ResourceKind};
+use muster_core::units::Timestamp;
+use muster_core::{ClusterState, Command as Any};
+use muster_problem::ApiError;
+use muster_util::time::time;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::{grants, keys, plans};
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(create_account, list_accounts)).routes(routes!(
+        get_account,
+        change_account,
+        delete_account
+    ))
+}
+
+/// Creates an account.
+///
+/// For admins.
+#[utoipa::path(
+    post,
+    path = "/v1/accounts",
+    request_body(content = api::CreateAccount, description = "Its name and role."),
+    responses(
+        (status = 201, description = "The account, without keys and grants.", body = api::Account),
+        (status = 409),
+    )
+)]
+async fn create_account(
+    State(app): State<App>,
+    caller: Caller,
+    _: Params<NoParams>,
+    JsonBody(body): JsonBody<api::CreateAccount>,
+) -> Result<(StatusCode, Json<api::Account>), ApiError> {
+    caller.must_have(Right::ManageAccounts)?;
+    let name = AccountName::new(&body.name)?;
+    let role = role(body.role);
+    caller.change(&app, Any::Accounts(Command::Create { name: name.clone(), role })).await?;
+    let account = show(&app, &name).unwrap_or_else(|_deleted| {
+        // The account was created, so the answer is not "not found" even if it was deleted since.
+        let published = app.consensus.state();
+        let created_at = published.state.clock;
+        let bare = Account {
+            role,
+            created_at,
+            keys: Default::default(),
+            grants: Default::default(),
+            limits: Limits::default(),
+            usage_from: None,
+            subject: None,
+        };
+        account(&published.state, plans::present(&app, &published.state), &name, &bare)
+    });
+    Ok((StatusCode::CREATED, Json(account)))
+}
+
+/// The accounts that the caller may read.
+///
+/// Admins, auditors and `billing` see all accounts, others only their own.
+#[utoipa::path(
+    get,
+    path = "/v1/accounts",
+    params(Read),
+    responses((status = 200, description = "The accounts, by name.", body = [api::Account]))
+)]
+async fn list_accounts(
+    State(app): State<App>,
+    caller: Caller,
+    Params(params): Params<Read>,
+) -> Result<Json<Vec<api::Account>>, ApiError> {
+    params.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    let visible = published.state.accounts.iter().filter(|(name, _)| caller.must_be(name).is_ok());
+    Ok(Json(
+        visible
+            .map(|(name, found)| {
+                account(&published.state, plans::present(&app, &published.state), name, found)
+            })
+            .collect(),
+    ))
+}
+
+/// An account with its keys and grants.
+///
+/// For admins, auditors, `billing`, and the account itself.
+#[utoipa::path(
+    get,
+    path = "/v1/accounts/{name}",
+    params(Read),
+    responses((status = 200, description = "The account.", body = api::Account), (status = 403), (status = 404))
+)]
+async fn get_account(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(params): Params<Read>,
+) -> Result<Json<api::Account>, ApiError> {
+    let name = AccountName::new(&name)?;
+    caller.must_be(&name)?;
+    params.consistency.wait_for_state(&app).await?;
+    show(&app, &name).map(Json)
+}
+
+/// Changes an account's role.
+///
+/// For admins.
+#[utoipa::path(
+    patch,
+    path = "/v1/accounts/{name}",
+    request_body(content = api::ChangeAccount, description = "The role."),
+    responses((status = 200, description = "The account.", body = api::Account), (status = 404), (status = 409))
+)]
+async fn change_account(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+    JsonBody(body): JsonBody<api::ChangeAccount>,
+) -> Result<Json<api::Account>, ApiError> {
+    caller.must_have(Right::ManageAccounts)?;
+    let name = AccountName::new(&name)?;
+    let command = Command::SetRole { name: name.clone(), role: role(body.role) };
+    caller.change(&app, Any::Accounts(command)).await?;
+    show(&app, &name).map(Json)
+}
+
+/// Deletes an account with its keys and grants.
+///
+/// For admins.
+#[utoipa::path(
+    delete,
+    path = "/v1/accounts/{name}",
+    responses((status = 204, description = "The account is deleted."), (status = 404), (status = 409))
+)]
+async fn delete_account(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    caller.must_have(Right::ManageAccounts)?;
+    caller.change(&app, Any::Accounts(Command::Delete { name: AccountName::new(&name)? })).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Reads an account from the state of this node.
+pub(super) fn read<T>(
+    app: &App,
+    name: &AccountName,
+    convert: impl FnOnce(&AccountName, &Account) -> T,
+) -> Result<T, ApiError> {
+    app.consensus.with_state(|state| match state.accounts.get(name.as_str()) {
+        Some(account) => Ok(convert(name, account)),
+        None => Err(Rejection::NotFound { kind: ResourceKind::Account, name: name.to_string() }.into()),
+    })
+}
+
+fn show(app: &App, name: &AccountName) -> Result<api::Account, ApiError> {
+    let published = app.consensus.state();
+    read(app, name, |name, found| {
+        account(&published.state, plans::present(app, &published.state), name, found)
+    })
+}
+
+fn account(state: &ClusterState, now: Timestamp, name: &AccountName, account: &Account) -> api::Account {
+    api::Account {
+        name: name.to_string(),
+        role: match account.role {
+            accounts::Role::Admin => api::Role::Admin,
+            accounts::Role::User => api::Role::User,
+            accounts::Role::Operator => api::Role::Operator,
+            accounts::Role::Developer => api::Role::Developer,
+            accounts::Role::Invoker => api::Role::Invoker,
+            accounts::Role::Billing => api::Role::Billing,
+            accounts::Role::Auditor => api::Role::Auditor,
+        },
+        created_at: time(account.created_at),
+        plan: state.plans.of(name, now).0.to_string(),
+        keys: keys::keys(account),
+        grants: account.grants.iter().map(|(pattern, actions)| grants::grant(pattern, *actions)).collect(),
+    }
+}
+
+fn role(role: api::Role) -> accounts::Role {
+    match role {
+        api::Role::User => accounts::Role::User,
+        api::Role::Admin => accounts::Role::Admin,
+        api::Role::Operator => accounts::Role::Operator,
+        api::Role::Developer => accounts::Role::Developer,
+        api::Role::Invoker => accounts::Role::Invoker,
+        api::Role::Billing => accounts::Role::Billing,
+        api::Role::Auditor => accounts::Role::Auditor,
+    }
+}

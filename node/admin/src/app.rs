@@ -1,0 +1,72 @@
+//! The state that all handlers share.
+
+use std::collections::BTreeSet;
+use std::ops::Deref;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+
+use muster_agent::images::Images;
+use muster_agent::logs::Logs;
+use muster_agent::packages::Packages;
+use muster_consensus::Consensus;
+use muster_controller::Controller;
+use muster_core::ids::NodeId;
+use muster_gateway::Gateway;
+use muster_identity::acme::AcmeConfig;
+use muster_identity::oidc::Identities;
+use muster_identity::secrets::Secrets;
+use muster_jobs::Calls;
+use muster_telemetry::Telemetry;
+use muster_util::disk::Disk;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// What handlers need. Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct App(Arc<Handles>);
+
+impl App {
+    pub fn new(handles: Handles) -> Self {
+        App(Arc::new(handles))
+    }
+}
+
+impl Deref for App {
+    type Target = Handles;
+
+    fn deref(&self) -> &Handles {
+        &self.0
+    }
+}
+
+#[derive(Debug)]
+pub struct Handles {
+    pub consensus: Consensus,
+    /// The members that do not respond to this node.
+    pub silent: watch::Receiver<BTreeSet<NodeId>>,
+    pub controller: Controller,
+    pub gateway: Arc<Gateway>,
+    pub store: muster_storage::Store,
+    pub meter: muster_controller::metering::Meter,
+    pub peers: muster_net::PeerClient,
+    /// The fingerprint of the cluster's certificate authority, which join tokens contain. None in a simulation, where
+    /// nodes have no certificates.
+    pub authority: Option<muster_tls::Fingerprint>,
+    pub dashboard: muster_dashboard::Settings,
+    pub logs: Logs,
+    pub telemetry: Telemetry,
+    pub acme: Option<AcmeConfig>,
+    pub packages: Packages,
+    pub calls: Calls,
+    pub images: Images,
+    pub secrets: Secrets,
+    pub identities: Identities,
+    /// The disk with the node's own data.
+    pub disk: Disk,
+    /// False on a founding node until it knows that the cluster was created.
+    pub is_cluster_created: Arc<AtomicBool>,
+    /// Whether this node has started its engines and registered as a host. Not set while it tries.
+    pub is_host: Arc<OnceLock<bool>>,
+    /// Ends answers that would otherwise never end, such as followed logs.
+    pub stop: CancellationToken,
+}

@@ -1,0 +1,110 @@
+//! The audit log.
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue};
+use muster_api as api;
+use muster_core::accounts::{Caller as By, Right};
+use muster_core::audit::AuditEntry;
+use muster_core::units::Timestamp;
+use muster_problem::ApiError;
+use muster_util::time::{parse_time, time};
+use serde::Deserialize;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, Consistency, Params};
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(read_audit))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct AuditParams {
+    /// Only changes at this time or later: RFC 3339, or a date.
+    #[param(format = DateTime)]
+    from: Option<String>,
+    /// Only changes before this time.
+    #[param(format = DateTime)]
+    to: Option<String>,
+    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    #[param(inline)]
+    consistency: Consistency,
+}
+
+/// Who changed functions, permissions, money and members, when, and from where.
+///
+/// For admins and auditors. With `Accept: application/x-ndjson`, the answer has one record per line.
+#[utoipa::path(
+    get,
+    path = "/v1/audit",
+    params(AuditParams),
+    responses((status = 200, description = "The records, by time.", body = [api::AuditRecord]), (status = 403))
+)]
+async fn read_audit(
+    State(app): State<App>,
+    caller: Caller,
+    Params(params): Params<AuditParams>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    caller.must_have(Right::ReadAudit)?;
+    let time = |field, text: &Option<String>| {
+        text.as_deref().map(|text| parse_time(field, text)).transpose().map_err(ApiError::BadRequest)
+    };
+    let from = time("from", &params.from)?.unwrap_or(Timestamp(0));
+    let to = time("to", &params.to)?.unwrap_or(Timestamp(u64::MAX));
+    params.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    let as_lines = headers.get(ACCEPT).is_some_and(|accepted| accepted == api::NDJSON);
+    // Up to 100,000 records, which would block a thread of the async runtime for too long.
+    let answering = tokio::task::spawn_blocking(move || {
+        let records = published.state.audit.list(from, to);
+        match as_lines {
+            true => lines(&records),
+            false => {
+                let records: Vec<api::AuditRecord> = records.iter().map(record).collect();
+                serde_json::to_vec(&records).expect("records of texts and integers are valid JSON")
+            }
+        }
+    });
+    let text = answering.await.expect("reading the audit log does not panic");
+    let content_type = if as_lines { api::NDJSON } else { "application/json" };
+    let mut response = Response::new(Body::from(text));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    Ok(response)
+}
+
+fn lines(records: &[AuditEntry]) -> Vec<u8> {
+    let mut text = Vec::new();
+    for listed in records {
+        serde_json::to_writer(&mut text, &record(listed)).expect("a record of texts is valid JSON");
+        text.push(b'\n');
+    }
+    text
+}
+
+fn record(listed: &AuditEntry) -> api::AuditRecord {
+    let AuditEntry { chain, number, previous, record } = listed;
+    let (account, key) = match &record.by {
+        Some(By { account, key }) => (Some(account.to_string()), Some(key.to_string())),
+        None => (None, None),
+    };
+    api::AuditRecord {
+        time: time(record.at),
+        account,
+        key,
+        address: record.from.map(|address| address.to_string()),
+        action: record.change.action.to_string(),
+        object: record.change.object.to_string(),
+        detail: record.change.detail.to_string(),
+        chain: chain.as_str().to_owned(),
+        number: *number,
+        previous: previous.to_string(),
+        hash: record.hash.to_string(),
+    }
+}

@@ -1,0 +1,192 @@
+//! Backups of the whole replicated state and of the files that it refers to.
+
+mod files;
+mod usage;
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::stream;
+use http::{HeaderMap, header};
+use muster_archive::Inventory;
+use muster_core::accounts::Right;
+use muster_core::{Command, nodes};
+use muster_problem::ApiError;
+use muster_storage::blobs::Files;
+use muster_util::time::time;
+use serde::Deserialize;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, Consistency, Params};
+use crate::while_allowed::while_allowed;
+
+/// Backups that one node writes at the same time. Each takes a thread and keeps an old state in memory.
+const BACKUPS_MAX: usize = 2;
+static PERMITS: Semaphore = Semaphore::const_new(BACKUPS_MAX);
+/// Chunks that are buffered for the client. Each is at most a frame of the archive.
+const BUFFERED_CHUNKS: usize = 4;
+/// The backup is aborted if the client reads nothing for this long.
+const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(get_backup))
+}
+
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct BackupParams {
+    /// Whether the backup contains the files of packages. Without them, functions that run from packages do not start
+    /// after a restore until they are uploaded again.
+    #[param(default = true)]
+    packages: bool,
+    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    #[param(inline)]
+    consistency: Consistency,
+}
+
+impl Default for BackupParams {
+    fn default() -> Self {
+        BackupParams { packages: true, consistency: Consistency::default() }
+    }
+}
+
+/// A backup of the whole state, the packages, and the bodies of async invocations. The cluster serves requests meanwhile.
+///
+/// For admins and operators. The backup contains hashes of keys and the functions' environment. If no reachable node has
+/// one of the files, the download is aborted; with `Prefer: handling=lenient` the file is left out instead. Check the result
+/// with `muster cluster backup --verify`, which fails in both cases.
+#[utoipa::path(
+    get,
+    path = "/v1/cluster/backup",
+    params(BackupParams),
+    responses(
+        (
+            status = 200,
+            description = "The archive. `muster cluster backup --verify` checks it.",
+            content_type = "application/octet-stream",
+        ),
+        (status = 403),
+        (status = 404),
+        (status = 429),
+    )
+)]
+async fn get_backup(
+    State(app): State<App>,
+    caller: Caller,
+    Params(params): Params<BackupParams>,
+    request_headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    caller.must_have(Right::ManageCluster)?;
+    let permit =
+        PERMITS.try_acquire().map_err(|_| ApiError::TooMany { what: "backups", max: BACKUPS_MAX })?;
+    let mut unsettled_nodes = Vec::new();
+    if params.consistency == Consistency::Linearizable {
+        unsettled_nodes = usage::settle(&app).await;
+        set_clock(&app).await?;
+    }
+    // Before the state is read, so that no file that it refers to is removed while the backup is written.
+    let held =
+        [app.packages.files(), app.calls.contents.files()].map(|files| files.ok().map(Files::hold_all));
+    let published = app.consensus.state();
+    let Some(cluster) = published.state.cluster else {
+        return Err(ApiError::NotFound("the cluster was not created yet".into()));
+    };
+    let name = format!("muster-{cluster}-{}.backup", published.applied_index());
+    let taken_at = time(published.state.clock);
+    let node = app.consensus.node().0;
+    let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS);
+    let out = ChunkWriter { chunks: chunks.clone(), runtime: Handle::current() };
+    let inventory = Inventory {
+        packages: published.state.packages.len() as u64,
+        bodies: published.state.calls.files().count() as u64,
+        without_packages: !params.packages,
+        unsettled_nodes,
+    };
+    let (source, is_lenient) = (app.clone(), is_lenient(&request_headers));
+    tokio::task::spawn_blocking(move || {
+        let _held_until_written = (permit, held);
+        let by = (node, env!("CARGO_PKG_VERSION"));
+        let begun = muster_consensus::begin_archive(&published, taken_at, by, inventory, out);
+        let written = begun.and_then(|mut writer| {
+            let mut missing = 0;
+            if params.packages {
+                missing += files::add_packages(&mut writer, &source.packages, &published.state)?;
+            }
+            missing += files::add_bodies(&mut writer, &source.calls.contents, &published.state)?;
+            if missing > 0 && !is_lenient {
+                return Err(io::Error::other(format!(
+                    "no reachable node has {missing} of its files. `muster cluster backup` saves the rest"
+                )));
+            }
+            writer.finish()
+        });
+        if let Err(error) = written {
+            tracing::warn!(%error, "a backup was aborted");
+            // Breaks the connection, so that the client does not take the answer for complete.
+            let _client_has_gone = Handle::current().block_on(timeout(STALL_LIMIT, chunks.send(Err(error))));
+        }
+    });
+    let body = stream::unfold(receiver, |mut receiver| async {
+        let chunk: io::Result<Bytes> = receiver.recv().await?;
+        Some((chunk, receiver))
+    });
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
+        // It contains hashes of keys.
+        (header::CACHE_CONTROL, "no-store".to_owned()),
+    ];
+    let still_allowed = move || match params.consistency {
+        Consistency::Linearizable => caller.must_still_have(Right::ManageCluster, &app).is_ok(),
+        Consistency::Local => caller.has_locally(Right::ManageCluster, &app),
+    };
+    Ok((headers, while_allowed(Body::from_stream(body), still_allowed)).into_response())
+}
+
+/// Whether the client checks the inventory itself, and wants a backup even if files are missing (RFC 7240).
+fn is_lenient(headers: &HeaderMap) -> bool {
+    let values = headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|wish| wish.trim().eq_ignore_ascii_case("handling=lenient"))
+}
+
+/// Commits an entry that changes nothing but the state's clock, up to which a restore charges instance time. Everything
+/// that was acknowledged before is then in the state of this node.
+async fn set_clock(app: &App) -> Result<(), ApiError> {
+    let node = app.consensus.node();
+    let store = app.store.identity().store.expect("a node claims its directory before it listens");
+    app.consensus.propose(Command::Nodes(nodes::Command::Claim { node, store })).await??;
+    Ok(())
+}
+
+/// Sends what is written to the client. Blocks while the buffer is full.
+struct ChunkWriter {
+    chunks: mpsc::Sender<io::Result<Bytes>>,
+    runtime: Handle,
+}
+
+impl Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sending = timeout(STALL_LIMIT, self.chunks.send(Ok(Bytes::copy_from_slice(bytes))));
+        match self.runtime.block_on(sending) {
+            Ok(Ok(())) => Ok(bytes.len()),
+            Ok(Err(_gone)) => {
+                Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client closed the connection"))
+            }
+            Err(_elapsed) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

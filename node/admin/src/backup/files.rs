@@ -1,0 +1,154 @@
+//! Adds the files that the state refers to to a backup. Each is checked, and is fetched from another node if this one has no
+//! intact copy. Everything here blocks.
+
+use std::fs::File;
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use muster_agent::packages::Packages;
+use muster_archive::{PACKAGES_MAX, Package, Writer};
+use muster_core::ClusterState;
+use muster_core::ids::PackageDigest;
+use muster_jobs::Contents;
+use sha2::{Digest, Sha256};
+use tokio::runtime::Handle;
+
+/// What the packages of a cluster leave of the archive's limit.
+const BUNDLES_MAX: usize = PACKAGES_MAX - muster_core::packages::PACKAGES_MAX;
+/// How often the other nodes are asked for a file.
+const ROUNDS: usize = 2;
+
+/// Adds all packages, including unused ones. Returns how many are missing.
+pub(super) fn add_packages(
+    writer: &mut Writer<impl Write>,
+    packages: &Packages,
+    state: &ClusterState,
+) -> io::Result<usize> {
+    let mut missing = 0;
+    for (digest, package) in state.packages.iter() {
+        let bytes = package.sizes.bytes;
+        match Handle::current().block_on(packages.obtain_sized(digest, Some(bytes))) {
+            Ok(held) => {
+                let mut file = File::open(held.path())?;
+                writer.begin_package(&Package { digest: digest.to_string(), bytes })?;
+                io::copy(&mut file, writer)?;
+            }
+            Err(why) => {
+                tracing::warn!(package = %digest, why, "a package is missing in a backup");
+                missing += 1;
+            }
+        }
+    }
+    Ok(missing)
+}
+
+/// Adds the files with the requests and results of async invocations. Returns how many are missing.
+pub(super) fn add_bodies(
+    writer: &mut Writer<impl Write>,
+    contents: &Contents,
+    state: &ClusterState,
+) -> io::Result<usize> {
+    let mut missing: Vec<PackageDigest> = state.calls.files().collect();
+    // Other nodes do not keep their files for this backup, so those are read first.
+    missing.sort_by_cached_key(|digest| contents.files().is_ok_and(|files| files.has(*digest)));
+    let mut bundles = Bundles::new(writer, missing.len());
+    let mut problem = String::new();
+    for _round in 0..ROUNDS {
+        for digest in std::mem::take(&mut missing) {
+            match Handle::current().block_on(read(contents, digest)) {
+                Ok(file) => bundles.add(digest, file)?,
+                Err(why) => {
+                    missing.push(digest);
+                    problem = why;
+                }
+            }
+        }
+    }
+    bundles.flush()?;
+    if !missing.is_empty() {
+        tracing::warn!(files = missing.len(), problem, "bodies of async invocations are missing in a backup");
+    }
+    Ok(missing.len())
+}
+
+/// Does not ask nodes that are down: each file would wait for them.
+async fn read(contents: &Contents, digest: PackageDigest) -> Result<Bytes, String> {
+    match contents.read_own(digest).await {
+        Ok(Some(file)) => Ok(file),
+        Ok(None) | Err(_) => contents.read_from(digest, contents.other_nodes(false)).await,
+    }
+}
+
+/// Writes files in as many bundles as the archive allows, because a bundle is in memory until its digest is known.
+struct Bundles<'a, W> {
+    writer: &'a mut Writer<W>,
+    files_per_bundle: usize,
+    files: Vec<(PackageDigest, Bytes)>,
+}
+
+impl<'a, W: Write> Bundles<'a, W> {
+    fn new(writer: &'a mut Writer<W>, files: usize) -> Self {
+        Bundles { writer, files_per_bundle: files.div_ceil(BUNDLES_MAX), files: Vec::new() }
+    }
+
+    fn add(&mut self, digest: PackageDigest, file: Bytes) -> io::Result<()> {
+        self.files.push((digest, file));
+        if self.files.len() >= self.files_per_bundle { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let digest = match &self.files[..] {
+            [] => return Ok(()),
+            [(only, _)] => *only,
+            files => {
+                let hash = files.iter().fold(Sha256::new(), |hash, (_, file)| hash.chain_update(file));
+                PackageDigest(hash.finalize().into())
+            }
+        };
+        let describe = |(digest, file): &(PackageDigest, Bytes)| Package {
+            digest: digest.to_string(),
+            bytes: file.len() as u64,
+        };
+        let bodies: Vec<Package> = self.files.iter().map(describe).collect();
+        let bytes = bodies.iter().map(|body| body.bytes).sum();
+        self.writer.begin_bundle(Package { digest: digest.to_string(), bytes }, bodies)?;
+        self.files.drain(..).try_for_each(|(_, file)| self.writer.write_all(&file))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_archive::{Counts, Metadata, Piece};
+
+    use super::*;
+
+    #[test]
+    fn more_files_than_the_limit_of_packages_fit_an_archive() {
+        let metadata = Metadata {
+            cluster: String::new(),
+            index: 1,
+            term: 1,
+            taken_at: String::new(),
+            node: 1,
+            version: String::new(),
+            counts: Counts::default(),
+        };
+        let files: Vec<Bytes> = (0..3 * PACKAGES_MAX + 1).map(|number| number.to_string().into()).collect();
+        let mut archive = Vec::new();
+        let mut writer = Writer::new(&mut archive, &metadata).unwrap();
+        let mut bundles = Bundles::new(&mut writer, files.len());
+        for file in &files {
+            bundles.add(PackageDigest(Sha256::digest(file).into()), file.clone()).unwrap();
+        }
+        bundles.flush().unwrap();
+        writer.finish().unwrap();
+        let mut read = Vec::new();
+        let keep = |piece: Piece<'_>| {
+            if let Piece::Data(_, data) = piece {
+                read.push(Bytes::copy_from_slice(data));
+            }
+        };
+        assert_eq!(muster_archive::read_all(&archive[..], keep).unwrap().bodies, files.len() as u64);
+        assert!(read == files);
+    }
+}

@@ -1,0 +1,313 @@
+//! Invocations in the background: their state, their answers, and the secrets that sign callbacks.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use muster_api as api;
+use muster_core::accounts::Right;
+use muster_core::calls::{Call, CallId, CallKind, Command, NOT_YET, Phase, WebhookSecret};
+use muster_core::ids::{AccountName, FunctionName};
+use muster_core::rejection::{Rejection, ResourceKind};
+use muster_core::{ClusterState, Command as Any};
+use muster_jobs::response;
+use muster_jobs::{missing_answer_reason, reveal};
+use muster_problem::ApiError;
+use muster_util::random;
+use muster_util::time::time;
+use serde::Deserialize;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, Consistency, NoParams, Params, Path, Read};
+
+const LISTED: usize = 100;
+const LISTED_MAX: usize = 1_000;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new()
+        .routes(routes!(list_invocations))
+        .routes(routes!(get_invocation, cancel_invocation))
+        .routes(routes!(get_request))
+        .routes(routes!(get_result))
+        .routes(routes!(redrive_invocation))
+        .routes(routes!(get_webhook_secret, new_webhook_secret))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct ListParams {
+    /// Only invocations of this function.
+    function: Option<String>,
+    /// Only invocations in this state.
+    state: Option<api::CallState>,
+    /// The most invocations in the answer, up to 1000.
+    #[param(default = 100)]
+    limit: Option<usize>,
+    /// Only invocations that were accepted before the one with this id, for the next page.
+    before: Option<String>,
+    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    #[param(inline)]
+    consistency: Consistency,
+}
+
+/// Invocations in the background, the newest first.
+///
+/// An account sees its own invocations, and those of functions that it may manage. Deliveries to URLs are not listed: the
+/// invocations whose answers they deliver name them.
+#[utoipa::path(
+    get,
+    path = "/v1/invocations",
+    params(ListParams),
+    responses((status = 200, description = "The invocations.", body = [api::InvocationStatus]))
+)]
+async fn list_invocations(
+    State(app): State<App>,
+    caller: Caller,
+    Params(params): Params<ListParams>,
+) -> Result<Json<Vec<api::InvocationStatus>>, ApiError> {
+    let function = params.function.as_deref().map(FunctionName::new).transpose()?;
+    let before = params.before.as_deref().map(str::parse::<CallId>).transpose()?;
+    let limit = params.limit.unwrap_or(LISTED).min(LISTED_MAX);
+    params.consistency.wait_for_state(&app).await?;
+    let state = Arc::clone(&app.consensus.state().state);
+    let list = move || {
+        let found = state
+            .calls
+            .newest(before)
+            .filter(|(_, call)| function.as_ref().is_none_or(|function| call.function == *function))
+            .filter(|(_, call)| params.state.is_none_or(|wanted| state_of(call) == wanted))
+            .filter(|(_, call)| !call.is_callback() && state.may_see_call(&caller.account, call));
+        found.take(limit).map(|(id, call)| status(id, &call)).collect()
+    };
+    // Not on a thread that serves requests: there may be a million calls, and none that the caller looks for.
+    let listed = tokio::task::spawn_blocking(list).await;
+    Ok(Json(listed.map_err(|panic| ApiError::Unavailable(panic.to_string()))?))
+}
+
+/// An invocation in the background.
+#[utoipa::path(
+    get,
+    path = "/v1/invocations/{id}",
+    params(Read),
+    responses((status = 200, description = "The invocation.", body = api::InvocationStatus), (status = 404))
+)]
+async fn get_invocation(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    Params(read): Params<Read>,
+) -> Result<Json<api::InvocationStatus>, ApiError> {
+    let (id, call) = find(&app, &caller, &id, read).await?;
+    // The status is returned even if the request cannot be read.
+    let request = app.calls.read_request(&call, &caller.account).await.ok();
+    let (method, path) = request.map(|(head, _)| (head.method, head.target)).unzip();
+    Ok(Json(api::InvocationStatus { method, path, ..status(id, &call) }))
+}
+
+/// The body of the request, as the function gets it.
+#[utoipa::path(
+    get,
+    path = "/v1/invocations/{id}/request",
+    params(Read),
+    responses((status = 200, description = "The body, with its type."), (status = 404))
+)]
+async fn get_request(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    Params(read): Params<Read>,
+) -> Result<Response<Body>, ApiError> {
+    let (_, call) = find(&app, &caller, &id, read).await?;
+    let (head, body) = app.calls.read_request(&call, &caller.account).await.map_err(ApiError::Unavailable)?;
+    let mut response = Response::new(Body::from(body));
+    let kind = HeaderMap::from(&head.headers).remove(CONTENT_TYPE);
+    let kind = kind.unwrap_or(HeaderValue::from_static("application/octet-stream"));
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    Ok(response)
+}
+
+/// The function's answer: its status, headers and body.
+///
+/// While the invocation has not ended, the answer is 202 with its state. Answers are kept for a day, and those of dead
+/// invocations for 14 days.
+#[utoipa::path(
+    get,
+    path = "/v1/invocations/{id}/result",
+    params(Read),
+    responses(
+        (status = 200, description = "The function's answer, with its own status."),
+        (status = 202, description = "The invocation has not ended.", body = api::InvocationStatus),
+        (status = 404),
+    )
+)]
+async fn get_result(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    Params(read): Params<Read>,
+) -> Result<Response<Body>, ApiError> {
+    let (id, call) = find(&app, &caller, &id, read).await?;
+    if !call.phase.is_ended() {
+        return Ok(not_ended(Json(status(id, &call)).into_response()));
+    }
+    match app.calls.answer(&call, &caller.account).await.map_err(ApiError::Unavailable)? {
+        Some(answer) => match answer.too_large() {
+            Some(why) => Err(ApiError::NotFound(format!("the invocation {id} has no answer: {why}"))),
+            None => Ok(response(answer).map(Body::new)),
+        },
+        None => Err(ApiError::NotFound(format!(
+            "the invocation {id} has no answer: {}",
+            missing_answer_reason(&call)
+        ))),
+    }
+}
+
+/// Sends an invocation that has ended again, with all its attempts. Has no effect on one that has not ended.
+#[utoipa::path(
+    post,
+    path = "/v1/invocations/{id}/redrive",
+    responses((status = 202, description = "The invocation.", body = api::InvocationStatus), (status = 404))
+)]
+async fn redrive_invocation(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    _: Params<NoParams>,
+) -> Result<(StatusCode, Json<api::InvocationStatus>), ApiError> {
+    let (id, _) = find(&app, &caller, &id, Read::default()).await?;
+    caller.change(&app, Any::Calls(Command::Redrive { call: id })).await?;
+    let call = app.consensus.with_state(|state| state.calls.get(id)).ok_or_else(|| missing(id))?;
+    Ok((StatusCode::ACCEPTED, Json(status(id, &call))))
+}
+
+/// Cancels an invocation. If it is running, the function may still finish its work.
+#[utoipa::path(
+    delete,
+    path = "/v1/invocations/{id}",
+    responses((status = 204, description = "It is cancelled."), (status = 404), (status = 409))
+)]
+async fn cancel_invocation(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    let (id, _) = find(&app, &caller, &id, Read::default()).await?;
+    caller.change(&app, Any::Calls(Command::Cancel { call: id })).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// The secret that signs callbacks for the account.
+///
+/// For the account itself and admins.
+#[utoipa::path(
+    get,
+    path = "/v1/accounts/{name}/webhook-secret",
+    params(Read),
+    responses((status = 200, description = "The secret.", body = api::WebhookSecret), (status = 403), (status = 404))
+)]
+async fn get_webhook_secret(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(read): Params<Read>,
+) -> Result<Json<api::WebhookSecret>, ApiError> {
+    let name = AccountName::new(&name)?;
+    caller.must_be_or_have(&name, Right::ManageAccounts)?;
+    read.consistency.wait_for_state(&app).await?;
+    let secret = app.calls.webhook_secret(&name).await?;
+    Ok(Json(api::WebhookSecret { secret: reveal(secret) }))
+}
+
+/// Makes a new secret. Callbacks are signed with the previous one too for a day.
+///
+/// For the account itself and admins.
+#[utoipa::path(
+    post,
+    path = "/v1/accounts/{name}/webhook-secret",
+    responses((status = 200, description = "The new secret.", body = api::WebhookSecret), (status = 404))
+)]
+async fn new_webhook_secret(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+) -> Result<Json<api::WebhookSecret>, ApiError> {
+    let name = AccountName::new(&name)?;
+    caller.must_be_or_have(&name, Right::ManageAccounts)?;
+    let secret = WebhookSecret(random::bytes());
+    let command = Command::SetWebhookSecret { account: name, secret, replace: true };
+    caller.change(&app, Any::Calls(command)).await?;
+    Ok(Json(api::WebhookSecret { secret: reveal(secret) }))
+}
+
+/// An invocation that the caller may see. Others do not exist for the caller.
+async fn find(app: &App, caller: &Caller, id: &str, read: Read) -> Result<(CallId, Arc<Call>), ApiError> {
+    let id: CallId = id.parse()?;
+    read.consistency.wait_for_state(app).await?;
+    let call = app.consensus.with_state(|state: &ClusterState| {
+        state.calls.get(id).filter(|call| state.may_see_call(&caller.account, call))
+    });
+    call.map(|call| (id, call)).ok_or_else(|| missing(id))
+}
+
+fn missing(id: CallId) -> ApiError {
+    Rejection::NotFound { kind: ResourceKind::Invocation, name: id.to_string() }.into()
+}
+
+pub(super) fn state_of(call: &Call) -> api::CallState {
+    match call.phase {
+        Phase::Waiting { .. } if call.tries() == 0 => api::CallState::Queued,
+        Phase::Waiting { .. } => api::CallState::Retrying,
+        Phase::Running { .. } => api::CallState::Running,
+        Phase::Succeeded => api::CallState::Succeeded,
+        Phase::Dead if call.is_dead_letter() => api::CallState::Dead,
+        Phase::Dead => api::CallState::Failed,
+        Phase::Cancelled => api::CallState::Cancelled,
+    }
+}
+
+pub(super) fn status(id: CallId, call: &Call) -> api::InvocationStatus {
+    let last = call.last.as_ref();
+    api::InvocationStatus {
+        id: id.to_string(),
+        function: call.function.to_string(),
+        account: call.account.to_string(),
+        state: state_of(call),
+        cause: match call.kind {
+            CallKind::Request | CallKind::Awaited => "request",
+            CallKind::Callback => "callback",
+            CallKind::Destination => "destination",
+            CallKind::Schedule { .. } => "schedule",
+            CallKind::Event => "event",
+        }
+        .to_owned(),
+        method: None,
+        path: None,
+        attempts: call.attempts - call.refused,
+        run_ms: call.run_time.0,
+        accepted_at: time(call.accepted_at),
+        next_attempt_at: match call.phase {
+            Phase::Waiting { due } if due != NOT_YET => Some(time(due)),
+            _ => None,
+        },
+        ended_at: call.phase.is_ended().then(|| time(call.ended_at)),
+        status: last.and_then(|last| last.status),
+        problem: last.and_then(|last| last.problem.clone()),
+        deliveries: call.follow_ups.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// The answer while a call has not ended.
+fn not_ended(mut response: Response<Body>) -> Response<Body> {
+    *response.status_mut() = StatusCode::ACCEPTED;
+    response.headers_mut().insert(http::header::RETRY_AFTER, HeaderValue::from_static("1"));
+    response
+}

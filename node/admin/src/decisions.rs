@@ -1,0 +1,96 @@
+//! What the leader decided about functions' instances, and why.
+
+use axum::Json;
+use axum::extract::State;
+use muster_api as api;
+use muster_core::accounts::{Action, Right};
+use muster_core::ids::FunctionName;
+use muster_core::instances::{DecidedAction, Decision};
+use muster_core::units::Timestamp;
+use muster_problem::ApiError;
+use muster_util::time::time;
+use serde::Deserialize;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, Consistency, Params};
+use super::functions::forbidden;
+use super::instances::is_of_present_function;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(list_decisions))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct ListParams {
+    /// Only decisions about this function.
+    function: Option<String>,
+    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    #[param(inline)]
+    consistency: Consistency,
+}
+
+/// What the leader decided lately, and why.
+///
+/// Only decisions about functions that the caller may manage. Operators and auditors see all.
+#[utoipa::path(
+    get,
+    path = "/v1/decisions",
+    params(ListParams),
+    responses((status = 200, description = "The decisions, the latest first.", body = [api::Decision]), (status = 403))
+)]
+async fn list_decisions(
+    State(app): State<App>,
+    caller: Caller,
+    Params(params): Params<ListParams>,
+) -> Result<Json<Vec<api::Decision>>, ApiError> {
+    let name = params.function.as_deref().map(FunctionName::new).transpose()?;
+    params.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    let state = &published.state;
+    let may_read =
+        |name| caller.has(Right::ReadFunctions) || state.allows(&caller.account, Action::Manage, name);
+    if let Some(name) = name.as_ref().filter(|name| !may_read(name)) {
+        return Err(forbidden(&caller, Action::Manage, name));
+    }
+    let decisions = state.instances.decisions().iter().rev();
+    let shown = decisions
+        .filter(|(_, decision)| name.as_ref().is_none_or(|name| decision.function == *name))
+        .filter(|(_, decision)| may_read(&decision.function))
+        .filter(|(at, decision)| {
+            caller.has(Right::ReadFunctions) || is_of_present_function(state, &decision.function, *at)
+        })
+        .map(|(at, found)| decision(at, found));
+    Ok(Json(shown.collect()))
+}
+
+fn decision(at: Timestamp, decision: &Decision) -> api::Decision {
+    let (action, instance, node) = match decision.action {
+        DecidedAction::Launch { instance, node } => ("launch", Some(instance), Some(node)),
+        DecidedAction::Drain { instance } => ("drain", Some(instance), None),
+        DecidedAction::Hold => ("hold", None, None),
+        DecidedAction::TakeBack => ("take_back", None, None),
+    };
+    let inputs = &decision.inputs;
+    api::Decision {
+        at: time(at),
+        function: decision.function.to_string(),
+        action: action.to_owned(),
+        instance: instance.map(|id| id.to_string()),
+        node: node.map(|id| id.0),
+        reason: decision.reason.clone(),
+        version: decision.version,
+        inputs: api::DecisionInputs {
+            ready: inputs.ready,
+            launching: inputs.launching,
+            draining: inputs.draining,
+            waiting: inputs.waiting,
+            in_flight: inputs.in_flight,
+            utilization: f64::from(inputs.utilization_permille) / 1000.0,
+            desired: inputs.desired,
+        },
+    }
+}

@@ -1,0 +1,63 @@
+//! Host names with their routes and certificates.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::State;
+use muster_api as api;
+use muster_core::accounts::Right;
+use muster_problem::ApiError;
+use muster_util::time::time;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, Params, Read};
+use super::functions::may_see;
+use super::functions::spec::route_to_api;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(list_domains))
+}
+
+/// The host names of the functions that the caller may see, with the state of their certificates.
+///
+/// Admins, operators and auditors also see the names in `acme.hosts`.
+#[utoipa::path(
+    get,
+    path = "/v1/domains",
+    params(Read),
+    responses((status = 200, description = "The host names, in order.", body = [api::Domain]))
+)]
+async fn list_domains(
+    State(app): State<App>,
+    caller: Caller,
+    Params(read): Params<Read>,
+) -> Result<Json<Vec<api::Domain>>, ApiError> {
+    read.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    let state = &published.state;
+    let own = app.acme.iter().filter(|_| caller.has(Right::ReadFunctions)).flat_map(|acme| &acme.hosts);
+    let mut hosts: BTreeMap<_, _> = own.map(|host| (host.clone(), BTreeMap::new())).collect();
+    for (name, function) in state.functions.iter() {
+        for route in
+            function.current().spec.routes.iter().filter(|_| may_see(state, &caller, name)).map(route_to_api)
+        {
+            hosts.entry(route.host).or_default().insert(route.path, name.to_string());
+        }
+    }
+    let domains = hosts.into_iter().map(|(host, routes)| {
+        let known = state.certificates.hosts.get(&host).cloned().unwrap_or_default();
+        api::Domain {
+            host,
+            routes,
+            next_order_at: app
+                .acme
+                .as_ref()
+                .map(|acme| time(known.order_at(&acme.directory).max(app.consensus.now()))),
+            expires_at: known.certificate.map(|certificate| time(certificate.expires_at)),
+            problem: known.failure.map(|failure| failure.reason),
+        }
+    });
+    Ok(Json(domains.collect()))
+}

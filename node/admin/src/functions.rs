@@ -1,0 +1,360 @@
+//! Functions: create, change, read, delete.
+
+pub(super) mod spec;
+
+use axum::Json;
+use axum::extract::State;
+use http::StatusCode;
+use muster_api as api;
+use muster_core::accounts::{Action, Right};
+use muster_core::functions::{Command, Function, PutOutcome};
+use muster_core::ids::{AccountName, ChangeId, FunctionName};
+use muster_core::instances::{DecidedAction, Phase};
+use muster_core::rejection::{Rejection, ResourceKind};
+use muster_core::units::Timestamp;
+use muster_core::{ClusterState, Command as Any, Reply};
+use muster_problem::ApiError;
+use muster_util::random;
+use muster_util::time::time;
+use serde::Deserialize;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+
+/// Shown in place of a failure's reason to callers who may not manage the function. The reason can quote its output.
+pub(super) const HIDDEN_REASON: &str = "only accounts that may manage the function can see the reason";
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new()
+        .routes(routes!(list_functions))
+        .routes(routes!(put_function, get_function, delete_function))
+        .routes(routes!(set_owner))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct PutParams {
+    /// Create a new version even if nothing has changed. All instances are replaced.
+    #[param(default = false)]
+    restart: bool,
+    /// Refuse the change unless this is the current version. With 0, refuse it if the function exists.
+    if_version: Option<u64>,
+}
+
+/// Creates or changes a function.
+///
+/// For the function's owner, admins, and accounts with a `manage` grant that matches its name. Developers may also create
+/// functions with any free name. The account that creates a function owns it. A repeated spec changes nothing, unless the image's name refers to another image by now.
+#[utoipa::path(
+    put,
+    path = "/v1/functions/{name}",
+    params(PutParams),
+    request_body(content = api::FunctionSpec, description = "The whole spec. A field that is left out gets its default."),
+    responses(
+        (status = 200, description = "The function existed. It was changed, or is the same.", body = api::Function),
+        (status = 201, description = "The function is new.", body = api::Function),
+        (status = 404),
+        (status = 409),
+        (status = 507),
+    )
+)]
+async fn put_function(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(params): Params<PutParams>,
+    JsonBody(spec): JsonBody<api::FunctionSpec>,
+) -> Result<(StatusCode, Json<api::Function>), ApiError> {
+    let name = FunctionName::new(&name)?;
+    let spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
+    let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
+    must_be_allowed(&app, &caller, &name, may_put).await?;
+    // Before the image is looked up: that may take seconds and ask a registry.
+    caller.must_have_changes_left(&app)?;
+    app.disk.room_for_change()?;
+    let looked_up = app.images.look_up(&name, &spec, &caller.account).await;
+    let (given, source) = (spec::to_api(&spec), spec.source.clone());
+    let command = Command::Put {
+        name: name.clone(),
+        spec,
+        owner: caller.account.clone(),
+        change: ChangeId(random::id()),
+        image: looked_up.image,
+        restart: params.restart,
+        if_version: params.if_version,
+    };
+    let reply = caller.change(&app, Any::Functions(command)).await?;
+    let (status, version) = match reply {
+        Reply::Put { outcome: PutOutcome::Created, version } => (StatusCode::CREATED, version),
+        Reply::Put { version, .. } => (StatusCode::OK, version),
+        _ => unreachable!("the reply to a put function is its version"),
+    };
+    if app.consensus.with_state(|state| was_public(state, &name)) {
+        app.consensus.wait_for_revocations().await;
+    }
+    let warning = looked_up.warning.or(app.packages.check_usable(&source).await);
+    let published = app.consensus.state();
+    let mut function = find(&published.state, &name, app.consensus.now()).unwrap_or_else(|_deleted| {
+        // The function was put, so the answer is not "not found" even if it was deleted since.
+        deleted_function(&name, &caller.account, version, published.state.clock, given)
+    });
+    function.warning = warning;
+    Ok((status, Json(function)))
+}
+
+/// A function.
+///
+/// For accounts that may invoke or manage the function, operators and auditors. Accounts that may not manage it see an empty `env`, no
+/// arguments of its command and no reason of a failure.
+#[utoipa::path(
+    get,
+    path = "/v1/functions/{name}",
+    params(Read),
+    responses((status = 200, description = "The function.", body = api::Function), (status = 403), (status = 404))
+)]
+async fn get_function(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(read): Params<Read>,
+) -> Result<Json<api::Function>, ApiError> {
+    let name = FunctionName::new(&name)?;
+    read.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    let function = find(&published.state, &name, app.consensus.now())?;
+    if !may_see(&published.state, &caller, &name) {
+        return Err(forbidden(&caller, Action::Invoke, &name));
+    }
+    Ok(Json(redacted(&published.state, &caller, &name, function)))
+}
+
+/// The functions that the caller may invoke or manage; all of them for operators and auditors.
+#[utoipa::path(
+    get,
+    path = "/v1/functions",
+    params(Read),
+    responses((status = 200, description = "The functions, by name.", body = [api::Function]))
+)]
+async fn list_functions(
+    State(app): State<App>,
+    caller: Caller,
+    Params(read): Params<Read>,
+) -> Result<Json<Vec<api::Function>>, ApiError> {
+    read.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    let state = &published.state;
+    let visible = state.functions.iter().filter(|(name, _)| may_see(state, &caller, name));
+    let now = app.consensus.now();
+    let shown =
+        visible.map(|(name, found)| redacted(state, &caller, name, function(state, name, found, now)));
+    Ok(Json(shown.collect()))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct DeleteParams {
+    /// Delete the function even if it has live instances. They are drained.
+    #[param(default = false)]
+    force: bool,
+}
+
+/// Deletes a function.
+///
+/// For the function's owner, admins, and accounts with a `manage` grant that matches its name.
+#[utoipa::path(
+    delete,
+    path = "/v1/functions/{name}",
+    params(DeleteParams),
+    responses((status = 204, description = "The function is deleted."), (status = 404), (status = 409))
+)]
+async fn delete_function(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(params): Params<DeleteParams>,
+) -> Result<StatusCode, ApiError> {
+    let name = FunctionName::new(&name)?;
+    let exists = || app.consensus.with_state(|state| find(state, &name, state.clock).map(drop));
+    if exists().is_err() {
+        // It may have been created through another node a moment ago.
+        app.consensus.linearize().await?;
+        exists()?;
+    }
+    let manages = |state: &ClusterState| state.allows(&caller.account, Action::Manage, &name);
+    must_be_allowed(&app, &caller, &name, manages).await?;
+    let command = Command::Delete { name, force: params.force };
+    caller.change(&app, Any::Functions(command)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Gives a function to another account.
+///
+/// For admins. The new owner pays for instances that are launched from now on, and also owns the function's packages.
+#[utoipa::path(
+    put,
+    path = "/v1/functions/{name}/owner",
+    request_body(content = api::ChangeOwner, description = "The new owner."),
+    responses((status = 200, description = "The function.", body = api::Function), (status = 404), (status = 409))
+)]
+async fn set_owner(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+    JsonBody(body): JsonBody<api::ChangeOwner>,
+) -> Result<Json<api::Function>, ApiError> {
+    caller.must_be_admin()?;
+    let name = FunctionName::new(&name)?;
+    let command = Command::SetOwner { name: name.clone(), owner: AccountName::new(&body.account)? };
+    caller.change(&app, Any::Functions(command)).await?;
+    Ok(Json(find(&app.consensus.state().state, &name, app.consensus.now())?))
+}
+
+/// Whether the caller may see that the function exists.
+pub(super) fn may_see(state: &ClusterState, caller: &Caller, name: &FunctionName) -> bool {
+    caller.has(Right::ReadFunctions)
+        || state.allows(&caller.account, Action::Invoke, name)
+        || state.allows(&caller.account, Action::Manage, name)
+}
+
+/// The error for an account that has no grant for `action`, or whose role excludes it.
+pub(super) fn forbidden(caller: &Caller, action: Action, name: &FunctionName) -> ApiError {
+    let no_grant = || format!("`{}` has no grant for this on the function `{name}`", caller.account);
+    ApiError::Forbidden(caller.role.excludes(action, &caller.account).unwrap_or_else(no_grant))
+}
+
+/// Whether anyone could call the function before, but not any more.
+pub(super) fn was_public(state: &ClusterState, name: &FunctionName) -> bool {
+    let known = state.functions.get(name.as_str());
+    known.is_some_and(|known| {
+        !known.current().spec.public && known.versions().iter().any(|version| version.spec.public)
+    })
+}
+
+pub(super) async fn must_manage(app: &App, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
+    must_be_allowed(app, caller, name, |state| state.allows(&caller.account, Action::Manage, name)).await
+}
+
+async fn must_be_allowed(
+    app: &App,
+    caller: &Caller,
+    name: &FunctionName,
+    is_allowed: impl Fn(&ClusterState) -> bool,
+) -> Result<(), ApiError> {
+    if app.consensus.with_state(&is_allowed) {
+        return Ok(());
+    }
+    // The grant may have been made through another node a moment ago.
+    app.consensus.linearize().await?;
+    if app.consensus.with_state(&is_allowed) { Ok(()) } else { Err(forbidden(caller, Action::Manage, name)) }
+}
+
+pub(super) fn find(
+    state: &ClusterState,
+    name: &FunctionName,
+    now: Timestamp,
+) -> Result<api::Function, ApiError> {
+    let found = state.functions.get(name.as_str());
+    let found =
+        found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
+    Ok(api::Function { blocked: blocked(state, name), ..function(state, name, found, now) })
+}
+
+/// Removes what may contain secrets if the caller may only invoke the function: the environment, the arguments of its
+/// command, and reasons of failures, which quote the function's output.
+fn redacted(
+    state: &ClusterState,
+    caller: &Caller,
+    name: &FunctionName,
+    mut function: api::Function,
+) -> api::Function {
+    if !state.allows(&caller.account, Action::Manage, name) {
+        function.spec.env.clear();
+        function.spec.annotations.clear();
+        function.spec.container = api::Container::default();
+        function.spec.schedules.clear();
+        (function.spec.on_success, function.spec.on_failure) = (None, None);
+        if let Some(command) = &mut function.spec.command {
+            command.truncate(1);
+        }
+        let observed = state.functions.get(name.as_str()).and_then(|f| f.health.last_observed.clone());
+        function.last_failure =
+            function.last_failure.map(|_| observed.unwrap_or_else(|| HIDDEN_REASON.to_owned()));
+        function.blocked = None;
+    }
+    function
+}
+
+/// Why the leader does not launch an instance that the function needs: the reason of its last decision to hold, unless
+/// it has launched an instance since.
+pub(super) fn blocked(state: &ClusterState, name: &FunctionName) -> Option<String> {
+    let changed_at = state.functions.get(name.as_str())?.current().created_at;
+    let callee = name.clone().into();
+    let mut decisions = state.instances.decisions().iter().rev().filter(|(_, d)| d.is_about(&callee));
+    let (at, last) = decisions.find(|(_, d)| !matches!(d.action, DecidedAction::Drain { .. }))?;
+    (last.action == DecidedAction::Hold && at >= changed_at).then(|| last.reason.clone())
+}
+
+fn function(state: &ClusterState, name: &FunctionName, function: &Function, now: Timestamp) -> api::Function {
+    let mut instances = api::InstanceCounts::default();
+    for (_, instance) in state.instances.of_function(name.as_str()) {
+        match instance.phase {
+            Phase::Placed | Phase::Starting => instances.launching += 1,
+            Phase::Ready => instances.ready += 1,
+            _ => instances.draining += 1,
+        }
+    }
+    let health = state.called(&name.clone().into(), now).map_or(&function.health, |called| called.health);
+    let failing = health.consecutive_failures > 0;
+    let current = function.current();
+    api::Function {
+        name: name.to_string(),
+        owner: function.owner.to_string(),
+        version: current.number,
+        restores: current.restores,
+        created_at: time(function.created_at),
+        changed_at: time(current.created_at),
+        spec: spec::to_api(&current.spec),
+        instances,
+        health: match (health.is_crash_loop(), failing) {
+            (true, _) => "crash_loop".to_owned(),
+            (false, true) => "failing".to_owned(),
+            (false, false) => "ok".to_owned(),
+        },
+        last_failure: failing.then(|| health.last_reason.clone()),
+        retry_at: failing.then(|| time(health.retry_at())),
+        blocked: None,
+        fallback_version: state.serving_fallback(name),
+        warning: None,
+    }
+}
+
+/// A function that was deleted right after it was put. Made from what the request contained.
+fn deleted_function(
+    name: &FunctionName,
+    owner: &AccountName,
+    version: u64,
+    put_at: Timestamp,
+    spec: api::FunctionSpec,
+) -> api::Function {
+    api::Function {
+        name: name.to_string(),
+        owner: owner.to_string(),
+        version,
+        restores: None,
+        created_at: time(put_at),
+        changed_at: time(put_at),
+        spec,
+        instances: api::InstanceCounts::default(),
+        health: "ok".to_owned(),
+        last_failure: None,
+        retry_at: None,
+        blocked: None,
+        fallback_version: None,
+        warning: None,
+    }
+}

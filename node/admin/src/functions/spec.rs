@@ -1,0 +1,376 @@
+//! The spec of a function, between `muster-api` and `muster-core`.
+
+use muster_api as api;
+use muster_core::calls::{CatchUp, Overlap, Retry, Rule, Schedule};
+use muster_core::functions::{
+    self, Destination, EventFilter, InvalidSpec, KeepAlive, Program, ScalingPolicy, Source, Spec,
+};
+use muster_core::ids::{InvalidId, PackageDigest};
+use muster_core::units::{Millis, Timestamp};
+use muster_jobs::CronSchedule;
+use serde_json::Value;
+
+pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
+    let invalid = |field: &str, problem: &str| InvalidSpec { field: field.into(), problem: problem.into() };
+    let package = spec.package.as_deref().map(str::parse::<PackageDigest>).transpose();
+    let package = package.map_err(|error| invalid("package", error.rule))?;
+    let program = match (spec.image, spec.command) {
+        (Some(image), None) => Program::Image(image),
+        (None, Some(command)) => Program::Command(command),
+        (Some(_), Some(_)) => return Err(invalid("image", "give either `image` or `command`, not both")),
+        (None, None) => {
+            return Err(invalid("image", "give `image` (for Docker) or `command` (for the process engine)"));
+        }
+    };
+    let secrets: Result<_, InvalidId> = spec.secrets.iter().map(|name| name.parse()).collect();
+    let secrets = secrets.map_err(|error| invalid("secrets", &error.to_string()))?;
+    let calls: Result<_, InvalidId> = spec.calls.iter().map(|name| name.parse()).collect();
+    let calls = calls.map_err(|error| invalid("calls", &error.to_string()))?;
+    let webhook = spec.webhook.map(|webhook| {
+        let secret = webhook.secret.parse();
+        let secret = secret.map_err(|error: InvalidId| invalid("webhook.secret", &error.to_string()))?;
+        Ok(Box::new(functions::Webhook { scheme: scheme_from_api(webhook.scheme), secret }))
+    });
+    let target = spec.scaling.target_utilization;
+    if !(0.001..=1.0).contains(&target) {
+        return Err(invalid("scaling.target_utilization", "must be between 0.001 and 1"));
+    }
+    let domain = Spec {
+        source: Source { program, package },
+        env: spec.env,
+        port: spec.port,
+        readiness_path: spec.readiness_path,
+        memory_mb: spec.memory_mb,
+        cpu_millis: spec.cpu_millis,
+        concurrency: spec.concurrency,
+        timeout: Millis(spec.timeout_ms),
+        startup_timeout: Millis(spec.startup_timeout_ms),
+        scaling: ScalingPolicy {
+            min: spec.scaling.min,
+            max: spec.scaling.max,
+            step: spec.scaling.step,
+            target_permille: permille(target),
+            window: Millis(spec.scaling.window_ms),
+            keep_alive: match spec.scaling.keep_alive_ms {
+                api::KeepAlive::Millis(millis) => KeepAlive::Fixed(Millis(millis)),
+                api::KeepAlive::Named(api::NamedKeepAlive::Adaptive) => KeepAlive::Adaptive,
+            },
+        },
+        max_waiting: spec.queue.max_waiting,
+        payer: match spec.payer {
+            api::Payer::Owner => functions::Payer::Owner,
+            api::Payer::Callers => functions::Payer::Callers,
+        },
+        usage_durability: match spec.usage_durability {
+            api::UsageDurability::Interval => functions::UsageDurability::Interval,
+            api::UsageDurability::Acknowledged => functions::UsageDurability::Acknowledged,
+            api::UsageDurability::Replicated => functions::UsageDurability::Replicated,
+        },
+        idempotent: spec.idempotent,
+        public: spec.public,
+        cors: Box::new(functions::Cors {
+            origins: spec.cors.origins,
+            methods: spec.cors.methods,
+            headers: spec.cors.headers,
+            exposed_headers: spec.cors.exposed_headers,
+            credentials: spec.cors.credentials,
+        }),
+        protocol: match spec.protocol {
+            api::Protocol::Http => functions::Protocol::Http1,
+            api::Protocol::H2c => functions::Protocol::H2c,
+            api::Protocol::Stdio => functions::Protocol::Stdio,
+            api::Protocol::Lines => functions::Protocol::Lines,
+            api::Protocol::Lambda => functions::Protocol::Lambda,
+        },
+        secrets,
+        calls,
+        background: Box::new(background_from_api(
+            spec.retry,
+            spec.on_success,
+            spec.on_failure,
+            spec.schedules,
+            spec.events,
+            &spec.background,
+        )?),
+        rate: functions::CallRate {
+            requests_per_second: spec.rate.requests_per_second,
+            in_flight: spec.rate.in_flight,
+        },
+        webhook: webhook.transpose()?,
+        routes: spec.routes.into_iter().map(route_from_api).collect::<Result<_, _>>()?,
+        container: Box::new(functions::Container {
+            entrypoint: spec.container.entrypoint,
+            args: spec.container.args,
+            working_dir: spec.container.working_dir,
+        }),
+        labels: spec.labels,
+        annotations: spec.annotations,
+        serve_without_quorum: spec.serve_without_quorum,
+    };
+    domain.validate()?;
+    Ok(domain)
+}
+
+fn route_from_api(route: api::Route) -> Result<functions::Route, InvalidSpec> {
+    let invalid = |error: InvalidId| InvalidSpec { field: "routes.alias".into(), problem: error.to_string() };
+    Ok(functions::Route {
+        host: route.host.trim_end_matches('.').to_ascii_lowercase(),
+        prefix: route.path.trim_end_matches('/').to_owned(),
+        alias: route.alias.map(|alias| alias.parse()).transpose().map_err(invalid)?,
+    })
+}
+
+pub(crate) fn route_to_api(route: &functions::Route) -> api::Route {
+    let path = if route.prefix.is_empty() { "/" } else { &route.prefix };
+    api::Route {
+        host: route.host.clone(),
+        path: path.to_owned(),
+        alias: route.alias.as_ref().map(ToString::to_string),
+    }
+}
+
+fn scheme_from_api(scheme: api::WebhookScheme) -> functions::Scheme {
+    match scheme {
+        api::WebhookScheme::GitHub => functions::Scheme::GitHub,
+        api::WebhookScheme::Stripe => functions::Scheme::Stripe,
+        api::WebhookScheme::Slack => functions::Scheme::Slack,
+        api::WebhookScheme::Standard => functions::Scheme::Standard,
+    }
+}
+
+fn background_from_api(
+    retry: api::Retry,
+    on_success: Option<String>,
+    on_failure: Option<String>,
+    schedules: Vec<api::Schedule>,
+    events: Vec<api::EventFilter>,
+    limits: &api::Background,
+) -> Result<functions::Background, InvalidSpec> {
+    let destination =
+        |text: Option<String>, field| text.map(|text| Destination::parse(&text, field)).transpose();
+    Ok(functions::Background {
+        concurrency: limits.concurrency,
+        max_age: limits.max_age_ms.map(Millis),
+        retry: Retry {
+            attempts: retry.attempts,
+            min_wait: Millis(retry.min_wait_ms),
+            max_wait: Millis(retry.max_wait_ms),
+        },
+        on_success: destination(on_success, "on_success")?,
+        on_failure: destination(on_failure, "on_failure")?,
+        schedules: schedules.into_iter().map(schedule_from_api).collect::<Result<_, _>>()?,
+        events: events
+            .into_iter()
+            .map(|filter| EventFilter { source: filter.source, kind: filter.kind, subject: filter.subject })
+            .collect(),
+    })
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked to be within 0.001..=1")]
+fn permille(ratio: f64) -> u32 {
+    (ratio * 1000.0).round() as u32
+}
+
+fn ratio(permille: u32) -> f64 {
+    f64::from(permille) / 1000.0
+}
+
+pub(crate) fn to_api(spec: &Spec) -> api::FunctionSpec {
+    api::FunctionSpec {
+        image: spec.source.image().map(str::to_owned),
+        command: spec.source.command().map(<[String]>::to_vec),
+        package: spec.source.package.map(|package| package.to_string()),
+        env: spec.env.clone(),
+        port: spec.port,
+        readiness_path: spec.readiness_path.clone(),
+        memory_mb: spec.memory_mb,
+        cpu_millis: spec.cpu_millis,
+        concurrency: spec.concurrency,
+        timeout_ms: spec.timeout.0,
+        startup_timeout_ms: spec.startup_timeout.0,
+        scaling: api::Scaling {
+            min: spec.scaling.min,
+            max: spec.scaling.max,
+            step: spec.scaling.step,
+            target_utilization: ratio(spec.scaling.target_permille),
+            window_ms: spec.scaling.window.0,
+            keep_alive_ms: match spec.scaling.keep_alive {
+                KeepAlive::Fixed(span) => api::KeepAlive::Millis(span.0),
+                KeepAlive::Adaptive => api::KeepAlive::ADAPTIVE,
+            },
+        },
+        queue: api::Queue { max_waiting: spec.max_waiting },
+        payer: match spec.payer {
+            functions::Payer::Owner => api::Payer::Owner,
+            functions::Payer::Callers => api::Payer::Callers,
+        },
+        usage_durability: match spec.usage_durability {
+            functions::UsageDurability::Interval => api::UsageDurability::Interval,
+            functions::UsageDurability::Acknowledged => api::UsageDurability::Acknowledged,
+            functions::UsageDurability::Replicated => api::UsageDurability::Replicated,
+        },
+        idempotent: spec.idempotent,
+        public: spec.public,
+        cors: api::Cors {
+            origins: spec.cors.origins.clone(),
+            methods: spec.cors.methods.clone(),
+            headers: spec.cors.headers.clone(),
+            exposed_headers: spec.cors.exposed_headers.clone(),
+            credentials: spec.cors.credentials,
+        },
+        protocol: match spec.protocol {
+            functions::Protocol::Http1 => api::Protocol::Http,
+            functions::Protocol::H2c => api::Protocol::H2c,
+            functions::Protocol::Stdio => api::Protocol::Stdio,
+            functions::Protocol::Lines => api::Protocol::Lines,
+            functions::Protocol::Lambda => api::Protocol::Lambda,
+        },
+        secrets: spec.secrets.iter().map(ToString::to_string).collect(),
+        calls: spec.calls.iter().map(ToString::to_string).collect(),
+        retry: api::Retry {
+            attempts: spec.background.retry.attempts,
+            min_wait_ms: spec.background.retry.min_wait.0,
+            max_wait_ms: spec.background.retry.max_wait.0,
+        },
+        on_success: spec.background.on_success.as_ref().map(|to| to.as_str().to_owned()),
+        on_failure: spec.background.on_failure.as_ref().map(|to| to.as_str().to_owned()),
+        schedules: spec.background.schedules.iter().map(schedule_to_api).collect(),
+        events: spec
+            .background
+            .events
+            .iter()
+            .map(|filter| api::EventFilter {
+                source: filter.source.clone(),
+                kind: filter.kind.clone(),
+                subject: filter.subject.clone(),
+            })
+            .collect(),
+        rate: api::Rate {
+            requests_per_second: spec.rate.requests_per_second,
+            in_flight: spec.rate.in_flight,
+        },
+        webhook: spec.webhook.as_ref().map(|webhook| api::Webhook {
+            scheme: match webhook.scheme {
+                functions::Scheme::GitHub => api::WebhookScheme::GitHub,
+                functions::Scheme::Stripe => api::WebhookScheme::Stripe,
+                functions::Scheme::Slack => api::WebhookScheme::Slack,
+                functions::Scheme::Standard => api::WebhookScheme::Standard,
+            },
+            secret: webhook.secret.to_string(),
+        }),
+        background: api::Background {
+            concurrency: spec.background.concurrency,
+            max_age_ms: spec.background.max_age.map(|age| age.0),
+        },
+        routes: spec.routes.iter().map(route_to_api).collect(),
+        container: api::Container {
+            entrypoint: spec.container.entrypoint.clone(),
+            args: spec.container.args.clone(),
+            working_dir: spec.container.working_dir.clone(),
+        },
+        labels: spec.labels.clone(),
+        annotations: spec.annotations.clone(),
+        serve_without_quorum: spec.serve_without_quorum,
+    }
+}
+
+fn schedule_from_api(schedule: api::Schedule) -> Result<Schedule, InvalidSpec> {
+    let rule = Rule { cron: schedule.cron, time_zone: schedule.time_zone };
+    if CronSchedule::parse(&rule)?.next(Timestamp(0)).is_none() {
+        let problem = format!("`{}` is never due: no date matches it", rule.cron);
+        return Err(InvalidSpec { field: "schedules.cron".into(), problem });
+    }
+    let (body, is_json) = match schedule.body {
+        None => (String::new(), false),
+        Some(Value::String(text)) => (text, false),
+        Some(value) => (value.to_string(), true),
+    };
+    Ok(Schedule {
+        name: schedule.name,
+        rule,
+        body,
+        is_json,
+        overlap: match schedule.overlap {
+            api::Overlap::Skip => Overlap::Skip,
+            api::Overlap::Queue => Overlap::Queue,
+            api::Overlap::Allow => Overlap::Allow,
+        },
+        catch_up: match schedule.catch_up {
+            api::CatchUp::None => CatchUp::None,
+            api::CatchUp::One => CatchUp::One,
+            api::CatchUp::All => CatchUp::All,
+        },
+    })
+}
+
+fn schedule_to_api(schedule: &Schedule) -> api::Schedule {
+    let text = || Value::String(schedule.body.clone());
+    api::Schedule {
+        name: schedule.name.clone(),
+        cron: schedule.rule.cron.clone(),
+        time_zone: schedule.rule.time_zone.clone(),
+        body: match schedule.is_json {
+            true => Some(serde_json::from_str(&schedule.body).unwrap_or_else(|_| text())),
+            false => Some(text()).filter(|_| !schedule.body.is_empty()),
+        },
+        overlap: match schedule.overlap {
+            Overlap::Skip => api::Overlap::Skip,
+            Overlap::Queue => api::Overlap::Queue,
+            Overlap::Allow => api::Overlap::Allow,
+        },
+        catch_up: match schedule.catch_up {
+            CatchUp::None => api::CatchUp::None,
+            CatchUp::One => api::CatchUp::One,
+            CatchUp::All => api::CatchUp::All,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_converted_spec_converts_back() {
+        for json in [
+            r#"{"image":"a:b","idempotent":true,"serve_without_quorum":true,"protocol":"h2c"}"#,
+            r#"{"image":"a:b","secrets":["DB_PASSWORD","db.pem"],"calls":["resize"]}"#,
+            r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
+            r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,
+            r#"{"command":["a"],"protocol":"lines"}"#,
+            r#"{"image":"a:b","rate":{"requests_per_second":5}}"#,
+            r#"{"image":"a:b","scaling":{"keep_alive_ms":"adaptive","step":3}}"#,
+            r#"{"image":"a:b","retry":{"attempts":2},"on_success":"b","on_failure":"https://a.example/x"}"#,
+            r#"{"image":"a:b","events":[{"source":"/shop","type":"order.*"},{"subject":"a"}]}"#,
+            r#"{"image":"a:b","schedules":[{"name":"a","cron":"0 * * * *"},{"name":"b","cron":"@daily","time_zone":"Europe/Berlin","body":{"a":1},"overlap":"queue","catch_up":"all"}]}"#,
+            r#"{"image":"a:b","public":true,"cors":{"origins":["https://a.example"],"methods":["PUT"],"credentials":true}}"#,
+        ] {
+            let spec: api::FunctionSpec = serde_json::from_str(json).unwrap();
+            assert_eq!(to_api(&from_api(spec.clone()).unwrap()), spec);
+        }
+    }
+
+    #[test]
+    fn errors_name_the_invalid_field() {
+        for (json, field) in [
+            (r"{}", "image"),
+            (r#"{"image":"a","command":["b"]}"#, "image"),
+            (r#"{"image":"a","scaling":{"target_utilization":0}}"#, "scaling.target_utilization"),
+            (r#"{"image":"a","scaling":{"target_utilization":1.5}}"#, "scaling.target_utilization"),
+            (r#"{"image":"a","concurrency":0}"#, "concurrency"),
+            (r#"{"image":"a","secrets":["../key"]}"#, "secrets"),
+            (r#"{"image":"a","webhook":{"scheme":"slack","secret":"../key"}}"#, "webhook.secret"),
+            (r#"{"image":"a","calls":["a b"]}"#, "calls"),
+            (r#"{"image":"a","on_success":"ftp://a"}"#, "on_success"),
+            (r#"{"image":"a","retry":{"attempts":0}}"#, "retry.attempts"),
+            (r#"{"image":"a","schedules":[{"name":"a","cron":"x"}]}"#, "schedules.cron"),
+            (r#"{"image":"a","schedules":[{"name":"a","cron":"0 0 31 2 *"}]}"#, "schedules.cron"),
+            (r#"{"image":"a","schedules":[{"name":"a b","cron":"@daily"}]}"#, "schedules.name"),
+            (r#"{"image":"a","scaling":{"step":0}}"#, "scaling.step"),
+            (r#"{"image":"a","scaling":{"keep_alive_ms":18446744073709551615}}"#, "scaling.keep_alive_ms"),
+        ] {
+            let spec: api::FunctionSpec = serde_json::from_str(json).unwrap();
+            assert_eq!(from_api(spec).unwrap_err().field, field, "{json}");
+        }
+    }
+}

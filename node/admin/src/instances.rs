@@ -1,0 +1,115 @@
+//! Instances of functions.
+
+use axum::Json;
+use axum::extract::State;
+use muster_api as api;
+use muster_controller::Load;
+use muster_core::ClusterState;
+use muster_core::accounts::{Action, Right};
+use muster_core::ids::{FunctionName, InstanceId};
+use muster_core::instances::{Instance, Trigger};
+use muster_core::units::Timestamp;
+use muster_problem::ApiError;
+use muster_util::time::time;
+use serde::Deserialize;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, Consistency, Params};
+use super::functions::{HIDDEN_REASON, forbidden, may_see};
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(list_instances))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct ListParams {
+    /// Only instances of this function.
+    function: Option<String>,
+    /// Also instances that ended lately.
+    #[param(default = false)]
+    all: bool,
+    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    #[param(inline)]
+    consistency: Consistency,
+}
+
+/// Instances of the functions that the caller may invoke or manage; all of them for operators and auditors.
+#[utoipa::path(
+    get,
+    path = "/v1/instances",
+    params(ListParams),
+    responses((status = 200, description = "The instances, by function and age.", body = [api::Instance]), (status = 403))
+)]
+async fn list_instances(
+    State(app): State<App>,
+    caller: Caller,
+    Params(params): Params<ListParams>,
+) -> Result<Json<Vec<api::Instance>>, ApiError> {
+    let name = params.function.as_deref().map(FunctionName::new).transpose()?;
+    params.consistency.wait_for_state(&app).await?;
+    let loads = app.controller.loads().await;
+    let published = app.consensus.state();
+    let state = &published.state;
+    if let Some(name) = name.as_ref().filter(|name| !may_see(state, &caller, name)) {
+        return Err(forbidden(&caller, Action::Invoke, name));
+    }
+    let mut found: Vec<_> = state
+        .instances
+        .iter()
+        .filter(|(_, i)| params.all || !i.phase.is_ended())
+        .filter(|(_, i)| name.as_ref().is_none_or(|name| i.function == *name))
+        .filter(|(_, i)| may_see(state, &caller, &i.function))
+        .filter(|(_, i)| {
+            caller.has(Right::ReadFunctions) || is_of_present_function(state, &i.function, i.placed_at)
+        })
+        .collect();
+    found.sort_by_key(|(_, i)| (i.function.clone(), i.generation));
+    let shown = found.iter().map(|(id, found)| {
+        let mut instance = instance(*id, found, loads.get(id));
+        if !state.allows(&caller.account, Action::Manage, &found.function) {
+            let hidden = instance.reason.map(|_| HIDDEN_REASON.to_owned());
+            instance.reason = found.observed.clone().or(hidden);
+        }
+        instance
+    });
+    Ok(Json(shown.collect()))
+}
+
+/// Whether something that happened at this time was about the function that has this name now. It may have been about a
+/// deleted one, which belonged to another account.
+pub(super) fn is_of_present_function(state: &ClusterState, name: &FunctionName, at: Timestamp) -> bool {
+    state.functions.get(name.as_str()).is_some_and(|function| function.created_at <= at)
+}
+
+/// `load` is absent if the leader did not hear from the instance's host lately.
+fn instance(id: InstanceId, instance: &Instance, load: Option<&Load>) -> api::Instance {
+    api::Instance {
+        id: id.to_string(),
+        function: instance.function.to_string(),
+        version: instance.version,
+        node: instance.node.0,
+        generation: instance.generation.0,
+        phase: instance.phase.to_string(),
+        utilization: load.map(|load| f64::from(load.utilization_permille()) / 1000.0),
+        in_flight: load.map(|load| load.in_flight),
+        memory_mb: instance.resources.memory_mb,
+        cause: match instance.cause.trigger {
+            Trigger::Minimum => "minimum",
+            Trigger::Queued => "queued",
+            Trigger::Utilization => "utilization",
+            Trigger::Rollout => "rollout",
+            Trigger::Prewarm => "prewarm",
+            Trigger::Deployment => "deployment",
+        }
+        .to_owned(),
+        reason: instance.reason.clone().or_else(|| instance.observed.clone()),
+        launched_at: time(instance.placed_at),
+        ready_at: instance.ready_at.map(time),
+        ended_at: instance.ended_at.map(time),
+        by_version: instance.by_version,
+    }
+}

@@ -1,0 +1,194 @@
+//! API keys of accounts.
+
+use axum::Json;
+use axum::extract::State;
+use http::StatusCode;
+use muster_api as api;
+use muster_core::Command as Any;
+use muster_core::accounts::{self, Account, Command, KEY_NAME_MAX, KeyHash, Right, SECRET_BYTES};
+use muster_core::ids::{AccountName, KeyId};
+use muster_core::secrets::Encrypted;
+use muster_core::units::Millis;
+use muster_identity::secrets::Purpose;
+use muster_problem::ApiError;
+use muster_util::random;
+use muster_util::time::time;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::accounts::read;
+use super::app::App;
+use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+
+/// The longest lifetime of a key that expires. A key can also have no end.
+const KEY_LIFETIME_MAX: Millis = Millis::from_secs(10 * 366 * 24 * 3600);
+
+/// How long a replaced key still works if the request does not say it.
+const OVERLAP: Millis = Millis::from_secs(24 * 3600);
+const OVERLAP_MAX: Millis = Millis::from_secs(90 * 24 * 3600);
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new()
+        .routes(routes!(create_key, list_keys))
+        .routes(routes!(revoke_key))
+        .routes(routes!(rotate_key))
+}
+
+/// Creates an API key.
+///
+/// For admins.
+#[utoipa::path(
+    post,
+    path = "/v1/accounts/{name}/keys",
+    request_body(content = api::CreateKey, description = "Its name, and when it expires; may be empty."),
+    responses(
+        (status = 201, description = "The key. It is never shown again.", body = api::CreatedKey),
+        (status = 404),
+        (status = 409),
+    )
+)]
+async fn create_key(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+    JsonBody(body): JsonBody<api::CreateKey>,
+) -> Result<(StatusCode, Json<api::CreatedKey>), ApiError> {
+    caller.must_have(Right::ManageAccounts)?;
+    let account = AccountName::new(&name)?;
+    let expires_at = match body.expires_in_ms.map(Millis) {
+        Some(span) if span == Millis::ZERO || span > KEY_LIFETIME_MAX => {
+            let detail = format!("`expires_in_ms` must be between 1 and {}", KEY_LIFETIME_MAX.0);
+            return Err(ApiError::BadRequest(detail));
+        }
+        span => span.map(|span| app.consensus.now() + span),
+    };
+    let name = body.name.map(|name| check_name(&name)).transpose()?;
+    let (id, key, hash) = new_key();
+    let encrypted = if body.signing { Some(encrypt(&app, id, &key).await?) } else { None };
+    let command = Command::CreateKey { account, id, hash, expires_at, name, encrypted };
+    caller.change(&app, Any::Accounts(command)).await?;
+    let created = api::CreatedKey { id: id.to_string(), key, expires_at: expires_at.map(time) };
+    Ok((StatusCode::CREATED, Json(created)))
+}
+
+async fn encrypt(app: &App, id: KeyId, key: &str) -> Result<Encrypted, ApiError> {
+    app.secrets
+        .encrypt(Purpose::SigningKey(id), key)
+        .await
+        .map_err(|error| ApiError::Unavailable(error.to_string()))
+}
+
+fn check_name(name: &str) -> Result<Box<str>, ApiError> {
+    let name = name.trim();
+    let length = name.chars().count();
+    if length == 0 || length > KEY_NAME_MAX || name.contains(char::is_control) {
+        let detail = format!("`name` must have 1 to {KEY_NAME_MAX} characters, and no control characters");
+        return Err(ApiError::BadRequest(detail));
+    }
+    Ok(name.into())
+}
+
+/// A new key with its id and hash. The cluster keeps only the hash, so the answer to the request is the only place with
+/// the key.
+pub(super) fn new_key() -> (KeyId, String, KeyHash) {
+    let (id, secret) = (KeyId(random::id()), random::bytes::<SECRET_BYTES>());
+    let key = accounts::format_key(id, &secret);
+    let (_, secret) = accounts::parse_key(&key).expect("a formatted key parses");
+    let hash = KeyHash::of(secret);
+    (id, key, hash)
+}
+
+/// Replaces an API key by a new one.
+///
+/// For admins. The new key has the same name and lifetime. The old one still works for a while, so that its users can
+/// change to the new one without an interruption.
+#[utoipa::path(
+    post,
+    path = "/v1/accounts/{name}/keys/{id}/rotate",
+    request_body(content = api::RotateKey, description = "How long the old key still works; may be empty."),
+    responses(
+        (status = 201, description = "The new key. It is never shown again.", body = api::CreatedKey),
+        (status = 404),
+        (status = 409),
+    )
+)]
+async fn rotate_key(
+    State(app): State<App>,
+    caller: Caller,
+    Path((name, id)): Path<(String, String)>,
+    _: Params<NoParams>,
+    JsonBody(body): JsonBody<api::RotateKey>,
+) -> Result<(StatusCode, Json<api::CreatedKey>), ApiError> {
+    caller.must_have(Right::ManageAccounts)?;
+    let (account, old) = (AccountName::new(&name)?, id.parse::<KeyId>()?);
+    let overlap = body.overlap_ms.map_or(OVERLAP, Millis);
+    if overlap > OVERLAP_MAX {
+        return Err(ApiError::BadRequest(format!("`overlap_ms` must be at most {}", OVERLAP_MAX.0)));
+    }
+    let (id, key, hash) = new_key();
+    app.consensus.linearize().await?;
+    let signs =
+        app.consensus.with_state(|state| state.accounts.key(old).is_some_and(|old| old.encrypted.is_some()));
+    let encrypted = if signs { Some(encrypt(&app, id, &key).await?) } else { None };
+    let command = Command::RotateKey { account: account.clone(), old, id, hash, overlap, encrypted };
+    caller.change(&app, Any::Accounts(command)).await?;
+    let expires_at = app.consensus.with_state(|state| {
+        let account = state.accounts.get(account.as_str())?;
+        account.keys.get(&id)?.expires_at
+    });
+    let created = api::CreatedKey { id: id.to_string(), key, expires_at: expires_at.map(time) };
+    Ok((StatusCode::CREATED, Json(created)))
+}
+
+/// An account's keys, without their secrets.
+///
+/// For admins, auditors, and the account itself.
+#[utoipa::path(
+    get,
+    path = "/v1/accounts/{name}/keys",
+    params(Read),
+    responses((status = 200, description = "The keys, by id.", body = [api::Key]), (status = 403), (status = 404))
+)]
+async fn list_keys(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(params): Params<Read>,
+) -> Result<Json<Vec<api::Key>>, ApiError> {
+    let name = AccountName::new(&name)?;
+    caller.must_be(&name)?;
+    params.consistency.wait_for_state(&app).await?;
+    Ok(Json(read(&app, &name, |_, account| keys(account))?))
+}
+
+/// Revokes an API key.
+///
+/// For admins and the account itself.
+#[utoipa::path(
+    delete,
+    path = "/v1/accounts/{name}/keys/{id}",
+    responses((status = 204, description = "The key is revoked on every node."), (status = 404))
+)]
+async fn revoke_key(
+    State(app): State<App>,
+    caller: Caller,
+    Path((name, id)): Path<(String, String)>,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    let account = AccountName::new(&name)?;
+    caller.must_be(&account)?;
+    caller.change(&app, Any::Accounts(Command::RevokeKey { account, id: id.parse::<KeyId>()? })).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) fn keys(account: &Account) -> Vec<api::Key> {
+    let keys = account.keys.iter().map(|(id, key)| api::Key {
+        id: id.to_string(),
+        name: key.name.as_deref().map(str::to_owned),
+        created_at: time(key.created_at),
+        expires_at: key.expires_at.map(time),
+        last_used_at: key.last_used_at.map(time),
+    });
+    keys.collect()
+}

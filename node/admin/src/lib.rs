@@ -1,0 +1,160 @@
+//! The admin API: everything under `/v1`, health and metrics. Invocations do not pass through this crate.
+//!
+//! There is a file for each resource, with its handlers, their OpenAPI descriptions, and the conversion between the
+//! types of `muster-api` and those of `muster-core`. A new endpoint is a handler with `#[utoipa::path]` that the
+//! `routes` of its file names.
+
+mod account_limits;
+mod accounts;
+mod aliases;
+mod app;
+mod applied;
+mod audit;
+mod backup;
+mod calls;
+mod cluster;
+mod decisions;
+mod domains;
+mod events;
+mod extract;
+mod functions;
+mod grants;
+mod health;
+mod in_process;
+mod instances;
+mod invocations;
+mod keys;
+mod logs;
+mod margin;
+mod metrics;
+mod nodes;
+mod openapi;
+mod packages;
+mod plans;
+mod resume;
+mod schedules;
+mod secrets;
+mod sign_in;
+mod start;
+mod statements;
+mod usage;
+mod usage_webhook;
+mod versions;
+mod while_allowed;
+
+use std::sync::{Arc, LazyLock};
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt;
+use http::{Method, Request, Uri, header};
+use muster_compat::Backend;
+use muster_problem::ApiError;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+pub use app::{App, Handles};
+pub use extract::ClientAddress;
+pub use while_allowed::while_allowed;
+
+/// Makes the routes of a resource, with their description.
+type Resource = fn() -> OpenApiRouter<App>;
+
+/// These need no key.
+const OPEN: &[Resource] = &[events::routes, health::routes, metrics::routes, own_routes];
+
+/// These are under `/v1`, and their answers depend on the replicated state.
+const ADMIN: &[Resource] = &[
+    account_limits::routes,
+    accounts::routes,
+    aliases::routes,
+    audit::routes,
+    backup::routes,
+    calls::routes,
+    cluster::routes,
+    decisions::routes,
+    domains::routes,
+    functions::routes,
+    grants::routes,
+    instances::routes,
+    keys::routes,
+    logs::routes,
+    margin::routes,
+    nodes::routes,
+    packages::routes,
+    plans::routes,
+    resume::routes,
+    schedules::routes,
+    secrets::routes,
+    sign_in::routes,
+    start::routes,
+    statements::routes,
+    usage::routes,
+    usage_webhook::routes,
+    versions::routes,
+];
+
+/// Built once; a node's router is a clone with its state.
+static OPEN_ROUTER: LazyLock<Router<App>> = LazyLock::new(|| undescribed(OPEN));
+static ADMIN_ROUTER: LazyLock<Router<App>> = LazyLock::new(|| undescribed(ADMIN));
+
+/// The OpenAPI document, in JSON. Building it takes 8 MiB for a moment, so that waits for the first request.
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+    let describe = |base: OpenApiRouter<App>, resources: &[Resource]| {
+        resources.iter().fold(base, |all, routes| all.merge(routes())).into_openapi()
+    };
+    let mut document = describe(OpenApiRouter::with_openapi(openapi::base()), OPEN);
+    let mut admin = describe(OpenApiRouter::new(), ADMIN);
+    openapi::complete_open(&mut document.paths);
+    events::describe(&mut document.paths);
+    openapi::complete_admin(&mut admin.paths);
+    openapi::open_to_all(&mut admin.paths, sign_in::PATH);
+    document.merge(admin);
+    invocations::describe(&mut document.paths);
+    openapi::merge_flattened(&mut document);
+    document.to_json().expect("the document is plain data")
+});
+
+fn undescribed(resources: &[Resource]) -> Router<App> {
+    resources.iter().fold(Router::new(), |all, routes| all.merge(Router::from(routes())))
+}
+
+pub fn router(app: App) -> Router {
+    let (settings, api) = (app.dashboard.clone(), api(app.clone()));
+    let backend = Arc::new(in_process::InProcess { app, api: api.clone() });
+    let for_dashboard = Arc::clone(&backend);
+    let ask = move |request: Request<Body>| {
+        let backend = Arc::clone(&for_dashboard);
+        async move { backend.answer(request).await }.boxed()
+    };
+    api.merge(muster_dashboard::router(Arc::new(ask), settings)).merge(muster_compat::router(backend))
+}
+
+fn api(app: App) -> Router {
+    let show_applied = axum::middleware::map_response_with_state(app.clone(), applied::show);
+    ADMIN_ROUTER
+        .clone()
+        .route_layer(show_applied)
+        .merge(OPEN_ROUTER.clone())
+        .fallback(|uri: Uri| async move { ApiError::no_such_path(&uri) })
+        .method_not_allowed_fallback(|method: Method, uri: Uri| async move {
+            ApiError::method_not_allowed(&method, &uri)
+        })
+        .with_state(app)
+}
+
+fn own_routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(openapi_document))
+}
+
+/// This document.
+#[utoipa::path(
+    get,
+    operation_id = "openapi",
+    path = "/openapi.json",
+    responses((status = 200, description = "An OpenAPI 3.1 document.", content_type = "application/json"))
+)]
+async fn openapi_document() -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response()
+}

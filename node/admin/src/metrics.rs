@@ -1,0 +1,171 @@
+//! The node's metrics, in Prometheus' text format. The gateway adds its own.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, header};
+use muster_core::calls::Counts;
+use muster_core::ids::NodeId;
+use muster_gateway::MetricWriter;
+use muster_telemetry::Telemetry;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{self, DescriptorEncoder, EncodeGaugeValue};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(metrics))
+}
+
+/// This node's metrics, in Prometheus' text format.
+///
+/// With `Accept: application/openmetrics-text`, they are in that format, and durations have trace ids as exemplars.
+#[utoipa::path(get, path = "/metrics", responses((status = 200, description = "The metrics.", body = String)))]
+async fn metrics(State(app): State<App>, headers: HeaderMap) -> Response {
+    let (mut registry, mut text) = (Registry::default(), String::new());
+    registry.register_collector(Box::new(Arc::clone(&app.gateway)));
+    registry.register_collector(Box::new(NodeMetrics(app)));
+    let accepted = headers.get(header::ACCEPT).and_then(|kinds| kinds.to_str().ok()).unwrap_or_default();
+    let (kind, written) = match accepted.contains("application/openmetrics-text") {
+        true => (
+            "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            encoding::text::encode(&mut text, &registry),
+        ),
+        false => ("text/plain; version=0.0.4", encoding::prometheus_text::encode(&mut text, &registry)),
+    };
+    written.expect("writing to a String cannot fail");
+    ([(header::CONTENT_TYPE, kind)], text).into_response()
+}
+
+#[derive(Debug)]
+struct NodeMetrics(App);
+
+impl Collector for NodeMetrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let out = &mut MetricWriter(encoder);
+        self.0.calls.attempts.encode(out)?;
+        write_status(&self.0, out)?;
+        write_node_metrics(&self.0, out)
+    }
+}
+
+/// Whether this node and the other members work. None of it needs a quorum to be current.
+fn write_status(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
+    let consensus = &app.consensus;
+    let has_quorum = consensus.has_quorum();
+    out.gauge("muster_quorum", "1 if a quorum confirmed a leader lately.", has_quorum.into())?;
+    let is_leader = has_quorum && consensus.is_leader();
+    out.gauge("muster_raft_is_leader", "1 if this node leads and has a quorum.", is_leader.into())?;
+    let silent = app.silent.borrow().clone();
+    let help = "How many more voters may fail before the quorum is lost.";
+    out.gauge("muster_failures_tolerated", help, consensus.failures_tolerated(&silent) as u64)?;
+    let peers = consensus.status().members.into_keys().filter(|id| *id != consensus.node());
+    let up = peers.map(|id| (id, i64::from(!silent.contains(&id))));
+    by_peer(out, "muster_peer_up", "1 if the member responds to this node.", up)?;
+    let round_trips = consensus.round_trips().into_iter().map(|(id, time)| (id, time.as_secs_f64()));
+    by_peer(out, "muster_peer_round_trip_seconds", "The recent round trip to the member.", round_trips)?;
+    let help = "The duration of the last sync, or of the running one if that is longer.";
+    let sync_time = consensus.sync_time().as_secs_f64();
+    out.0
+        .encode_descriptor("muster_storage_sync_seconds", help, None, MetricType::Gauge)?
+        .encode_gauge(&sync_time)?;
+    let is_paused = consensus.with_state(|state| state.paused);
+    out.gauge("muster_cluster_paused", "1 while work is held after `restore --paused`.", is_paused.into())?;
+    let is_host = app.is_host.get() == Some(&true);
+    out.gauge(
+        "muster_engine_up",
+        "1 if this node has started its engines and can run instances.",
+        is_host.into(),
+    )
+}
+
+fn by_peer<V: EncodeGaugeValue>(
+    out: &mut MetricWriter<'_>,
+    name: &str,
+    help: &str,
+    mut series: impl Iterator<Item = (NodeId, V)>,
+) -> fmt::Result {
+    let mut family = out.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    series.try_for_each(|(peer, value)| family.encode_family(&[("peer", peer.0)])?.encode_gauge(&value))
+}
+
+fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
+    let raft = app.consensus.log_metrics();
+    let published = app.consensus.state();
+    let state = &published.state;
+    let (packages, package_bytes) = app.packages.disk_usage();
+    let (disk_free, disk_reserved) =
+        app.disk.space().map_or((0, 0), |space| (space.free_bytes, space.reserved_bytes));
+    out.gauge("muster_raft_term", "The current Raft term.", raft.current_term)?;
+    let last = raft.last_log_index.unwrap_or(0);
+    out.gauge("muster_raft_last_log_index", "The last log entry here.", last)?;
+    let applied = published.applied_index();
+    out.gauge("muster_raft_applied_index", "The last entry applied here.", applied)?;
+    let snapshot = raft.snapshot.map_or(0, |last| last.index);
+    out.gauge("muster_raft_snapshot_index", "The last entry in the snapshot here.", snapshot)?;
+    let purged = raft.purged.map_or(0, |last| last.index);
+    out.gauge("muster_raft_purged_index", "The last entry that was removed from the log here.", purged)?;
+    let version = state.version.0.into();
+    out.gauge("muster_cluster_version", "The cluster version in effect, as applied here.", version)?;
+    let newest = app.consensus.supported().newest.0.into();
+    let help = "The newest cluster version that this node supports.";
+    out.gauge("muster_cluster_version_newest", help, newest)?;
+    out.gauge("muster_functions", "Functions in the cluster.", state.functions.len() as u64)?;
+    let readers = app.logs.readers.taken() as u64;
+    out.gauge("muster_log_readers", "Requests for functions' logs that this node is answering.", readers)?;
+    out.gauge("muster_packages", "Packages that the cluster keeps.", state.packages.len() as u64)?;
+    out.gauge("muster_packages_here", "Packages on this node's disk.", packages)?;
+    out.gauge("muster_packages_here_bytes", "Bytes of packages on this node's disk.", package_bytes)?;
+    let live = state.instances.live().count() as u64;
+    out.gauge("muster_instances_live", "Live instances in the cluster.", live)?;
+    let Counts { waiting, running, dead } = state.calls.counts();
+    out.gauge("muster_calls_waiting", "Background calls that wait for an attempt.", waiting as u64)?;
+    out.gauge("muster_calls_running", "Background calls that are running.", running as u64)?;
+    out.gauge("muster_calls_dead", "Background calls whose attempts are used up.", dead as u64)?;
+    let late = state.calls.next_due().map_or(0, |due| app.consensus.now().since(due).0 / 1000);
+    let help = "How long the oldest background call that may begin has been waiting.";
+    out.gauge("muster_calls_late_seconds", help, late)?;
+    let Telemetry { dropped_traces, dropped_lines } = &app.telemetry;
+    out.counter(
+        "muster_traces_dropped_total",
+        "Traces that were not delivered.",
+        dropped_traces.load(Relaxed),
+    )?;
+    out.counter(
+        "muster_log_lines_dropped_total",
+        "Lines that a receiver did not take.",
+        dropped_lines.load(Relaxed),
+    )?;
+    let hosts = || {
+        app.acme
+            .iter()
+            .flat_map(|acme| acme.wanted(state))
+            .filter_map(|host| state.certificates.hosts.get(host))
+    };
+    let failing = hosts().filter(|host| host.failure.is_some()).count() as u64;
+    out.gauge(
+        "muster_certificates_failing",
+        "Host names whose last order of a certificate failed.",
+        failing,
+    )?;
+    if let Some(first) = hosts().filter_map(|host| Some(host.certificate.as_ref()?.expires_at)).min() {
+        out.gauge(
+            "muster_certificate_expiry_timestamp_seconds",
+            "When the first certificate from ACME expires.",
+            first.0 / 1000,
+        )?;
+    }
+    let bytes = app.store.stats().disk_bytes;
+    out.gauge("muster_storage_bytes", "Bytes that this node's store takes on disk.", bytes)?;
+    out.gauge("muster_disk_free_bytes", "Free bytes on the disk with this node's data.", disk_free)?;
+    let help =
+        "Below this number of free bytes, the node takes no packages and keeps no output of functions.";
+    out.gauge("muster_disk_reserved_bytes", help, disk_reserved)
+}

@@ -1,0 +1,152 @@
+//! The hosts: what they offer to instances, and whether they take new ones.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::extract::State;
+use http::StatusCode;
+use muster_api as api;
+use muster_core::accounts::Right;
+use muster_core::ids::{FunctionName, NodeId};
+use muster_core::nodes::{Command as Nodes, Condition, Node, Resources};
+use muster_core::{ClusterState, Command};
+use muster_problem::ApiError;
+use muster_util::time::time;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, NoParams, Params, Path, Read};
+use super::functions::blocked;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(list_nodes)).routes(routes!(drain_node, undrain_node))
+}
+
+/// The hosts and what they offer to instances.
+///
+/// For admins, operators and auditors.
+#[utoipa::path(
+    get,
+    path = "/v1/nodes",
+    params(Read),
+    responses((status = 200, description = "The nodes, by id.", body = [api::Node]), (status = 403))
+)]
+async fn list_nodes(
+    State(app): State<App>,
+    caller: Caller,
+    Params(read): Params<Read>,
+) -> Result<Json<Vec<api::Node>>, ApiError> {
+    caller.must_have(Right::ReadNodes)?;
+    read.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    let state = &published.state;
+    Ok(Json(state.nodes.iter().map(|(id, found)| node(state, id, found)).collect()))
+}
+
+/// Moves a node's instances to other nodes.
+///
+/// For admins and operators. The node takes no new instances until it is undrained, also after a restart.
+#[utoipa::path(
+    put,
+    path = "/v1/nodes/{id}/drain",
+    responses((status = 204, description = "The node is draining."), (status = 404), (status = 409))
+)]
+async fn drain_node(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<u64>,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    caller.must_have(Right::ManageCluster)?;
+    let reason = format!("drained by `{}`", caller.account);
+    set_condition(&app, &caller, NodeId(id), Condition::Draining, reason).await
+}
+
+/// Lets a node take instances again.
+///
+/// For admins and operators.
+#[utoipa::path(
+    delete,
+    path = "/v1/nodes/{id}/drain",
+    responses((status = 204, description = "The node takes instances."), (status = 404), (status = 409))
+)]
+async fn undrain_node(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<u64>,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    caller.must_have(Right::ManageCluster)?;
+    let reason = format!("undrained by `{}`", caller.account);
+    set_condition(&app, &caller, NodeId(id), Condition::Ready, reason).await
+}
+
+async fn set_condition(
+    app: &App,
+    caller: &Caller,
+    node: NodeId,
+    condition: Condition,
+    reason: String,
+) -> Result<StatusCode, ApiError> {
+    app.consensus.linearize().await?;
+    let known = app
+        .consensus
+        .with_state(|state| state.nodes.get(node).map(|node| (node.incarnation, node.condition)));
+    let Some((incarnation, present)) = known else {
+        return Err(ApiError::NotFound(format!("there is no node `{node}`")));
+    };
+    if present == Condition::Down && condition == Condition::Ready {
+        let detail = format!("node {node} is down. It takes instances again once it is back");
+        return Err(ApiError::Conflict(detail));
+    }
+    let command = Command::Nodes(Nodes::SetCondition { node, incarnation, condition, reason });
+    caller.change(app, command).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
+    let instances = state.instances.on_node(id).count();
+    api::Node {
+        id: id.0,
+        address: node.profile.http.clone(),
+        peer_address: node.profile.peer.clone(),
+        condition: condition(node.condition).to_owned(),
+        reason: condition_reason(state, id, node),
+        changed_at: time(node.changed_at),
+        incarnation: node.incarnation.0,
+        engines: node.profile.engines.iter().map(ToString::to_string).collect(),
+        labels: node.profile.labels.clone(),
+        version: node.profile.version.clone(),
+        capacity: resources(node.profile.capacity),
+        cpu_overcommit: node.profile.cpu_overcommit,
+        reserved: resources(node.reserved),
+        instances: u32::try_from(instances).unwrap_or(u32::MAX),
+    }
+}
+
+/// Why a node is in its condition. For a draining node also why its remaining instances are not moved yet.
+fn condition_reason(state: &ClusterState, id: NodeId, node: &Node) -> String {
+    let reason = node.reason.clone();
+    if node.condition != Condition::Draining {
+        return reason;
+    }
+    let wanted = state.instances.on_node(id).filter(|(_, instance)| instance.phase.is_wanted());
+    let functions: BTreeSet<&FunctionName> = wanted.map(|(_, instance)| &instance.function).collect();
+    match functions.into_iter().find_map(|name| Some((name, blocked(state, name)?))) {
+        Some((name, why)) => format!("{reason}; `{name}` cannot be moved to another node: {why}"),
+        None => reason,
+    }
+}
+
+pub(super) fn condition(condition: Condition) -> &'static str {
+    match condition {
+        Condition::Ready => "ready",
+        Condition::Draining => "draining",
+        Condition::Down => "down",
+    }
+}
+
+fn resources(resources: Resources) -> api::Resources {
+    api::Resources { memory_mb: resources.memory_mb, cpu_millis: resources.cpu_millis }
+}

@@ -1,0 +1,183 @@
+//! Schedules of functions: next times, last runs, and running, pausing and resuming them.
+
+use axum::Json;
+use axum::extract::State;
+use http::StatusCode;
+use muster_api as api;
+use muster_core::accounts::Action;
+use muster_core::calls::{Command, Overlap, Run, Schedule, ScheduleCommand, ScheduleKey};
+use muster_core::ids::FunctionName;
+use muster_core::units::Timestamp;
+use muster_core::{ClusterState, Command as Any};
+use muster_jobs::CronSchedule;
+use muster_problem::ApiError;
+use muster_util::time::time;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::calls::{state_of, status};
+use super::extract::{Caller, NoParams, Params, Path, Read};
+use super::functions::forbidden;
+
+const SHOWN: usize = 5;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new()
+        .routes(routes!(list_schedules))
+        .routes(routes!(run_schedule))
+        .routes(routes!(pause_schedule))
+        .routes(routes!(resume_schedule))
+}
+
+/// The schedules of a function, with their next due times and last runs.
+///
+/// For accounts that may manage the function.
+#[utoipa::path(
+    get,
+    path = "/v1/functions/{name}/schedules",
+    params(Read),
+    responses((status = 200, description = "The schedules.", body = [api::ScheduleStatus]), (status = 403), (status = 404))
+)]
+async fn list_schedules(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(read): Params<Read>,
+) -> Result<Json<Vec<api::ScheduleStatus>>, ApiError> {
+    let name = FunctionName::new(&name)?;
+    read.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    let state = &published.state;
+    check_grant(state, &caller, &name)?;
+    let function = state.functions.get(name.as_str()).ok_or_else(|| missing(&name, None))?;
+    let now = app.consensus.now();
+    let schedules = function.current().spec.background.schedules.iter();
+    Ok(Json(schedules.map(|schedule| shown(state, &name, schedule, now)).collect()))
+}
+
+/// Runs a schedule now. Its due times do not change.
+#[utoipa::path(
+    post,
+    path = "/v1/functions/{name}/schedules/{schedule}/run",
+    responses((status = 202, description = "The invocation.", body = api::InvocationStatus), (status = 404))
+)]
+async fn run_schedule(
+    State(app): State<App>,
+    caller: Caller,
+    Path((name, schedule)): Path<(String, String)>,
+    _: Params<NoParams>,
+) -> Result<(StatusCode, Json<api::InvocationStatus>), ApiError> {
+    let key = find(&app, &caller, &name, schedule).await?;
+    let published = app.consensus.state();
+    let schedule = published.state.schedule(&key).ok_or_else(|| missing(&key.function, Some(&key.name)))?;
+    let (now, in_order) = (app.consensus.now(), schedule.overlap == Overlap::Queue);
+    let draft = app.calls.scheduled(&published.state, &key, schedule, now, in_order);
+    let id = app.calls.accept(draft).await?;
+    let call = app.consensus.with_state(|state| state.calls.get(id));
+    let call = call.ok_or_else(|| ApiError::NotFound(format!("the invocation {id} was removed already")))?;
+    Ok((StatusCode::ACCEPTED, Json(status(id, &call))))
+}
+
+/// Pauses a schedule. Due times during the pause have no run.
+#[utoipa::path(
+    post,
+    path = "/v1/functions/{name}/schedules/{schedule}/pause",
+    responses((status = 200, description = "The schedule.", body = api::ScheduleStatus), (status = 404))
+)]
+async fn pause_schedule(
+    State(app): State<App>,
+    caller: Caller,
+    Path((name, schedule)): Path<(String, String)>,
+    _: Params<NoParams>,
+) -> Result<Json<api::ScheduleStatus>, ApiError> {
+    let key = find(&app, &caller, &name, schedule).await?;
+    change(&app, &caller, &key, ScheduleCommand::Pause { key: key.clone() }).await
+}
+
+/// Resumes a schedule.
+#[utoipa::path(
+    post,
+    path = "/v1/functions/{name}/schedules/{schedule}/resume",
+    responses((status = 200, description = "The schedule.", body = api::ScheduleStatus), (status = 404))
+)]
+async fn resume_schedule(
+    State(app): State<App>,
+    caller: Caller,
+    Path((name, schedule)): Path<(String, String)>,
+    _: Params<NoParams>,
+) -> Result<Json<api::ScheduleStatus>, ApiError> {
+    let key = find(&app, &caller, &name, schedule).await?;
+    change(&app, &caller, &key, ScheduleCommand::Resume { key: key.clone() }).await
+}
+
+async fn change(
+    app: &App,
+    caller: &Caller,
+    key: &ScheduleKey,
+    command: ScheduleCommand,
+) -> Result<Json<api::ScheduleStatus>, ApiError> {
+    caller.change(app, Any::Calls(Command::Schedule(command))).await?;
+    let published = app.consensus.state();
+    let schedule = published.state.schedule(key).ok_or_else(|| missing(&key.function, Some(&key.name)))?;
+    Ok(Json(shown(&published.state, &key.function, schedule, app.consensus.now())))
+}
+
+async fn find(app: &App, caller: &Caller, name: &str, schedule: String) -> Result<ScheduleKey, ApiError> {
+    let key = ScheduleKey { function: FunctionName::new(name)?, name: schedule };
+    // It may have been deployed through another node a moment ago.
+    app.consensus.linearize().await?;
+    app.consensus.with_state(|state| {
+        check_grant(state, caller, &key.function)?;
+        state.schedule(&key).map(drop).ok_or_else(|| missing(&key.function, Some(&key.name)))
+    })?;
+    Ok(key)
+}
+
+fn check_grant(state: &ClusterState, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
+    match state.allows(&caller.account, Action::Manage, name) {
+        true => Ok(()),
+        false => Err(forbidden(caller, Action::Manage, name)),
+    }
+}
+
+fn missing(function: &FunctionName, schedule: Option<&str>) -> ApiError {
+    ApiError::NotFound(match schedule {
+        Some(schedule) => format!("the function `{function}` has no schedule `{schedule}`"),
+        None => format!("there is no function `{function}`"),
+    })
+}
+
+fn shown(
+    state: &ClusterState,
+    function: &FunctionName,
+    schedule: &Schedule,
+    now: Timestamp,
+) -> api::ScheduleStatus {
+    let key = ScheduleKey { function: function.clone(), name: schedule.name.clone() };
+    let known = state.calls.schedules.get(&key);
+    let paused = known.is_some_and(|known| known.is_paused);
+    let times = CronSchedule::parse(&schedule.rule).ok().filter(|_| !paused);
+    let run = |run: &Run| {
+        let call = run.call.and_then(|id| state.calls.get(id));
+        api::ScheduleRun {
+            due: time(run.due),
+            invocation: run.call.map(|id| id.to_string()),
+            state: call.as_ref().map(|call| state_of(call)),
+            status: call.and_then(|call| call.last.as_ref()?.status),
+        }
+    };
+    api::ScheduleStatus {
+        name: schedule.name.clone(),
+        cron: schedule.rule.cron.clone(),
+        time_zone: schedule.rule.time_zone.clone(),
+        paused,
+        next: times
+            .map(|times| times.upcoming(now, SHOWN))
+            .unwrap_or_default()
+            .into_iter()
+            .map(time)
+            .collect(),
+        runs: known.into_iter().flat_map(|known| known.runs.iter().rev().map(run)).collect(),
+    }
+}

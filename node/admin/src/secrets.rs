@@ -1,0 +1,152 @@
+//! Secrets: set one, list them, delete one. No answer contains a value.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use http::StatusCode;
+use muster_api as api;
+use muster_core::ids::{AccountName, ChangeId};
+use muster_core::secrets::{Command, PART_MAX, Sealed, SecretName, VALUE_MAX};
+use muster_core::{ClusterState, Command as Any, Rejection};
+use muster_problem::ApiError;
+use muster_util::random;
+use muster_util::time::time;
+use serde::Deserialize;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, NoParams, Params, Path, Read, read_body};
+
+/// How often a large value is sent again if the account sets another large one at the same time.
+const ATTEMPTS_MAX: usize = 5;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(list_secrets)).routes(routes!(put_secret, delete_secret))
+}
+
+/// Sets a secret of the caller's account.
+///
+/// The body is the value, byte by byte. It is stored encrypted and never shown again. Functions that use the secret get
+/// a new version, so their instances are replaced one after another.
+#[utoipa::path(
+    put,
+    path = "/v1/secrets/{name}",
+    request_body(content_type = "application/octet-stream", description = "The value, at most 64 KiB."),
+    responses(
+        (status = 200, description = "The secret was replaced.", body = api::Secret),
+        (status = 201, description = "The secret is new.", body = api::Secret),
+        (status = 409),
+        (status = 507),
+    )
+)]
+async fn put_secret(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+    request: Request<Body>,
+) -> Result<(StatusCode, Json<api::Secret>), ApiError> {
+    let name: SecretName = name.parse()?;
+    caller.must_have_changes_left(&app)?;
+    app.disk.room_for_change()?;
+    let value = read_body(request, VALUE_MAX).await?;
+    if value.is_empty() {
+        return Err(ApiError::BadRequest("the body is empty: send the value of the secret".into()));
+    }
+    let owner = caller.account.clone();
+    let sealed = app.secrets.seal(&owner, &name, &value).await;
+    let (key, sealed) = sealed.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+    let existed = app.consensus.with_state(|state| state.secrets.get(&owner, &name).is_some());
+    let mut attempts = 1;
+    loop {
+        let change = ChangeId(random::id());
+        let (first, rest) = sealed.split_at(if sealed.len() > PART_MAX { PART_MAX } else { 0 });
+        if !first.is_empty() {
+            let part = Sealed(Arc::from(first));
+            let begin = Command::Begin { owner: owner.clone(), change, part };
+            caller.change(&app, Any::Secrets(begin)).await?;
+        }
+        let set = Command::Set {
+            owner: owner.clone(),
+            name: name.clone(),
+            change,
+            key,
+            continues: !first.is_empty(),
+            part: Sealed(Arc::from(rest)),
+        };
+        match caller.change(&app, Any::Secrets(set)).await {
+            Err(ApiError::Rejected(Rejection::Stale(_))) if attempts < ATTEMPTS_MAX => attempts += 1,
+            done => {
+                done?;
+                break;
+            }
+        }
+    }
+    let published = app.consensus.state();
+    let secrets = listed(&published.state, &owner);
+    let secret = secrets.into_iter().find(|secret| secret.name == name.as_str());
+    let secret =
+        secret.ok_or_else(|| ApiError::Conflict(format!("the secret `{name}` was deleted meanwhile")))?;
+    Ok((if existed { StatusCode::OK } else { StatusCode::CREATED }, Json(secret)))
+}
+
+/// The secrets of the caller's account, without their values.
+#[utoipa::path(
+    get,
+    path = "/v1/secrets",
+    params(Read),
+    responses((status = 200, description = "The secrets, by name.", body = [api::Secret]))
+)]
+async fn list_secrets(
+    State(app): State<App>,
+    caller: Caller,
+    Params(read): Params<Read>,
+) -> Result<Json<Vec<api::Secret>>, ApiError> {
+    read.consistency.wait_for_state(&app).await?;
+    Ok(Json(listed(&app.consensus.state().state, &caller.account)))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct DeleteParams {
+    /// Delete the secret even if functions use it. They cannot start new instances then.
+    #[param(default = false)]
+    force: bool,
+}
+
+/// Deletes a secret of the caller's account.
+#[utoipa::path(
+    delete,
+    path = "/v1/secrets/{name}",
+    params(DeleteParams),
+    responses(
+        (status = 204, description = "The secret is deleted."),
+        (status = 404),
+        (status = 409),
+    )
+)]
+async fn delete_secret(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(params): Params<DeleteParams>,
+) -> Result<StatusCode, ApiError> {
+    let (owner, name) = (caller.account.clone(), name.parse()?);
+    let command = Command::Delete { owner, name, force: params.force };
+    caller.change(&app, Any::Secrets(command)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn listed(state: &ClusterState, owner: &AccountName) -> Vec<api::Secret> {
+    let secrets = state.secrets.owned_by(owner).map(|(name, secret)| api::Secret {
+        name: name.to_string(),
+        created_at: time(secret.created_at),
+        changed_at: time(secret.changed_at),
+        functions: state.functions_with_secret(owner, name).map(ToString::to_string).collect(),
+    });
+    secrets.collect()
+}

@@ -1,0 +1,85 @@
+//! Signing in through an identity provider. These requests need no key: they are how people get one.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::Extensions;
+use http::StatusCode;
+use muster_api as api;
+use muster_core::Command as Any;
+use muster_core::accounts::Command;
+use muster_core::units::Millis;
+use muster_identity::oidc::{Code, Endpoints};
+use muster_problem::ApiError;
+use muster_util::time::time;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{ClientAddress, JsonBody, NoParams, Params};
+use super::keys::new_key;
+
+/// How long the key of a person that signed in is valid: a working day.
+const KEY_LIFETIME: Millis = Millis::from_secs(12 * 3600);
+
+pub(super) const PATH: &str = "/v1/sign-in";
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(sign_in_provider, sign_in))
+}
+
+/// Where people sign in with a browser.
+#[utoipa::path(
+    get,
+    path = "/v1/sign-in",
+    responses(
+        (status = 200, description = "The identity provider.", body = api::SignInProvider),
+        (status = 404, description = "The nodes' configuration has no provider."),
+    )
+)]
+async fn sign_in_provider(
+    State(app): State<App>,
+    _: Params<NoParams>,
+) -> Result<Json<api::SignInProvider>, ApiError> {
+    let Some(endpoints) = app.identities.endpoints().await? else {
+        let detail =
+            "this cluster has no identity provider: `[[oidc]]` in the nodes' configuration names one";
+        return Err(ApiError::NotFound(detail.into()));
+    };
+    let Endpoints { authorization, client_id, scope } = endpoints;
+    Ok(Json(api::SignInProvider { authorization_endpoint: authorization, client_id, scope }))
+}
+
+/// Exchanges the code of a sign-in for an API key, which is valid for 12 hours.
+#[utoipa::path(
+    post,
+    path = "/v1/sign-in",
+    request_body(content = api::SignIn, description = "The code, and the secret of the program that requested it."),
+    responses(
+        (status = 201, description = "The key. It is never shown again.", body = api::SignedIn),
+        (status = 401),
+    )
+)]
+async fn sign_in(
+    State(app): State<App>,
+    _: Params<NoParams>,
+    extensions: Extensions,
+    JsonBody(body): JsonBody<api::SignIn>,
+) -> Result<(StatusCode, Json<api::SignedIn>), ApiError> {
+    let api::SignIn { code, code_verifier: verifier, redirect_uri } = body;
+    let caller = app.identities.sign_in(&Code { code, verifier, redirect_uri }).await?;
+    let (id, key, hash) = new_key();
+    let (account, expires_at) = (caller.account.clone(), app.consensus.now() + KEY_LIFETIME);
+    let name = Some("signed in".into());
+    let command = Command::CreateKey {
+        account: account.clone(),
+        id,
+        hash,
+        expires_at: Some(expires_at),
+        name,
+        encrypted: None,
+    };
+    let address = extensions.get::<ClientAddress>().map(|client| client.0);
+    app.consensus.propose(Any::Accounts(command).by_client(caller, address)).await??;
+    let key = api::CreatedKey { id: id.to_string(), key, expires_at: Some(time(expires_at)) };
+    Ok((StatusCode::CREATED, Json(api::SignedIn { account: account.to_string(), key })))
+}

@@ -1,0 +1,250 @@
+//! Usage: the ledger's rows summed by hour, day, month or in total.
+
+use std::collections::BTreeMap;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use http::{HeaderValue, header};
+use muster_api as api;
+use muster_controller::usage_row;
+use muster_core::ClusterState;
+use muster_core::accounts::Right;
+use muster_core::ids::{AccountName, FunctionName};
+use muster_core::ledger::{Granularity, Period, Selection, Sums, UnalignedBound};
+use muster_core::units::Timestamp;
+use muster_problem::ApiError;
+use muster_util::time::{parse_time, time};
+use serde::Deserialize;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, Consistency, Params};
+
+/// The most rows in one answer. They are about 30 MB of JSON, which is in memory as a whole.
+const ROWS_MAX: usize = 100_000;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(get_usage))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct UsageParams {
+    /// Only this account's usage.
+    account: Option<String>,
+    /// Only this function's usage.
+    function: Option<String>,
+    /// Periods that begin at this time or later: RFC 3339, or a date. It must not lie within a day or month of which
+    /// only the sum is kept.
+    #[param(format = DateTime)]
+    from: Option<String>,
+    /// Periods that begin before this time. The same rules apply.
+    #[param(format = DateTime)]
+    to: Option<String>,
+    /// The length of a period; `day` if absent. Where only the sum of a longer period is kept, the row has that period.
+    by: api::Grain,
+    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    #[param(inline)]
+    consistency: Consistency,
+}
+
+/// Usage, summed by account, function and period.
+///
+/// Admins, auditors and the role `billing` see every account, others only themselves.
+#[utoipa::path(
+    get,
+    path = "/v1/usage",
+    params(UsageParams),
+    responses(
+        (status = 200, description = "One row per account, function and period with usage.", body = [api::Usage]),
+        (status = 403),
+    )
+)]
+async fn get_usage(
+    State(app): State<App>,
+    caller: Caller,
+    Params(params): Params<UsageParams>,
+) -> Result<Response, ApiError> {
+    let time = |field, text: &Option<String>| {
+        text.as_deref().map(|text| parse_time(field, text)).transpose().map_err(ApiError::BadRequest)
+    };
+    let asked = params.account.as_deref().map(AccountName::new).transpose()?;
+    if let Some(asked) = &asked {
+        caller.must_be_or_have(asked, Right::ReadBilling)?;
+    }
+    let mut selection = Selection {
+        account: asked.or_else(|| (!caller.has(Right::ReadBilling)).then(|| caller.account.clone())),
+        function: params.function.as_deref().map(FunctionName::new).transpose()?,
+        from: time("from", &params.from)?.unwrap_or(Timestamp(0)),
+        to: time("to", &params.to)?.unwrap_or(Timestamp(u64::MAX)),
+    };
+    params.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    if !caller.has(Right::ReadBilling) {
+        // Older usage belongs to a deleted account that had the same name.
+        let account = published.state.accounts.get(caller.account.as_str());
+        if let Some(from) = account.and_then(|account| account.usage_from) {
+            let from = published.state.ledger.rollups().next_boundary(from.start());
+            selection.from = selection.from.max(from);
+            selection.to = selection.to.max(from);
+        }
+    }
+    let grain = grain(params.by);
+    // Up to a million rows are read, which would block a thread of the async runtime for too long.
+    let answering = tokio::task::spawn_blocking(move || {
+        let rows = select(&published.state, &selection, grain, ROWS_MAX)?;
+        Ok::<_, ApiError>(serde_json::to_vec(&rows).expect("rows of texts and integers are valid JSON"))
+    });
+    let json = answering.await.expect("reading the ledger does not panic")?;
+    let mut response = Response::new(Body::from(json));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(response)
+}
+
+type Key = (AccountName, FunctionName, Option<Period>);
+
+fn select(
+    state: &ClusterState,
+    selection: &Selection,
+    grain: Granularity,
+    rows_max: usize,
+) -> Result<Vec<api::Usage>, ApiError> {
+    if let Some(cut) = selection.unaligned_bound(state.ledger.rollups()) {
+        return Err(ApiError::BadRequest(explain(&cut)));
+    }
+    let mut sums: BTreeMap<Key, Sums> = BTreeMap::new();
+    state.read_usage(selection, |account, function, known, found| {
+        let key = (account.clone(), function.clone(), known.coarsened(grain));
+        sums.entry(key).or_default().add(found);
+        if sums.len() <= rows_max {
+            return Ok(());
+        }
+        Err(ApiError::BadRequest(format!(
+            "the answer has more than {rows_max} rows: ask for one `account` or `function`, for less time \
+             by `from` and `to`, or for longer periods by `by`"
+        )))
+    })?;
+    Ok(sums
+        .iter()
+        .map(|((account, function, period), sums)| usage_row(account, function, *period, sums))
+        .collect())
+}
+
+/// Why usage cannot be summed from or to this time.
+fn explain(cut: &UnalignedBound) -> String {
+    let bound = if cut.at_start { "from" } else { "to" };
+    let (by, begin) = match cut.granularity {
+        Granularity::Month => ("month", "the first of a month, 00:00 UTC"),
+        _ => ("day", "00:00 UTC"),
+    };
+    format!(
+        "`{bound}` lies within a {by}: usage before {} is kept by {by}, so it must be {begin}",
+        time(cut.finer_from)
+    )
+}
+
+fn grain(by: api::Grain) -> Granularity {
+    match by {
+        api::Grain::Hour => Granularity::Hour,
+        api::Grain::Day => Granularity::Day,
+        api::Grain::Month => Granularity::Month,
+        api::Grain::Total => Granularity::Total,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::ids::{Incarnation, InstanceId, NodeId};
+    use muster_core::ledger::{self, Usage, UsageRow};
+    use muster_core::units::{Day, Hour, Month};
+    use muster_core::{Command, Entry, ProposalId};
+
+    use super::*;
+
+    /// 2026-11-01.
+    const NOVEMBER: Day = Day(20_758);
+
+    /// One invocation an hour, of one function by one account, from September to November. Hours are kept from
+    /// November 20 on, days from November 1 on.
+    fn state() -> ClusterState {
+        let (account, function) = (AccountName::new("a").unwrap(), FunctionName::new("f").unwrap());
+        let row = |hour| UsageRow {
+            account: account.clone(),
+            function: function.clone(),
+            instance: InstanceId(1),
+            hour: Hour(hour),
+            usage: Usage { invocations: 1, ..Usage::default() },
+        };
+        let (first, last) = (Day(NOVEMBER.0 - 61).first_hour().0, Day(NOVEMBER.0 + 30).first_hour().0);
+        let mut commands: Vec<ledger::Command> = (first..last)
+            .map(|hour| ledger::Command::RecordUsage {
+                node: NodeId(1),
+                incarnation: Incarnation(1),
+                batch: u64::from(hour),
+                rows: vec![usage_row(hour)],
+            })
+            .collect();
+        let (hours_from, days_from) = (Day(NOVEMBER.0 + 19), NOVEMBER.month());
+        commands.push(ledger::Command::SetRetention { hours_from, days_from });
+        // Some days and one month are rolled up already.
+        let days = (0..50).map(|day| (account.clone(), function.clone(), Day(NOVEMBER.0 - 61 + day)));
+        commands.push(ledger::Command::RollUp { days: days.collect(), months: Vec::new() });
+        let months = vec![(account.clone(), function.clone(), Month(days_from.0 - 2))];
+        commands.push(ledger::Command::RollUp { days: Vec::new(), months });
+        let mut state = ClusterState::default();
+        let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: 1 };
+        let commands = commands.into_iter().map(Command::Ledger).collect();
+        state.apply(&Entry { at: Timestamp(0), proposal, commands });
+        state
+    }
+
+    fn rows(from: &str, to: &str, grain: Granularity) -> Result<Vec<(String, api::Grain, u64)>, String> {
+        let time = |text: &str| parse_time("time", text).unwrap();
+        let selection = Selection { account: None, function: None, from: time(from), to: time(to) };
+        let found = select(&state(), &selection, grain, 1_000).map_err(|error| error.to_string())?;
+        Ok(found.into_iter().map(|row| (row.from.unwrap_or_default(), row.period, row.invocations)).collect())
+    }
+
+    #[test]
+    fn rows_have_the_shortest_period_that_is_kept() {
+        use api::Grain as G;
+        let total = rows("2026-01-01", "2027-01-01", Granularity::Total).unwrap();
+        assert_eq!(total, [(String::new(), G::Total, 91 * 24)]);
+        let months = rows("2026-01-01", "2027-01-01", Granularity::Month).unwrap();
+        let sums: Vec<u64> = months.iter().map(|(_, _, sum)| *sum / 24).collect();
+        assert_eq!(sums, [30, 31, 30], "{months:?}");
+        let days = rows("2026-01-01", "2027-01-01", Granularity::Day).unwrap();
+        assert_eq!(days.iter().filter(|(_, grain, _)| *grain == G::Month).count(), 2);
+        assert_eq!(days.iter().filter(|(_, grain, sum)| *grain == G::Day && *sum == 24).count(), 30);
+        let hours = rows("2026-01-01", "2027-01-01", Granularity::Hour).unwrap();
+        for (grain, count) in [(G::Month, 2), (G::Day, 19), (G::Hour, 11 * 24)] {
+            assert_eq!(hours.iter().filter(|(_, found, _)| *found == grain).count(), count, "{grain:?}");
+        }
+        assert_eq!(hours.iter().map(|(_, _, sum)| sum).sum::<u64>(), 91 * 24);
+        assert!(hours[0].0.starts_with("2026-09-01T00:00"), "{:?}", hours[0]);
+        // From a day whose hours are rolled up to one whose hours are kept.
+        let across = rows("2026-11-19", "2026-11-20T02:00:00Z", Granularity::Hour).unwrap();
+        let across: Vec<(G, u64)> = across.into_iter().map(|(_, grain, sum)| (grain, sum)).collect();
+        assert_eq!(across, [(G::Day, 24), (G::Hour, 1), (G::Hour, 1)]);
+    }
+
+    #[test]
+    fn bounds_within_a_rolled_up_period_are_refused() {
+        for (from, to, named) in [
+            ("2026-11-19T12:00:00Z", "2026-12-01", "`from` lies within a day: usage before 2026-11-20"),
+            ("2026-11-01", "2026-11-02T00:00:01Z", "`to` lies within a day"),
+            ("2026-10-02", "2026-12-01", "`from` lies within a month: usage before 2026-11-01"),
+            ("2026-09-01", "2026-09-30", "`to` lies within a month"),
+        ] {
+            let error = rows(from, to, Granularity::Total).unwrap_err();
+            assert!(error.contains(named), "{from} {to}: {error}");
+        }
+        let selection =
+            Selection { account: None, function: None, from: Timestamp(0), to: Timestamp(u64::MAX) };
+        let error = select(&state(), &selection, Granularity::Hour, 100).unwrap_err().to_string();
+        assert!(error.contains("more than 100 rows"), "{error}");
+    }
+}

@@ -1,0 +1,120 @@
+//! Versions of functions, and rollbacks.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::State;
+use muster_api as api;
+use muster_core::functions::{Command, Function, Version};
+use muster_core::ids::{ChangeId, FunctionName};
+use muster_core::rejection::{Rejection, ResourceKind};
+use muster_core::{ClusterState, Command as Any};
+use muster_problem::ApiError;
+use muster_util::random;
+use muster_util::time::time;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::functions::{find, must_manage, spec, was_public};
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(list_versions)).routes(routes!(roll_back))
+}
+
+/// The kept versions of a function.
+///
+/// For the function's owner, admins, and accounts with a `manage` grant that matches its name.
+#[utoipa::path(
+    get,
+    path = "/v1/functions/{name}/versions",
+    params(Read),
+    responses((status = 200, description = "The versions, the newest first.", body = [api::Version]), (status = 403), (status = 404))
+)]
+async fn list_versions(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(read): Params<Read>,
+) -> Result<Json<Vec<api::Version>>, ApiError> {
+    let name = FunctionName::new(&name)?;
+    read.consistency.wait_for_state(&app).await?;
+    let published = app.consensus.state();
+    let function = published.state.functions.get(name.as_str());
+    let function = function
+        .ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
+    must_manage(&app, &caller, &name).await?;
+    Ok(Json(function.versions().iter().rev().map(|found| version(function, found)).collect()))
+}
+
+/// Goes back to an earlier version of a function.
+///
+/// For the function's owner, admins, and accounts with a `manage` grant that matches its name. A new version gets the
+/// whole spec and the exact image of the earlier one, so schedules and the webhook change too. Instances are replaced one by
+/// one, so no request fails.
+#[utoipa::path(
+    post,
+    path = "/v1/functions/{name}/rollback",
+    request_body(content = api::Rollback, description = "The version to restore."),
+    responses(
+        (status = 200, description = "The function with its new version.", body = api::Function),
+        (status = 404),
+        (status = 409),
+    )
+)]
+async fn roll_back(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+    JsonBody(body): JsonBody<api::Rollback>,
+) -> Result<Json<api::Function>, ApiError> {
+    let name = FunctionName::new(&name)?;
+    must_manage(&app, &caller, &name).await?;
+    app.disk.room_for_change()?;
+    let (by, change) = (caller.account.clone(), ChangeId(random::id()));
+    let checked = |state: &ClusterState| {
+        state.functions.get(name.as_str()).is_some_and(|known| known.current().spec.webhook.is_some())
+    };
+    let was_checked = app.consensus.with_state(checked);
+    let command = Command::RollBack { name: name.clone(), to: body.to, by, change };
+    caller.change(&app, Any::Functions(command)).await?;
+    if app.consensus.with_state(|state| was_public(state, &name)) {
+        app.consensus.wait_for_revocations().await;
+    }
+    let mut function = find(&app.consensus.state().state, &name, app.consensus.now())?;
+    if was_checked && function.spec.webhook.is_none() {
+        function.warning = Some(unchecked(function.spec.public).to_owned());
+    }
+    Ok(Json(function))
+}
+
+/// The warning for a rollback from a version with `webhook` to one without.
+fn unchecked(is_public: bool) -> &'static str {
+    match is_public {
+        true => {
+            "signatures are not checked any more, because this version has no `webhook`, and it is `public`: anyone \
+                 can call the function"
+        }
+        false => "this version has no `webhook`: calls that are only signed, without an API key, are refused",
+    }
+}
+
+fn version(function: &Function, version: &Version) -> api::Version {
+    let number = version.number;
+    let weight = |weights: &BTreeMap<u64, u32>| weights.get(&number).copied();
+    let aliases = function.aliases().iter();
+    let aliases = aliases.filter_map(|(name, alias)| Some((name.to_string(), weight(&alias.weights)?)));
+    api::Version {
+        version: number,
+        current: number == function.current().number,
+        created_at: time(version.created_at),
+        by: version.by.to_string(),
+        restores: version.restores,
+        worked: version.has_worked,
+        image_id: version.image.map(|image| image.id.to_string()),
+        aliases: aliases.collect(),
+        spec: spec::to_api(&version.spec),
+    }
+}

@@ -1,0 +1,94 @@
+//! Connects to the engines that the configuration names.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use muster_core::functions::EngineKind;
+use muster_core::ids::{ClusterId, NodeId};
+use muster_core::with_causes;
+use muster_engine::{DockerEngine, Engine, ProcessEngine, SandboxEngine, SandboxSettings, logs};
+
+use crate::config::{self, EngineChoice};
+use crate::engines::EngineConnector;
+
+/// The directory of the sandbox engine, inside of `data_dir`.
+pub const SANDBOX_DIR: &str = "sandbox";
+
+#[derive(Debug)]
+pub struct HostEngines {
+    pub node: NodeId,
+    pub data_dir: PathBuf,
+    pub engine: config::Engine,
+    pub logs: logs::Limits,
+}
+
+impl HostEngines {
+    /// Opens the folder in which an engine keeps the output of its instances.
+    fn logs(&self, engine: &str) -> anyhow::Result<logs::Store> {
+        let dir = self.data_dir.join("logs").join(engine);
+        logs::Store::open(dir, self.logs).context("cannot open the folder for the output of instances")
+    }
+}
+
+#[async_trait::async_trait]
+impl EngineConnector for HostEngines {
+    async fn connect(&self, cluster: ClusterId) -> anyhow::Result<BTreeMap<EngineKind, Arc<dyn Engine>>> {
+        let sandbox_dir = self.data_dir.join(SANDBOX_DIR);
+        let mut engines: BTreeMap<EngineKind, Arc<dyn Engine>> = BTreeMap::new();
+        if self.engine.kind == EngineChoice::Sandbox {
+            let (engine, defaults) = (&self.engine, SandboxSettings::new(sandbox_dir));
+            let settings = SandboxSettings {
+                adapter: engine.adapter.clone().unwrap_or(defaults.adapter),
+                prepared: engine.prepared_namespaces,
+                network: engine.sandbox_network,
+                host_paths: engine.host_paths.clone(),
+                images: engine.image_rules(),
+                ..defaults
+            };
+            let engine = SandboxEngine::start(settings, self.logs("sandbox")?).await;
+            engines.insert(EngineKind::Sandbox, Arc::new(engine.context("set another `engine.kind`")?));
+            return Ok(engines);
+        }
+        if sandbox_dir.exists() {
+            SandboxEngine::remove_all(&sandbox_dir)
+                .await
+                .context("cannot remove the sandboxes of an earlier run")?;
+        }
+        if self.engine.kind != EngineChoice::Docker {
+            let (dir, logs) = (self.data_dir.join("instances"), self.logs("process")?);
+            let engine = ProcessEngine::new(cluster, self.node, dir, logs)
+                .context("cannot start the process engine")?;
+            let engine = match &self.engine.adapter {
+                Some(path) => engine.with_adapter(path.clone()),
+                None => engine,
+            };
+            engines.insert(EngineKind::Process, Arc::new(engine));
+        }
+        if self.engine.kind != EngineChoice::Process {
+            let socket = self.engine.docker_socket.as_deref();
+            let logs = self.logs("docker")?;
+            let engine = loop {
+                match DockerEngine::connect(socket, cluster, self.node, logs.clone()).await {
+                    Ok(engine) => break engine,
+                    // It may be restarting. The node votes and serves other requests meanwhile.
+                    Err(error) => {
+                        tracing::warn!("the Docker Engine does not answer: {}", with_causes(&error));
+                        tokio::time::sleep(Duration::from_secs(1)).await;
+                    }
+                }
+            };
+            let engine = engine.prepare_namespaces(self.engine.prepared_namespaces);
+            let engine = if self.engine.firewall { engine } else { engine.without_firewall() };
+            let engine = engine.with_image_rules(self.engine.image_rules());
+            let engine = match &self.engine.adapter {
+                Some(path) => engine.with_adapter(path.clone()),
+                None => engine,
+            };
+            engines.insert(EngineKind::Docker, Arc::new(engine));
+        }
+        Ok(engines)
+    }
+}

@@ -1,0 +1,440 @@
+//! The agent's actions on one instance. Each can be repeated without harm. If an action fails, the next comparison
+//! finds it due again.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::authority::ConnectionToken;
+use muster_core::functions::{EngineKind, Protocol, Source, Spec};
+use muster_core::ids::{FunctionName, Generation, InstanceId};
+use muster_core::instances::{self, Instance};
+use muster_core::reconcile::AgentAction;
+use muster_core::units::{Millis, Timestamp};
+use muster_core::{ClusterState, Command, mutant, with_causes};
+use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState};
+use muster_gateway::ReadyInstance;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::context::Context;
+use super::startup::{Failure, Startup};
+use crate::images::ProvisionError;
+
+/// How long the report that an instance has ended waits for the instance's usage to be in the ledger. Later usage is
+/// still counted, but no longer considered when the instance's cost is split among callers.
+const SETTLE_LIMIT: Duration = Duration::from_secs(10);
+/// The pause before a launch is retried after a temporary failure.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The pauses before a launch is retried after an internal error of the engine. After the last one the instance fails,
+/// and the function's back-off applies. Docker also reports permanent problems as internal errors, such as an image
+/// whose user does not exist, and each attempt delays the launches of other functions.
+const REFUSED_PAUSES: [Duration; 3] = [RETRY_PAUSE, Duration::from_secs(1), Duration::from_secs(2)];
+
+/// The engine gets this much longer than the start-up timeout to say why an instance is not ready.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The instance receives requests.
+    Serving,
+    /// Nothing of the instance is left on this host.
+    Removed,
+    Cancelled,
+}
+
+type ListedInstance = Option<(EngineKind, LocalInstance)>;
+
+/// A running instance that is to be adopted.
+#[derive(Clone, Copy)]
+struct AdoptableInstance {
+    kind: EngineKind,
+    addr: SocketAddr,
+    /// The instance may still be paused.
+    paused: bool,
+}
+
+pub(super) async fn run(
+    context: Arc<Context>,
+    action: AgentAction,
+    listed: ListedInstance,
+    instance: Option<Arc<Instance>>,
+    cancel: CancellationToken,
+) -> Outcome {
+    tracing::debug!(?action, "starting an action");
+    match (action, instance) {
+        (AgentAction::Launch { instance: id }, Some(instance)) => {
+            mark(
+                &context,
+                instances::Command::MarkStarting { instance: id, generation: instance.generation },
+            );
+            start(&context, id, &instance, None, cancel).await
+        }
+        (AgentAction::Adopt { instance: id }, Some(instance)) => {
+            let mut running = listed.and_then(|(kind, running)| match running.state {
+                RunState::Running { addr } => Some(AdoptableInstance { kind, addr, paused: running.paused }),
+                _ => None,
+            });
+            // It may have been paused before a restart of this node.
+            if let Some(found) = running.as_mut().filter(|found| found.paused)
+                && let Some(engine) = engine(&context, found.kind)
+            {
+                match engine.resume(id).await {
+                    Ok(()) => found.paused = false,
+                    Err(error) => {
+                        let reason = error.reason();
+                        tracing::warn!(instance = %id, "a paused instance could not be resumed: {reason}");
+                    }
+                }
+            }
+            start(&context, id, &instance, running, cancel).await
+        }
+        (AgentAction::Drain { instance: id }, Some(instance)) => drain(&context, id, &instance).await,
+        (AgentAction::ReportFailed { instance: id, generation, reason }, Some(instance)) => {
+            let observed = match listed {
+                Some((_, LocalInstance { state: RunState::Exited(exit), .. })) => Some(exit.summary()),
+                _ => None,
+            };
+            fail(&context, id, generation, instance.engine, Failure { reason, observed }).await
+        }
+        (AgentAction::ReportStopped { instance: id, generation }, Some(instance)) => {
+            remove(&context, id, Some(instance.engine), Millis::ZERO).await;
+            report_stopped(&context, id, generation).await
+        }
+        (AgentAction::Stop { instance: id }, instance) => {
+            let kind = listed.map(|(kind, _)| kind).or(instance.map(|i| i.engine));
+            // The cluster no longer counts on the instance, but callers can still get their answers.
+            finish_in_flight(&context, id).await;
+            remove(&context, id, kind, Millis(context.settings.stop_grace_ms)).await;
+            Outcome::Removed
+        }
+        (AgentAction::Forget { instance: id }, instance) => {
+            let kind = listed.map(|(kind, _)| kind).or(instance.map(|i| i.engine));
+            remove(&context, id, kind, Millis::ZERO).await;
+            Outcome::Removed
+        }
+        (action, None) => {
+            unreachable!("reconcile returned an action for an instance that is not in the state: {action:?}")
+        }
+    }
+}
+
+/// Launches or adopts an instance, waits until it is ready, and routes requests to it.
+async fn start(
+    context: &Context,
+    id: InstanceId,
+    instance: &Instance,
+    running: Option<AdoptableInstance>,
+    cancel: CancellationToken,
+) -> Outcome {
+    let spec = context.consensus.with_state(|state| spec_of(state, instance));
+    let created_at = context.consensus.with_state(|state| created_at(state, &instance.function));
+    // The instance and the gateway must have the same token.
+    let token = context.consensus.with_state(|state| state.authority);
+    let token = token.map(|seed| seed.connection_token(id, instance.generation));
+    let limit = spec.as_ref().map_or(Millis::from_secs(60), |spec| spec.startup_timeout);
+    let deadline = Instant::now() + limit.to_duration();
+    let startup = Startup::new(context, id, instance, spec.clone());
+    let starting = async {
+        let addr = match running {
+            Some(found) => {
+                // Its calls go to the same address as before a restart of this node.
+                if let Some(spec) = &spec
+                    && let Err(failure) = calls(context, id, instance, spec).await
+                {
+                    tracing::warn!(instance = %id, "an instance cannot invoke functions: {}", failure.reason);
+                }
+                found.addr
+            }
+            None => launch(context, id, instance, created_at, spec.clone(), token).await?,
+        };
+        startup.launched_at(addr);
+        let path = spec.as_ref().and_then(|spec| spec.readiness_path.clone());
+        let engine = engine(context, instance.engine)
+            .ok_or("this host does not have the engine that the function needs")?;
+        match engine.wait_ready(addr, path.as_deref(), deadline).await {
+            Ok(()) => Ok(addr),
+            Err(error) => Err(startup.too_late(limit, Some(with_causes(&error))).await),
+        }
+    };
+    let starting = async {
+        if let (Some(spec), None) = (&spec, running) {
+            provide(context, id, &spec.source, deadline).await?;
+        }
+        // The engine gives up at the deadline, too, and then says why.
+        match timeout_at(deadline + GIVE_UP_AFTER, starting).await {
+            Ok(started) => started,
+            Err(_elapsed) => Err(startup.too_late(limit, None).await),
+        }
+    };
+    let started: Result<SocketAddr, Failure> = tokio::select! {
+        started = starting => started,
+        never = startup.report() => match never {},
+        () = cancel.cancelled() => return Outcome::Cancelled,
+    };
+    match started {
+        Ok(addr) => {
+            context.gateway.instances().add(ReadyInstance {
+                instance: id,
+                generation: instance.generation,
+                callee: instance.callee(),
+                version: instance.version,
+                addr,
+                concurrency: instance.concurrency,
+                memory_mb: instance.resources.memory_mb,
+                adopted: !instance.phase.is_launching(),
+                maybe_paused: running.is_some_and(|found| found.paused),
+                protocol: spec.as_ref().map_or(Protocol::Http1, |spec| spec.protocol),
+                connection_token: token,
+            });
+            if instance.phase.is_launching() {
+                mark(
+                    context,
+                    instances::Command::MarkReady { instance: id, generation: instance.generation },
+                );
+            }
+            tracing::info!(instance = %id, function = %instance.function, %addr, "serving");
+            Outcome::Serving
+        }
+        Err(failure) => fail(context, id, instance.generation, instance.engine, failure).await,
+    }
+}
+
+/// Waits until this host has the package of an instance. Returns at once if the instance needs none.
+async fn provide(
+    context: &Context,
+    id: InstanceId,
+    source: &Source,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let Some(package) = source.package else { return Ok(()) };
+    let mut problem = "it is still being fetched".to_owned();
+    let providing = async {
+        while let Err(ProvisionError { why, may_retry }) = context.packages.provide(source).await {
+            if !may_retry {
+                return Err(Failure { reason: why, observed: Some("its package cannot be used".to_owned()) });
+            }
+            tracing::debug!(instance = %id, %package, why, "a launch waits for its package");
+            problem = why;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    };
+    let in_time = timeout_at(deadline, providing).await;
+    in_time.map_err(|_elapsed| Failure {
+        reason: format!("its package {package} was not ready in time: {problem}"),
+        observed: Some("its node did not get its package in time".to_owned()),
+    })?
+}
+
+pub(super) fn spec_of(state: &ClusterState, instance: &Instance) -> Option<Arc<Spec>> {
+    let function = state.functions.get(instance.function.as_str())?;
+    let version = function.versions().iter().find(|version| version.number == instance.version)?;
+    Some(Arc::clone(&version.spec))
+}
+
+fn created_at(state: &ClusterState, function: &FunctionName) -> Option<Timestamp> {
+    state.functions.get(function.as_str()).map(|function| function.created_at)
+}
+
+async fn launch(
+    context: &Context,
+    id: InstanceId,
+    instance: &Instance,
+    created_at: Option<Timestamp>,
+    spec: Option<Arc<Spec>>,
+    connection_token: Option<ConnectionToken>,
+) -> Result<SocketAddr, Failure> {
+    let (spec, born) = spec.zip(created_at).ok_or("the function or its version was deleted")?;
+    let engine = engine(context, instance.engine)
+        .ok_or("this host does not have the engine that the function needs")?;
+    let secrets = context.secrets.reveal(&instance.owner, &spec.secrets).await.map_err(|reason| {
+        let observed = Some("its node cannot read a secret that it needs".to_owned());
+        Failure { reason, observed }
+    })?;
+    let calls = calls(context, id, instance, &spec).await?;
+    let by_admin = context.consensus.with_state(|state| {
+        let version = state
+            .functions
+            .get(instance.function.as_str())
+            .and_then(|function| function.version(instance.version));
+        version.is_some_and(|version| state.accounts.is_admin(&version.source_by))
+    });
+    let mut launch = Launch {
+        cluster: context.cluster,
+        node: context.node,
+        instance: id,
+        generation: instance.generation,
+        function: instance.function.clone(),
+        version: instance.version,
+        born,
+        spec: context.environment.with_telemetry(&instance.function, spec),
+        image: None,
+        connection_token,
+        secrets,
+        calls,
+        by_admin,
+    };
+    let mut pauses = REFUSED_PAUSES.into_iter();
+    loop {
+        if launch.spec.source.unpackaged_image().is_some() {
+            match context.images.provide(&launch.function, launch.version).await {
+                Ok(image) => launch.image = image,
+                Err(unready) if unready.may_retry => {
+                    tracing::warn!(instance = %id, "a launch waits for its image: {}", unready.why);
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+                Err(unready) => {
+                    let observed = Some("its node does not have its image and cannot get it".to_owned());
+                    return Err(Failure { reason: unready.why, observed });
+                }
+            }
+        }
+        match engine.launch(&launch).await {
+            Ok(addr) => return Ok(addr),
+            // The image was removed since. The caller's deadline limits the retries.
+            Err(EngineError::NoSuchImage { .. }) => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(error) => {
+                let failure = || Failure { reason: error.reason(), observed: error.public_reason() };
+                let pause = pause_after(&error, &mut pauses).ok_or_else(failure)?;
+                tracing::warn!(instance = %id, "a launch failed and is retried: {}", error.reason());
+                tokio::time::sleep(pause).await;
+            }
+        }
+    }
+}
+
+/// What an instance needs to invoke the functions that its spec names. `None` if there are none.
+async fn calls(
+    context: &Context,
+    id: InstanceId,
+    instance: &Instance,
+    spec: &Spec,
+) -> Result<Option<CallCredentials>, Failure> {
+    if spec.calls.is_empty() {
+        return Ok(None);
+    }
+    let engine = engine(context, instance.engine)
+        .ok_or("this host does not have the engine that the function needs")?;
+    let url = context.environment.invoke_url(engine.as_ref()).await.map_err(|why| Failure {
+        reason: format!("its node cannot listen for its calls of other functions: {why}"),
+        observed: Some("its node cannot listen for its calls of other functions".to_owned()),
+    })?;
+    let seed = context.consensus.with_state(|state| state.authority);
+    let seed =
+        seed.ok_or("the cluster has no certificate authority yet, which signs the keys of instances")?;
+    Ok(Some(CallCredentials { url, key: seed.instance_key(id, instance.generation) }))
+}
+
+/// How long to wait before a failed launch is retried. `None`: it is not retried. `refused_pauses` limits the retries
+/// after internal errors of the engine. Other failures, such as an engine that restarts, are retried until the caller's
+/// deadline.
+fn pause_after(error: &EngineError, refused_pauses: &mut impl Iterator<Item = Duration>) -> Option<Duration> {
+    match error {
+        _ if !error.may_retry() => None,
+        EngineError::Refused { .. } => refused_pauses.next(),
+        _ => Some(RETRY_PAUSE),
+    }
+}
+
+async fn drain(context: &Context, id: InstanceId, instance: &Instance) -> Outcome {
+    finish_in_flight(context, id).await;
+    remove(context, id, Some(instance.engine), Millis(context.settings.stop_grace_ms)).await;
+    report_stopped(context, id, instance.generation).await
+}
+
+/// Stops new requests to an instance and waits for those in flight, at most for the drain grace.
+async fn finish_in_flight(context: &Context, id: InstanceId) {
+    let host = context.gateway.instances();
+    host.drain(id);
+    let grace_ms = if mutant!("drain-does-not-wait") { 0 } else { context.settings.drain_grace_ms };
+    let grace = Duration::from_millis(grace_ms);
+    if timeout(grace, host.drained(id)).await.is_err() {
+        tracing::warn!(instance = %id, "requests were still in flight after the drain grace");
+    }
+}
+
+async fn report_stopped(context: &Context, id: InstanceId, generation: Generation) -> Outcome {
+    // The usage must be in the ledger before the instance's end is.
+    context.meter.settle(SETTLE_LIMIT).await;
+    propose(context, instances::Command::MarkStopped { instance: id, generation }).await;
+    Outcome::Removed
+}
+
+pub(super) async fn fail(
+    context: &Context,
+    id: InstanceId,
+    generation: Generation,
+    engine: EngineKind,
+    failure: Failure,
+) -> Outcome {
+    let Failure { reason, observed } = failure;
+    tracing::warn!(instance = %id, reason, "an instance failed");
+    context.gateway.instances().remove(id);
+    context.meter.settle(SETTLE_LIMIT).await;
+    if context.stopping.is_cancelled() {
+        // A host that shuts down may end instances before their node, which is not the function's failure. The instance
+        // is lost when the node is down or has restarted.
+        return std::future::pending().await;
+    }
+    propose(context, instances::Command::MarkFailed { instance: id, generation, reason, observed }).await;
+    remove(context, id, Some(engine), Millis::ZERO).await;
+    Outcome::Removed
+}
+
+async fn remove(context: &Context, id: InstanceId, kind: Option<EngineKind>, grace: Millis) {
+    context.gateway.instances().remove(id);
+    let Some(engine) = kind.and_then(|kind| engine(context, kind)) else { return };
+    if let Err(error) = engine.stop(id, grace).await {
+        tracing::warn!(instance = %id, "an instance could not be removed yet: {}", error.reason());
+    }
+}
+
+pub(super) fn engine(context: &Context, kind: EngineKind) -> Option<&Arc<dyn Engine>> {
+    context.engines.get(&kind)
+}
+
+/// Proposes a change of an instance's phase without waiting for it. If it is lost, the agent proposes it again.
+pub(super) fn mark(context: &Context, command: instances::Command) {
+    if let Err(error) = context.consensus.propose_detached(Command::Instances(command)) {
+        tracing::warn!(%error, "an instance's phase could not be proposed");
+    }
+}
+
+async fn propose(context: &Context, command: instances::Command) {
+    match context.consensus.propose(Command::Instances(command)).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(rejection)) => tracing::debug!(%rejection, "the cluster refused a report about an instance"),
+        Err(error) => {
+            tracing::warn!(%error, "a report about an instance was not committed; it will be repeated")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn a_launch_is_retried_a_few_times_after_internal_errors_of_the_engine() {
+        let refused = |kind: io::ErrorKind| EngineError::Refused {
+            operation: "start the container",
+            source: io::Error::from(kind).into(),
+        };
+        let mut refused_pauses = REFUSED_PAUSES.into_iter();
+        // An engine that does not answer does not use up the retries.
+        let no_answer = EngineError::Deadline { operation: "start the container" };
+        for _ in 0..100 {
+            assert_eq!(pause_after(&no_answer, &mut refused_pauses), Some(RETRY_PAUSE));
+        }
+        assert_eq!(pause_after(&refused(io::ErrorKind::NotFound), &mut refused_pauses), None);
+        let temporary = refused(io::ErrorKind::OutOfMemory);
+        let pauses: Vec<_> =
+            std::iter::from_fn(|| pause_after(&temporary, &mut refused_pauses)).take(100).collect();
+        assert_eq!(pauses, REFUSED_PAUSES);
+        assert!(pauses.is_sorted_by(|one, next| one < next), "{pauses:?}");
+    }
+}

@@ -1,0 +1,35 @@
+//! What the agent's tasks share.
+
+use std::sync::Arc;
+
+use muster_consensus::Consensus;
+use muster_controller::Controller;
+use muster_controller::metering::Meter;
+use muster_core::ids::{ClusterId, Incarnation, NodeId};
+use muster_gateway::Gateway;
+use muster_identity::secrets::Secrets;
+use tokio_util::sync::CancellationToken;
+
+use crate::engines::Engines;
+use crate::environment::Environment;
+use crate::images::Images;
+use crate::packages::Packages;
+
+#[derive(Debug)]
+pub struct Context {
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    pub cluster: ClusterId,
+    pub engines: Engines,
+    pub consensus: Consensus,
+    pub controller: Controller,
+    pub gateway: Arc<Gateway>,
+    pub meter: Meter,
+    pub packages: Packages,
+    pub images: Images,
+    pub secrets: Secrets,
+    pub environment: Box<dyn Environment>,
+    /// Cancelled when the node begins to stop.
+    pub stopping: CancellationToken,
+    pub settings: crate::config::Agent,
+}

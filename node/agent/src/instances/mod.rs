@@ -1,0 +1,296 @@
+//! Makes the instances on this host match the replicated assignment.
+//!
+//! `muster_core::reconcile` compares the instances that should run with those that the engines listed last, whenever
+//! the state changes, an engine reports a change, an action has finished, and every second. The resulting actions run
+//! as tasks, one per instance at a time. After an action, its instance is left out of the comparison until the engine
+//! was listed again, because the older list does not show the action's effect.
+
+mod actions;
+mod context;
+mod firewall;
+mod idle_pause;
+mod listing;
+mod liveness;
+mod log_gc;
+mod report;
+mod startup;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::functions::EngineKind;
+use muster_core::ids::InstanceId;
+use muster_core::instances;
+use muster_core::reconcile::{self, AgentAction, FoundInstance, FoundPhase};
+use muster_engine::{LocalInstance, RunState};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+pub use context::Context;
+use listing::{LIST_LIMIT, Listing, Listings};
+
+/// The pause before the agent asks again whether this replica is up to date.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The shortest time between two comparisons after changes of the state. A comparison visits every instance of this
+/// host, and under load the state changes thousands of times a second.
+const COMPARE_PAUSE: Duration = Duration::from_millis(5);
+
+#[derive(Debug)]
+pub struct Agent {
+    context: Arc<Context>,
+    /// The instances that the engines listed last.
+    listed: BTreeMap<InstanceId, (EngineKind, LocalInstance)>,
+    /// Engines that were listed at least once. Until all were, a missing instance may still be running.
+    listed_engines: BTreeSet<EngineKind>,
+    /// Instances that this process routes requests to.
+    served: BTreeSet<InstanceId>,
+    /// Instances that are left out of the comparison.
+    busy: BTreeMap<InstanceId, PendingAction>,
+    actions: JoinSet<(InstanceId, actions::Outcome)>,
+    listings: Listings,
+}
+
+/// Why an instance is left out of the comparison. `engine` is the one that runs it, if known.
+#[derive(Debug)]
+enum PendingAction {
+    /// An action is running, which can be cancelled.
+    Acting { cancel: CancellationToken, engine: Option<EngineKind> },
+    /// An action has finished. The engine must be listed again: by the listing with this number or a later one.
+    Settling { listing: u64, engine: Option<EngineKind> },
+}
+
+impl PendingAction {
+    /// Whether the instance stays out of the comparison after listing `number` of the engine `listed`.
+    fn outlasts(&self, number: u64, listed: EngineKind) -> bool {
+        match self {
+            PendingAction::Acting { .. } => true,
+            PendingAction::Settling { listing, engine } => {
+                *listing > number || engine.is_some_and(|engine| engine != listed)
+            }
+        }
+    }
+}
+
+impl Agent {
+    pub fn new(context: Context) -> Self {
+        let engines = context.engines.clone();
+        Agent {
+            context: Arc::new(context),
+            listed: BTreeMap::new(),
+            listed_engines: BTreeSet::new(),
+            served: BTreeSet::new(),
+            busy: BTreeMap::new(),
+            actions: JoinSet::new(),
+            listings: Listings::new(engines, LIST_LIMIT),
+        }
+    }
+
+    /// Runs until stopped. Instances keep running; the next start adopts them.
+    pub async fn run(mut self, stop: CancellationToken) {
+        let context = Arc::clone(&self.context);
+        tokio::select! {
+            () = self.reconcile() => {}
+            () = report::run(Arc::clone(&context)) => {}
+            () = log_gc::run(Arc::clone(&context)) => {}
+            () = firewall::run(Arc::clone(&context)) => {}
+            () = liveness::run(Arc::clone(&context)) => {}
+            () = idle_pause::run(context) => {}
+            () = stop.cancelled() => {}
+        }
+    }
+
+    async fn reconcile(&mut self) {
+        // A replica that has not caught up does not know all instances, and the agent would stop those.
+        while self.context.consensus.linearize().await.is_err() {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        let engine_changed = Arc::new(Notify::new());
+        let mut forwarders = JoinSet::new();
+        for engine in self.context.engines.values() {
+            forwarders.spawn(forward(engine.changes(), Arc::clone(&engine_changed)));
+        }
+        let mut states = self.context.consensus.changes();
+        let mut interval =
+            tokio::time::interval(Duration::from_millis(self.context.settings.reconcile_every_ms));
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut state_changed = false;
+        let mut compare_at = Instant::now();
+        loop {
+            tokio::select! {
+                changed = states.changed(), if !state_changed => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    state_changed = true;
+                }
+                () = sleep_until(compare_at), if state_changed => {
+                    state_changed = false;
+                    self.act();
+                    compare_at = Instant::now() + COMPARE_PAUSE;
+                }
+                () = engine_changed.notified() => self.listings.request(),
+                _ = interval.tick() => self.listings.request(),
+                Some(finished) = self.actions.join_next() => {
+                    self.finish(finished.expect("an action does not panic"));
+                    self.listings.request();
+                }
+                listing = self.listings.next() => {
+                    self.take(listing);
+                    self.repeat_ready_marks();
+                    self.act();
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self, (id, outcome): (InstanceId, actions::Outcome)) {
+        match outcome {
+            actions::Outcome::Serving => {
+                self.served.insert(id);
+            }
+            actions::Outcome::Removed => {
+                self.served.remove(&id);
+            }
+            actions::Outcome::Cancelled => {}
+        }
+        let engine = match self.busy.get(&id) {
+            Some(PendingAction::Acting { engine, .. } | PendingAction::Settling { engine, .. }) => *engine,
+            None => None,
+        };
+        self.busy.insert(id, PendingAction::Settling { listing: self.listings.next_number(), engine });
+    }
+
+    fn take(&mut self, listing: Listing) {
+        let kind = listing.engine;
+        let Some(running) = listing.running else { return };
+        self.listed.retain(|_, (listed_by, _)| *listed_by != kind);
+        self.listed.extend(running.into_iter().map(|running| (running.instance, (kind, running))));
+        self.busy.retain(|_, busy| busy.outlasts(listing.number, kind));
+        self.listed_engines.insert(kind);
+        self.resume_unexpectedly_paused(kind);
+    }
+
+    /// Resumes instances that are paused although they may receive requests. Docker can carry out a pause late, after
+    /// the agent has given up waiting for it.
+    fn resume_unexpectedly_paused(&self, kind: EngineKind) {
+        if self.context.settings.pause_idle_after_ms == 0 {
+            return;
+        }
+        let host = self.context.gateway.instances();
+        for (id, (listed_by, running)) in &self.listed {
+            if *listed_by != kind || !running.paused || !self.served.contains(id) || host.may_be_paused(*id) {
+                continue;
+            }
+            let (context, id) = (Arc::clone(&self.context), *id);
+            tokio::spawn(async move {
+                let Some(engine) = actions::engine(&context, kind) else { return };
+                // If it fails, the next listing shows the instance as paused again.
+                let _result = engine.resume(id).await;
+            });
+        }
+    }
+
+    /// Compares what should run with what runs, and starts the actions that are due.
+    fn act(&mut self) {
+        if self.listed_engines.len() < self.context.engines.len() {
+            return;
+        }
+        let published = self.context.consensus.state();
+        let state = &published.state;
+        self.cancel_needless_launches(state);
+        let found: Vec<FoundInstance> = self.listed.values().map(|(_, running)| found(running)).collect();
+        let busy: BTreeSet<InstanceId> = self.busy.keys().copied().collect();
+        for action in reconcile::reconcile(state, self.context.node, &found, &self.served, &busy) {
+            let id = target(&action);
+            let listed = self.listed.get(&id).cloned();
+            let instance = state.instances.get(id).cloned();
+            let engine = listed.as_ref().map(|(kind, _)| *kind).or(instance.as_ref().map(|i| i.engine));
+            let cancel = CancellationToken::new();
+            self.busy.insert(id, PendingAction::Acting { cancel: cancel.clone(), engine });
+            let task = actions::run(Arc::clone(&self.context), action, listed, instance, cancel);
+            self.actions.spawn(async move { (id, task.await) });
+        }
+    }
+
+    /// Marks instances as ready again if the state still shows them as launching. The first mark may have been lost in
+    /// a change of leader.
+    fn repeat_ready_marks(&self) {
+        self.context.consensus.with_state(|state| {
+            for (id, instance) in state.instances.on_node(self.context.node) {
+                if instance.phase.is_launching() && self.served.contains(&id) && !self.busy.contains_key(&id)
+                {
+                    let generation = instance.generation;
+                    actions::mark(&self.context, instances::Command::MarkReady { instance: id, generation });
+                }
+            }
+        });
+    }
+
+    /// Cancels launches of instances that are no longer wanted or have exited.
+    fn cancel_needless_launches(&self, state: &muster_core::ClusterState) {
+        for (id, busy) in &self.busy {
+            let PendingAction::Acting { cancel, .. } = busy else { continue };
+            let wanted = state.instances.get(*id).is_some_and(|i| i.phase.is_wanted());
+            let exited = self.listed.get(id).is_some_and(|(_, r)| matches!(r.state, RunState::Exited(_)));
+            if !wanted || exited {
+                cancel.cancel();
+            }
+        }
+    }
+}
+
+async fn forward(from: Arc<Notify>, to: Arc<Notify>) {
+    loop {
+        from.notified().await;
+        to.notify_one();
+    }
+}
+
+fn found(running: &LocalInstance) -> FoundInstance {
+    FoundInstance {
+        instance: running.instance,
+        generation: running.generation,
+        phase: match &running.state {
+            RunState::Starting => FoundPhase::Starting,
+            // An ended instance is reported once the engine knows how it ended.
+            RunState::Running { .. } | RunState::Ended => FoundPhase::Running,
+            RunState::Exited(exit) => FoundPhase::Exited(exit.to_string()),
+        },
+    }
+}
+
+fn target(action: &AgentAction) -> InstanceId {
+    match action {
+        AgentAction::Stop { instance }
+        | AgentAction::Forget { instance }
+        | AgentAction::ReportFailed { instance, .. }
+        | AgentAction::ReportStopped { instance, .. }
+        | AgentAction::Drain { instance }
+        | AgentAction::Adopt { instance }
+        | AgentAction::Launch { instance } => *instance,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_instance_is_compared_again_after_a_later_listing_of_its_engine() {
+        use EngineKind::{Docker, Process};
+        let settling = |engine| PendingAction::Settling { listing: 5, engine };
+        for (busy, number, listed, outlasts) in [
+            (settling(Some(Docker)), 4, Docker, true),
+            (settling(Some(Docker)), 5, Docker, false),
+            (settling(Some(Docker)), 6, Process, true),
+            (settling(None), 5, Process, false),
+            (PendingAction::Acting { cancel: CancellationToken::new(), engine: None }, 9, Docker, true),
+        ] {
+            assert_eq!(busy.outlasts(number, listed), outlasts, "{busy:?} by {number} of {listed:?}");
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Records when this node was last alive. Instances that ended with it are not charged for the time until its restart,
+//! which may be days if the whole cluster was down.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_consensus::{Consensus, Identity};
+use muster_core::nodes::PreviousRun;
+use muster_core::units::Timestamp;
+use muster_engine::RunState;
+use tokio::time::{sleep, timeout};
+
+use crate::engines::Engines;
+
+const FILE: &str = "last-alive";
+const EVERY: Duration = Duration::from_secs(5);
+/// An engine that takes longer to list its instances must not delay the registration further.
+const LIST_LIMIT: Duration = Duration::from_secs(2);
+/// Changes when the host starts.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// How the previous run of the node ended. `None` if there was none, or nothing is known about it.
+pub fn previous_run(data_dir: &Path) -> Option<PreviousRun> {
+    parse(&fs::read_to_string(data_dir.join(FILE)).ok()?, &boot_id())
+}
+
+/// Treats the host as restarted if no instance has survived, so that its instances are lost and their functions have not
+/// failed. The boot id misses a restart of the container that the node runs in, and a power cut may take the file.
+pub async fn with_survivors(recorded: Option<PreviousRun>, engines: &Engines) -> Option<PreviousRun> {
+    for engine in engines.values() {
+        let Ok(Ok(listed)) = timeout(LIST_LIMIT, engine.list()).await else { return recorded };
+        if listed.iter().any(|found| matches!(found.state, RunState::Starting | RunState::Running { .. })) {
+            return recorded;
+        }
+    }
+    // Instances are never charged beyond the time of the command.
+    let last_alive = recorded.map_or(Timestamp(u64::MAX), |run| run.last_alive);
+    Some(PreviousRun { last_alive, host_restarted: true })
+}
+
+fn parse(text: &str, boot_id: &str) -> Option<PreviousRun> {
+    let (last_alive, boot) = text.trim().split_once(' ')?;
+    let last_alive = Timestamp(last_alive.parse().ok()?);
+    Some(PreviousRun { last_alive, host_restarted: boot != boot_id })
+}
+
+/// Writes the time regularly, from the registration of this run on.
+pub async fn keep(data_dir: PathBuf, identity: Identity, consensus: Consensus) {
+    let Identity { node, incarnation, .. } = identity;
+    let mut changes = consensus.changes();
+    let is_registered = || {
+        consensus.with_state(|state| {
+            state.nodes.get(node).is_some_and(|registered| registered.incarnation == incarnation)
+        })
+    };
+    while !is_registered() {
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+    let boot_id = boot_id();
+    loop {
+        // The length never changes, so the file is whole after each crash.
+        let text = format!("{:020} {boot_id}\n", consensus.now().0);
+        let path = data_dir.join(FILE);
+        let written = tokio::task::spawn_blocking(move || write(&path, text.as_bytes())).await;
+        if let Ok(Err(error)) = written {
+            tracing::debug!(%error, "cannot write when this node was last alive");
+        }
+        sleep(EVERY).await;
+    }
+}
+
+fn write(path: &Path, text: &[u8]) -> io::Result<()> {
+    File::options().create(true).truncate(false).write(true).open(path)?.write_all_at(text, 0)
+}
+
+fn boot_id() -> String {
+    fs::read_to_string(BOOT_ID).unwrap_or_default().trim().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_the_previous_run_is_read() {
+        let run = |host_restarted| Some(PreviousRun { last_alive: Timestamp(7), host_restarted });
+        assert_eq!(parse("00000000000000000007 a-b\n", "a-b"), run(false));
+        assert_eq!(parse("00000000000000000007 a-b\n", "c-d"), run(true));
+        assert_eq!(parse("", "a-b"), None);
+    }
+}

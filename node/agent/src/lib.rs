@@ -1,0 +1,21 @@
+//! Everything that a node does as the host of instances.
+//!
+//! * [`Agent`] makes the instances on this host match the replicated assignment.
+//! * [`images`] and [`packages`] provide what functions are deployed from; [`logs`] reads what instances write.
+//! * [`host`] describes the host to the cluster, and [`HostEngines`] connects to its [`engines`].
+//! * [`last_alive`] records when the node last ran.
+
+pub mod config;
+pub mod engines;
+mod environment;
+pub mod host;
+mod host_engines;
+pub mod images;
+mod instances;
+pub mod last_alive;
+pub mod logs;
+pub mod packages;
+
+pub use environment::Environment;
+pub use host_engines::{HostEngines, SANDBOX_DIR};
+pub use instances::{Agent, Context};

@@ -1,0 +1,105 @@
+//! Reads the output of a function's instances from all hosts.
+//!
+//! Each host reads the output of its own instances ([`host`]) and sends it as [`record`]s. The node that received the
+//! request asks all hosts ([`cluster`]) and merges their records by time ([`merge`]). Output is not replicated.
+
+mod cluster;
+mod host;
+mod merge;
+mod record;
+
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::stream::{BoxStream, StreamExt};
+use muster_consensus::Consensus;
+use muster_core::ids::NodeId;
+use muster_net::PeerClient;
+use muster_util::shares::Shares;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::engines::Engines;
+pub use cluster::Query;
+use record::Request;
+pub use record::{Record, line_of};
+
+/// The path at which another node reads this host's output. It contains the version of the format.
+pub const PEER_PATH: &str = "/peer/logs/1";
+/// The largest request between nodes. It lists the instances whose output was read already.
+pub const REQUEST_MAX: usize = 1024 * 1024;
+/// The most clients that can read logs from this node at the same time. Each may need a file or a connection to the
+/// engine for each instance.
+const READERS_MAX: usize = 64;
+/// The same for one account.
+const READERS_PER_ACCOUNT_MAX: usize = 16;
+/// The same for requests from other nodes.
+const PEER_READERS_MAX: usize = 4 * READERS_MAX;
+/// How long a host may take to begin its answer.
+const OPEN_LIMIT: Duration = Duration::from_secs(5);
+/// The most records that are sent in one chunk.
+const CHUNK_RECORDS: usize = 64;
+
+/// Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Logs {
+    node: NodeId,
+    consensus: Consensus,
+    peers: PeerClient,
+    /// Set once all engines are connected.
+    engines: Arc<OnceLock<Arc<Engines>>>,
+    /// Clients that read logs from this node.
+    pub readers: Shares,
+    peer_readers: Arc<Semaphore>,
+}
+
+impl Logs {
+    pub fn new(node: NodeId, consensus: Consensus, peers: PeerClient) -> Self {
+        Logs {
+            node,
+            consensus,
+            peers,
+            engines: Arc::default(),
+            readers: Shares::new(READERS_MAX, READERS_PER_ACCOUNT_MAX),
+            peer_readers: Arc::new(Semaphore::new(PEER_READERS_MAX)),
+        }
+    }
+
+    /// Sets the engines. Called once.
+    pub fn serve(&self, engines: Engines) {
+        let _set_once = self.engines.set(Arc::new(engines));
+    }
+
+    /// Answers another node with the output of this host's instances. `stop` ends the answer.
+    pub async fn answer_peer(&self, body: &[u8], stop: CancellationToken) -> Result<Body, String> {
+        let request: Request =
+            serde_json::from_slice(body).map_err(|error| format!("the request is malformed: {error}"))?;
+        let permit = Arc::clone(&self.peer_readers).try_acquire_owned();
+        let permit = permit.map_err(|_| "too many nodes are reading logs from this node".to_owned())?;
+        let records = self.read_host(request).await?.take_until(stop.cancelled_owned());
+        let lines = records.map(move |record| {
+            let _held_until_the_end = &permit;
+            record.encode()
+        });
+        Ok(body_of(lines.boxed()))
+    }
+
+    /// The output of this host's instances: what exists now, or with `follow` also new output.
+    async fn read_host(&self, request: Request) -> Result<BoxStream<'static, Record>, String> {
+        let engines = self.engines.get().ok_or("its container engine has not answered yet")?;
+        Ok(match request.follow {
+            false => host::past(engines, &request).await,
+            true => host::follow(Arc::clone(engines), self.consensus.clone(), self.node, request),
+        })
+    }
+}
+
+/// A body with these lines. Lines that are available at the same time are sent in one chunk.
+pub fn body_of(lines: BoxStream<'static, Bytes>) -> Body {
+    Body::from_stream(
+        lines.ready_chunks(CHUNK_RECORDS).map(|lines| Ok::<_, Infallible>(Bytes::from(lines.concat()))),
+    )
+}

@@ -1,0 +1,283 @@
+//! Copies packages between nodes. A read begins at an offset, so an interrupted fetch continues where it stopped, if
+//! necessary from another node.
+
+use std::io::SeekFrom;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use muster_core::ids::{NodeId, PackageDigest};
+use muster_core::with_causes;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncSeekExt};
+use tokio::time::{sleep, timeout};
+
+use super::{FileGuard, Files, Packages, PartialFile};
+
+/// The path at which another node reads a package. It contains the version of the format.
+pub const READ_PATH: &str = "/peer/packages/1/read";
+/// The path at which another node asks this node to fetch a package from it.
+pub const COPY_PATH: &str = "/peer/packages/1/copy";
+/// The largest request, in bytes.
+const REQUEST_MAX: usize = 1024;
+const OPEN_LIMIT: Duration = Duration::from_secs(5);
+/// A fetch is interrupted if the other node sends nothing for this long.
+const STALL: Duration = Duration::from_secs(15);
+/// How many nodes are asked at the same time whether they have a package.
+const ASKED_AT_ONCE: usize = 8;
+/// How many times all nodes are asked.
+const ROUNDS: u32 = 3;
+const ROUND_PAUSE: Duration = Duration::from_millis(200);
+const CHUNK_BYTES: usize = 128 << 10;
+/// How often this node sends a dot while it fetches a copy, so that the other node knows that it is still working.
+const DOT_EVERY: Duration = Duration::from_secs(2);
+const DONE: &[u8] = b"done\n";
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Request {
+    package: String,
+    /// For a read, the offset at which to begin. For a copy, the size of the package in bytes.
+    number: u64,
+}
+
+pub const fn request_max() -> usize {
+    REQUEST_MAX
+}
+
+fn encode(package: PackageDigest, number: u64) -> Bytes {
+    let request = Request { package: package.to_string(), number };
+    serde_json::to_vec(&request).expect("the request is plain data").into()
+}
+
+fn decode(body: &[u8]) -> Result<(PackageDigest, u64), String> {
+    let request: Request =
+        serde_json::from_slice(body).map_err(|error| format!("the request is malformed: {error}"))?;
+    Ok((request.package.parse().map_err(|error| format!("{error}"))?, request.number))
+}
+
+impl Packages {
+    /// The other nodes. The order depends on this node and the package, so that the nodes share the load.
+    pub(super) fn other_nodes(&self, package: PackageDigest) -> Vec<NodeId> {
+        let others = self.consensus.with_state(|state| {
+            let all = state.nodes.iter().map(|(id, _)| id).filter(|id| *id != self.node);
+            all.collect::<Vec<_>>()
+        });
+        spread(others, self.node, package)
+    }
+
+    /// Whether this node or another one that can be reached has an intact file of a package.
+    pub async fn is_stored(&self, package: PackageDigest, bytes: u64) -> bool {
+        if let Ok(files) = self.files()
+            && files.has_intact(package).await
+        {
+            return true;
+        }
+        // A node that has the file answers a read at its end, with nothing.
+        let has_it = |node| self.peers.open(node, READ_PATH, encode(package, bytes), OPEN_LIMIT);
+        let nodes = stream::iter(self.other_nodes(package));
+        let mut answers = nodes.map(has_it).buffer_unordered(ASKED_AT_ONCE);
+        while let Some(answer) = answers.next().await {
+            if answer.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Fetches a package from the first of these nodes that has it.
+    pub(super) async fn fetch(
+        &self,
+        package: PackageDigest,
+        bytes: u64,
+        nodes: Vec<NodeId>,
+    ) -> Result<FileGuard, String> {
+        self.files()?.room_for(bytes).map_err(|full| full.to_string())?;
+        let mut partial = begin(self.files()?, package).await?;
+        let mut problem = "no other node has it".to_owned();
+        for round in 0..ROUNDS {
+            if round > 0 {
+                sleep(ROUND_PAUSE).await;
+            }
+            for node in &nodes {
+                if let Err(why) = self.fetch_from(*node, package, bytes, &mut partial).await {
+                    tracing::debug!(%package, %node, why, "a package could not be fetched from a node");
+                    problem = format!("node {node}: {why}");
+                }
+                if partial.bytes() < bytes {
+                    continue;
+                }
+                let done = tokio::task::spawn_blocking(move || partial.finish()).await;
+                match done.map_err(|panicked| panicked.to_string())? {
+                    Ok(held) => {
+                        tracing::info!(%package, bytes, from = %node, "a package was fetched");
+                        return Ok(held);
+                    }
+                    Err(unfit) => {
+                        // The file is damaged on that node. Start again with the next one.
+                        problem = format!("node {node}: {}", with_causes(&unfit));
+                        tracing::warn!(%package, %node, problem, "a fetched package was damaged");
+                        partial = begin(self.files()?, package).await?;
+                    }
+                }
+            }
+        }
+        Err(format!("the package {package} cannot be fetched: {problem}"))
+    }
+
+    async fn fetch_from(
+        &self,
+        node: NodeId,
+        package: PackageDigest,
+        bytes: u64,
+        partial: &mut PartialFile,
+    ) -> Result<(), String> {
+        let request = encode(package, partial.bytes());
+        let opened = self.peers.open(node, READ_PATH, request, OPEN_LIMIT).await;
+        let mut opened = opened.map_err(|error| with_causes(&error))?;
+        while partial.bytes() < bytes {
+            let chunk = timeout(STALL, opened.chunk()).await.map_err(|_| "it stopped sending".to_owned())?;
+            let Some(chunk) = chunk.map_err(|error| with_causes(&error))? else {
+                return Err("it sent only a part of the package".to_owned());
+            };
+            let wanted = usize::try_from(bytes - partial.bytes()).unwrap_or(usize::MAX);
+            // This blocks only briefly, because it writes to the page cache. The sync at the end runs on another
+            // thread.
+            partial.write(&chunk[..chunk.len().min(wanted)]).map_err(|error| with_causes(&error))?;
+        }
+        Ok(())
+    }
+
+    /// Has another node fetch the package from this one. `None`: there is no other node.
+    pub async fn copy_to_another(
+        &self,
+        package: PackageDigest,
+        bytes: u64,
+    ) -> Result<Option<NodeId>, String> {
+        let others = self.consensus.with_state(|state| {
+            let ready =
+                |node: &muster_core::nodes::Node| node.condition == muster_core::nodes::Condition::Ready;
+            let ready = state.nodes.iter().filter(|(id, node)| *id != self.node && ready(node));
+            ready.map(|(id, _)| id).collect::<Vec<_>>()
+        });
+        if others.is_empty() {
+            return Ok(None);
+        }
+        let mut problem = String::new();
+        for other in spread(others, self.node, package) {
+            match self.copy_to(other, package, bytes).await {
+                Ok(()) => return Ok(Some(other)),
+                Err(why) => problem = format!("node {other}: {why}"),
+            }
+        }
+        Err(format!("no other node could copy the package: {problem}"))
+    }
+
+    async fn copy_to(&self, other: NodeId, package: PackageDigest, bytes: u64) -> Result<(), String> {
+        let request = encode(package, bytes);
+        let opened = self.peers.open(other, COPY_PATH, request, OPEN_LIMIT).await;
+        let mut opened = opened.map_err(|error| with_causes(&error))?;
+        let mut answer = Vec::new();
+        while let Some(chunk) = timeout(STALL, opened.chunk())
+            .await
+            .map_err(|_| "it stopped sending".to_owned())?
+            .map_err(|error| with_causes(&error))?
+        {
+            answer.extend(chunk.iter().filter(|byte| **byte != b'.').take(REQUEST_MAX));
+        }
+        match answer == DONE {
+            true => Ok(()),
+            false => Err(String::from_utf8_lossy(&answer).trim().to_owned()),
+        }
+    }
+
+    /// Answers another node that reads a package. `None`: this node does not have it.
+    pub async fn answer_read(&self, body: &[u8]) -> Result<Option<Body>, String> {
+        let (package, offset) = decode(body)?;
+        let files = self.files()?;
+        let held = files.hold(package);
+        let permit = std::sync::Arc::clone(&self.readers).try_acquire_owned();
+        let permit = permit.map_err(|_| "too many nodes are reading packages from this node".to_owned())?;
+        let Ok(metadata) = tokio::fs::metadata(files.path(package)).await else { return Ok(None) };
+        // A reader checks what it gets, but one that only asks whether the file is here gets nothing.
+        if offset >= metadata.len() && !files.has_intact(package).await {
+            return Ok(None);
+        }
+        let opened = tokio::fs::File::open(files.path(package)).await;
+        let mut file = opened.map_err(|error| with_causes(&error))?;
+        file.seek(SeekFrom::Start(offset)).await.map_err(|error| with_causes(&error))?;
+        let chunks = stream::try_unfold((file, held, permit), |(mut file, held, permit)| async move {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            let count = file.read(&mut chunk).await?;
+            chunk.truncate(count);
+            Ok::<_, std::io::Error>((count > 0).then(|| (Bytes::from(chunk), (file, held, permit))))
+        });
+        Ok(Some(Body::from_stream(chunks)))
+    }
+
+    /// Fetches a package at the request of another node. The answer is dots while the fetch runs, then its result.
+    pub async fn answer_copy(&self, caller: NodeId, body: &[u8]) -> Result<Body, String> {
+        let (package, bytes) = decode(body)?;
+        if bytes > self.bytes_max {
+            return Err(format!("this node accepts packages of at most {} bytes", self.bytes_max));
+        }
+        let packages = self.clone();
+        let copying = tokio::spawn(async move {
+            let lock = packages.lock_of(package);
+            let _alone = lock.lock().await;
+            let held = packages.files()?.hold(package);
+            match packages.files()?.has_intact(package).await {
+                true => Ok(held),
+                false => packages.fetch(package, bytes, vec![caller]).await,
+            }
+        });
+        let progress = stream::unfold(Some(copying), |copying| async move {
+            let mut copying = copying?;
+            let result: Result<Bytes, std::io::Error> = match timeout(DOT_EVERY, &mut copying).await {
+                Err(_elapsed) => return Some((Ok(Bytes::from_static(b".")), Some(copying))),
+                Ok(Ok(Ok(_held))) => Ok(Bytes::from_static(DONE)),
+                Ok(Ok(Err(why))) => Ok(Bytes::from(why)),
+                Ok(Err(panicked)) => Ok(Bytes::from(panicked.to_string())),
+            };
+            Some((result, None))
+        });
+        Ok(Body::from_stream(progress))
+    }
+}
+
+async fn begin(files: &Files, package: PackageDigest) -> Result<PartialFile, String> {
+    files.begin(package).map_err(|error| format!("the package cannot be written: {error}"))
+}
+
+/// Rotates the nodes by an amount that depends on this node and the package.
+fn spread(mut nodes: Vec<NodeId>, this_node: NodeId, package: PackageDigest) -> Vec<NodeId> {
+    if !nodes.is_empty() {
+        let first = (this_node.0 % nodes.len() as u64 + u64::from(package.0[0])) % nodes.len() as u64;
+        nodes.rotate_left(usize::try_from(first).expect("it is less than the number of nodes"));
+    }
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_ask_different_nodes_first() {
+        let nodes: Vec<NodeId> = (1..=3).map(NodeId).collect();
+        let first = |this_node, byte| spread(nodes.clone(), NodeId(this_node), PackageDigest([byte; 32]))[0];
+        assert_eq!([first(4, 0), first(5, 0), first(6, 0)].map(|n| n.0), [2, 3, 1]);
+        assert_eq!(first(4, 0), first(4, 3));
+        assert!(spread(Vec::new(), NodeId(1), PackageDigest([1; 32])).is_empty());
+    }
+
+    #[test]
+    fn malformed_requests_are_refused() {
+        let package = PackageDigest([7; 32]);
+        assert_eq!(decode(&encode(package, 9)), Ok((package, 9)));
+        for bad in ["", "{}", r#"{"package":"x","number":1}"#] {
+            decode(bad.as_bytes()).unwrap_err();
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Background tasks for packages: each node fetches the packages that functions need, and removes those that are not in
+//! the replicated state. The leader proposes to remove unused packages from the state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use muster_core::Command;
+use muster_core::functions::Source;
+use muster_core::ids::PackageDigest;
+use muster_core::packages;
+use muster_core::units::Timestamp;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{FETCHES_MAX, Packages};
+
+/// After a change of the state, more changes are awaited for this long.
+const CHECK_PAUSE: Duration = Duration::from_millis(200);
+/// How often missing packages are looked for without a change of the state. A node that has one may be back.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// The pause before a failed fetch is repeated. It doubles with each failure, up to the maximum.
+const RETRY_FIRST: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// How long a file is kept whose package is not in the state. The package may be about to be committed.
+const KEEP_UNKNOWN: Duration = Duration::from_secs(600);
+const REMOVE_EVERY: Duration = Duration::from_secs(5);
+
+impl Packages {
+    pub async fn keep(self, stop: CancellationToken) {
+        if self.files.is_none() {
+            return;
+        }
+        tokio::select! {
+            ((), ()) = async { tokio::join!(self.fetch_ahead(), self.remove_unused()) } => {}
+            () = stop.cancelled() => {}
+        }
+    }
+
+    /// Prepares the packages of functions before a launch needs them.
+    async fn fetch_ahead(&self) {
+        let mut states = self.consensus.changes();
+        let mut failed: BTreeMap<PackageDigest, (Instant, Duration)> = BTreeMap::new();
+        let mut taken = BTreeSet::new();
+        loop {
+            let wanted = self.wanted();
+            taken.retain(|source| wanted.contains(source));
+            let digest = |source: &Source| source.package.expect("wanted sources have a package");
+            failed.retain(|package, _| wanted.iter().any(|source| digest(source) == *package));
+            let now = Instant::now();
+            let due = wanted.into_iter().filter(|source| {
+                !taken.contains(source) && failed.get(&digest(source)).is_none_or(|(at, _)| *at <= now)
+            });
+            let due: Vec<Source> = due.collect();
+            let mut done =
+                stream::iter(due)
+                    .map(|source| async move {
+                        (self.provide(&source).await.map_err(|unready| unready.why), source)
+                    })
+                    .buffer_unordered(FETCHES_MAX);
+            while let Some((provided, source)) = done.next().await {
+                let package = digest(&source);
+                match provided {
+                    Ok(()) => {
+                        failed.remove(&package);
+                        taken.insert(source);
+                    }
+                    Err(why) => {
+                        let pause = failed.get(&package).map_or(RETRY_FIRST, |(_, last)| *last * 2);
+                        let pause = pause.min(RETRY_MAX);
+                        tracing::warn!(%package, why, "a package is not ready on this host yet");
+                        failed.insert(package, (Instant::now() + pause, pause));
+                    }
+                }
+            }
+            sleep(CHECK_PAUSE).await;
+            let _elapsed = tokio::time::timeout(CHECK_EVERY, states.changed()).await;
+        }
+    }
+
+    /// The sources with a package that an engine of this host can run.
+    fn wanted(&self) -> Vec<Source> {
+        let Some(engines) = self.engines.get() else { return Vec::new() };
+        let mut wanted = BTreeMap::new();
+        self.consensus.with_state(|state| {
+            for version in state.functions.iter().flat_map(|(_, function)| function.served_versions()) {
+                let source = &version.spec.source;
+                if let Some(package) = source.package
+                    && source.engine_on(|kind| engines.contains_key(&kind)).is_some()
+                {
+                    wanted.insert((package, source.image().map(str::to_owned)), source.clone());
+                }
+            }
+        });
+        wanted.into_values().collect()
+    }
+
+    async fn remove_unused(&self) {
+        let mut unknown: BTreeMap<PackageDigest, Instant> = BTreeMap::new();
+        loop {
+            sleep(REMOVE_EVERY.min(self.keep_unused.max(Duration::from_millis(100)))).await;
+            self.propose_removals().await;
+            // A replica that has not caught up does not know new packages, which must stay.
+            if self.consensus.linearize().await.is_err() {
+                continue;
+            }
+            let known: BTreeSet<PackageDigest> =
+                self.consensus.with_state(|state| state.packages.iter().map(|(digest, _)| digest).collect());
+            self.remove_all_but(&known, &mut unknown);
+            for engine in self.engines.get().into_iter().flat_map(|engines| engines.values()) {
+                if let Err(error) = engine.retain_packages(&known).await {
+                    tracing::warn!("unused packages could not be removed: {}", error.reason());
+                }
+            }
+        }
+    }
+
+    fn remove_all_but(
+        &self,
+        known: &BTreeSet<PackageDigest>,
+        unknown: &mut BTreeMap<PackageDigest, Instant>,
+    ) {
+        let Some(files) = &self.files else { return };
+        let present = match files.list() {
+            Ok(present) => present,
+            Err(error) => return tracing::warn!(%error, "the folder of packages cannot be read"),
+        };
+        unknown.retain(|package, _| present.contains(package) && !known.contains(package));
+        for package in present.into_iter().filter(|package| !known.contains(package)) {
+            let since = *unknown.entry(package).or_insert_with(Instant::now);
+            if since.elapsed() < KEEP_UNKNOWN.min(self.keep_unused) {
+                continue;
+            }
+            match files.remove(package) {
+                Ok(true) => tracing::info!(%package, "an unused package was removed"),
+                Ok(false) => {}
+                Err(error) => tracing::warn!(%package, %error, "a package could not be removed"),
+            }
+        }
+    }
+
+    /// On the leader, proposes to remove packages that were unused for `keep_unused`.
+    async fn propose_removals(&self) {
+        if !self.consensus.is_leader() {
+            return;
+        }
+        let keep_ms = u64::try_from(self.keep_unused.as_millis()).unwrap_or(u64::MAX);
+        let before = Timestamp(self.consensus.now().0.saturating_sub(keep_ms));
+        let due = self.consensus.with_state(|state| state.packages.unused_before(before));
+        if due.is_empty() {
+            return;
+        }
+        let command = Command::Packages(packages::Command::Forget { packages: due });
+        if let Err(error) = self.consensus.propose(command).await {
+            tracing::warn!(%error, "the removal of unused packages could not be committed");
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Packages: uploaded files from which functions are deployed, identified by their digest.
+//!
+//! The replicated state lists the packages, but not which nodes have their files. [`files`] manages the files on this
+//! node. A node fetches a missing file from others ([`fetch`]): ahead of need for functions in the state ([`keeper`]),
+//! or when a launch waits for it.
+
+mod fetch;
+mod keeper;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use muster_consensus::Consensus;
+use muster_core::functions::Source;
+use muster_core::ids::{NodeId, PackageDigest};
+use muster_engine::Engine;
+use muster_net::PeerClient;
+use muster_util::shares::Shares;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use crate::engines::Engines;
+use crate::images::ProvisionError;
+pub use fetch::{COPY_PATH, READ_PATH, request_max};
+use muster_storage::blobs::{FileGuard, Files, PartialFile};
+
+/// The folder in a node's data directory that has the files.
+pub const FOLDER: &str = "packages";
+/// The most packages that a node fetches at the same time.
+const FETCHES_MAX: usize = 2;
+/// The most reads by other nodes at the same time.
+const READERS_MAX: usize = 8;
+/// How long a deployment waits to find out whether its package can be used.
+const CHECK_LIMIT: Duration = Duration::from_secs(5);
+/// The most uploads to this node at the same time.
+const UPLOADS_MAX: usize = 16;
+/// The most uploads of one account at the same time.
+const UPLOADS_PER_ACCOUNT_MAX: usize = 4;
+
+/// Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Packages {
+    node: NodeId,
+    consensus: Consensus,
+    peers: PeerClient,
+    /// None in a simulation, where nodes keep no packages.
+    files: Option<Files>,
+    /// Set once all engines are connected.
+    engines: Arc<OnceLock<Engines>>,
+    /// A lock for each package, so that it is fetched or unpacked only once at a time.
+    locks: Arc<Mutex<BTreeMap<PackageDigest, Arc<tokio::sync::Mutex<()>>>>>,
+    fetches: Arc<Semaphore>,
+    readers: Arc<Semaphore>,
+    pub uploads: Shares,
+    pub bytes_max: u64,
+    keep_unused: Duration,
+}
+
+impl Packages {
+    pub fn new(
+        settings: &crate::config::Packages,
+        files: Option<Files>,
+        consensus: Consensus,
+        peers: PeerClient,
+    ) -> Self {
+        Packages {
+            node: consensus.node(),
+            consensus,
+            peers,
+            files,
+            engines: Arc::default(),
+            locks: Arc::default(),
+            fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+            readers: Arc::new(Semaphore::new(READERS_MAX)),
+            uploads: Shares::new(UPLOADS_MAX, UPLOADS_PER_ACCOUNT_MAX),
+            bytes_max: settings.max_mb.saturating_mul(1 << 20),
+            keep_unused: Duration::from_secs(settings.keep_unused_seconds),
+        }
+    }
+
+    pub fn serve(&self, engines: Engines) {
+        let _set_once = self.engines.set(engines);
+    }
+
+    pub fn files(&self) -> Result<&Files, String> {
+        self.files.as_ref().ok_or_else(|| "this node keeps no packages".to_owned())
+    }
+
+    /// The number of packages on this node's disk, and their bytes.
+    pub fn disk_usage(&self) -> (u64, u64) {
+        let here = self.files.as_ref().and_then(|files| files.list().ok()).unwrap_or_default();
+        let known = self.consensus.state();
+        let bytes =
+            here.iter().filter_map(|package| known.state.packages.get(*package)).map(|p| p.sizes.bytes);
+        (here.len() as u64, bytes.sum())
+    }
+
+    /// Fetches the file of a package, unless this node has an intact copy.
+    pub async fn obtain(&self, package: PackageDigest) -> Result<FileGuard, String> {
+        let known = self.consensus.with_state(|state| state.packages.get(package).map(|p| p.sizes.bytes));
+        self.obtain_sized(package, known).await
+    }
+
+    /// Fetches the packages that this node lacks, including unused ones. Tries all of them, and returns the first problem.
+    pub async fn fetch_missing(&self) -> Result<(), String> {
+        let Some(files) = &self.files else { return Ok(()) };
+        let known: Vec<_> =
+            self.consensus.with_state(|state| state.packages.iter().map(|(digest, _)| digest).collect());
+        let mut result = Ok(());
+        for package in known.into_iter().filter(|package| !files.has(*package)) {
+            result = result.and(self.obtain(package).await.map(drop));
+        }
+        result
+    }
+
+    /// Like [`Packages::obtain`], with the size from any state. `None`: that state does not list the package.
+    pub async fn obtain_sized(
+        &self,
+        package: PackageDigest,
+        bytes: Option<u64>,
+    ) -> Result<FileGuard, String> {
+        let files = self.files()?;
+        let lock = self.lock_of(package);
+        let _alone = lock.lock().await;
+        // Before the check, so that the file is not removed in between.
+        let held = files.hold(package);
+        if files.has_intact(package).await {
+            return Ok(held);
+        }
+        let bytes = bytes.ok_or_else(|| format!("the cluster has no package {package}"))?;
+        let _permit = self.fetches.acquire().await.expect("the semaphore is never closed");
+        self.fetch(package, bytes, self.other_nodes(package)).await
+    }
+
+    /// Fetches a function's package and has the engine unpack or load it, unless that was done. Does nothing for a
+    /// function without a package.
+    pub(crate) async fn provide(&self, source: &Source) -> Result<(), ProvisionError> {
+        let later = |why| ProvisionError { why, may_retry: true };
+        let Some(package) = source.package else { return Ok(()) };
+        let engine = self
+            .engine_of(source)
+            .ok_or_else(|| later("this host does not have the engine that the function needs".into()))?;
+        if engine.has_package(source).await.map_err(|error| later(error.reason()))? {
+            return Ok(());
+        }
+        let files = self.files().map_err(later)?;
+        let _held = self.obtain(package).await.map_err(later)?;
+        // A small file may unpack to gigabytes. The Docker engine itself checks the space for the copy that it needs.
+        let bytes = self
+            .consensus
+            .with_state(|state| state.packages.get(package).map_or(0, |known| known.sizes.counted()));
+        files.room_for(bytes).map_err(|full| later(full.to_string()))?;
+        let lock = self.lock_of(package);
+        let _alone = lock.lock().await;
+        let taken = engine.take_package(source, &files.path(package)).await;
+        taken.map_err(|error| ProvisionError { why: error.reason(), may_retry: error.may_retry() })
+    }
+
+    /// Why a function's package cannot be used, for the answer to its deployment. `None` if it can be used, if that is
+    /// not known within [`CHECK_LIMIT`], or if this host does not have the function's engine.
+    pub async fn check_usable(&self, source: &Source) -> Option<String> {
+        source.package?;
+        self.engine_of(source)?;
+        let (packages, source) = (self.clone(), source.clone());
+        // In a separate task, which continues after the limit: a launch will need the package soon.
+        let providing = tokio::spawn(async move { packages.provide(&source).await });
+        match timeout(CHECK_LIMIT, providing).await {
+            Ok(Ok(provided)) => provided.err().map(|unready| unready.why),
+            Ok(Err(panicked)) => Some(panicked.to_string()),
+            Err(_elapsed) => None,
+        }
+    }
+
+    /// The engine of this host that runs a source.
+    fn engine_of(&self, source: &Source) -> Option<&Arc<dyn Engine>> {
+        let engines = self.engines.get()?;
+        engines.get(&source.engine_on(|kind| engines.contains_key(&kind))?)
+    }
+
+    fn lock_of(&self, package: PackageDigest) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.locks.lock();
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(locks.entry(package).or_default())
+    }
+}

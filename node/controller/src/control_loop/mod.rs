@@ -1,0 +1,278 @@
+//! The leader's control loop: collect the hosts' reports, plan, propose. Other nodes send their reports to the leader.
+//!
+//! Reports are kept in memory only. A new leader starts without any, and gets one from every host within a fraction of
+//! a second. `muster_core::planner` decides what to do. Its commands take effect once they are committed.
+
+mod membership;
+mod observe;
+mod quotas;
+mod rpc;
+mod version;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_consensus::{Consensus, ProposeError, Transport};
+use muster_core::Command;
+use muster_core::ids::{InstanceId, NodeId};
+use muster_core::ledger::{Retention, RollupScan, next_closing};
+use muster_core::observation::NodeReport;
+use muster_core::planner::{self, Limits, Memory};
+use muster_core::quota::{Grant, Request};
+use muster_core::units::Millis;
+use muster_util::random;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use crate::config;
+use observe::Observations;
+pub(crate) use observe::LeaderView;
+pub use observe::Load;
+use rpc::LeaderClient;
+pub use rpc::REPORT_PREFIX;
+pub(crate) use rpc::ReportError;
+
+/// Before a plan, the leader confirms its leadership with a quorum if the last confirmation is older than this fraction
+/// of `controller.down_after_ms`.
+const CONFIRMATION_AGE_FRACTION: u32 = 4;
+/// The leader grants limited calls only if a quorum has confirmed it within this time.
+const QUORUM_AGE_MAX: Duration = Duration::from_secs(1);
+/// The pause between plans while an instance is stopped to make room for another. The function may have none meanwhile.
+const PLAN_SOON: Duration = Duration::from_millis(50);
+
+/// Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Controller(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    consensus: Consensus,
+    leader: LeaderClient,
+    observations: Observations,
+    quotas: quotas::Quotas,
+    /// Requests are waiting on some node: plan now.
+    urgent: Notify,
+    plan_every: Duration,
+    limits: Limits,
+    voters_max: usize,
+    retention: Retention,
+}
+
+impl Controller {
+    pub fn new(
+        settings: &config::Controller,
+        ledger: &config::Ledger,
+        voters_max: usize,
+        consensus: Consensus,
+        transport: Arc<dyn Transport>,
+    ) -> Self {
+        let limits = Limits {
+            down_after: Millis(settings.down_after_ms),
+            returning_after: Millis(settings.returning_after_ms),
+            ..Limits::default()
+        };
+        Controller(Arc::new(Inner {
+            leader: LeaderClient::new(transport, consensus.clone()),
+            consensus,
+            observations: Observations::default(),
+            quotas: quotas::Quotas::default(),
+            urgent: Notify::new(),
+            plan_every: Duration::from_millis(settings.plan_every_ms),
+            limits,
+            voters_max,
+            retention: Retention {
+                hours_for_days: ledger.hours_for_days,
+                days_for_months: ledger.days_for_months,
+            },
+        }))
+    }
+
+    /// Sends a host's report to the leader. A lost report is not repeated; the next one replaces it.
+    pub async fn report(&self, report: NodeReport) {
+        let Some((leader, member)) = self.0.consensus.leader() else { return };
+        if leader == self.0.consensus.node() {
+            self.take(report);
+        } else if let Err(error) = self.0.leader.submit(leader, &member.peer, &report).await {
+            tracing::debug!(%error, %leader, "a report did not reach the leader");
+        }
+    }
+
+    /// Asks the leader for calls that are limited.
+    pub(crate) async fn request_calls(&self, requests: Vec<Request>) -> Result<Vec<Grant>, ReportError> {
+        let Some((leader, member)) = self.0.consensus.leader() else { return Err(ReportError::NoLeader) };
+        match leader == self.0.consensus.node() {
+            true => self.grant_calls(leader, &requests),
+            false => self.0.leader.request_calls(leader, &member.peer, &requests).await,
+        }
+    }
+
+    fn grant_calls(&self, node: NodeId, requests: &[Request]) -> Result<Vec<Grant>, ReportError> {
+        // Without a quorum there may be a newer leader, which grants the same calls.
+        let leads = self.0.consensus.reached_quorum_within(QUORUM_AGE_MAX);
+        let grant =
+            || self.0.quotas.grant(&self.0.consensus.state().state, self.0.consensus.now(), node, requests);
+        leads.then(grant).flatten().ok_or(ReportError::NoLeader)
+    }
+
+    /// The load of each instance, as reported to the leader. Empty if the leader does not answer.
+    pub async fn loads(&self) -> BTreeMap<InstanceId, Load> {
+        self.view().await.loads
+    }
+
+    /// The index up to which each node has applied the log, as reported to the leader.
+    pub async fn applied_by_node(&self) -> BTreeMap<NodeId, u64> {
+        self.view().await.applied
+    }
+
+    async fn view(&self) -> LeaderView {
+        match self.0.consensus.leader() {
+            Some((leader, _)) if leader == self.0.consensus.node() => self.own_view(),
+            Some((leader, member)) => {
+                self.0.leader.view(leader, &member.peer).await.unwrap_or_else(|error| {
+                    tracing::debug!(%error, %leader, "the leader did not answer");
+                    LeaderView::default()
+                })
+            }
+            None => LeaderView::default(),
+        }
+    }
+
+    fn own_view(&self) -> LeaderView {
+        let status = self.0.consensus.status();
+        let applied = status.members.iter().filter_map(|(id, member)| Some((*id, member.matched?))).collect();
+        let published = self.0.consensus.state();
+        LeaderView { loads: self.0.observations.loads(&published.state), applied }
+    }
+
+    fn take(&self, report: NodeReport) {
+        let urgent = report.queues.iter().any(|queue| queue.waiting > 0);
+        self.0.observations.take(report);
+        if urgent {
+            self.0.urgent.notify_one();
+        }
+    }
+
+    /// Plans while this node leads, until stopped.
+    pub async fn run(self, stop: CancellationToken) {
+        tokio::select! {
+            () = self.lead_when_elected() => {}
+            () = stop.cancelled() => {}
+        }
+    }
+
+    async fn lead_when_elected(&self) {
+        let mut leadership = self.0.consensus.leadership();
+        loop {
+            let term = {
+                let metrics = leadership.borrow_and_update();
+                (metrics.current_leader == Some(self.0.consensus.node())).then_some(metrics.current_term)
+            };
+            match term {
+                Some(term) => self.lead(term).await,
+                None => {
+                    if leadership.changed().await.is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Controls the cluster for one term. The next term starts without its reports.
+    async fn lead(&self, term: u64) {
+        tracing::info!(term, "this node is the leader");
+        self.0.observations.begin();
+        tokio::select! {
+            () = self.plan_for_a_term(term) => {}
+            () = membership::MembershipManager::default().run(&self.0.consensus, self.0.voters_max) => {}
+            () = version::run(&self.0.consensus) => {}
+        }
+        self.0.quotas.end();
+    }
+
+    /// Plans until this node is not the leader any more.
+    async fn plan_for_a_term(&self, term: u64) {
+        // Entries of earlier leaders must be applied first. Later entries come from this leader.
+        while self.leads(term) && self.0.consensus.linearize().await.is_err() {
+            tokio::time::sleep(self.0.plan_every).await;
+        }
+        self.0.quotas.begin();
+        let mut memory = Memory::new(self.0.limits);
+        let mut rollup_scan = RollupScan::default();
+        let mut again = false;
+        loop {
+            if !again {
+                // Both the end of the pause and a waiting request cause a plan.
+                let pause =
+                    if memory.is_preempting() { self.0.plan_every.min(PLAN_SOON) } else { self.0.plan_every };
+                let _elapsed = tokio::time::timeout(pause, self.0.urgent.notified()).await;
+            }
+            if !self.leads(term) {
+                tracing::info!(term, "this node is not the leader any more");
+                return;
+            }
+            again = self.plan(&mut memory).await;
+            self.maintain_ledger(&mut rollup_scan).await;
+        }
+    }
+
+    fn leads(&self, term: u64) -> bool {
+        let leadership = self.0.consensus.leadership();
+        let metrics = leadership.borrow();
+        metrics.current_leader == Some(self.0.consensus.node()) && metrics.current_term == term
+    }
+
+    /// Proposes one step of rolling up old usage or of closing a month, if one is due.
+    async fn maintain_ledger(&self, rollup_scan: &mut RollupScan) {
+        let published = self.0.consensus.state();
+        let now = self.0.consensus.now();
+        let due = rollup_scan.next(&published.state.ledger, self.0.retention, now);
+        let Some(command) = due.or_else(|| next_closing(&published.state, now)) else { return };
+        match self.0.consensus.propose(Command::Ledger(command)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(rejection)) => tracing::warn!(%rejection, "a change of the ledger was refused"),
+            Err(error @ ProposeError::TooNew { .. }) => {
+                tracing::debug!(%error, "the ledger is not rolled up until all nodes support it")
+            }
+            Err(error) => tracing::warn!(%error, "a change of the ledger could not be committed"),
+        }
+    }
+
+    /// Returns whether the next plan is due at once, because this one had as many commands as fit and all succeeded.
+    async fn plan(&self, memory: &mut Memory) -> bool {
+        // A leader without a quorum must not plan, because it would consider all other nodes dead. A recent
+        // confirmation is enough, so that waiting requests are not delayed.
+        let (consensus, max_age) =
+            (&self.0.consensus, self.0.limits.down_after.to_duration() / CONFIRMATION_AGE_FRACTION);
+        if !consensus.had_quorum_within(max_age) && consensus.linearize().await.is_err() {
+            return false;
+        }
+        let published = self.0.consensus.state();
+        let observed = self.0.observations.observed();
+        let now = self.0.consensus.now();
+        let commands = planner::plan(&published.state, &observed, memory, now, &mut random::id);
+        if commands.is_empty() {
+            return false;
+        }
+        match self.0.consensus.propose_all(commands).await {
+            Ok(answers) => {
+                let mut refused = answers.into_iter().filter_map(Result::err).peekable();
+                let done = refused.peek().is_none();
+                for rejection in refused {
+                    tracing::debug!(%rejection, "a planned command was refused and is reconsidered");
+                }
+                done && memory.is_full()
+            }
+            Err(error) => {
+                match error {
+                    ProposeError::TooNew { .. } => {
+                        tracing::debug!(%error, "a plan cannot be committed until all nodes support it")
+                    }
+                    _ => tracing::warn!(%error, "a plan could not be committed"),
+                }
+                false
+            }
+        }
+    }
+}

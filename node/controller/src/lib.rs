@@ -1,0 +1,15 @@
+//! What the leader decides, and what each node tells it.
+//!
+//! * [`Controller`] is the leader's control loop: collect reports, plan, propose.
+//! * [`metering`] records usage in the ledger, and [`quotas`] enforces the limits on invocations.
+//! * [`key_uses`] reports which API keys are in use.
+
+pub mod config;
+mod control_loop;
+pub mod key_uses;
+pub mod metering;
+pub mod quotas;
+mod usage_row;
+
+pub use control_loop::{Controller, Load, REPORT_PREFIX};
+pub use usage_row::usage_row;

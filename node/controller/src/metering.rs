@@ -1,0 +1,303 @@
+//! Records the usage of invocations in the replicated ledger.
+//!
+//! Finished invocations are summed per account, function, instance and hour. Every 100 ms, or at once when an answer
+//! waits for it, the sums are written to this node's journal as numbered batches. From there they are proposed to the
+//! ledger, and removed from the journal once they are committed. The ledger applies each batch number once, so usage in
+//! the journal is neither lost nor counted twice after a crash.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use muster_consensus::{Consensus, CriticalTasks};
+use muster_core::Command;
+use muster_core::functions::UsageDurability;
+use muster_core::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId};
+use muster_core::ledger::{self, ROWS_PER_BATCH_MAX, Usage, UsageRow};
+use muster_core::units::Hour;
+use muster_gateway::MeterError;
+use muster_storage::{Journal, codec};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::timeout;
+
+/// The path at which a node that writes a backup asks another one to ship its usage. The response is the byte 1 if all of it
+/// is in the ledger.
+pub const SETTLE_PATH: &str = "/peer/usage/1/settle";
+/// How long a node tries that.
+pub const SETTLE_LIMIT: Duration = Duration::from_secs(3);
+
+/// A crash loses the usage of at most this time if a function has `usage_durability = "interval"`.
+const FLUSH_EVERY: Duration = Duration::from_millis(100);
+/// The pause before a batch is proposed again while there is no quorum.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How often a response that may do without a quorum checks whether there still is one.
+const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The most batches in one proposal.
+const BATCHES_PER_PROPOSAL: usize = 64;
+/// The format of a batch in the journal.
+const FORMAT: u8 = 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Batch {
+    incarnation: Incarnation,
+    number: u64,
+    rows: Vec<UsageRow>,
+}
+
+type SumKey = (AccountName, FunctionName, InstanceId, Hour);
+
+/// Receives usage from the gateway. Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Meter(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    consensus: Consensus,
+    sums: Mutex<Sums>,
+    /// An answer waits for its usage: flush now.
+    urgent: Notify,
+    journaled: Notify,
+    /// All usage up to this sequence number of the journal is in the ledger.
+    shipped: watch::Sender<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Sums {
+    rows: BTreeMap<SumKey, Usage>,
+    waiting: Vec<Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    durability: UsageDurability,
+    done: oneshot::Sender<Result<(), MeterError>>,
+}
+
+impl Meter {
+    /// Starts the tasks that write the journal and ship it. Batches from before a restart are shipped first.
+    pub fn spawn(
+        node: NodeId,
+        incarnation: Incarnation,
+        journal: Journal,
+        consensus: Consensus,
+        critical_tasks: &CriticalTasks,
+    ) -> Self {
+        let meter = Meter(Arc::new(Inner {
+            consensus: consensus.clone(),
+            sums: Mutex::default(),
+            urgent: Notify::new(),
+            journaled: Notify::new(),
+            shipped: watch::Sender::new(0),
+        }));
+        let flusher = Flusher {
+            meter: meter.clone(),
+            incarnation,
+            journal: journal.clone(),
+            next_batch: 1,
+            journaled_through: 0,
+        };
+        critical_tasks.spawn(flusher.run());
+        critical_tasks.spawn(ship(meter.clone(), node, journal, consensus));
+        meter
+    }
+
+    /// Waits until all usage so far is in the ledger, at most `limit`. Returns whether it is.
+    pub async fn settle(&self, limit: Duration) -> bool {
+        let waiting = self.wait_for(UsageDurability::Replicated, &mut self.0.sums.lock());
+        matches!(timeout(limit, waiting).await, Ok(Ok(())))
+    }
+
+    /// Waits until all usage so far is in the journal, at most `limit`. Returns whether it is.
+    pub async fn journal(&self, limit: Duration) -> bool {
+        let waiting = self.wait_for(UsageDurability::Acknowledged, &mut self.0.sums.lock());
+        matches!(timeout(limit, waiting).await, Ok(Ok(())))
+    }
+
+    fn wait_for(
+        &self,
+        durability: UsageDurability,
+        sums: &mut Sums,
+    ) -> BoxFuture<'static, Result<(), MeterError>> {
+        let (done, waiter) = oneshot::channel();
+        sums.waiting.push(Waiter { durability, done });
+        self.0.urgent.notify_one();
+        async move { waiter.await.unwrap_or(Err(MeterError::Stopping)) }.boxed()
+    }
+
+    /// Waits for the ledger, or only for the journal if there is no quorum.
+    fn wait_while_quorum(&self, sums: &mut Sums) -> BoxFuture<'static, Result<(), MeterError>> {
+        let journaled = self.wait_for(UsageDurability::Acknowledged, sums);
+        let mut replicated = self.wait_for(UsageDurability::Replicated, sums);
+        let consensus = self.0.consensus.clone();
+        let waiting = async move {
+            journaled.await?;
+            while consensus.has_quorum() {
+                if let Ok(result) = timeout(QUORUM_CHECK_EVERY, &mut replicated).await {
+                    return result;
+                }
+            }
+            Ok(())
+        };
+        waiting.boxed()
+    }
+}
+
+impl muster_gateway::Meter for Meter {
+    fn hour(&self) -> Hour {
+        self.0.consensus.now().hour()
+    }
+
+    fn record(
+        &self,
+        row: UsageRow,
+        durability: UsageDurability,
+    ) -> Option<BoxFuture<'static, Result<(), MeterError>>> {
+        let outlives_quorum = durability == UsageDurability::Replicated
+            && self
+                .0
+                .consensus
+                .with_state(|state| state.functions.serves_without_quorum(row.function.as_str()));
+        let mut sums = self.0.sums.lock();
+        let key = (row.account, row.function, row.instance, row.hour);
+        sums.rows.entry(key).or_default().add(&row.usage);
+        match durability {
+            UsageDurability::Interval => None,
+            UsageDurability::Replicated if outlives_quorum => Some(self.wait_while_quorum(&mut sums)),
+            UsageDurability::Acknowledged | UsageDurability::Replicated => {
+                Some(self.wait_for(durability, &mut sums))
+            }
+        }
+    }
+}
+
+struct Flusher {
+    meter: Meter,
+    incarnation: Incarnation,
+    journal: Journal,
+    next_batch: u64,
+    /// The journal's sequence number of the last batch.
+    journaled_through: u64,
+}
+
+impl Flusher {
+    async fn run(mut self) {
+        loop {
+            // Both the end of the interval and a waiting answer cause a flush.
+            let _elapsed = timeout(FLUSH_EVERY, self.meter.0.urgent.notified()).await;
+            self.flush().await;
+        }
+    }
+
+    async fn flush(&mut self) {
+        let Sums { rows, waiting } = std::mem::take(&mut *self.meter.0.sums.lock());
+        let mut through = Ok(self.journaled_through);
+        let mut rows = rows.into_iter().map(row).peekable();
+        while rows.peek().is_some() {
+            let batch: Vec<UsageRow> = rows.by_ref().take(ROWS_PER_BATCH_MAX).collect();
+            through = self.journal_batch(batch).await;
+            if through.is_err() {
+                break;
+            }
+        }
+        // Rows that could not be written stay in memory until the next flush.
+        for row in rows {
+            let key = (row.account, row.function, row.instance, row.hour);
+            self.meter.0.sums.lock().rows.entry(key).or_default().add(&row.usage);
+        }
+        self.meter.0.journaled.notify_one();
+        self.answer(waiting, through);
+    }
+
+    async fn journal_batch(&mut self, rows: Vec<UsageRow>) -> Result<u64, MeterError> {
+        let number = self.next_batch;
+        self.next_batch += 1;
+        let batch = Batch { incarnation: self.incarnation, number, rows };
+        let record = codec::encode(FORMAT, &batch).expect("a bounded batch is encodable");
+        let appended = self.journal.append(record).await;
+        if let Ok(sequence) = appended {
+            self.journaled_through = sequence;
+        }
+        appended.map_err(|error| {
+            tracing::error!(%error, "usage could not be written to the journal");
+            let mut sums = self.meter.0.sums.lock();
+            for row in batch.rows {
+                let key = (row.account, row.function, row.instance, row.hour);
+                sums.rows.entry(key).or_default().add(&row.usage);
+            }
+            MeterError::NotDurable
+        })
+    }
+
+    fn answer(&self, waiting: Vec<Waiter>, through: Result<u64, MeterError>) {
+        for Waiter { durability, mut done } in waiting {
+            match (&through, durability) {
+                (Ok(sequence), UsageDurability::Replicated) => {
+                    let mut shipped = self.meter.0.shipped.subscribe();
+                    let sequence = *sequence;
+                    tokio::spawn(async move {
+                        let arrived = tokio::select! {
+                            arrived = shipped.wait_for(|through| *through >= sequence) => arrived.map(drop),
+                            // Otherwise each response during an outage would leave a task behind.
+                            () = done.closed() => return,
+                        };
+                        let _gone = done.send(arrived.map_err(|_| MeterError::Stopping));
+                    });
+                }
+                (result, _) => {
+                    let _gone = done.send(result.map(drop));
+                }
+            }
+        }
+    }
+}
+
+fn row(((account, function, instance, hour), usage): (SumKey, Usage)) -> UsageRow {
+    UsageRow { account, function, instance, hour, usage }
+}
+
+/// Proposes the batches of the journal to the ledger, in order. Never returns.
+async fn ship(meter: Meter, node: NodeId, journal: Journal, consensus: Consensus) {
+    loop {
+        let pending = match journal.pending(BATCHES_PER_PROPOSAL) {
+            Ok(pending) => pending,
+            Err(error) => {
+                tracing::error!(%error, "the usage journal cannot be read");
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+        };
+        let Some((last, _)) = pending.last() else {
+            meter.0.journaled.notified().await;
+            continue;
+        };
+        let last = *last;
+        let commands: Vec<Command> = pending.iter().map(|(_, record)| command(node, record)).collect();
+        match consensus.propose_all(commands).await {
+            Ok(_applied) => {
+                if let Err(error) = journal.remove_through(last) {
+                    tracing::warn!(%error, "recorded usage stays in the journal. It is not counted twice");
+                }
+                meter.0.shipped.send_replace(last);
+            }
+            Err(error) => {
+                tracing::debug!(%error, "usage stays in the journal until there is a quorum");
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn command(node: NodeId, record: &[u8]) -> Command {
+    let batch: Batch = codec::decode(&[FORMAT], muster_storage::RECORD_MAX, record)
+        .expect("the journal returns the records that were written to it");
+    Command::Ledger(ledger::Command::RecordUsage {
+        node,
+        incarnation: batch.incarnation,
+        batch: batch.number,
+        rows: batch.rows,
+    })
+}

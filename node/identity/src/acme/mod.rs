@@ -1,0 +1,52 @@
+//! Certificates by ACME (RFC 8555) for the host names of routes, the dashboard and the API.
+//!
+//! The leader orders them ([`orders`]). Challenges and certificates are in the replicated state. So every node answers the
+//! authority ([`plain_http`]) and serves the certificates ([`install_certificates`]).
+
+mod config;
+mod orders;
+mod plain_http;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_consensus::Consensus;
+use muster_core::certificates::Certificate;
+use muster_tls::{HostCertificate, PublicTls};
+
+pub use self::config::AcmeConfig;
+pub use self::orders::Orders;
+pub use self::plain_http::serve_plain_http;
+use crate::secrets::{Purpose, Secrets};
+
+/// How often a node looks for new certificates, and the leader for host names that need one.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+/// Gives the public listener the certificates of the replicated state. Never returns.
+pub async fn install_certificates(consensus: Consensus, secrets: Secrets, tls: PublicTls) {
+    let mut shown = None;
+    loop {
+        let hosts = consensus.with_state(|state| state.certificates.hosts.clone());
+        if shown.as_ref() != Some(&hosts) {
+            let (mut loaded, mut is_complete) = (BTreeMap::new(), true);
+            for (host, known) in &hosts {
+                let Some(certificate) = &known.certificate else { continue };
+                match load(&secrets, host, certificate).await {
+                    Ok(certificate) => drop(loaded.insert(host.clone(), certificate)),
+                    Err(error) => {
+                        tracing::debug!(host, "a certificate cannot be used yet: {error:#}");
+                        is_complete = false;
+                    }
+                }
+            }
+            tls.set_hosts(loaded);
+            shown = is_complete.then_some(hosts);
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
+    }
+}
+
+async fn load(secrets: &Secrets, host: &str, certificate: &Certificate) -> anyhow::Result<HostCertificate> {
+    let key = secrets.decrypt(Purpose::Certificate(host), &certificate.key).await?;
+    Ok(HostCertificate::parse(&certificate.chain, &key)?)
+}

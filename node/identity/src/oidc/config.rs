@@ -1,0 +1,234 @@
+//! Which identity providers a node trusts, and which accounts their users get.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use muster_core::accounts::{Role, glob};
+use muster_core::ids::{AccountName, NAME_MAX};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+/// One identity provider. All nodes of a cluster need the same.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ProviderConfig {
+    /// The URL that the provider's tokens name as their issuer. It must begin with `https://`, unless it is on this host.
+    pub issuer: String,
+    /// The id under which the provider knows this cluster, for people who sign in with `muster login --oidc`.
+    pub client_id: Option<String>,
+    /// A file with the client's secret, if the provider demands one.
+    pub client_secret_file: Option<PathBuf>,
+    /// Audiences of services' tokens that are accepted, besides the client's id.
+    #[serde(default)]
+    pub audiences: Vec<String>,
+    /// The OAuth scopes that are requested when people sign in.
+    #[serde(default = "scopes")]
+    pub scopes: Vec<String>,
+    /// PEM file with the certificate authorities to trust for the provider, instead of the system's.
+    pub ca_file: Option<PathBuf>,
+    /// The first rule that fits a token decides about its account. Without one, the token is refused.
+    pub rules: Vec<Rule>,
+}
+
+fn scopes() -> Vec<String> {
+    ["openid", "profile", "email"].map(str::to_owned).to_vec()
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rule {
+    /// Claims that the token must have. `*` stands for any characters. Of a list, one value must match.
+    #[serde(default)]
+    pub claims: BTreeMap<String, String>,
+    /// The account for all tokens that this rule fits.
+    pub account: Option<String>,
+    /// The claim with the account's name, such as `preferred_username`. Characters that names cannot have become `-`. Such
+    /// an account belongs to the first subject that signs in with it.
+    pub account_claim: Option<String>,
+    /// The role of a new account, `user` if absent. Admins can change it later.
+    pub role: Option<RoleName>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RoleName {
+    User,
+    Admin,
+    Operator,
+    Developer,
+    Invoker,
+    Billing,
+    Auditor,
+}
+
+/// The account and role that a rule assigns to a token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub account: AccountName,
+    pub role: Option<Role>,
+    /// The issuer and the subject, if the account's name is from the token. The account belongs to them.
+    pub subject: Option<String>,
+}
+
+impl ProviderConfig {
+    pub fn validate(&self) -> anyhow::Result<()> {
+        let url: http::Uri = self.issuer.parse().context("`issuer` is not a URL")?;
+        ensure!(
+            url.scheme_str() == Some("https") || is_on_this_host(&self.issuer),
+            "`issuer` must begin with `https://`: without TLS, an attacker could change its answers and sign in as anyone"
+        );
+        ensure!(
+            self.client_id.is_some() || !self.audiences.is_empty(),
+            "set `client_id` for people or `audiences` for services, otherwise no token is accepted"
+        );
+        ensure!(!self.rules.is_empty(), "`rules` must say which accounts the provider's users get");
+        for rule in &self.rules {
+            ensure!(
+                rule.account.is_some() != rule.account_claim.is_some(),
+                "each of `rules` needs either `account` or `account_claim`"
+            );
+            if let Some(account) = &rule.account {
+                AccountName::new(account).context("`rules.account`")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a rule has this account, for services or for certain people.
+    pub(crate) fn has_rule_for(&self, account: &AccountName) -> bool {
+        self.rules.iter().any(|rule| rule.account.as_deref() == Some(account.as_str()))
+    }
+
+    /// The identity that the rules assign to verified claims. `None` if no rule fits.
+    pub fn identity(&self, claims: &Map<String, Value>) -> Result<Option<Identity>, String> {
+        let Some(rule) = self.rules.iter().find(|rule| rule.fits(claims)) else { return Ok(None) };
+        let role = rule.role.map(RoleName::role);
+        let invalid = |error: muster_core::ids::InvalidId| error.to_string();
+        let Some(claim) = &rule.account_claim else {
+            let account = AccountName::new(rule.account.as_deref().unwrap_or_default()).map_err(invalid)?;
+            return Ok(Some(Identity { account, role, subject: None }));
+        };
+        let text = |claim: &str| {
+            let found = claims.get(claim).and_then(Value::as_str);
+            found.ok_or_else(|| format!("the token has no claim `{claim}`, which the account's name needs"))
+        };
+        let account = AccountName::new(&account_name(text(claim)?)).map_err(invalid)?;
+        let subject = Some(format!("{}#{}", self.issuer, text("sub")?));
+        Ok(Some(Identity { account, role, subject }))
+    }
+}
+
+/// Whether a URL is on this host, so that requests cannot be changed in transit.
+pub(crate) fn is_on_this_host(url: &str) -> bool {
+    let host = url.parse::<http::Uri>().ok().and_then(|url| Some(url.host()?.to_owned()));
+    host.is_some_and(|host| matches!(host.as_str(), "localhost" | "127.0.0.1" | "[::1]"))
+}
+
+/// The nearest name that an account can have.
+fn account_name(text: &str) -> String {
+    let valid = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c.to_ascii_lowercase() } else { '-' };
+    let name: String = text.chars().map(valid).take(NAME_MAX).collect();
+    name.trim_matches(['-', '_']).to_owned()
+}
+
+impl Rule {
+    fn fits(&self, claims: &Map<String, Value>) -> bool {
+        self.claims.iter().all(|(name, pattern)| match claims.get(name) {
+            Some(Value::Array(values)) => values.iter().any(|value| is_like(pattern, value)),
+            Some(value) => is_like(pattern, value),
+            None => false,
+        })
+    }
+}
+
+fn is_like(pattern: &str, value: &Value) -> bool {
+    match value {
+        Value::String(text) => glob(pattern, text),
+        Value::Bool(_) | Value::Number(_) => glob(pattern, &value.to_string()),
+        _ => false,
+    }
+}
+
+impl RoleName {
+    fn role(self) -> Role {
+        match self {
+            RoleName::User => Role::User,
+            RoleName::Admin => Role::Admin,
+            RoleName::Operator => Role::Operator,
+            RoleName::Developer => Role::Developer,
+            RoleName::Invoker => Role::Invoker,
+            RoleName::Billing => Role::Billing,
+            RoleName::Auditor => Role::Auditor,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: &str = r#"
+        issuer = "https://id.example/acme"
+        audiences = ["muster"]
+        [[rules]]
+        claims = { repository = "acme/*", protected = "true" }
+        account = "ci"
+        role = "developer"
+        [[rules]]
+        claims = { groups = "platform" }
+        account_claim = "email"
+        role = "admin"
+        [[rules]]
+        claims = { email = "*@acme.example" }
+        account_claim = "email"
+    "#;
+
+    #[test]
+    fn the_first_rule_that_fits_decides() {
+        let config: ProviderConfig = toml::from_str(CONFIG).unwrap();
+        config.validate().unwrap();
+        for (claims, account, role, subject) in [
+            (r#"{"repository":"acme/app","protected":true}"#, "ci", Some(Role::Developer), None),
+            (r#"{"repository":"acme/app","protected":false}"#, "", None, None),
+            (r#"{"repository":"other/app","protected":true}"#, "", None, None),
+            (
+                r#"{"sub":"7","email":"Bob.B@acme.example","groups":["x","platform"]}"#,
+                "bob-b-acme-example",
+                Some(Role::Admin),
+                Some("https://id.example/acme#7"),
+            ),
+            (
+                r#"{"sub":"7","email":"bob@acme.example","groups":["platform2"]}"#,
+                "bob-acme-example",
+                None,
+                Some("https://id.example/acme#7"),
+            ),
+            (r#"{"sub":"7","email":"bob@acme.example.evil"}"#, "", None, None),
+        ] {
+            let found = config.identity(&serde_json::from_str(claims).unwrap()).unwrap();
+            let expected = (!account.is_empty()).then(|| Identity {
+                account: account.parse().unwrap(),
+                role,
+                subject: subject.map(str::to_owned),
+            });
+            assert_eq!(found, expected, "{claims}");
+        }
+        let nameless = serde_json::from_str(r#"{"groups":"platform"}"#).unwrap();
+        assert!(config.identity(&nameless).unwrap_err().contains("`email`"));
+    }
+
+    #[test]
+    fn errors_name_the_setting() {
+        for (from, to, named) in [
+            ("https://id", "http://id", "`issuer`"),
+            ("audiences = [\"muster\"]", "", "`client_id`"),
+            ("account = \"ci\"", "", "`account_claim`"),
+            ("account = \"ci\"", "account = \"CI!\"", "`rules.account`"),
+        ] {
+            let config: ProviderConfig = toml::from_str(&CONFIG.replacen(from, to, 1)).unwrap();
+            let error = format!("{:#}", config.validate().unwrap_err());
+            assert!(error.contains(named), "{error}");
+        }
+    }
+}

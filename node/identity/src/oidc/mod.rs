@@ -1,0 +1,160 @@
+//! Sign-in through identity providers (OpenID Connect). People sign in with a browser and get an API key for some hours
+//! ([`sign_in`](Identities::sign_in)). Services send a token of their provider in place of an API key; the node checks it
+//! and replaces it by a session key ([`replace_token`](Identities::replace_token)), so everything behind the listener
+//! deals with keys only.
+
+pub mod config;
+mod provider;
+mod signatures;
+mod tokens;
+
+use std::sync::Arc;
+
+use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use muster_consensus::Consensus;
+use muster_core::accounts::{self, Caller, NO_KEY};
+use muster_core::ids::AccountName;
+use muster_core::units::Timestamp;
+use muster_core::{ClusterState, Command};
+use muster_gateway::bearer_token;
+use muster_problem::ApiError;
+use parking_lot::RwLock;
+use tokio::sync::Semaphore;
+
+use self::config::{Identity, ProviderConfig};
+use self::provider::Provider;
+use self::tokens::{TokenCache, unverified_issuer};
+
+pub use self::provider::{Code, Endpoints};
+
+/// People that may sign in at the same time. The node asks the provider for each of them.
+const SIGN_INS_MAX: usize = 16;
+const KEY_HEADER: &str = muster_api::headers::KEY;
+
+/// Why a token or a sign-in was refused.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    /// The token is not valid, or no rule accepts it.
+    #[error("{0}")]
+    Refused(String),
+    /// The provider or the cluster does not answer.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<IdentityError> for ApiError {
+    fn from(error: IdentityError) -> Self {
+        match error {
+            IdentityError::Refused(why) => ApiError::BadIdentity(why),
+            IdentityError::Unavailable(why) => ApiError::Unavailable(why),
+        }
+    }
+}
+
+/// The identity providers of this node. Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Identities(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    providers: Vec<Provider>,
+    consensus: Consensus,
+    known: RwLock<TokenCache>,
+    sign_ins: Semaphore,
+}
+
+impl Identities {
+    pub fn new(configs: &[ProviderConfig], consensus: Consensus) -> anyhow::Result<Self> {
+        signatures::install();
+        let providers = configs.iter().map(Provider::new).collect::<anyhow::Result<_>>()?;
+        let (known, sign_ins) = (RwLock::default(), Semaphore::new(SIGN_INS_MAX));
+        Ok(Identities(Arc::new(Inner { providers, consensus, known, sign_ins })))
+    }
+
+    /// Replaces a provider's token in `Authorization` by a session key of the account that it stands for. Leaves the
+    /// tokens of others alone: they belong to the function.
+    pub async fn replace_token(&self, headers: &mut HeaderMap) -> Result<(), IdentityError> {
+        let Inner { providers, known, consensus, .. } = &*self.0;
+        if providers.is_empty() || headers.contains_key(KEY_HEADER) {
+            return Ok(());
+        }
+        let Some(token) = headers.get(AUTHORIZATION).and_then(bearer_token) else { return Ok(()) };
+        let now = consensus.now();
+        let session = known.read().get(token, now);
+        let session = match session {
+            Some(session) => session,
+            // Boxed, because few requests need its large future.
+            None => match Box::pin(self.check(token, now)).await? {
+                Some(session) => session,
+                None => return Ok(()),
+            },
+        };
+        headers.insert(AUTHORIZATION, session);
+        Ok(())
+    }
+
+    /// Checks a token that was not seen before. `None` if it is of no known provider, or not meant for this cluster.
+    async fn check(&self, token: &str, now: Timestamp) -> Result<Option<HeaderValue>, IdentityError> {
+        let Some((issuer, audiences)) = unverified_issuer(token) else { return Ok(None) };
+        let accepts = |provider: &&Provider| provider.accepts(&issuer, &audiences);
+        let Some(provider) = self.0.providers.iter().find(accepts) else { return Ok(None) };
+        let (identity, expires_at) = provider.verify(token).await?;
+        let account = self.admit(&identity).await?;
+        let key = self.0.consensus.with_state(|state| state.session_key(&account, expires_at));
+        let unavailable = || IdentityError::Unavailable("the cluster has no secret for sessions yet".into());
+        let mut session = HeaderValue::try_from(format!("Bearer {}", key.ok_or_else(unavailable)?))
+            .map_err(|_| IdentityError::Refused("the token names no valid account".into()))?;
+        session.set_sensitive(true);
+        self.0.known.write().insert(token, session.clone(), expires_at, now);
+        Ok(Some(session))
+    }
+
+    /// The provider through which people sign in.
+    pub async fn endpoints(&self) -> Result<Option<Endpoints>, IdentityError> {
+        let Some(provider) = self.for_people() else { return Ok(None) };
+        provider.endpoints().await.map(Some)
+    }
+
+    /// Redeems the code that a browser brought back from the provider. Returns the account, as a caller that has no key
+    /// yet.
+    pub async fn sign_in(&self, code: &Code) -> Result<Caller, IdentityError> {
+        let provider = self.for_people();
+        let provider = provider.ok_or_else(|| IdentityError::Refused("no provider is configured".into()))?;
+        let busy = |_| IdentityError::Unavailable("too many people sign in at the moment".into());
+        let _permit = self.0.sign_ins.try_acquire().map_err(busy)?;
+        let token = provider.redeem(code).await?;
+        let (identity, _) = provider.verify(&token).await?;
+        Ok(Caller { account: self.admit(&identity).await?, key: NO_KEY })
+    }
+
+    fn for_people(&self) -> Option<&Provider> {
+        self.0.providers.iter().find(|provider| provider.config.client_id.is_some())
+    }
+
+    /// The account of an identity. Creates it if there is none.
+    async fn admit(&self, identity: &Identity) -> Result<AccountName, IdentityError> {
+        let Identity { account, role, subject } = identity;
+        let consensus = &self.0.consensus;
+        let is_settled = |state: &ClusterState| state.accounts.is_signed_in(account, subject.as_deref());
+        if !consensus.with_state(is_settled) {
+            // Otherwise people could choose the name of a service's account before the service signs in, and own it.
+            let is_of_rule = |provider: &Provider| subject.is_some() && provider.config.has_rule_for(account);
+            if self.0.providers.iter().any(is_of_rule) {
+                let why = format!(
+                    "a rule in `[[oidc]]` reserves the account `{account}`: you cannot use this name"
+                );
+                return Err(IdentityError::Refused(why));
+            }
+            // Before anything is written to the log, because anyone with an account at the provider gets here.
+            consensus
+                .with_state(|state| state.accounts.check_sign_in(account, subject.as_deref()))
+                .map_err(|rejection| IdentityError::Refused(rejection.to_string()))?;
+            let (name, role, subject) = (account.clone(), *role, subject.as_deref().map(Into::into));
+            let command = accounts::Command::SignIn { name, role, subject };
+            let answer = consensus.propose(Command::Accounts(command)).await;
+            let answer = answer.map_err(|error| IdentityError::Unavailable(error.to_string()))?;
+            answer.map_err(|rejection| IdentityError::Refused(rejection.to_string()))?;
+        }
+        Ok(account.clone())
+    }
+}

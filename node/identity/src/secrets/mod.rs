@@ -1,0 +1,275 @@
+//! Encrypts and decrypts the secrets of functions, and keeps the key for them.
+//!
+//! The founding nodes derive the key from the secret that they share. Each node keeps it in `secrets.key_file`, outside
+//! of its data directory. A node that joins gets it from another one. So every node has the key before the first secret
+//! is set, and the loss of some nodes loses no secret.
+
+mod config;
+mod key_file;
+mod sealing;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use muster_consensus::Consensus;
+use muster_core::ids::{AccountName, KeyId, NodeId, SealingKeyId};
+use muster_core::secrets::{Encrypted, Sealed, SecretName};
+use muster_core::with_causes;
+use muster_engine::{SecretValue, SecretValues};
+use muster_net::PeerClient;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+pub use self::config::SecretsConfig;
+use self::sealing::SealingKey;
+
+/// The path at which a node asks another one for a key. The request is the id of the key, or empty for the one that
+/// encrypts new secrets.
+pub const KEY_PATH: &str = "/peer/secrets/1/key";
+/// Bytes of a request or an answer: a key in hexadecimal.
+pub const MESSAGE_MAX: usize = 64;
+const ASK_LIMIT: Duration = Duration::from_secs(2);
+/// How often a node checks whether it has the cluster's key.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The secrets of the cluster's accounts, and this node's keys for them. Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Secrets(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    node: NodeId,
+    file: Option<PathBuf>,
+    keys: Mutex<Vec<SealingKey>>,
+    saving: tokio::sync::Mutex<()>,
+    consensus: Consensus,
+    peers: PeerClient,
+}
+
+/// No node that answers has a key for new secrets.
+#[derive(Debug, thiserror::Error)]
+#[error("this node has no key for secrets yet, and could not get one from another node: try again")]
+pub struct NoKey;
+
+/// The purpose of a value that the nodes encrypt for themselves. It cannot be decrypted for another purpose.
+#[derive(Clone, Copy, Debug)]
+pub enum Purpose<'a> {
+    SigningKey(KeyId),
+    AcmeAccount,
+    /// The private key for a host name.
+    Certificate(&'a str),
+}
+
+impl Purpose<'_> {
+    /// In place of the account and the name of a secret. No account has a space in its name.
+    fn associated_data(self) -> (&'static str, String) {
+        match self {
+            Purpose::SigningKey(id) => ("signing key", id.to_string()),
+            Purpose::AcmeAccount => ("ACME account", String::new()),
+            Purpose::Certificate(host) => ("certificate key", host.to_owned()),
+        }
+    }
+}
+
+/// The ids of the keys with which a node of this configuration starts.
+pub fn configured_key_ids(
+    config: &SecretsConfig,
+    founders_secret: Option<&str>,
+) -> anyhow::Result<BTreeSet<SealingKeyId>> {
+    Ok(configured_keys(config, founders_secret)?.iter().map(SealingKey::id).collect())
+}
+
+fn configured_keys(config: &SecretsConfig, founders_secret: Option<&str>) -> anyhow::Result<Vec<SealingKey>> {
+    let mut keys = config.key_file.as_deref().map(key_file::read).transpose()?.unwrap_or_default();
+    if let Some(derived) = founders_secret.map(SealingKey::from_founders_secret)
+        && !keys.contains(&derived)
+    {
+        keys.push(derived);
+    }
+    Ok(keys)
+}
+
+impl Secrets {
+    /// Reads the keys of this node.
+    ///
+    /// # Errors
+    /// If the key file cannot be read.
+    pub fn open(
+        config: &SecretsConfig,
+        founders_secret: Option<&str>,
+        consensus: Consensus,
+        peers: PeerClient,
+    ) -> anyhow::Result<Self> {
+        let file = config.key_file.clone();
+        let keys = configured_keys(config, founders_secret)?;
+        let (keys, saving) = (Mutex::new(keys), tokio::sync::Mutex::default());
+        let inner = Inner { node: consensus.node(), file, keys, saving, consensus, peers };
+        Ok(Secrets(Arc::new(inner)))
+    }
+
+    /// Gets the cluster's key if this node does not have it, and saves it. Never returns.
+    pub async fn keep_key(self) {
+        let mut saved = None;
+        loop {
+            if self.current().await.is_some() {
+                // Keys are only added.
+                let count = self.0.keys.lock().len();
+                if saved.replace(count) != Some(count) {
+                    self.save().await;
+                }
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// Fetches and saves the keys of all secrets. There are several if secrets were set after a restore without the old key.
+    pub async fn fetch_missing(&self) -> Result<(), String> {
+        let (used, count) = (self.0.consensus.cluster_state().secrets.keys(), self.0.keys.lock().len());
+        let mut result = Ok(());
+        for id in used {
+            if self.key(Some(id)).await.is_none() {
+                result = Err(format!("no node has the key {id} for secrets in its `secrets.key_file`"));
+            }
+        }
+        self.current().await;
+        if self.0.keys.lock().len() > count {
+            self.save().await;
+        }
+        result
+    }
+
+    async fn save(&self) {
+        // Two writers would use the same temporary file.
+        let _alone = self.0.saving.lock().await;
+        let (file, keys) = (self.0.file.clone(), self.0.keys.lock().clone());
+        let Some(file) = file else { return };
+        let saving = tokio::task::spawn_blocking(move || key_file::add(&file, &keys)).await;
+        if let Err(error) = saving.expect("saving a key does not panic") {
+            tracing::warn!(
+                "the key for secrets is not saved, and if all nodes lose it, no secret can be read: {error:#}"
+            );
+        }
+    }
+
+    /// Encrypts a new value.
+    pub async fn seal(
+        &self,
+        account: &AccountName,
+        name: &SecretName,
+        value: &[u8],
+    ) -> Result<(SealingKeyId, Vec<u8>), NoKey> {
+        let key = self.current().await.ok_or(NoKey)?;
+        Ok((key.id(), key.seal(account, name, value)))
+    }
+
+    pub async fn encrypt(&self, purpose: Purpose<'_>, text: &str) -> Result<Encrypted, NoKey> {
+        let (key, (kind, name)) = (self.current().await.ok_or(NoKey)?, purpose.associated_data());
+        Ok(Encrypted { key: key.id(), value: Sealed(key.seal(&kind, &name, text.as_bytes()).into()) })
+    }
+
+    pub async fn decrypt(&self, purpose: Purpose<'_>, encrypted: &Encrypted) -> anyhow::Result<String> {
+        let (key, (kind, name)) = (self.key(Some(encrypted.key)).await, purpose.associated_data());
+        let text = key.and_then(|key| String::from_utf8(key.open(&kind, &name, &encrypted.value.0)?).ok());
+        text.ok_or_else(|| {
+            anyhow::anyhow!(
+                "cannot decrypt the {kind}: no node has the key {} in `secrets.key_file`",
+                encrypted.key
+            )
+        })
+    }
+
+    /// The present values of an account's secrets. An error says what is wrong, for people.
+    pub async fn reveal(
+        &self,
+        account: &AccountName,
+        names: &BTreeSet<SecretName>,
+    ) -> Result<SecretValues, String> {
+        let mut values = SecretValues::new();
+        for name in names {
+            let secret = self.0.consensus.with_state(|state| state.secrets.get(account, name).cloned());
+            let secret = secret.ok_or_else(|| {
+                format!(
+                    "the account `{account}` has no secret `{name}`: set it with `muster secret set {name}`"
+                )
+            })?;
+            let key = self.key(Some(secret.key)).await.ok_or_else(|| {
+                format!(
+                    "the secret `{name}` cannot be decrypted, because no node has its key {}: add the key from an old \
+                     `secrets.key_file` to this node's, or set the secret again",
+                    secret.key
+                )
+            })?;
+            let value = key.open(account, name, &secret.value.0);
+            let value = value.ok_or_else(|| format!("the secret `{name}` is damaged: set it again"))?;
+            values.insert(name.clone(), SecretValue::new(value));
+        }
+        Ok(values)
+    }
+
+    /// Answers another node that asks for a key.
+    pub fn answer(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let id = match request {
+            [] => None,
+            id => Some(std::str::from_utf8(id).ok()?.parse().ok()?),
+        };
+        self.known(id).map(|key| key.reveal().into_bytes())
+    }
+
+    /// The key for new secrets: that of the latest one, or else this node's first.
+    async fn current(&self) -> Option<SealingKey> {
+        let latest = self.0.consensus.with_state(|state| state.secrets.key());
+        match latest {
+            Some(latest) => match self.key(Some(latest)).await {
+                Some(key) => Some(key),
+                // After a restore on new machines. New secrets can still be set.
+                None => self.key(None).await,
+            },
+            None => self.key(None).await,
+        }
+    }
+
+    fn known(&self, id: Option<SealingKeyId>) -> Option<SealingKey> {
+        let keys = self.0.keys.lock();
+        keys.iter().find(|key| id.is_none_or(|id| id == key.id())).cloned()
+    }
+
+    /// The key with this id, or any. Asks the other nodes if this one does not have it.
+    async fn key(&self, id: Option<SealingKeyId>) -> Option<SealingKey> {
+        if let Some(known) = self.known(id) {
+            return Some(known);
+        }
+        let others = self.0.consensus.with_state(|state| {
+            state.nodes.iter().map(|(node, _)| node).filter(|node| *node != self.0.node).collect::<Vec<_>>()
+        });
+        for node in others {
+            match timeout(ASK_LIMIT, self.ask(node, id)).await {
+                Ok(Ok(key)) if id.is_none_or(|id| id == key.id()) => {
+                    self.0.keys.lock().push(key.clone());
+                    return Some(key);
+                }
+                Ok(Ok(_another)) => {}
+                Ok(Err(why)) => tracing::debug!(%node, why, "a node did not send the key for secrets"),
+                Err(_elapsed) => tracing::debug!(%node, "a node did not send the key for secrets in time"),
+            }
+        }
+        None
+    }
+
+    async fn ask(&self, node: NodeId, id: Option<SealingKeyId>) -> Result<SealingKey, String> {
+        let request = Bytes::from(id.map(|id| id.to_string()).unwrap_or_default());
+        let opened = self.0.peers.open(node, KEY_PATH, request, ASK_LIMIT).await;
+        let mut opened = opened.map_err(|error| with_causes(&error))?;
+        let mut text = Vec::new();
+        while let Some(chunk) = opened.chunk().await.map_err(|error| with_causes(&error))? {
+            text.extend_from_slice(&chunk);
+            if text.len() > MESSAGE_MAX {
+                return Err("its answer is too long".to_owned());
+            }
+        }
+        let key = std::str::from_utf8(&text).ok().and_then(SealingKey::parse);
+        key.ok_or_else(|| "its answer is no key".to_owned())
+    }
+}

@@ -1,0 +1,289 @@
+//! Keeps requests and answers: small ones in the replicated state, others as files. A file is sent to all voters, and
+//! counts as stored once a majority has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, stream};
+use muster_consensus::Consensus;
+use muster_core::calls::Content;
+use muster_core::ids::{NodeId, PackageDigest};
+use muster_core::nodes::Condition;
+use muster_core::with_causes;
+use muster_net::PeerClient;
+use muster_storage::blobs::{FileGuard, Files};
+use sha2::{Digest, Sha256};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+use super::bundles::{self, Bundles};
+
+/// The path at which another node stores a file on this one. The body is the file. It contains the version of the format.
+pub const KEEP_PATH: &str = "/peer/calls/1/keep";
+/// The path at which another node reads a file. The body is its digest.
+pub const READ_PATH: &str = "/peer/calls/1/read";
+const COPY_LIMIT: Duration = Duration::from_secs(10);
+/// How long a file is kept that no call needs. Its call may be about to be committed.
+const KEEP_UNKNOWN: Duration = Duration::from_secs(600);
+const REMOVE_EVERY: Duration = Duration::from_secs(30);
+/// The memory for copies that a majority does not need. A voter that hangs holds it, and fetches the files later.
+const SPARE_COPIES_MAX_BYTES: usize = 32 << 20;
+/// The most missing files that are fetched at the same time.
+const FETCHES_MAX: usize = 4;
+
+/// Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Contents {
+    consensus: Consensus,
+    peers: PeerClient,
+    /// `None` in a simulation, where nodes keep no files.
+    files: Option<Files>,
+    bundles: Bundles<StoredFile>,
+    /// One permit for each byte of [`SPARE_COPIES_MAX_BYTES`].
+    spare_copies: Arc<Semaphore>,
+}
+
+/// A file that a majority of the nodes has. It is not removed before `FileGuard` is dropped.
+type StoredFile = Result<(PackageDigest, Arc<FileGuard>), String>;
+
+impl Contents {
+    pub fn new(consensus: Consensus, peers: PeerClient, files: Option<Files>) -> Self {
+        let spare_copies = Arc::new(Semaphore::new(SPARE_COPIES_MAX_BYTES));
+        Contents { consensus, peers, files, bundles: Bundles::default(), spare_copies }
+    }
+
+    pub fn files(&self) -> Result<&Files, String> {
+        self.files.as_ref().ok_or_else(|| "this node keeps no files".to_owned())
+    }
+
+    /// Stores bytes until a call that needs them is committed. The file is not removed before `FileGuard` is dropped.
+    pub async fn keep(&self, bytes: Bytes) -> Result<(Content, Option<Arc<FileGuard>>), String> {
+        if self.consensus.with_state(|state| state.calls.has_inline_room(bytes.len())) {
+            return Ok((Content::Inline(Arc::from(&bytes[..])), None));
+        }
+        let length = bytes.len() as u64;
+        let (stored, offset) = if bytes.len() > bundles::CONTENT_MAX {
+            (self.store(bytes).await, 0)
+        } else {
+            self.bundles.add(&bytes, |file| self.store(file)).await
+        };
+        let (digest, held) = stored?;
+        Ok((Content::File { digest, offset, bytes: length }, Some(held)))
+    }
+
+    async fn store(&self, file: Bytes) -> StoredFile {
+        let (own, copies) = tokio::join!(self.write(file.clone()), self.copy(&file));
+        copies?;
+        own.map(|(digest, held)| (digest, Arc::new(held)))
+    }
+
+    /// Writes and syncs a file on this node.
+    async fn write(&self, bytes: Bytes) -> Result<(PackageDigest, FileGuard), String> {
+        let files = self.files()?.clone();
+        let writing = tokio::task::spawn_blocking(move || {
+            let digest = digest_of(&bytes);
+            let held = files.hold(digest);
+            if files.has(digest) {
+                return Ok((digest, held));
+            }
+            let mut partial = files.begin(digest).map_err(|error| with_causes(&error))?;
+            partial.write(&bytes).map_err(|error| with_causes(&error))?;
+            partial.finish().map(|held| (digest, held)).map_err(|error| with_causes(&error))
+        });
+        writing.await.map_err(|panicked| panicked.to_string())?
+    }
+
+    /// Sends a file to the other voters, so that any of them can recover the cluster. Returns once a majority has it.
+    async fn copy(&self, bytes: &Bytes) -> Result<(), String> {
+        let status = self.consensus.status();
+        let voters = status.members.iter().filter(|(_, member)| member.voter);
+        let mut others: Vec<_> = voters.map(|(id, member)| (*id, member.member.peer.clone())).collect();
+        let majority = others.len() / 2 + 1;
+        let voters = others.len();
+        others.retain(|(id, _)| *id != self.consensus.node());
+        let needed = majority - (voters - others.len());
+        if needed == 0 {
+            return Ok(());
+        }
+        let mut problem = "there are too few other nodes".to_owned();
+        let copy = |(node, address): (NodeId, String)| {
+            let (contents, bytes) = (self.clone(), bytes.clone());
+            async move {
+                let stored = contents.call(node, &address, KEEP_PATH, bytes).await;
+                stored.map_err(|why| format!("node {node}: {why}"))
+            }
+        };
+        let mut copies: FuturesUnordered<_> = others.into_iter().map(copy).collect();
+        let mut stored = 0;
+        while let Some(copy) = copies.next().await {
+            match copy {
+                Ok(_) => stored += 1,
+                Err(why) => problem = why,
+            }
+            if stored == needed {
+                // Each copy also holds a connection, so small files count as a full bundle.
+                let size = u32::try_from(bytes.len().max(bundles::FILE_MAX)).unwrap_or(u32::MAX);
+                if let Ok(memory) = Arc::clone(&self.spare_copies).try_acquire_many_owned(size) {
+                    tokio::spawn(async move {
+                        copies.count().await;
+                        drop(memory);
+                    });
+                }
+                return Ok(());
+            }
+        }
+        Err(format!("no majority of the nodes could store the body: {problem}"))
+    }
+
+    async fn call(&self, node: NodeId, address: &str, path: &str, body: Bytes) -> Result<Bytes, String> {
+        let peer = self.peers.peer(node, address).ok_or("this node has no certificate")?;
+        peer.call(path, body, COPY_LIMIT).await.map_err(|error| with_causes(&error))
+    }
+
+    /// The bytes of a content, if necessary from another node.
+    pub async fn read(&self, content: &Content) -> Result<Bytes, String> {
+        let (digest, offset, length) = match content {
+            // A restore leaves this in place of a file that the backup lacks.
+            Content::Inline(bytes) if bytes.is_empty() => {
+                return Err(
+                    "the request was missing from the backup from which the cluster was restored".to_owned()
+                );
+            }
+            Content::Inline(bytes) => return Ok(Bytes::copy_from_slice(bytes)),
+            Content::File { digest, offset, bytes } => (*digest, *offset, *bytes),
+        };
+        let file = self.read_file(digest).await?;
+        let part = usize::try_from(offset).ok().zip(usize::try_from(offset + length).ok());
+        let part = part.filter(|(from, to)| from <= to && *to <= file.len());
+        // A copy, if many contents share the file: otherwise each would keep all of it in memory.
+        let whole = |part: Range<usize>| part.len() + bundles::CONTENT_MAX > file.len();
+        let part = part.map(|(from, to)| match whole(from..to) {
+            true => file.slice(from..to),
+            false => Bytes::copy_from_slice(&file[from..to]),
+        });
+        part.ok_or_else(|| "the body is not in its file".to_owned())
+    }
+
+    /// A whole file, if necessary from another node.
+    pub(crate) async fn read_file(&self, digest: PackageDigest) -> Result<Bytes, String> {
+        if let Some(bytes) = self.read_own(digest).await? {
+            return Ok(bytes);
+        }
+        self.read_from(digest, self.other_nodes(false).into_iter().chain(self.other_nodes(true))).await
+    }
+
+    /// The other nodes that are down, or those that are not, with their addresses.
+    pub fn other_nodes(&self, down: bool) -> Vec<(NodeId, String)> {
+        self.consensus.with_state(|state| {
+            let others = state.nodes.iter().filter(|(id, _)| *id != self.consensus.node());
+            let wanted = others.filter(|(_, node)| (node.condition == Condition::Down) == down);
+            wanted.map(|(id, node)| (id, node.profile.peer.clone())).collect()
+        })
+    }
+
+    /// A whole file from the first of these nodes that has it.
+    pub async fn read_from(
+        &self,
+        digest: PackageDigest,
+        nodes: impl IntoIterator<Item = (NodeId, String)>,
+    ) -> Result<Bytes, String> {
+        let mut problem = "no other node has it".to_owned();
+        for (node, address) in nodes {
+            match self.call(node, &address, READ_PATH, Bytes::from(digest.hex())).await {
+                Ok(bytes) if digest_of(&bytes) == digest => return Ok(bytes),
+                Ok(_) => problem = format!("the copy on node {node} is damaged"),
+                Err(why) => problem = format!("node {node}: {why}"),
+            }
+        }
+        Err(format!("the body cannot be read: {problem}"))
+    }
+
+    /// `None`: this node does not have the file, or its copy is damaged.
+    pub async fn read_own(&self, digest: PackageDigest) -> Result<Option<Bytes>, String> {
+        let files = self.files()?;
+        let _held = files.hold(digest);
+        match tokio::fs::read(files.path(digest)).await {
+            Ok(bytes) => Ok(Some(Bytes::from(bytes)).filter(|bytes| digest_of(bytes) == digest)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(with_causes(&error)),
+        }
+    }
+
+    /// Answers another node. `None`: this node does not have the file.
+    pub async fn answer(&self, path: &str, body: Bytes) -> Result<Option<Bytes>, String> {
+        if path == KEEP_PATH {
+            return self.write(body).await.map(|_held| Some(Bytes::new()));
+        }
+        let digest = std::str::from_utf8(&body).ok().and_then(PackageDigest::from_hex);
+        self.read_own(digest.ok_or("the request has no digest")?).await
+    }
+
+    /// Fetches the files that calls need and this node lacks. Tries all of them, and returns the first problem.
+    pub async fn fetch_missing(&self) -> Result<(), String> {
+        let Some(files) = self.files.clone() else { return Ok(()) };
+        let state = self.consensus.cluster_state();
+        let listing = tokio::task::spawn_blocking(move || {
+            let present: BTreeSet<PackageDigest> = files.list()?.into_iter().collect();
+            std::io::Result::Ok(
+                state.calls.files().filter(|file| !present.contains(file)).collect::<Vec<_>>(),
+            )
+        });
+        let missing = listing.await.map_err(|panicked| panicked.to_string())?;
+        let fetch = |digest| async move {
+            // It may have arrived, or may no longer be needed.
+            if self.files()?.has(digest) || !self.consensus.with_state(|state| state.calls.needs_file(digest))
+            {
+                return Ok(());
+            }
+            self.files()?.room_for(0).map_err(|full| full.to_string())?;
+            self.write(self.read_from(digest, self.other_nodes(false)).await?).await.map(drop)
+        };
+        let fetches = stream::iter(missing.map_err(|error| with_causes(&error))?).map(fetch);
+        fetches
+            .buffer_unordered(FETCHES_MAX)
+            .fold(Ok(()), |all, one| std::future::ready(all.and(one)))
+            .await?;
+        self.files()?.set_copied().map_err(|error| with_causes(&error))
+    }
+
+    /// Removes files that no call needs. Never returns.
+    pub async fn remove_unused(self) {
+        let Some(files) = &self.files else { return std::future::pending().await };
+        let mut unused: BTreeMap<PackageDigest, Instant> = BTreeMap::new();
+        loop {
+            sleep(REMOVE_EVERY).await;
+            // A replica that has not caught up does not know new calls, whose files must stay.
+            if self.consensus.linearize().await.is_err() {
+                continue;
+            }
+            let present = match files.list() {
+                Ok(present) => present,
+                Err(error) => {
+                    tracing::warn!(%error, "the folder of the calls' files cannot be read");
+                    continue;
+                }
+            };
+            let state = self.consensus.state();
+            let is_unused = |digest: &PackageDigest| !state.state.calls.needs_file(*digest);
+            let now = Instant::now();
+            unused = present
+                .into_iter()
+                .filter(is_unused)
+                .map(|digest| (digest, unused.get(&digest).copied().unwrap_or(now)))
+                .collect();
+            for (digest, _) in unused.iter().filter(|(_, since)| now - **since >= KEEP_UNKNOWN) {
+                if let Err(error) = files.remove(*digest) {
+                    tracing::warn!(%error, "a file of a call could not be removed");
+                }
+            }
+        }
+    }
+}
+
+fn digest_of(bytes: &[u8]) -> PackageDigest {
+    PackageDigest(Sha256::digest(bytes).into())
+}

@@ -1,0 +1,201 @@
+//! The result of an attempt, and the invocations that deliver it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{HeaderMap, HeaderName, Method};
+use muster_api::{PROBLEM_JSON, Problem};
+use muster_core::calls::{AttemptResult, Call, CallId, CallKind, DEPTH_MAX, NewCall, NextStep};
+use muster_core::functions::Destination;
+use muster_core::units::Millis;
+use muster_net::Body;
+use muster_storage::blobs::FileGuard;
+use parking_lot::Mutex;
+
+use super::message::{AnswerHead, Headers, RequestHead, encode};
+use super::{CallResponse, Calls};
+
+const CALL_ID: HeaderName = HeaderName::from_static("x-call-id");
+const FUNCTION_NAME: HeaderName = HeaderName::from_static("x-function-name");
+const FUNCTION_STATUS: HeaderName = HeaderName::from_static("x-function-status");
+const FUNCTION_PROBLEM: HeaderName = HeaderName::from_static("x-function-problem");
+const DURATION: HeaderName = HeaderName::from_static("x-duration-seconds");
+/// The status that a callback reports if there is no answer to deliver.
+const NO_ANSWER: u16 = 503;
+
+/// The result of an attempt.
+pub(super) struct Attempt {
+    pub(super) answer: Option<CallResponse>,
+    pub(super) problem: Option<String>,
+    /// Whether it is certain that the function did not receive the request.
+    pub(super) not_started: bool,
+    pub(super) retry_after: Option<Duration>,
+    /// The body of the answer, if it is too large to be kept and a client waits for it. In a mutex, because the attempt is
+    /// shared and a stream is not.
+    pub(super) body: Mutex<Option<Body>>,
+}
+
+impl Attempt {
+    pub(super) fn failed(problem: String) -> Self {
+        Attempt {
+            answer: None,
+            problem: Some(problem),
+            not_started: false,
+            retry_after: None,
+            body: Mutex::default(),
+        }
+    }
+
+    pub(super) fn result(&self) -> AttemptResult {
+        AttemptResult {
+            status: self.answer.as_ref().map(|answer| answer.head.status),
+            not_started: self.not_started,
+            retry_after: self.retry_after.map(|span| Millis(span.as_millis().try_into().unwrap_or(u64::MAX))),
+        }
+    }
+}
+
+impl Calls {
+    /// The follow-up calls. They deliver the answer to the URL that the caller named and to `on_success`, or the
+    /// failed request to `on_failure`. Also returns the guards of their files.
+    pub(super) async fn follow_ups(
+        &self,
+        id: CallId,
+        call: &Call,
+        request: Option<&(RequestHead, Bytes)>,
+        attempt: &Attempt,
+        next: NextStep,
+    ) -> Result<(Vec<NewCall>, Vec<Arc<FileGuard>>), String> {
+        let (mut new, mut held) = (Vec::new(), Vec::new());
+        // The answer to a waiting client is delivered already.
+        let is_delivery = matches!(call.kind, CallKind::Callback | CallKind::Awaited);
+        if !matches!(next, NextStep::Succeeded | NextStep::Dead) || is_delivery || call.depth >= DEPTH_MAX {
+            return Ok((new, held));
+        }
+        let published = self.consensus.state();
+        let function = published.state.functions.get(call.function.as_str());
+        let destination = function.and_then(|function| {
+            let background = &function.current().spec.background;
+            let chosen =
+                if next == NextStep::Succeeded { &background.on_success } else { &background.on_failure };
+            Some((chosen.clone()?, function.owner.clone()))
+        });
+        let callback = request.and_then(|(head, _)| head.callback.clone());
+        let callback = callback.map(|url| (Destination::Url(url), call.account.clone()));
+        let answer = delivered(id, attempt);
+        // The receiver of a failure gets the request, so that it can repeat the work.
+        let failed = request.filter(|_| next == NextStep::Dead);
+        let callback = callback.map(|(url, account)| (url, account, None));
+        let destination = destination.map(|(to, account)| (to, account, failed));
+        for (to, account, failed) in callback.into_iter().chain(destination) {
+            let mut headers = match (&to, failed) {
+                (Destination::Url(_), None) => custom_headers(&answer),
+                _ => HeaderMap::new(),
+            };
+            headers.extend(self.describe(id, call, &answer));
+            let mut body = &answer.body;
+            if let Some((head, sent)) = failed {
+                headers.remove(CONTENT_TYPE);
+                headers.extend(described_content(&HeaderMap::from(&head.headers)));
+                if let Some(problem) = attempt.problem.as_deref() {
+                    headers.insert(FUNCTION_PROBLEM, printable(problem));
+                }
+                body = sent;
+            }
+            let head = RequestHead {
+                method: Method::POST.to_string(),
+                target: match &to {
+                    Destination::Url(url) => url.clone(),
+                    Destination::Function(_) => "/".to_owned(),
+                },
+                headers: Headers::from(&headers),
+                version: None,
+                callback: None,
+                is_anonymous: false,
+            };
+            let (request, kept) = self.contents.keep(encode(&head, body)).await?;
+            held.extend(kept);
+            let (function, kind) = match to {
+                Destination::Url(_) => (call.function.clone(), CallKind::Callback),
+                Destination::Function(name) => (name, CallKind::Destination),
+            };
+            new.push(NewCall {
+                id: self.new_id(),
+                account,
+                function,
+                kind,
+                request,
+                key: None,
+                worker: None,
+                depth: call.depth + 1,
+                order: None,
+            });
+        }
+        Ok((new, held))
+    }
+
+    /// The headers of a delivered answer, as OpenFaaS sends them.
+    fn describe(&self, id: CallId, call: &Call, answer: &CallResponse) -> HeaderMap {
+        let text =
+            |text: String| HeaderValue::try_from(text).expect("ids, names and numbers are printable ASCII");
+        let running = match call.phase {
+            muster_core::calls::Phase::Running { since, .. } => self.consensus.now().since(since),
+            _ => Millis::ZERO,
+        };
+        let mut headers = HeaderMap::from_iter([
+            (CALL_ID, text(id.to_string())),
+            (FUNCTION_NAME, text(call.function.to_string())),
+            (FUNCTION_STATUS, HeaderValue::from(answer.head.status)),
+            (DURATION, text(format!("{}.{:03}", running.0 / 1000, running.0 % 1000))),
+        ]);
+        headers.extend(answer.headers().remove(CONTENT_TYPE).map(|kind| (CONTENT_TYPE, kind)));
+        headers
+    }
+}
+
+/// The function's own headers, which receivers of callbacks get too. Others could steer the request or pose as a proxy's.
+fn custom_headers(answer: &CallResponse) -> HeaderMap {
+    let is_custom = |name: &str| {
+        name.starts_with("x-") && !name.starts_with("x-forwarded-") || name == "content-encoding"
+    };
+    let headers = answer.headers();
+    let custom = headers.iter().filter(|(name, _)| is_custom(name.as_str()));
+    custom.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// The headers that say what a request's body is: its type and encoding, and the attributes of an event.
+fn described_content(headers: &HeaderMap) -> HeaderMap {
+    let describes =
+        |name: &HeaderName| name.as_str().starts_with("content-") || name.as_str().starts_with("ce-");
+    let described = headers.iter().filter(|(name, _)| describes(name));
+    described.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// A text as the value of a header.
+fn printable(text: &str) -> HeaderValue {
+    let printable = text.chars().map(|char| if char.is_ascii_graphic() { char } else { ' ' });
+    HeaderValue::try_from(printable.collect::<String>()).expect("printable ASCII is a valid value")
+}
+
+/// The answer, or an error if there is none that can be delivered.
+fn delivered(id: CallId, attempt: &Attempt) -> CallResponse {
+    let why = match &attempt.answer {
+        Some(answer) => match answer.too_large() {
+            Some(why) => why,
+            None => return answer.clone(),
+        },
+        None => attempt.problem.clone().unwrap_or_default(),
+    };
+    let problem = Problem {
+        status: NO_ANSWER,
+        title: "No answer".to_owned(),
+        detail: why,
+        invocation_id: Some(id.to_string()),
+        invocation_state: None,
+    };
+    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON))]);
+    let head = AnswerHead { status: NO_ANSWER, headers: Headers::from(&headers), is_cut: false };
+    CallResponse { head, body: serde_json::to_vec(&problem).expect("a problem is plain data").into() }
+}

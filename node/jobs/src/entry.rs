@@ -1,0 +1,204 @@
+//! `/async-function/…`, and requests to `/function/…` with an `Idempotency-Key`. Both become calls: see
+//! [`Calls`].
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use http::header::LOCATION;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
+use hyper::body::Body as HttpBody;
+use muster_api::headers;
+use muster_core::calls::{CallId, CallKind};
+use muster_gateway::CorsRequest;
+use muster_net::Body;
+use muster_problem::ApiError;
+
+use crate::{BODY_MAX, CallResponse, Calls, Draft, IdempotentAnswer};
+
+const PREFIX: &str = "/async-function/";
+const SYNC_PREFIX: &str = "/function/";
+const CALLBACK_URL: HeaderName = HeaderName::from_static("x-callback-url");
+const CALL_ID: HeaderName = HeaderName::from_static("x-call-id");
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// Calls with the same value run one after the other.
+const ORDERING_KEY: HeaderName = HeaderName::from_static("ordering-key");
+/// Marks an answer that was given before.
+const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
+/// The length that the draft of the IETF's HTTPAPI group recommends as a limit.
+const KEY_MAX_BYTES: usize = 255;
+const URL_MAX_BYTES: usize = 2_000;
+
+/// Whether [`answer_call`] must answer a request of the public listener.
+pub fn is_call<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path();
+    path.starts_with(PREFIX)
+        || path.starts_with(SYNC_PREFIX)
+            && request.headers().contains_key(IDEMPOTENCY_KEY)
+            // Without an API key, the header is left to the function.
+            && !matches!(muster_gateway::api_key(request.headers()), Ok(None))
+}
+
+/// Turns `DELETE /async-function/{call id}`, with which clients of OpenFaaS cancel a call, into a request to their API.
+pub fn redirect_cancel<B>(calls: &Calls, request: &mut Request<B>) {
+    if request.method() == http::Method::DELETE
+        && let Some(id) = request.uri().path().strip_prefix(PREFIX)
+        && id.parse::<CallId>().is_ok()
+        && calls.consensus.with_state(|state| state.functions.get(id).is_none())
+        && let Ok(uri) = format!("/system/calls/{id}").parse()
+    {
+        *request.uri_mut() = uri;
+    }
+}
+
+pub async fn answer_call<B: HttpBody<Data = Bytes> + Unpin>(
+    calls: &Calls,
+    request: Request<B>,
+    remote: SocketAddr,
+) -> Response<Body> {
+    let id = calls.new_id();
+    let (head, body) = request.into_parts();
+    let page = CorsRequest::of(&head);
+    let request = Request::from_parts(head, body);
+    let mut response = match call(calls, id, request, remote).await {
+        Ok(response) => response,
+        Err(Refusal::Gateway(response)) => response,
+        Err(Refusal::Api(error)) => error.into_response().map(Body::stream),
+    };
+    let value = HeaderValue::try_from(id.to_string()).expect("an id is printable ASCII");
+    response.headers_mut().entry(headers::INVOCATION_ID).or_insert(value);
+    calls.gateway.allow_reading(&page, response.headers_mut());
+    response
+}
+
+enum Refusal {
+    Gateway(Response<Body>),
+    Api(ApiError),
+}
+
+impl From<ApiError> for Refusal {
+    fn from(error: ApiError) -> Self {
+        Refusal::Api(error)
+    }
+}
+
+async fn call<B: HttpBody<Data = Bytes> + Unpin>(
+    calls: &Calls,
+    id: CallId,
+    request: Request<B>,
+    remote: SocketAddr,
+) -> Result<Response<Body>, Refusal> {
+    let (mut head, body) = request.into_parts();
+    let is_async = head.uri.path().starts_with(PREFIX);
+    let key = single_key(&head.headers, &IDEMPOTENCY_KEY, "Idempotency-Key")?;
+    let order = match is_async {
+        true => single_key(&head.headers, &ORDERING_KEY, "Ordering-Key")?,
+        false => None,
+    };
+    let callback = if is_async { head.headers.remove(CALLBACK_URL) } else { None };
+    let callback = callback.map(|url| web_url("X-Callback-Url", url.to_str().unwrap_or_default()));
+    let callback = callback.transpose()?;
+    if callback.is_some() && matches!(muster_gateway::api_key(&head.headers), Ok(None)) {
+        // A signature covers the body, not this header.
+        return Err(ApiError::NoKey(muster_gateway::no_api_key(&head.headers)).into());
+    }
+    if is_async {
+        as_invocation(&mut head)?;
+    }
+    let admitted = calls.gateway.admit_later(head, remote, &id.to_string()).await;
+    let admitted = admitted.map_err(Refusal::Gateway)?;
+    let sender = admitted.has_key().then(|| admitted.request.account.clone());
+    let max_bytes = usize::try_from(calls.gateway.body_max_bytes()).unwrap_or(usize::MAX).min(BODY_MAX);
+    let body = calls.receive(sender.as_ref(), body, max_bytes).await?;
+    let request = calls.gateway.verify(admitted, &body, &id.to_string()).await.map_err(Refusal::Gateway)?;
+    let digest = |key: &[u8]| calls.key_digest(&request.account, &request.callee.function, key);
+    let (key, order) = (key.map(|key| digest(&key)), order.map(|key| digest(&key)));
+    let kind = if is_async { CallKind::Request } else { CallKind::Awaited };
+    let (account, function) = (request.account.clone(), request.callee.function.clone());
+    let draft = Draft { id, request, body, kind, key, order, callback };
+    if is_async {
+        let id = calls.accept(draft).await?;
+        return Ok(accepted(id));
+    }
+    if let Some(max) = calls.consensus.with_state(|state| state.reached_call_limit(&function, &account)) {
+        return Err(ApiError::CallsFull { what: format!("running calls of `{function}`"), max }.into());
+    }
+    let limit = calls.consensus.with_state(|state| {
+        state
+            .functions
+            .get(function.as_str())
+            .map(|function| function.current().spec.time_limit().to_duration())
+    });
+    match calls.run_once(draft, limit.unwrap_or_default() + Duration::from_secs(1)).await? {
+        IdempotentAnswer::First(answer, body) => {
+            let response = response(answer);
+            Ok(match body {
+                Some(body) => response.map(|_| body),
+                None => response,
+            })
+        }
+        IdempotentAnswer::Repeated(answer) => {
+            let mut response = response(answer);
+            response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
+            Ok(response)
+        }
+    }
+}
+
+fn accepted(id: CallId) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::ACCEPTED;
+    let value = |text: String| HeaderValue::try_from(text).expect("an id is printable ASCII");
+    response.headers_mut().extend([
+        (HeaderName::from_static(headers::INVOCATION_ID), value(id.to_string())),
+        (CALL_ID, value(id.to_string())),
+        (LOCATION, value(format!("/v1/invocations/{id}"))),
+    ]);
+    response
+}
+
+/// The function's answer as a response.
+pub fn response(answer: CallResponse) -> Response<Body> {
+    let headers = answer.headers();
+    let mut response = Response::new(Body::from(answer.body));
+    *response.status_mut() = StatusCode::from_u16(answer.head.status).unwrap_or(StatusCode::OK);
+    *response.headers_mut() = headers;
+    response.headers_mut().remove(http::header::CONTENT_LENGTH);
+    response
+}
+
+/// Changes the path to that of the invocation which the call makes.
+fn as_invocation(head: &mut Parts) -> Result<(), ApiError> {
+    let target = head.uri.path_and_query().map_or("", |target| target.as_str());
+    let target = target.strip_prefix(PREFIX).unwrap_or_default();
+    let path = format!("{SYNC_PREFIX}{target}");
+    head.uri = path.parse::<Uri>().map_err(|_| ApiError::BadRequest("the path is not valid".into()))?;
+    Ok(())
+}
+
+/// The value of `Idempotency-Key` or `Ordering-Key`.
+fn single_key(headers: &HeaderMap, name: &HeaderName, shown: &str) -> Result<Option<Bytes>, ApiError> {
+    let mut keys = headers.get_all(name).iter();
+    let Some(key) = keys.next() else { return Ok(None) };
+    let invalid = |problem: &str| Err(ApiError::BadRequest(format!("`{shown}`: {problem}")));
+    match key.as_bytes() {
+        _ if keys.next().is_some() => invalid("send only one"),
+        [] => invalid("must not be empty"),
+        key if key.len() > KEY_MAX_BYTES => invalid("must have at most 255 characters"),
+        key => Ok(Some(Bytes::copy_from_slice(key))),
+    }
+}
+
+/// Checks a URL to which requests will be sent. `field` is named in the error.
+pub fn web_url(field: &str, text: &str) -> Result<String, ApiError> {
+    let uri = text.parse::<Uri>().ok().filter(|uri| {
+        text.len() <= URL_MAX_BYTES
+            && matches!(uri.scheme_str(), Some("http" | "https"))
+            && uri.host().is_some()
+    });
+    uri.map(|_| text.to_owned()).ok_or_else(|| {
+        ApiError::BadRequest(format!("`{field}`: must be a URL that begins with `https://` or `http://`"))
+    })
+}

@@ -1,0 +1,331 @@
+//! Runs the calls that the replicated state gives to this node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, stream};
+use http::{HeaderMap, HeaderValue, Method, Response, Uri};
+use http_body_util::{BodyStream, StreamBody};
+use hyper::body::Frame;
+use muster_api::InvocationState;
+use muster_core::Command as Any;
+use muster_core::calls::{Call, CallId, CallKind, Command, NextStep, Outcome, PROBLEM_MAX, Phase};
+use muster_core::functions::Callee;
+use muster_core::ids::AccountName;
+use muster_core::units::Millis;
+use muster_gateway::{BackgroundRequest, retry_after};
+use muster_net::Body;
+use muster_util::random;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::ending::Attempt;
+use super::memory::{Memory, ReadError};
+use super::message::{AnswerHead, Headers, RequestHead, decode, encode};
+use super::webhook::{post, signed};
+use super::{AnswerWithStream, BODY_MAX, CallResponse, Calls};
+
+/// The pause before the end of an attempt is proposed again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The pause before a call is retried if its account has no memory left for it.
+const FULL_PAUSE: Millis = Millis::from_secs(5);
+/// How long a node with a quorum tries to store an answer before it gives it up, for example because the disks are full.
+const STORE_LIMIT: Duration = Duration::from_secs(60);
+/// The same if a client waits for the answer. The client gets it in any case.
+const AWAITED_STORE_LIMIT: Duration = Duration::from_secs(1);
+const STORE_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How long a call waits here for a limit, before others of its function get their turn.
+const LIMITED_MAX: Duration = Duration::from_secs(60);
+/// A longer pause is not waited for here.
+const LIMITED_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+impl Calls {
+    /// Never returns. When this is dropped, all attempts are interrupted.
+    pub async fn work(self) {
+        let mut changes = self.consensus.changes();
+        let mut running: BTreeMap<(CallId, u32), AbortOnDropHandle<()>> = BTreeMap::new();
+        loop {
+            changes.mark_unchanged();
+            let assigned: BTreeMap<(CallId, u32), Arc<Call>> = self.consensus.with_state(|state| {
+                let own = state.calls.running_on(self.own.node);
+                let own =
+                    own.filter(|(_, call)| matches!(call.phase, Phase::Running { on, .. } if on == self.own));
+                own.map(|(id, call)| ((id, call.attempts), Arc::clone(call))).collect()
+            });
+            // Attempts that have ended, were cancelled, or belong to another node now.
+            running.retain(|attempt, _| assigned.contains_key(attempt));
+            for ((id, attempt), call) in assigned {
+                let calls = &self;
+                running.entry((id, attempt)).or_insert_with(|| {
+                    let calls = calls.clone();
+                    AbortOnDropHandle::new(tokio::spawn(async move { calls.run(id, &call).await }))
+                });
+            }
+            if changes.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Makes one attempt and commits its result.
+    async fn run(&self, id: CallId, call: &Call) {
+        // If this attempt is interrupted, the waiting client learns it at once.
+        let client = self.waiting.lock().remove(&id);
+        let began = Instant::now();
+        let (attempt, request, now, after) = loop {
+            let length = usize::try_from(call.request.bytes()).unwrap_or(usize::MAX);
+            let reserved = match self.running.reserve(&call.account, length).await {
+                Ok(reserved) => reserved,
+                // Calls of other accounts get the slot meanwhile.
+                Err(full) => {
+                    let now = self.consensus.now();
+                    let after = match call.kind {
+                        CallKind::Awaited => NextStep::Remove,
+                        _ => NextStep::Postpone { due: now + FULL_PAUSE },
+                    };
+                    break (Attempt::failed(full.to_string()), None, now, after);
+                }
+            };
+            let request = self.contents.read(&call.request).await.and_then(|stored| {
+                decode(&match reserved {
+                    Some(reserved) => reserved.hold(stored),
+                    None => stored,
+                })
+            });
+            let attempt = match &request {
+                Ok((head, body)) => self.attempt(id, call, head, body.clone()).await,
+                Err(problem) => Attempt::failed(problem.clone()),
+            };
+            let now = self.consensus.now();
+            let after = self
+                .consensus
+                .with_state(|state| state.after_attempt(call, attempt.result(), now, random::id()));
+            let pause = attempt.retry_after.filter(|pause| {
+                matches!(after, NextStep::Postpone { .. })
+                    && *pause <= LIMITED_PAUSE_MAX
+                    && began.elapsed() < LIMITED_MAX
+            });
+            let Some(pause) = pause else { break (attempt, request.ok(), now, after) };
+            // Otherwise all waiting calls would be tried and postponed in turn, each with two changes of the state.
+            drop(request);
+            sleep(pause).await;
+        };
+        self.attempts.count(after);
+        let (mut answer, mut held) = (None, None);
+        if let Some(made) = &attempt.answer {
+            let limit =
+                if matches!(call.kind, CallKind::Awaited) { AWAITED_STORE_LIMIT } else { STORE_LIMIT };
+            let store = || self.contents.keep(encode(&made.head, &made.body));
+            match store_with_retries(store, || self.consensus.has_quorum(), limit).await {
+                Ok((content, file)) => (answer, held) = (Some(content), file),
+                Err(error) => tracing::warn!(call = %id, error, "the answer to a call could not be kept"),
+            }
+        }
+        let (follow_ups, follow_up_files) = loop {
+            match self.follow_ups(id, call, request.as_ref(), &attempt, after).await {
+                Ok(made) => break made,
+                // The answer must be delivered, so this is retried until it works or the node stops.
+                Err(error) => {
+                    tracing::debug!(call = %id, error, "the delivery of an answer could not be prepared yet");
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        };
+        let problem = attempt.problem.as_ref().map(|problem| problem.chars().take(PROBLEM_MAX).collect());
+        let status = attempt.answer.as_ref().map(|answer| answer.head.status);
+        let outcome = Outcome { at: now, status, problem, answer };
+        let command = Command::End { call: id, attempt: call.attempts, outcome, next: after, follow_ups };
+        let (consensus, kept) = (self.consensus.clone(), (held, follow_up_files));
+        // In a task of its own, because this one is aborted when the end is applied, and the client must get the answer.
+        let ending = tokio::spawn(async move {
+            // After a refusal, the call was cancelled or belongs to another node.
+            while let Err(error) = consensus.propose(Any::Calls(command.clone())).await {
+                tracing::debug!(call = %id, %error, "the end of a call could not be committed yet");
+                sleep(RETRY_PAUSE).await;
+            }
+            drop(kept);
+            if let Some((client, answer)) = client.zip(attempt.answer) {
+                let _client_gone = client.send((answer, attempt.body.into_inner()));
+            }
+        });
+        let _ended = ending.await;
+    }
+
+    async fn attempt(&self, id: CallId, call: &Call, head: &RequestHead, body: Bytes) -> Attempt {
+        if self.consensus.now() > self.consensus.with_state(|state| state.call_deadline(call)) {
+            return Attempt::failed("its deadline passed before it could begin".to_owned());
+        }
+        if !self.consensus.with_state(|state| state.has_original_function_and_account(call)) {
+            let problem = "the function or the account was deleted, and its name belongs to another one now";
+            return Attempt::failed(problem.to_owned());
+        }
+        match call.kind {
+            CallKind::Callback => self.deliver(id, call, head, body).await,
+            _ => self.invoke(id, call, head, body).await,
+        }
+    }
+
+    async fn invoke(&self, id: CallId, call: &Call, head: &RequestHead, body: Bytes) -> Attempt {
+        let (Ok(method), Ok(target)) = (head.method.parse::<Method>(), head.target.parse::<Uri>()) else {
+            return Attempt::failed("the stored request is damaged".to_owned());
+        };
+        let mut headers = HeaderMap::from(&head.headers);
+        let call_id = HeaderValue::try_from(id.to_string()).expect("an id is printable ASCII");
+        // A function that gets the answer of another one sees the id of that call.
+        if call.kind == CallKind::Destination {
+            headers.entry("x-call-id").or_insert(call_id);
+        } else {
+            headers.insert("x-call-id", call_id);
+        }
+        let request = BackgroundRequest {
+            account: call.account.clone(),
+            callee: Callee { function: call.function.clone(), version: head.version },
+            method,
+            target,
+            headers,
+            is_anonymous: head.is_anonymous,
+        };
+        let may_send = (call.kind == CallKind::Awaited).then(|| {
+            let (consensus, send) =
+                (self.consensus.clone(), Command::Send { call: id, attempt: call.attempts });
+            let sending = async move { matches!(consensus.propose(Any::Calls(send)).await, Ok(Ok(_))) };
+            sending.boxed().shared()
+        });
+        let attempted = self.gateway.attempt(&id.to_string(), request, body, may_send).await;
+        let retry_after = attempted.retry_after();
+        let failure = attempted.failure;
+        match collect(attempted.response, &call.account, &self.answers).await {
+            Ok((answer, body)) => Attempt {
+                problem: failure.map(|_| problem_of(&answer)),
+                answer: Some(answer),
+                not_started: failure == Some(InvocationState::NotStarted),
+                retry_after,
+                body: Mutex::new(body.filter(|_| call.kind == CallKind::Awaited)),
+            },
+            Err(problem) => Attempt::failed(problem),
+        }
+    }
+
+    /// Sends an answer to a URL.
+    async fn deliver(&self, id: CallId, call: &Call, head: &RequestHead, body: Bytes) -> Attempt {
+        if let Err(error) = self.webhook_secret(&call.account).await {
+            return Attempt::failed(format!("the callback could not be signed: {error}"));
+        }
+        let now = self.consensus.now();
+        let mut headers = HeaderMap::from(&head.headers);
+        headers.extend(self.consensus.with_state(|state| {
+            let secrets = state.calls.webhook_secrets.get(&call.account);
+            signed(&id.to_string(), &body, secrets.into_iter().flat_map(|secrets| secrets.valid(now)))
+        }));
+        let _turn = self.deliveries.acquire(&call.account, 1).await;
+        let response = match post(&head.target, headers, body, &self.tls, self.allow_private).await {
+            Ok(response) => response,
+            Err(problem) => return Attempt::failed(problem),
+        };
+        let retry_after = retry_after(response.headers());
+        let status = response.status();
+        let problem = (!status.is_success()).then(|| format!("the receiver answered {status}"));
+        // What receivers write is not kept.
+        let head = AnswerHead { status: status.as_u16(), headers: Headers::default(), is_cut: false };
+        Attempt {
+            answer: Some(CallResponse { head, body: Bytes::new() }),
+            problem,
+            not_started: false,
+            retry_after,
+            body: Mutex::default(),
+        }
+    }
+}
+
+/// The detail of a problem document.
+fn problem_of(answer: &CallResponse) -> String {
+    let problem = serde_json::from_slice::<muster_api::Problem>(&answer.body);
+    problem.map_or_else(|_| format!("status {}", answer.head.status), |problem| problem.detail)
+}
+
+/// Reads a whole response. A body that is too large to be kept is returned as a stream.
+async fn collect(
+    response: Response<Body>,
+    account: &AccountName,
+    memory: &Memory,
+) -> Result<AnswerWithStream, String> {
+    let (head, mut body) = response.into_parts();
+    let (status, headers) = (head.status.as_u16(), Headers::from(&head.headers));
+    let (read, is_cut) =
+        memory.read(Some(account), &mut body, BODY_MAX).await.map_err(|error| match error {
+            ReadError::NoMemory(full) => full.to_string(),
+            ReadError::Body(error) => format!("the function's answer broke off: {error}"),
+        })?;
+    let head = AnswerHead { status, headers, is_cut };
+    if !is_cut {
+        return Ok((CallResponse { head, body: read }, None));
+    }
+    let first = stream::iter([Ok(Frame::data(read))]);
+    let body = Body::stream(StreamBody::new(first.chain(BodyStream::new(body))));
+    Ok((CallResponse { head, body: Bytes::new() }, Some(body)))
+}
+
+/// Repeats `store` until it works, or the pauses add up to `limit`. Time without a quorum does not count, because the call
+/// cannot end then anyway.
+async fn store_with_retries<T, F>(
+    store: impl Fn() -> F,
+    has_quorum: impl Fn() -> bool,
+    limit: Duration,
+) -> Result<T, String>
+where
+    F: Future<Output = Result<T, String>>,
+{
+    let (mut pause, mut left) = (RETRY_PAUSE, limit);
+    loop {
+        let stored = store().await;
+        if stored.is_ok() || left.is_zero() && has_quorum() {
+            return stored;
+        }
+        if has_quorum() {
+            left = left.saturating_sub(pause);
+        }
+        sleep(pause).await;
+        pause = (2 * pause).min(STORE_PAUSE_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+    use muster_net::BoxError;
+
+    use super::super::memory::SHORT_WAIT;
+    use super::*;
+
+    #[tokio::test]
+    async fn an_answer_that_is_too_large_to_keep_reaches_its_client() {
+        for (chunks, is_cut) in [(6, false), (9, true)] {
+            let chunk = Bytes::from(vec![7; 1 << 20]);
+            let frames =
+                stream::iter((0..chunks).map(move |_| Ok::<_, BoxError>(Frame::data(chunk.clone()))));
+            let response = Response::new(Body::stream(StreamBody::new(frames)));
+            let account = AccountName::new("alice").unwrap();
+            let (answer, body) = collect(response, &account, &Memory::new(SHORT_WAIT)).await.unwrap();
+            assert_eq!((answer.head.is_cut, answer.too_large().is_some()), (is_cut, is_cut));
+            let whole = match body {
+                Some(body) => body.collect().await.unwrap().to_bytes(),
+                None => answer.body,
+            };
+            assert_eq!(whole.len(), chunks << 20);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_outlasts_a_lost_quorum_and_a_disk_that_is_briefly_full() {
+        for (quorum_from_s, works_from_s, is_kept) in [(0, 30, true), (600, 630, true), (0, 90, false)] {
+            let began = Instant::now();
+            let has_passed = |seconds| began.elapsed() >= Duration::from_secs(seconds);
+            let store = || async { has_passed(works_from_s).then_some(()).ok_or_else(String::new) };
+            let stored = store_with_retries(store, || has_passed(quorum_from_s), STORE_LIMIT).await;
+            assert_eq!(stored.is_ok(), is_kept, "storing works after {works_from_s} s");
+        }
+    }
+}

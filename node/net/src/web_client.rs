@@ -1,0 +1,50 @@
+//! The HTTP client for services that the operator has configured.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::{ClientConfig, RootCertStore};
+
+/// Why the authorities cannot be trusted.
+#[derive(Debug, thiserror::Error)]
+pub enum TrustError {
+    #[error("cannot read {}", file.display())]
+    Read { file: PathBuf, source: io::Error },
+    #[error("{} contains no certificate", .0.display())]
+    Empty(PathBuf),
+    #[error(transparent)]
+    Pem(#[from] pem::Error),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+}
+
+/// A client that trusts the authorities in `ca_file`, or else those of the system. It follows no redirects.
+pub fn builder(ca_file: Option<&Path>) -> Result<reqwest::ClientBuilder, TrustError> {
+    let mut roots = RootCertStore::empty();
+    match ca_file {
+        Some(file) => {
+            let text =
+                std::fs::read(file).map_err(|source| TrustError::Read { file: file.into(), source })?;
+            for certificate in CertificateDer::pem_slice_iter(&text) {
+                roots.add(certificate?)?;
+            }
+            if roots.is_empty() {
+                return Err(TrustError::Empty(file.into()));
+            }
+        }
+        None => {
+            // Certificates that cannot be parsed are skipped.
+            let _understood = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+    }
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let tls = tls.with_root_certificates(roots).with_no_client_auth();
+    Ok(reqwest::Client::builder()
+        .tls_backend_preconfigured(tls)
+        .redirect(reqwest::redirect::Policy::none())
+        .user_agent(concat!("muster/", env!("CARGO_PKG_VERSION"))))
+}

@@ -1,0 +1,27 @@
+//! Sends traces of invocations and the output of functions to the operator's services.
+//!
+//! [`spans`] and [`output`] each fill a queue. [`export`] sends it in batches, as [`otlp`] or in one of the [`log_formats`].
+//!
+//! **Invariant.** A receiver that is slow or down delays no invocation. What cannot be sent is dropped and counted.
+
+mod config;
+mod export;
+mod log_formats;
+pub mod log_output;
+mod otlp;
+mod output;
+mod spans;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+pub use self::config::TelemetryConfig;
+pub use self::output::forward_output;
+pub use self::spans::export_traces;
+
+/// Counts what was not delivered. Clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub struct Telemetry {
+    pub dropped_traces: Arc<AtomicU64>,
+    pub dropped_lines: Arc<AtomicU64>,
+}

@@ -1,0 +1,83 @@
+//! Lines of output as Loki, OTLP and syslog take them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use muster_agent::logs::Record;
+use muster_core::ids::InstanceId;
+use muster_core::instances::Instance;
+use serde_json::{Value, json};
+
+use super::config::LogFormat;
+use super::otlp::{self, LogRecord, attribute};
+
+type Attributes = BTreeMap<String, String>;
+
+pub(super) struct Entry {
+    pub(super) id: InstanceId,
+    pub(super) instance: Arc<Instance>,
+    pub(super) line: Record,
+}
+
+impl LogFormat {
+    pub(super) fn media_type(self) -> &'static str {
+        if self == LogFormat::Otlp { otlp::MEDIA_TYPE } else { "application/json" }
+    }
+
+    pub(super) fn encode(self, batch: &[Entry], attributes: &Attributes) -> Vec<Bytes> {
+        let runs = batch.chunk_by(|a, b| (a.id, a.line.stream) == (b.id, b.line.stream));
+        match self {
+            LogFormat::Loki => vec![
+                json!({ "streams": Vec::from_iter(runs.map(|run| loki(run, attributes))) })
+                    .to_string()
+                    .into(),
+            ],
+            LogFormat::Otlp => runs.map(|run| otlp_logs(run, attributes)).collect(),
+            LogFormat::Syslog => batch.iter().map(syslog).collect(),
+        }
+    }
+}
+
+/// The instance is no label, because Loki keeps an index entry for each combination of labels.
+fn loki(run: &[Entry], attributes: &Attributes) -> Value {
+    let Entry { instance, line, .. } = &run[0];
+    let label = |name: &str| name.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
+    let mut labels: Attributes =
+        attributes.iter().map(|(name, value)| (label(name), value.clone())).collect();
+    labels.extend([
+        ("job".into(), "muster".into()),
+        ("function".into(), instance.function.to_string()),
+        ("owner".into(), instance.owner.to_string()),
+        ("node".into(), instance.node.to_string()),
+        ("stream".into(), line.stream.name().into()),
+    ]);
+    let values = run.iter().map(|entry| json!([entry.line.at_ns.to_string(), entry.line.text]));
+    json!({ "stream": labels, "values": Vec::from_iter(values) })
+}
+
+fn otlp_logs(run: &[Entry], attributes: &Attributes) -> Bytes {
+    let (Entry { id, instance, .. }, mut resource) = (&run[0], attributes.clone());
+    resource.extend([
+        ("service.name".into(), instance.function.to_string()),
+        ("faas.name".into(), instance.function.to_string()),
+        ("faas.version".into(), instance.version.to_string()),
+        ("faas.instance".into(), id.to_string()),
+        ("muster.owner".into(), instance.owner.to_string()),
+    ]);
+    let record = |Entry { line, .. }: &Entry| LogRecord {
+        time_unix_nano: line.at_ns,
+        body: Some(line.text.clone().into()),
+        attributes: vec![attribute("log.iostream", line.stream.name().to_owned())],
+    };
+    otlp::request(&resource, run.iter().map(record))
+}
+
+/// RFC 5424, with the facility `user` and the severity `info`.
+fn syslog(Entry { id, instance, line }: &Entry) -> Bytes {
+    let time = jiff::Timestamp::from_nanosecond(line.at_ns.into()).unwrap_or_default();
+    // Some receivers end a message at a control character, and a function could forge the next one.
+    let text = line.text.replace(|character: char| character.is_control() && character != '\t', " ");
+    let (node, function, stream) = (instance.node, instance.function.as_str(), line.stream.name());
+    format!("<14>1 {time:.6} muster-{node} {function:.48} {id} {stream} - {text}").into()
+}

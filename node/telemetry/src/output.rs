@@ -1,0 +1,102 @@
+//! Follows the output of this host's instances, for each receiver of logs. While a receiver is slow, the lines wait in the
+//! engine's files.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
+use muster_agent::engines::Engines;
+use muster_agent::logs::Record;
+use muster_consensus::Consensus;
+use muster_core::ids::InstanceId;
+use muster_core::instances::Instance;
+use muster_core::units::Millis;
+use muster_engine::logs::Nanos;
+use muster_engine::{Engine, LogRead};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::TelemetryConfig;
+use super::export::{Queue, Receiver};
+use super::log_formats::Entry;
+
+/// With the longest lines, a batch has 2 MiB, and a queue 16 MiB.
+const BATCH_MAX: usize = 128;
+const QUEUE_MAX: usize = 1_024;
+const SEARCH_EVERY: Duration = Duration::from_millis(500);
+/// How long after its end the output of an instance may still be read.
+const ENDED_LIMIT: Millis = Millis::from_secs(120);
+
+/// Returns the tasks that forward what instances write from now on, until `stop`.
+pub fn forward_output(
+    config: &TelemetryConfig,
+    consensus: &Consensus,
+    engines: &Engines,
+    dropped: &Arc<AtomicU64>,
+    stop: &CancellationToken,
+) -> anyhow::Result<Vec<BoxFuture<'static, ()>>> {
+    let mut tasks = Vec::new();
+    for (&format, endpoint) in &config.logs {
+        let (entries, items) = mpsc::channel(QUEUE_MAX);
+        let queue = Queue { items, batch_max: BATCH_MAX, dropped: Arc::clone(dropped) };
+        let attributes = config.attributes.clone();
+        let encode = move |batch: &[Entry]| format.encode(batch, &attributes);
+        tasks.push(Receiver::new(endpoint, format.media_type())?.export(queue, encode, stop.clone()).boxed());
+        let following = follow_all(consensus.clone(), engines.clone(), entries, Nanos::now());
+        tasks.push(stop.clone().run_until_cancelled_owned(following).map(drop).boxed());
+    }
+    Ok(tasks)
+}
+
+async fn follow_all(consensus: Consensus, engines: Engines, entries: mpsc::Sender<Entry>, after: Nanos) {
+    let mut followed = BTreeMap::new();
+    loop {
+        let (node, now) = (consensus.node(), consensus.now());
+        let is_wanted =
+            |it: &Instance| it.node == node && it.ended_at.is_none_or(|end| now < end + ENDED_LIMIT);
+        let mut before = std::mem::take(&mut followed);
+        consensus.with_state(|state| {
+            for (id, instance) in state.instances.iter().filter(|(_, instance)| is_wanted(instance)) {
+                let Some(engine) = engines.get(&instance.engine) else { continue };
+                let start = || {
+                    tokio::spawn(follow(Arc::clone(engine), id, Arc::clone(instance), after, entries.clone()))
+                };
+                followed.insert(id, before.remove(&id).unwrap_or_else(|| AbortOnDropHandle::new(start())));
+            }
+        });
+        drop(before);
+        sleep(SEARCH_EVERY).await;
+    }
+}
+
+/// Returns at the end of the instance's output.
+async fn follow(
+    engine: Arc<dyn Engine>,
+    id: InstanceId,
+    instance: Arc<Instance>,
+    mut after: Nanos,
+    entries: mpsc::Sender<Entry>,
+) {
+    loop {
+        // It fails while the engine does not know the instance yet, or does not answer.
+        if let Ok(mut lines) = engine.logs(&instance.function, id, LogRead { after, follow: true }).await {
+            while let Ok(line) = lines.next().await.transpose() {
+                let Some(line) = line else { return };
+                after = after.max(line.at);
+                if entries
+                    .send(Entry { id, instance: Arc::clone(&instance), line: Record::of(id, &line) })
+                    .await
+                    .is_err()
+                {
+                    return;
+                }
+            }
+        }
+        sleep(SEARCH_EVERY).await;
+    }
+}
