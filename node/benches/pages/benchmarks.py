@@ -67,6 +67,11 @@ def failover(results: Json) -> Iterator[Row]:
     yield "Failover after SIGTERM", gap["muster-planned"], ""
 
 
+def replacement(results: Json) -> Iterator[Row]:
+    for role, seconds in results.items():
+        yield f"Replacing a killed {role}'s instance", f"{seconds:.1f} s", ""
+
+
 def density(results: Json) -> Iterator[Row]:
     yield "Memory of an idle sandbox", f"{number(results['MiB for each'], 2)} MiB", ""
 
@@ -123,6 +128,7 @@ BENCHMARKS = (
         """the longest gap between acknowledged writes when the leader stops. Tuned etcd has timers like Muster's, and
         does not wait for a leader lease first.""",
     ),
+    Benchmark("replacement.py --trials 1", "", (), replacement),
     Benchmark("density.py --instances 500", "--instances 20", ("sandbox",), density, "includes the kernel's memory."),
     COSTS,
 )
