@@ -30,14 +30,20 @@ def run(*words, env={}, **options):
     return done.stdout
 
 
+def lacks(need, reason):
+    """Skips the test, or fails it if MUSTER_TEST_REQUIRE lists what it needs."""
+    required = need in os.environ.get("MUSTER_TEST_REQUIRE", "").split(",")
+    (pytest.fail if required else pytest.skip)(f"needs {need}: {reason}")
+
+
 def tool(name):
     """The path of a program. Skips the test if it is not installed."""
-    return shutil.which(name, path=f"{Path(sys.executable).parent}:{os.environ['PATH']}") or pytest.skip(f"{name} is not installed")
+    return shutil.which(name, path=f"{Path(sys.executable).parent}:{os.environ['PATH']}") or lacks(name, "it is not installed")
 
 
 def need_docker():
     if subprocess.run([tool("docker"), "info"], capture_output=True).returncode:
-        pytest.skip("no Docker Engine answers")
+        lacks("docker", "no Docker Engine responds")
 
 
 def until(check, seconds=60):

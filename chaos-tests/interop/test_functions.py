@@ -7,32 +7,40 @@ from pathlib import Path
 
 import pytest
 
-from support import BIN, Cluster, free_port, run, until
+from support import BIN, Cluster, free_port, lacks, run, until
 
 
-def test_functions_framework_as_a_package_and_as_an_image(cluster, tmp_path):
+@pytest.fixture
+def spec(tmp_path):
+    """Writes the code of a function, and returns the template of its function.toml."""
     (tmp_path / "requirements.txt").write_text("functions-framework==3.10.2\n")
     (tmp_path / "main.py").write_text(
         "import functions_framework, os\n"
         "def web(request): return os.environ['K_SERVICE'] + request.path\n"
         "@functions_framework.cloud_event\n"
         "def event(event): print('got', event['type'], event.data, flush=True)\n")
-    spec = 'name = "ff"\ncommand = ["python3", "-m", "functions_framework"]\nmemory_mb = 256\nenv.FUNCTION_TARGET = "%s"\n'
-    (tmp_path / "function.toml").write_text(spec % "event" + 'events = [{ type = "order" }]')
+    return 'name = "%s"\ncommand = ["python3", "-m", "functions_framework"]\nmemory_mb = 256\nenv.FUNCTION_TARGET = "%s"\n'
+
+
+def test_functions_framework_as_a_package(cluster, tmp_path, spec):
+    (tmp_path / "function.toml").write_text(spec % ("ff", "event") + 'events = [{ type = "order" }]')
     cluster.cli("up", tmp_path)
     cluster.api("POST", "/events", {"n": 1}, headers={"ce-specversion": "1.0", "ce-id": "1", "ce-source": "/shop", "ce-type": "order"})
     until(lambda: "got order {'n': 1}" in cluster.cli("logs", "ff"))
+
+
+def test_functions_framework_as_an_image(cluster, tmp_path, spec):
     if cluster.engine != "sandbox":
-        pytest.skip("images need sandboxes")
-    (tmp_path / "function.toml").write_text(spec % "web")
+        lacks("sandbox", "this host allows none")
+    (tmp_path / "function.toml").write_text(spec % ("ffi", "web"))
     cluster.cli(*cluster.cli("build", tmp_path).split()[1:])
-    until(lambda: cluster.http("GET", "/function/ff/path").text == "ff/path")
+    until(lambda: cluster.http("GET", "/function/ffi/path").text == "ffi/path")
 
 
 def test_a_sandbox_outlives_its_node_but_not_its_cluster(tmp_path):
     with Cluster(tmp_path, nodes=1) as cluster:
         if cluster.engine != "sandbox":
-            pytest.skip("this host allows no sandboxes")
+            lacks("sandbox", "this host allows none")
         cluster.script("count", f"echo >>/tmp/calls; wc -l </tmp/calls # {tmp_path}", scaling={"max": 1})
         assert cluster.api("GET", "/function/count") == 1
         cluster.dev("kill", 1), cluster.dev("up")

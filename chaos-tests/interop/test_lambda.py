@@ -15,7 +15,7 @@ import pytest
 import requests
 from botocore.exceptions import ClientError, WaiterError
 
-from support import ROOT, TARGET, Cluster, need_docker, run, tool, until, zip_of
+from support import ROOT, TARGET, Cluster, lacks, need_docker, run, tool, until, zip_of
 
 HANDLER = """
 import os, sys, time
@@ -172,21 +172,26 @@ def test_function_urls(cluster):
 
 def test_hostile_uploads(cluster):
     assert "128 KiB" in cluster.http("POST", "/2015-03-31/functions", {"Publish": "x" * 200_000}).text
-    overlapping, linked = io.BytesIO(), io.BytesIO()
+    overlapping = io.BytesIO()
     with zipfile.ZipFile(overlapping, "w") as archive:
         archive.writestr("a", "x" * 9000)
         archive.filelist.append(copy.copy(archive.filelist[0]))
         archive.filelist[1].filename = "b"
     with pytest.raises(ClientError, match="overlap"):
         create(cluster.aws(), "bomb", Code={"ZipFile": overlapping.getvalue()})
+
+
+def test_an_upload_cannot_write_below_a_link(cluster):
+    if cluster.engine != "sandbox":
+        lacks("sandbox", "this host allows none")
+    linked = io.BytesIO()
     with zipfile.ZipFile(linked, "w") as archive:
         archive.writestr("a", "b")
         archive.filelist[0].external_attr = 0o120777 << 16
         archive.writestr("a/app.py", "")
-    if cluster.engine == "sandbox":
-        with contextlib.suppress(WaiterError):
-            create(cluster.aws(), "linked", Code={"ZipFile": linked.getvalue()})
-        assert "below a link" in cluster.http("GET", "/function/linked").text
+    with contextlib.suppress(WaiterError):
+        create(cluster.aws(), "linked", Code={"ZipFile": linked.getvalue()})
+    assert "below a link" in cluster.http("GET", "/function/linked").text
 
 
 def test_code_that_cannot_run(cluster):

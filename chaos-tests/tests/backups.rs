@@ -1,7 +1,5 @@
 //! A backup holds everything that was acknowledged, says so if it does not, and can be restored by root for another user.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
@@ -18,13 +16,14 @@ use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::archive::{self, Part, Writer};
 use muster_client::{Client, Request, UsageQuery};
+use muster_testing::{Need, ROOT};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 const SOON: Duration = Duration::from_secs(60);
 const NOBODY: u32 = 65534;
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn everything_that_was_acknowledged_is_restored() {
     let mut cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let client = cluster.client_at(1);
@@ -98,7 +97,7 @@ async fn everything_that_was_acknowledged_is_restored() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn an_incomplete_backup_fails_its_checks_and_restores_the_rest() {
     let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     let client = cluster.client();
@@ -164,7 +163,7 @@ async fn an_incomplete_backup_fails_its_checks_and_restores_the_rest() {
     succeeds(muster(&cluster).args(["cluster", "backup"]).arg(&wanted));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn the_last_node_writes_a_backup_and_shows_logs_after_its_lease_has_ended() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     deploy_echo(&cluster).await;
@@ -191,7 +190,7 @@ async fn the_last_node_writes_a_backup_and_shows_logs_after_its_lease_has_ended(
     succeeds(muster(&cluster).args(["logs", "echo", "--consistency", "local"]));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_damaged_package_never_runs_and_is_repaired_by_an_upload() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let (dir, package) = (cluster.dir(), cluster.dir().join("price.tar"));
@@ -233,11 +232,8 @@ async fn a_damaged_package_never_runs_and_is_repaired_by_an_upload() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(ROOT))]
 async fn commands_of_root_leave_the_files_to_the_user_of_the_node() {
-    if !nix::unistd::geteuid().is_root() {
-        return eprintln!("skipped: only root can give files away");
-    }
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     upload(&cluster, "code").await;
     let file = cluster.dir().join("b.backup");
@@ -277,17 +273,22 @@ async fn commands_of_root_leave_the_files_to_the_user_of_the_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// Installs a node below `root`, and returns the backup service with its drop-in.
+fn install_backup_service(root: &Path, port: &str) -> String {
+    let install = ["install", "--address", "127.0.0.1", "--engine", "process", "--http-port", port, "--root"];
+    succeeds(program("muster-node").args(install).arg(root));
+    let units = root.join("etc/systemd/system");
+    ["muster-backup.service", "muster-backup.service.d/node.conf"]
+        .map(|name| fs::read_to_string(units.join(name)).unwrap())
+        .concat()
+}
+
+#[test]
 async fn the_installed_service_writes_backups_and_keeps_the_newest() {
     let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     let root = cluster.dir().join("host");
     let port = cluster.address(1).rsplit_once(':').unwrap().1;
-    let install = ["install", "--address", "127.0.0.1", "--engine", "process", "--http-port", port, "--root"];
-    succeeds(program("muster-node").args(install).arg(&root));
-    let units = root.join("etc/systemd/system");
-    let unit = ["muster-backup.service", "muster-backup.service.d/node.conf"]
-        .map(|name| fs::read_to_string(units.join(name)).unwrap())
-        .concat();
+    let unit = install_backup_service(&root, port);
 
     // The values of a setting, with their paths below `root`.
     let values = |setting: &'static str| {
@@ -324,24 +325,25 @@ async fn the_installed_service_writes_backups_and_keeps_the_newest() {
     }
     assert_eq!(entries(&dir), written[1..].iter().cloned().collect());
     succeeds(&mut verify_with_node(&written[keep]));
+}
 
+#[test(needs(Need::program("systemd-analyze")))]
+fn systemd_accepts_the_backup_units() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("host");
+    let unit = install_backup_service(&root, "8080");
     // The paths in the unit must exist on this host.
-    let copies = cluster.dir().join("units");
+    let copies = dir.path().join("units");
     fs::create_dir(&copies).unwrap();
     fs::write(
         copies.join("muster-backup.service"),
         unit.replace("ExecStart=", &format!("ExecStart={}", root.display())),
     )
     .unwrap();
-    fs::copy(units.join("muster-backup.timer"), copies.join("muster-backup.timer")).unwrap();
-    match Command::new("systemd-analyze").arg("verify").args(entries(&copies)).output() {
-        Ok(checked) => assert!(
-            checked.status.success() && !text(&checked).contains("muster-backup"),
-            "{}",
-            text(&checked)
-        ),
-        Err(_) => eprintln!("skipped: systemd-analyze is not installed"),
-    }
+    fs::copy(root.join("etc/systemd/system/muster-backup.timer"), copies.join("muster-backup.timer"))
+        .unwrap();
+    let checked = Command::new("systemd-analyze").arg("verify").args(entries(&copies)).output().unwrap();
+    assert!(checked.status.success() && !text(&checked).contains("muster-backup"), "{}", text(&checked));
 }
 
 /// A function that runs one async invocation at a time.

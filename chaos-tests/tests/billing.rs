@@ -1,7 +1,5 @@
 //! Statements, budgets and limits on calls, through all nodes of a real cluster.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -73,7 +71,7 @@ async fn load(
     counts.into_iter().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_budget_stops_calls_through_all_nodes_and_is_on_the_statement() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
     let admin = cluster.client();
@@ -98,7 +96,7 @@ async fn a_budget_stops_calls_through_all_nodes_and_is_on_the_statement() {
     assert_eq!(cluster.invoke(1, cluster.root_key(), "echo", "").await.unwrap().status, 200);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn the_first_call_under_a_budget_waits_for_the_usage_of_earlier_calls() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
     let budget = Budget { amount: "1".to_owned(), period: BudgetPeriod::Month, at_end: AtEnd::Stop };
@@ -110,7 +108,7 @@ async fn the_first_call_under_a_budget_waits_for_the_usage_of_earlier_calls() {
     assert!(began.elapsed() >= Duration::from_millis(299), "{:?}", began.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn broken_uploads_do_not_use_up_a_budget() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
     let budget = Budget { amount: "0.05".to_owned(), period: BudgetPeriod::Month, at_end: AtEnd::Stop };
@@ -133,7 +131,7 @@ async fn broken_uploads_do_not_use_up_a_budget() {
     assert_eq!(cluster.invoke(1, &key, "echo", "").await.unwrap().status, 200);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn rates_are_shared_by_all_nodes() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
     let admin = cluster.client();
@@ -205,7 +203,7 @@ fn calls(cluster: &Cluster, key: &str, functions: &'static [&str]) -> Load<(&'st
     })
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn answered_calls_are_charged_and_exported_once_though_nodes_are_killed() {
     const FUNCTIONS: &[&str] = &["acknowledged", "replicated"];
     let modes =
@@ -260,7 +258,7 @@ async fn answered_calls_are_charged_and_exported_once_though_nodes_are_killed() 
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_budget_is_enforced_even_if_the_leader_is_killed() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Replicated)]).await;
     let admin = cluster.client();

@@ -1,8 +1,6 @@
 //! Invocations in the background: none that was accepted is lost, whatever happens to the nodes. Also schedules, callbacks,
 //! idempotency keys and events.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -51,7 +49,7 @@ async fn seen(client: &Client, id: &str) -> Value {
     serde_json::from_slice(&answer.body.bytes().await.unwrap()).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_call_is_repeated_until_it_is_dead_and_can_be_sent_again_or_cancelled() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let client = cluster.client();
@@ -100,7 +98,7 @@ async fn a_call_is_repeated_until_it_is_dead_and_can_be_sent_again_or_cancelled(
     assert_eq!(alice.invoke_async("echo", Request::get()).await.unwrap_err().status(), Some(403));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn no_accepted_call_is_lost_when_nodes_are_killed() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = echo();
@@ -156,7 +154,7 @@ async fn no_accepted_call_is_lost_when_nodes_are_killed() {
     assert_eq!(ids.len(), accepted.len(), "two calls have the same id");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_lost_call_reaches_on_failure_and_a_restarted_node_loses_none() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let client = cluster.client();
@@ -186,7 +184,7 @@ async fn a_lost_call_reaches_on_failure_and_a_restarted_node_loses_none() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_schedule_runs_once_for_each_due_time_through_changes_of_the_leader() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = echo();
@@ -235,7 +233,7 @@ async fn a_schedule_runs_once_for_each_due_time_through_changes_of_the_leader() 
     assert_eq!(client.schedules("echo").await.unwrap()[0].next.len(), 5);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn answers_are_delivered_to_urls_and_functions() {
     let settings = Settings::default().set("callbacks.allow_private", true);
     let cluster = Cluster::start(settings).await.unwrap();
@@ -283,7 +281,7 @@ async fn answers_are_delivered_to_urls_and_functions() {
     assert_eq!(client.invocation_request(&id).await.unwrap().body.bytes().await.unwrap(), "order 7");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_repeated_idempotency_key_gets_the_first_answer_on_every_node_and_is_charged_once() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     // Otherwise the usage of the last moment is lost with a killed node.
@@ -329,7 +327,7 @@ async fn a_repeated_idempotency_key_gets_the_first_answer_on_every_node_and_is_c
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn events_go_to_the_functions_that_select_them() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let client = cluster.client();
@@ -358,7 +356,7 @@ async fn events_go_to_the_functions_that_select_them() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn webhook_signatures_are_verified_and_calls_with_one_ordering_key_run_in_order() {
     // From GitHub's documentation.
     const SECRET: &str = "It's a Secret to Everybody";
@@ -422,7 +420,7 @@ async fn webhook_signatures_are_verified_and_calls_with_one_ordering_key_run_in_
     assert_eq!((first.state, first.attempts), (CallState::Dead, 3), "the second call did not wait");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn connections_of_background_calls_count_for_their_account() {
     let cluster = Cluster::start(Settings::default().set("http.connections_per_account", 2)).await.unwrap();
     cluster.client().put_function("echo", &echo()).await.unwrap();

@@ -1,7 +1,5 @@
 //! Tests the changeable clocks with the program `date`.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -1,25 +1,25 @@
 //! Behaviours whose other tests override a setting, with the default settings. `docs/internals/testing.md` lists the overrides.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use futures_util::future::{join_all, select_all};
 use http::Method;
 use muster_api::{Account, FunctionSpec, Instance, InvocationState, Role};
-use muster_chaos::cluster::{programs, send};
+use muster_chaos::cluster::send;
 use muster_chaos::receiver::Receiver;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_client::Request;
+use muster_testing::Need;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
+
+use crate::needs::SANDBOX;
 
 const SOON: Duration = Duration::from_secs(120);
 /// For the 20,000 commits before the first snapshot.
@@ -74,7 +74,7 @@ async fn status_without_body(cluster: &Cluster, request: &str, length: u64) -> S
     timeout(SOON, BufReader::new(stream).lines().next_line()).await.unwrap().unwrap().unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow)]
 async fn the_log_is_purged_and_an_absent_node_catches_up_by_snapshot() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let absent = cluster.others(cluster.leader().await.unwrap())[0];
@@ -118,7 +118,7 @@ async fn the_log_is_purged_and_an_absent_node_catches_up_by_snapshot() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow)]
 async fn a_dead_host_is_declared_down_and_its_instance_is_replaced() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     // The present leader has heard from a follower. A new leader has never heard from the old one.
@@ -143,7 +143,7 @@ async fn a_dead_host_is_declared_down_and_its_instance_is_replaced() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_node_without_a_quorum_refuses_requests_until_the_quorum_is_back() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     cluster.client().put_function("cold", &functions::faulty("echo")).await.unwrap();
@@ -180,7 +180,7 @@ async fn a_node_without_a_quorum_refuses_requests_until_the_quorum_is_back() {
 }
 
 /// The cases share a cluster, because they only wait.
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow)]
 async fn stuck_instances_and_clients_are_ended() {
     let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     let probes_find_a_dead_server = async {
@@ -233,7 +233,7 @@ async fn stuck_instances_and_clients_are_ended() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn packages_callbacks_and_anonymous_callers_are_limited() {
     let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     let upload = format!("PUT /v1/packages/sha256:{}", "0".repeat(64));
@@ -264,14 +264,15 @@ async fn packages_callbacks_and_anonymous_callers_are_limited() {
     assert!(problem.status == 429 && problem.detail.contains("anonymous_in_flight"), "{problem}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+const OPEN_FILES: Need = Need::new("open-files", || {
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    (hard < 16_384).then(|| format!("a process may open only {hard} files"))
+});
+
+#[test(needs(OPEN_FILES))]
 async fn idle_connections_of_one_address_make_room_for_new_ones() {
     const PER_ADDRESS: usize = 5_000;
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    if hard < 16_384 {
-        eprintln!("skipped: a process may open only {hard} files");
-        return;
-    }
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
     let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     let mut idle = Vec::new();
@@ -284,13 +285,8 @@ async fn idle_connections_of_one_address_make_room_for_new_ones() {
     assert_eq!(newest.map_err(|error| error.kind()), Err(ErrorKind::WouldBlock), "the newest one is open");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX))]
 async fn a_node_pulls_an_image_before_the_first_invocation() {
-    let check = Command::new(programs::built().join("muster-node")).arg("check-sandbox").output().unwrap();
-    if !check.status.success() {
-        eprintln!("skipped: this host allows no sandboxes");
-        return;
-    }
     let settings = Settings::shipped().nodes(1).engine(Engine::Sandbox).with_own_registry();
     let cluster = Cluster::start(settings).await.unwrap();
     let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();

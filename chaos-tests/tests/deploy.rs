@@ -6,7 +6,7 @@ use std::process::Command;
 use muster_chaos::cluster::programs;
 use muster_chaos::{Cluster, Settings};
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_deployment_shows_whether_the_function_starts() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let dir = tempfile::tempdir().unwrap();

@@ -11,21 +11,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use futures_util::future::join_all;
-use muster_chaos::cluster::{ClusterPermit, network};
+use muster_chaos::cluster::ClusterPermit;
 use muster_chaos::wait::until;
 
 use guide::Guide;
 use site::{OPERATOR, Site};
 use tenant::Tenant;
 
+use crate::needs::NETWORK;
+
 const SOON: Duration = Duration::from_secs(90);
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow, needs(NETWORK))]
 async fn a_cluster_comes_back_from_every_disaster() {
-    if let Some(reason) = network::unsupported() {
-        eprintln!("skipped: {reason}");
-        return;
-    }
     let _turn = ClusterPermit::take().await.unwrap();
     let mut drill =
         Drill { site: Site::open().await, guide: Guide::read(), tenants: Vec::new(), began: Instant::now() };

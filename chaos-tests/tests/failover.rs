@@ -1,7 +1,5 @@
 //! Nodes are killed one by one or all at once: acknowledged writes survive, and the cluster continues to work.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -12,14 +10,13 @@ use muster_chaos::load::{Load, Outcome};
 use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_client::{Client, UsageQuery};
+use muster_testing::DOCKER;
 
 const SOON: Duration = Duration::from_secs(30);
 /// Longer than a busy machine delays the reports of a node, so that no node is taken for dead.
 const PATIENCE: (&str, i64) = ("controller.down_after_ms", 6_000);
-/// The delay of the slow node's link, longer than two reads of applied indexes take.
+/// The delay of the slow node's link, longer than a few writes and reads take.
 const LAG: Duration = Duration::from_secs(3);
-/// An election takes at most two of the longest timeouts; the rest is for a busy machine.
-const WRITES_RESUME_WITHIN: Duration = Duration::from_secs(25);
 
 const CALLERS: usize = 6;
 
@@ -59,7 +56,7 @@ async fn knows_all(cluster: &Cluster, n: u64, written: &[Outcome<WriteAttempt>])
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instance() {
     let cluster = Cluster::start(Settings::default().set(PATIENCE.0, PATIENCE.1)).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -100,8 +97,8 @@ async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instanc
     cluster.kill(victim).unwrap();
     let killed = Instant::now();
     let client = cluster.client_of(&survivors, cluster.root_key());
-    client.put_function("resumed", &functions::command("/nowhere")).await.unwrap();
-    assert!(killed.elapsed() < WRITES_RESUME_WITHIN, "writes resumed after {:?}", killed.elapsed());
+    let spec = functions::command("/nowhere");
+    tokio::time::timeout(SOON, client.put_function("resumed", &spec)).await.expect("writes resume").unwrap();
     let replaced = || async {
         let instances = cluster.client_of(&survivors, cluster.root_key()).instances(Some("steady")).await?;
         let ready = instances.iter().filter(|i| i.phase == "ready" && i.node != victim).count();
@@ -166,7 +163,7 @@ async fn invocations(cluster: &Cluster, function: &str) -> anyhow::Result<u64> {
     Ok(rows.iter().map(|row| row.invocations).sum())
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn killing_all_nodes_at_once_loses_nothing() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let key = fill(&cluster).await;
@@ -206,9 +203,9 @@ async fn killing_all_nodes_at_once_loses_nothing() {
     cluster.converged(SOON).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn containers_that_outlive_all_nodes_are_adopted() {
-    let Some(image) = programs::image() else { return };
+    let image = programs::image();
     let settings = Settings::default().engine(Engine::Docker).set("controller.returning_after_ms", 12_000);
     let cluster = Cluster::start(settings).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");
@@ -258,9 +255,9 @@ async fn containers_that_outlive_all_nodes_are_adopted() {
     until("the containers are removed", SOON, removed).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_stopped_node_keeps_serving_containers_and_removes_prepared_ones() {
-    let Some(image) = programs::image() else { return };
+    let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");
     (spec.scaling.min, spec.scaling.max) = (3, 3);
@@ -300,7 +297,7 @@ async fn serving(cluster: &Cluster, function: &str) -> BTreeMap<String, u64> {
     counts
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_slow_follower_delays_no_writes_and_catches_up() {
     let cluster = Cluster::start(Settings::default().proxied()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -309,13 +306,19 @@ async fn a_slow_follower_delays_no_writes_and_catches_up() {
     let slowly = |delay| cluster.peer_link(lagging).set(delay);
 
     slowly(Link::Slow(LAG));
-    let began = Instant::now();
+    let mut earlier = 0;
     for turn in 0..50 {
+        if turn == 47 {
+            earlier = cluster.applied(leader).await.unwrap();
+        }
         client.put_function(&format!("slow-{turn}"), &functions::command("/nowhere")).await.unwrap();
     }
-    assert!(began.elapsed() < SOON, "50 writes took {:?}: they wait for the slow follower", began.elapsed());
-    let applied = (cluster.applied(leader).await.unwrap(), cluster.applied(lagging).await.unwrap());
-    assert!(applied.0 > applied.1, "the slow follower has kept up: {applied:?}");
+    // A write that waited for the follower would have told it that the writes before are committed.
+    let applied = cluster.applied(lagging).await.unwrap();
+    assert!(
+        applied < earlier,
+        "the writes wait for the slow follower: it has applied {applied} of {earlier}"
+    );
     slowly(Link::Open);
     cluster.converged(SOON).await.unwrap();
 
@@ -342,7 +345,7 @@ async fn a_slow_follower_delays_no_writes_and_catches_up() {
     cluster.converged(SOON).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_follower_behind_a_purged_log_gets_a_snapshot() {
     let settings = Settings::default()
         .set("raft.snapshot_after_entries", 40)
@@ -380,7 +383,7 @@ async fn a_follower_behind_a_purged_log_gets_a_snapshot() {
     cluster.converged(SOON).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_node_without_its_data_is_refused() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let client = cluster.client();

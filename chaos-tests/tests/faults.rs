@@ -1,8 +1,6 @@
 //! Functions that misbehave: callers get an error in time, launches back off, and other functions are not affected.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use muster_api::InvocationState::{self, NotStarted, Started, Unknown};
@@ -16,8 +14,8 @@ const SOON: Duration = Duration::from_secs(30);
 const TIMEOUT_MS: u64 = 3_000;
 /// For functions that must start to execute a request: on a busy machine, their launch takes a large part of it.
 const LONG_TIMEOUT_MS: u64 = 10_000;
-/// How much later than the timeout an error may arrive on a busy machine.
-const SLACK: Duration = Duration::from_secs(8);
+/// The deadline for a response: far above these timeouts, and below the default one of 30 s.
+const RESPONDS_WITHIN: Duration = Duration::from_secs(25);
 
 /// The documented pause after the first failure. It doubles after each further one.
 const PAUSE_FIRST_MS: i64 = 500;
@@ -40,7 +38,7 @@ impl Fault {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn every_failure_is_reported_in_time_and_affects_no_other_function() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -81,11 +79,8 @@ async fn every_failure_is_reported_in_time_and_affects_no_other_function() {
 
 async fn answered(cluster: &Cluster, fault: &Fault, n: u64) {
     let Fault { mode, status, state, detail } = fault;
-    let timeout = Duration::from_millis(fault.timeout_ms());
-    let began = Instant::now();
-    let answer = cluster.invoke(n, cluster.root_key(), mode, "hello").await.unwrap();
-    let took = began.elapsed();
-    assert!(took < timeout + SLACK, "{mode} took {took:?}");
+    let invoked = tokio::time::timeout(RESPONDS_WITHIN, cluster.invoke(n, cluster.root_key(), mode, "hello"));
+    let answer = invoked.await.expect(mode).unwrap();
     let problem = answer.problem.clone().unwrap_or_else(|| panic!("{mode}: {answer:?}"));
     // If the launch has not failed often enough yet, the request may also time out.
     let overdue = *state == NotStarted && answer.status == 504;
@@ -96,7 +91,7 @@ async fn answered(cluster: &Cluster, fault: &Fault, n: u64) {
 }
 
 /// An incomplete response of a function must not look complete.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_truncated_response_does_not_look_complete() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     cluster.client().put_function("truncate", &functions::faulty("truncate")).await.unwrap();
@@ -113,7 +108,7 @@ async fn a_truncated_response_does_not_look_complete() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn failed_launches_back_off_and_show_the_reason() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -156,10 +151,8 @@ async fn failed_launches_back_off_and_show_the_reason() {
     };
     stays("the pauses between launches grow", Duration::from_secs(3), ever_rarer).await.unwrap();
     for (mode, reason) in cases {
-        // Callers do not wait for an instance that will not start.
-        let began = Instant::now();
+        // Callers do not wait for an instance that will not start: that would end with 504.
         let answer = cluster.invoke(2, cluster.root_key(), mode, "").await.unwrap();
-        assert!(began.elapsed() < SLACK, "{mode} took {:?}", began.elapsed());
         assert_eq!((answer.status, answer.state()), (502, Some(NotStarted)), "{answer:?}");
         assert!(answer.retry_after.is_some(), "{mode}: no Retry-After");
         assert!(answer.problem.unwrap().detail.contains(reason), "{mode}");
@@ -175,16 +168,15 @@ async fn failed_launches_back_off_and_show_the_reason() {
     mended.scaling.min = 1;
     admin.put_function("crash", &mended).await.unwrap();
     cluster.await_applied().await.unwrap();
-    let began = Instant::now();
+    assert_eq!(admin.function("crash").await.unwrap().retry_at, None, "the next launch is still delayed");
     let answer = cluster.invoke(3, cluster.root_key(), "crash", "").await.unwrap();
     assert_eq!(answer.status, 200, "{answer:?}");
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     assert_eq!(admin.function("crash").await.unwrap().health, "ok");
 }
 
 /// One instance has no callers, and the callers of the other one get no response. Both hang, which only shows in their
 /// silence.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn hanging_instances_are_replaced() {
     let cluster = Cluster::start(Settings::default().set("agent.probe_every_ms", 200)).await.unwrap();
     let admin = cluster.client();

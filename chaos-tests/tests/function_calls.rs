@@ -1,7 +1,5 @@
 //! Functions that invoke other functions, on both engines.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -9,6 +7,7 @@ use muster_api::{Action, FunctionSpec};
 use muster_chaos::cluster::programs;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
+use muster_testing::DOCKER;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -72,15 +71,15 @@ async fn check_call_permissions(cluster: &Cluster, image: Option<&str>) {
     until("it may call again", SOON, again).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_process_invokes_the_functions_that_it_names() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     check_call_permissions(&cluster, None).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_container_invokes_the_functions_that_it_names_also_after_a_restart_of_its_node() {
-    let Some(image) = programs::image() else { return };
+    let image = programs::image();
     let settings = Settings::default().engine(Engine::Docker).set("controller.returning_after_ms", 15_000);
     let cluster = Cluster::start(settings).await.unwrap();
     check_call_permissions(&cluster, Some(image)).await;

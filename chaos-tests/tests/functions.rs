@@ -15,20 +15,16 @@ use anyhow::ensure;
 use muster_chaos::cluster::programs;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings};
+use muster_testing::{DOCKER, Need};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tempfile::TempDir;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// Each language with the program that it needs on the machine of the user.
-const LANGUAGES: [(&str, &str); 5] =
-    [("python", "python3"), ("node", "node"), ("shell", "sh"), ("rust", "cargo"), ("go", "go")];
-
 /// Scripts that answer with the letters of the body, and need the interpreter's standard library.
-const SCRIPTS: [(&str, &str); 2] = [
-    ("perl", "use JSON::PP; local $/; print encode_json([split //, <STDIN>])"),
-    ("ruby", "require 'json'; print JSON.generate($stdin.read.chars)"),
-];
+const PERL: &str = "use JSON::PP; local $/; print encode_json([split //, <STDIN>])";
+const RUBY: &str = "require 'json'; print JSON.generate($stdin.read.chars)";
 
 /// A command line that runs in a folder, with logins of its own. `muster` is the program under test.
 fn shell(dir: &Path, line: &str) -> Command {
@@ -59,14 +55,6 @@ fn run(cluster: &Cluster, dir: &Path, line: &str) -> Output {
     command.env("MUSTER_KEY", cluster.root_key()).output().unwrap()
 }
 
-fn is_installed(dir: &Path, program: &str) -> bool {
-    let found = shell(dir, &format!("command -v {program}")).output().unwrap().status.success();
-    if !found {
-        eprintln!("skipped: {program} is not installed");
-    }
-    found
-}
-
 fn done(output: &Output) -> (String, String) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (out, errors) = (text(&output.stdout), text(&output.stderr));
@@ -74,79 +62,95 @@ fn done(output: &Output) -> (String, String) {
     (out, errors)
 }
 
-async fn create_deploy_and_invoke(engine: Engine) {
+async fn cluster_with(engine: Engine) -> (Cluster, TempDir) {
     // With Docker, each node makes an image of the host's own runtime, which takes seconds.
     let nodes = if engine == Engine::Docker { 1 } else { 3 };
-    let cluster = Cluster::start(Settings::default().engine(engine).nodes(nodes)).await.unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    for (language, needs) in LANGUAGES {
-        if !is_installed(dir.path(), needs) {
-            continue;
-        }
-        let name = format!("hello-{language}");
-        done(&run(&cluster, dir.path(), &format!("muster new {name} --lang {language}")));
-        let (how, _) = done(&run(&cluster, dir.path(), &format!("muster up {name}")));
-        // The printed commands can be pasted into a shell.
-        let lines: Vec<&str> = how.lines().collect();
-        assert_eq!(lines.len(), 2, "{how}");
-        for line in lines {
-            assert_eq!(done(&run(&cluster, dir.path(), line)).0, "Hello, Ada!\n", "{line}");
-        }
-        let (_, again) = done(&run(&cluster, dir.path(), &format!("muster up {name}")));
-        assert!(again.contains("unchanged: version 1"), "{again}");
-    }
-    if engine == Engine::Docker && is_installed(dir.path(), "python3") {
-        // The template's base image is in a public registry, so the image of another function replaces it. A builder may
-        // look up the base in its registry; nothing can listen at port 0.
-        let line = format!(
-            "image=$(docker ps --filter label=muster.cluster={id} --filter label=muster.function=hello-python \
-             --format '{{{{.Image}}}}' | head -n 1)
-            muster new hello-docker --lang docker >&2
-            base=127.0.0.1:0/muster-base:{id}
-            docker tag $image $base
-            sed -i \"s|^FROM .*|FROM $base|\" hello-docker/Dockerfile
-            muster up hello-docker | sh
-            docker rmi --force function-hello-docker $base >&2",
-            id = cluster.id()
-        );
-        assert_eq!(done(&run(&cluster, dir.path(), &line)).0, "Hello, Ada!\n".repeat(2));
-    }
-    for (interpreter, script) in SCRIPTS {
-        if !is_installed(dir.path(), interpreter) {
-            continue;
-        }
-        let folder = dir.path().join(interpreter);
-        let settings =
-            format!("name = '{interpreter}'\ncommand = ['{interpreter}', 'letters']\nprotocol = 'stdio'\n");
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("function.toml"), settings).unwrap();
-        fs::write(folder.join("letters"), script).unwrap();
-        let line = format!("muster up {interpreter} >&2; muster invoke {interpreter} -d Ada");
-        assert_eq!(done(&run(&cluster, dir.path(), &line)).0, r#"["A","d","a"]"#, "{interpreter}");
-    }
+    (Cluster::start(Settings::default().engine(engine).nodes(nodes)).await.unwrap(), TempDir::new().unwrap())
+}
 
-    // A change is a new version.
+async fn create_deploy_and_invoke(engine: Engine, language: &str) -> (Cluster, TempDir) {
+    let (cluster, dir) = cluster_with(engine).await;
+    let name = format!("hello-{language}");
+    done(&run(&cluster, dir.path(), &format!("muster new {name} --lang {language}")));
+    let (how, _) = done(&run(&cluster, dir.path(), &format!("muster up {name}")));
+    // The printed commands can be pasted into a shell.
+    let lines: Vec<&str> = how.lines().collect();
+    assert_eq!(lines.len(), 2, "{how}");
+    for line in lines {
+        assert_eq!(done(&run(&cluster, dir.path(), line)).0, "Hello, Ada!\n", "{line}");
+    }
+    let (_, again) = done(&run(&cluster, dir.path(), &format!("muster up {name}")));
+    assert!(again.contains("unchanged: version 1"), "{again}");
+    (cluster, dir)
+}
+
+async fn deploy_script(engine: Engine, interpreter: &str, script: &str) {
+    let (cluster, dir) = cluster_with(engine).await;
+    let settings = format!("name = 'a'\ncommand = ['{interpreter}', 'letters']\nprotocol = 'stdio'\n");
+    fs::create_dir(dir.path().join("a")).unwrap();
+    fs::write(dir.path().join("a/function.toml"), settings).unwrap();
+    fs::write(dir.path().join("a/letters"), script).unwrap();
+    let (letters, _) = done(&run(&cluster, dir.path(), "muster up a >&2; muster invoke a -d Ada"));
+    assert_eq!(letters, r#"["A","d","a"]"#);
+}
+
+async fn deploy_and_change(engine: Engine) {
+    let (cluster, dir) = create_deploy_and_invoke(engine, "shell").await;
     fs::write(dir.path().join("hello-shell/handler.sh"), "echo changed\n").unwrap();
     let (_, changed) = done(&run(&cluster, dir.path(), "muster up hello-shell"));
     assert!(changed.contains("version 2"), "{changed}");
     assert_eq!(done(&run(&cluster, dir.path(), "muster invoke hello-shell")).0, "changed\n");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn new_functions_are_deployed_and_invoked_as_processes() {
-    create_deploy_and_invoke(Engine::Process).await;
+/// Defines two tests for each language, which need its program: one with processes and one with containers.
+macro_rules! languages {
+    ($($language:ident: $program:literal, $test:ident($($argument:expr),*);)*) => {$(
+        mod $language {
+            use super::*;
+
+            #[test(needs(Need::program($program), Need::program("curl")))]
+            async fn runs_as_a_process() {
+                $test(Engine::Process, $($argument),*).await;
+            }
+
+            #[test(needs(DOCKER, Need::program($program), Need::program("curl")))]
+            async fn runs_as_a_container() {
+                $test(Engine::Docker, $($argument),*).await;
+            }
+        }
+    )*};
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn new_functions_are_deployed_and_invoked_as_containers() {
-    if !muster_local::docker::answers() {
-        eprintln!("skipped: no Docker Engine answers");
-        return;
-    }
-    create_deploy_and_invoke(Engine::Docker).await;
+languages! {
+    python: "python3", create_deploy_and_invoke("python");
+    node: "node", create_deploy_and_invoke("node");
+    rust: "cargo", create_deploy_and_invoke("rust");
+    go: "go", create_deploy_and_invoke("go");
+    sh: "sh", deploy_and_change();
+    perl: "perl", deploy_script("perl", PERL);
+    ruby: "ruby", deploy_script("ruby", RUBY);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER, Need::program("python3"), Need::program("curl")))]
+async fn a_dockerfile_is_built_and_deployed() {
+    let (cluster, dir) = create_deploy_and_invoke(Engine::Docker, "python").await;
+    // The template's base image is in a public registry, so the image of another function replaces it. A builder may
+    // look up the base in its registry; nothing can listen at port 0.
+    let line = format!(
+        "image=$(docker ps --filter label=muster.cluster={id} --filter label=muster.function=hello-python \
+         --format '{{{{.Image}}}}' | head -n 1)
+        muster new hello-docker --lang docker >&2
+        base=127.0.0.1:0/muster-base:{id}
+        docker tag $image $base
+        sed -i \"s|^FROM .*|FROM $base|\" hello-docker/Dockerfile
+        muster up hello-docker | sh
+        docker rmi --force function-hello-docker $base >&2",
+        id = cluster.id()
+    );
+    assert_eq!(done(&run(&cluster, dir.path(), &line)).0, "Hello, Ada!\n".repeat(2));
+}
+
+#[test(needs(Need::program("python3")))]
 async fn the_examples_in_the_docs_work_when_pasted() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let examples = |page: &str| {
@@ -205,7 +209,7 @@ const JOBS: [(&str, &str, &str); 10] = [
     ),
 ];
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow, needs(Need::program("python3"), Need::program("curl")))]
 async fn the_commands_in_the_first_week_guide_work() {
     let page = fs::read_to_string(programs::repository().join("docs/guides/first-week.md")).unwrap();
     let cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();

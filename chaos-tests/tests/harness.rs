@@ -37,7 +37,7 @@ async fn nothing_is_left(dir: &Path) {
     until("nothing is left", SOON, look).await.unwrap_or_else(|error| panic!("{error:#}"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_dropped_cluster_leaves_nothing() {
     let cluster = cluster_with_an_instance().await;
     let dir = cluster.dir().to_owned();
@@ -48,7 +48,7 @@ async fn a_dropped_cluster_leaves_nothing() {
     nothing_is_left(&dir).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_killed_test_leaves_nothing() {
     let mut victim = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "--ignored", "--nocapture", "harness::a_test_that_is_killed"])
@@ -70,7 +70,7 @@ async fn a_killed_test_leaves_nothing() {
     nothing_is_left(&dir).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 #[ignore = "only for the test above, which kills it"]
 async fn a_test_that_is_killed() {
     if std::env::var_os(VICTIM).is_none() {

@@ -1,7 +1,5 @@
 //! Idle instances are paused if the nodes are configured to do so, and resumed for the next request.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
@@ -12,6 +10,7 @@ use muster_chaos::cluster::{InstanceHandle, programs};
 use muster_chaos::load::Load;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
+use muster_testing::DOCKER;
 
 const SOON: Duration = Duration::from_secs(30);
 const PAUSE_AFTER: &str = "agent.pause_idle_after_ms";
@@ -51,7 +50,7 @@ async fn serves_everyone(cluster: &Cluster) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn an_idle_process_is_paused_and_resumed() {
     let cluster = Cluster::start(Settings::default().set(PAUSE_AFTER, 20)).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -94,9 +93,9 @@ async fn an_idle_process_is_paused_and_resumed() {
     until("a paused instance is stopped", SOON, gone).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_paused_container_survives_a_restart_of_its_node() {
-    let Some(image) = programs::image() else { return };
+    let image = programs::image();
     let settings = Settings::default().engine(Engine::Docker).set(PAUSE_AFTER, 200);
     let cluster = Cluster::start(settings.set("controller.returning_after_ms", 15_000)).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");

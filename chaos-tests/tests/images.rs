@@ -1,7 +1,5 @@
 //! A function keeps the image with which it was deployed, until it is deployed again.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::process::Command;
 use std::time::Duration;
 
@@ -9,6 +7,7 @@ use anyhow::ensure;
 use muster_chaos::cluster::programs;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings};
+use muster_testing::DOCKER;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -38,9 +37,9 @@ impl Drop for TemporaryTag {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_rebuilt_image_is_used_after_the_next_deployment() {
-    let Some(image) = programs::image() else { return };
+    let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
     let tag = TemporaryTag(format!("muster-chaos-rebuilt:{}", cluster.id()));
     let mut spec = muster_chaos::functions::command("unused");

@@ -12,7 +12,7 @@ use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(20);
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn every_node_checks_permissions_and_reports_the_instance() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -72,7 +72,7 @@ async fn every_node_checks_permissions_and_reports_the_instance() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn requests_and_responses_are_passed_on_unchanged() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     cluster.client().put_function("echo", &functions::faulty("echo")).await.unwrap();
@@ -110,7 +110,7 @@ async fn requests_and_responses_are_passed_on_unchanged() {
 }
 
 /// SIGTERM to the node that executes requests, one of which arrived through another node. Both are answered.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_terminated_node_finishes_running_requests() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");

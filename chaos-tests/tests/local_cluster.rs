@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use muster_chaos::cluster::{ClusterPermit, processes_of, programs};
 use muster_local::docker;
+use muster_testing::{DOCKER, Need};
 
 const SOON: Duration = Duration::from_secs(30);
 /// How many port ranges are tried.
@@ -175,7 +176,7 @@ fn use_all_commands(local: &ScriptCluster, engine: &str) {
     local.run("resume 3");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow, needs(Need::program("curl")))]
 async fn all_commands_with_processes() {
     let local = ScriptCluster::new().await;
     use_all_commands(&local, "process");
@@ -188,12 +189,8 @@ async fn all_commands_with_processes() {
     assert!(!local.dir.exists());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow, needs(DOCKER, Need::program("curl")))]
 async fn all_commands_with_containers() {
-    if !docker::answers() {
-        eprintln!("skipped: no Docker Engine answers");
-        return;
-    }
     let local = ScriptCluster::new().await;
     use_all_commands(&local, "docker");
     let id = local.id();

@@ -1,7 +1,5 @@
 //! Logs of instances, read through other nodes: past and new lines, of ended instances, and while a node is down.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -53,7 +51,7 @@ async fn readers(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(all)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn any_node_returns_the_lines_of_all_instances_to_authorized_accounts() {
     // So that a node that is late for a moment on a busy machine is not skipped.
     let cluster = Cluster::start(Settings::default().set("controller.down_after_ms", 6_000)).await.unwrap();
@@ -121,7 +119,7 @@ async fn any_node_returns_the_lines_of_all_instances_to_authorized_accounts() {
     assert!(!lines.iter().any(|line| line.text.starts_with("line")), "{lines:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn followed_logs_include_new_instances_and_report_missing_nodes() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -195,7 +193,7 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
     assert!(line.text.starts_with("third on"), "{line:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn followed_logs_end_after_a_revocation_and_at_shutdown() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();

@@ -1,5 +1,10 @@
 //! The tests of whole clusters. They are one program: it is linked once, and tests of different files run at the same time.
 
+#![expect(clippy::unwrap_used, reason = "test code may panic")]
+
+#[macro_use]
+extern crate muster_testing;
+
 mod backups;
 mod billing;
 mod calls;
@@ -18,6 +23,7 @@ mod invocations;
 mod local_cluster;
 mod logs;
 mod membership;
+mod needs;
 mod network;
 mod packages;
 mod partition;
@@ -37,3 +43,7 @@ mod upgrade;
 mod usage;
 mod versions;
 mod without_quorum;
+
+fn main() -> std::process::ExitCode {
+    muster_testing::run("tests")
+}

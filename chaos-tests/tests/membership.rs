@@ -1,7 +1,5 @@
 //! Nodes join, are removed, lost, replaced, moved and restarted under load.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -12,6 +10,7 @@ use muster_chaos::load::{Load, Outcome};
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_client::{Client, Request};
+use muster_testing::DOCKER;
 
 const SOON: Duration = Duration::from_secs(30);
 /// Longer, because Docker may be busy with other tests.
@@ -88,7 +87,7 @@ fn gap(writes: &[Outcome<(String, Result<(), String>)>], from: Instant, to: Inst
     longest
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn nodes_join_and_are_removed_under_load() {
     let mut cluster = Cluster::start(Settings::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -134,9 +133,9 @@ async fn containers_of(cluster: &Cluster, n: u64) -> usize {
 }
 
 /// The node was removed as dead, but is only paused, or is started again. Nothing else knows its instances.
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow, needs(DOCKER))]
 async fn a_node_that_was_given_up_leaves_no_containers() {
-    let Some(image) = programs::image() else { return };
+    let image = programs::image();
     let settings = Settings::default().nodes(5).engine(Engine::Docker);
     let mut cluster = Cluster::start(settings.set("engine.prepared_namespaces", 1)).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");
@@ -174,7 +173,7 @@ async fn a_node_that_was_given_up_leaves_no_containers() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_node_with_a_lost_disk_is_replaced() {
     let mut cluster = Cluster::start(Settings::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -217,7 +216,7 @@ async fn a_node_with_a_lost_disk_is_replaced() {
     work.end(&cluster).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn tokens_are_valid_once_and_survive_the_leader() {
     let mut cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
     let client = cluster.client();
@@ -255,7 +254,7 @@ async fn tokens_are_valid_once_and_survive_the_leader() {
     cluster.converged(SOON).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn nodes_can_change_their_addresses() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -301,7 +300,7 @@ async fn leads(cluster: &Cluster, n: u64) {
     until(&format!("node {n} leads"), SOON, asked).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_rolling_restart_under_load_loses_nothing() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -330,7 +329,7 @@ async fn a_rolling_restart_under_load_loses_nothing() {
 }
 
 /// A body is on two of three nodes. Each new node gets a copy, so it outlives them.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_waiting_call_keeps_its_body_when_all_nodes_are_replaced() {
     let mut cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::command("/nowhere");

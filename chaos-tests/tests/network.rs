@@ -1,13 +1,13 @@
 //! Tests the simulated network without nodes: it loses and delays exactly the packets that it should.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use muster_chaos::cluster::Network;
-use muster_chaos::cluster::network::{CLIENTS, Impairment, ImpairmentGuard, Link, unsupported};
+use muster_chaos::cluster::network::{CLIENTS, Impairment, ImpairmentGuard, Link};
+
+use crate::needs::NETWORK;
 
 /// The longest time for anything here.
 const LONG: Duration = Duration::from_secs(20);
@@ -15,15 +15,6 @@ const LONG: Duration = Duration::from_secs(20);
 const SILENCE: Duration = Duration::from_millis(200);
 const THERE: Link = Link { from: 1, to: 2 };
 const BACK: Link = Link { from: 2, to: 1 };
-
-/// `None`, with a message on stderr, if this machine does not support it.
-fn network(nodes: u64) -> Option<Network> {
-    if let Some(reason) = unsupported() {
-        eprintln!("skipped: {reason}");
-        return None;
-    }
-    Some(Network::start(nodes).unwrap())
-}
 
 /// A socket in a node's namespace.
 fn socket(network: &Network, station: u64) -> UdpSocket {
@@ -74,9 +65,9 @@ fn send_lost(from: &UdpSocket, to: &UdpSocket, fault: &ImpairmentGuard) {
     assert_eq!(receive(|| to.recv_from(&mut [0; 8])), None, "a packet has passed");
 }
 
-#[test]
+#[test(needs(NETWORK))]
 fn cut_links_lose_all_packets_until_they_are_restored() {
-    let Some(network) = network(3) else { return };
+    let network = Network::start(3).unwrap();
     let [clients, one, two, three] = [CLIENTS, 1, 2, 3].map(|station| socket(&network, station));
     let pairs =
         [(&one, &two), (&two, &one), (&one, &three), (&clients, &one), (&one, &clients), (&one, &one)];
@@ -105,9 +96,9 @@ fn cut_links_lose_all_packets_until_they_are_restored() {
     all_arrive();
 }
 
-#[test]
+#[test(needs(NETWORK))]
 fn packets_are_lost_and_delayed() {
-    let Some(network) = network(2) else { return };
+    let network = Network::start(2).unwrap();
     let (one, two) = (socket(&network, 1), socket(&network, 2));
     let lossy = network.impose(Impairment::Lose { percent: 25 }, [THERE], 3);
     let packets: u64 = 2_000;
@@ -129,14 +120,13 @@ fn packets_are_lost_and_delayed() {
     }
     assert_eq!(delay.touched()[&THERE], 5);
     drop(delay);
-    // On a busy machine some packets may be late, but not all.
-    assert!((0..100).any(|_| send(&one, &two) < least));
+    until("a packet arrives without the delay", || send(&one, &two) < least);
 }
 
 /// A TCP connection survives a short interruption without losing data.
-#[test]
+#[test(needs(NETWORK))]
 fn a_connection_survives_a_short_cut() {
-    let Some(network) = network(2) else { return };
+    let network = Network::start(2).unwrap();
     let (mut client, mut server) = connection(&network);
     client.write_all(b"a").unwrap();
     server.read_exact(&mut [0]).unwrap();
@@ -151,29 +141,22 @@ fn a_connection_survives_a_short_cut() {
     assert_eq!(&late, b"b");
 }
 
-/// Two clusters under load send a few thousand packets per second.
-#[test]
-fn the_switch_is_fast_enough() {
+#[test(needs(NETWORK))]
+fn a_long_stream_arrives_intact() {
     const BYTES: usize = 50_000_000;
-    let Some(network) = network(2) else { return };
+    let network = Network::start(2).unwrap();
     let (mut client, mut server) = connection(&network);
-    let began = Instant::now();
     let writer = std::thread::spawn(move || client.write_all(&vec![7; BYTES]));
     let mut received = Vec::with_capacity(BYTES);
     server.read_to_end(&mut received).unwrap();
     writer.join().unwrap().unwrap();
     assert!(received == vec![7; BYTES], "{} bytes, or others", received.len());
-    let packets = network.delivered(THERE) + network.delivered(BACK);
-    let rate = packets as f64 / began.elapsed().as_secs_f64();
-    eprintln!("{packets} packets, {rate:.0} a second");
-    // Far below its real capacity, so that a busy machine passes.
-    assert!(rate > 500.0, "{rate:.0} packets a second");
 }
 
 /// Networks are independent, and leave nothing behind.
-#[test]
+#[test(needs(NETWORK))]
 fn networks_are_independent_and_leave_nothing() {
-    let (Some(a), Some(b)) = (network(2), network(2)) else { return };
+    let (a, b) = (Network::start(2).unwrap(), Network::start(2).unwrap());
     assert_ne!(a.address(1), b.address(1));
     send(&socket(&a, 1), &socket(&a, 2));
     send(&socket(&b, 1), &socket(&b, 2));

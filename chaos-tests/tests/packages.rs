@@ -1,7 +1,5 @@
 //! Functions without a registry: a package is uploaded to one node, and still available after this node has died.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -13,6 +11,7 @@ use muster_api::Package;
 use muster_chaos::cluster::{programs, send};
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings};
+use muster_testing::DOCKER;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -85,7 +84,7 @@ async fn survives_its_first_node(cluster: &Cluster, file: &Path, option: &str, p
     assert!(table.contains("sha256:") && table.contains("packed"), "{table}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_program_package_survives_its_first_node() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -94,9 +93,9 @@ async fn a_program_package_survives_its_first_node() {
     survives_its_first_node(&cluster, &file, "--package", &package).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn an_image_archive_survives_its_first_node() {
-    let Some(image) = programs::image() else { return };
+    let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("image.tar");
@@ -107,7 +106,7 @@ async fn an_image_archive_survives_its_first_node() {
     survives_its_first_node(&cluster, &file, "--image-archive", &archive).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn packages_are_verified_limited_and_removed_when_unused() {
     let settings = Settings::default().set("packages.max_mb", 1).set("packages.keep_unused_seconds", 2);
     let cluster = Cluster::start(settings).await.unwrap();
@@ -158,7 +157,7 @@ async fn packages_are_verified_limited_and_removed_when_unused() {
 }
 
 /// A function that runs from a package works after a restore, and can be repaired if the backup has no packages.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn backups_contain_packages() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let dir = tempfile::tempdir().unwrap();

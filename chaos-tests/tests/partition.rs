@@ -1,26 +1,16 @@
 //! Partitions: the majority continues, an isolated node reports that it is not ready, and all recover afterwards.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use http::Method;
-use muster_chaos::cluster::network::unsupported;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 
+use crate::needs::NETWORK;
+
 /// An election takes at most two of the longest timeouts; the rest is for a busy machine.
 const SOON: Duration = Duration::from_secs(20);
-
-/// `None`, with a message on stderr, if this machine does not support it.
-async fn cluster() -> Option<Cluster> {
-    if let Some(reason) = unsupported() {
-        eprintln!("skipped: {reason}");
-        return None;
-    }
-    Some(Cluster::start(Settings::default().networked()).await.unwrap())
-}
 
 /// Tries to write through node `n` once.
 async fn write(cluster: &Cluster, n: u64, name: &str) -> anyhow::Result<()> {
@@ -36,9 +26,9 @@ async fn is_ready(cluster: &Cluster, n: u64) -> anyhow::Result<bool> {
     Ok(answer.status() == 200)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(NETWORK))]
 async fn an_isolated_leader_is_replaced_and_rejoins() {
-    let Some(cluster) = cluster().await else { return };
+    let cluster = Cluster::start(Settings::default().networked()).await.unwrap();
     let old = cluster.leader().await.unwrap();
     let [other, ..] = cluster.others(old)[..] else { panic!("three nodes") };
     let alone = cluster.network().isolate(old);
@@ -61,9 +51,9 @@ async fn an_isolated_leader_is_replaced_and_rejoins() {
     cluster.converged(SOON).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(NETWORK))]
 async fn a_follower_that_cannot_reach_the_leader_does_not_stop_the_cluster() {
-    let Some(cluster) = cluster().await else { return };
+    let cluster = Cluster::start(Settings::default().networked()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let [follower, third, ..] = cluster.others(leader)[..] else { panic!("three nodes") };
     let cut = cluster.network().cut(leader, follower);

@@ -1,7 +1,5 @@
 //! A cluster that was restored with `--paused`.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::process::Command;
 use std::time::Duration;
 
@@ -89,12 +87,12 @@ async fn holds_all_work_until_it_is_resumed(hold_version: bool) {
     until("the held work is done", SOON, done).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_paused_restore_holds_all_work_until_it_is_resumed() {
     holds_all_work_until_it_is_resumed(false).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_backup_of_cluster_version_1_can_be_restored_paused() {
     holds_all_work_until_it_is_resumed(true).await;
 }

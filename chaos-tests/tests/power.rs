@@ -2,8 +2,6 @@
 //!
 //! The environment variable `MUSTER_POWER_CUTS` sets the number of repetitions.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,6 +12,8 @@ use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_faultdisk::{Command, Survivors};
 
+use crate::needs::FUSE;
+
 const SOON: Duration = Duration::from_secs(30);
 const CUTS: u64 = 4;
 const WRITERS: usize = 6;
@@ -23,12 +23,8 @@ const WRITES: u64 = 15;
 /// A function's name, its last value that was certainly written, and whether it was acknowledged.
 type WriterProgress = (String, u64, bool);
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow, needs(FUSE))]
 async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
-    if let Some(why) = muster_faultdisk::missing() {
-        eprintln!("skipped: {why}");
-        return;
-    }
     let cuts = std::env::var("MUSTER_POWER_CUTS").map_or(CUTS, |cuts| cuts.parse().unwrap());
     // Low, so that the power is also cut while snapshots are written.
     let settings = Settings::default()
@@ -75,12 +71,8 @@ async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
 
 /// After a failed sync, the page cache contains data that is not on the disk. A restarted node reads this data, but must not
 /// acknowledge anything that depends on it.
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(FUSE))]
 async fn a_restart_after_a_failed_sync_does_not_trust_the_page_cache() {
-    if let Some(why) = muster_faultdisk::missing() {
-        eprintln!("skipped: {why}");
-        return;
-    }
     let cluster = Cluster::start(Settings::default().faulty_disks()).await.unwrap();
     for turn in 0..3 {
         let node = turn % 3 + 1;
@@ -99,12 +91,8 @@ async fn a_restart_after_a_failed_sync_does_not_trust_the_page_cache() {
 }
 
 /// sled syncs its file in the background after it has shortened it, and may ignore the result.
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(FUSE))]
 async fn a_node_ends_if_a_sync_of_its_database_fails_for_someone_else() {
-    if let Some(why) = muster_faultdisk::missing() {
-        eprintln!("skipped: {why}");
-        return;
-    }
     let cluster = Cluster::start(Settings::default().faulty_disks()).await.unwrap();
     cluster.allow_exit(1, true);
     let database = std::fs::File::open(cluster.database_file(1)).unwrap();

@@ -1,7 +1,5 @@
 //! Recovery of a lost cluster, from a backup or from a single node.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -78,7 +76,7 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn the_last_node_of_a_lost_majority_becomes_a_new_cluster() {
     let cluster = Cluster::start(settings()).await.unwrap();
     let key = fill(&cluster).await;
@@ -136,7 +134,7 @@ fn aside(cluster: &Cluster, n: u64) -> PathBuf {
     data(cluster, n).with_extension("aside")
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_backup_taken_under_load_becomes_a_new_cluster() {
     let cluster = Cluster::start(settings()).await.unwrap();
     let key = fill(&cluster).await;
@@ -264,7 +262,7 @@ fn database(dir: &Path) -> PathBuf {
 }
 
 /// If the disk returns corrupt data, the node refuses to start, and its message names the file and a solution that works.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_node_with_a_corrupt_store_refuses_to_start_and_is_replaced() {
     let mut cluster = Cluster::start(settings()).await.unwrap();
     let key = fill(&cluster).await;

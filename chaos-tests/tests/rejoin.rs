@@ -1,7 +1,5 @@
 //! Nodes join a restored or recovered cluster, with default settings. They catch up through the history of the lost one.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
@@ -73,7 +71,7 @@ async fn outlive_their_founder(cluster: &Cluster, joined: [u64; 2]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn nodes_join_a_restored_cluster_whatever_its_founder_was_before() {
     let mut cluster = Cluster::start(Settings::shipped()).await.unwrap();
     cluster.client().put_function("kept", &functions::faulty("echo")).await.unwrap();
@@ -91,7 +89,7 @@ async fn nodes_join_a_restored_cluster_whatever_its_founder_was_before() {
     outlive_their_founder(&cluster, joined).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn nodes_join_a_cluster_that_was_recovered_from_a_node_that_had_joined() {
     let mut cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     let client = cluster.client();
@@ -121,7 +119,7 @@ async fn nodes_join_a_cluster_that_was_recovered_from_a_node_that_had_joined() {
 }
 
 /// A majority is enough to accept a request, but any voter may be the one that survives.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_voter_fetches_the_request_bodies_that_it_missed() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     cluster.client().put_function("kept", &functions::faulty("echo")).await.unwrap();

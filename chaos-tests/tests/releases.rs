@@ -1,8 +1,6 @@
 //! Stores and backups that earlier releases wrote. `chaos-tests/releases/write_golden.py` made them with those releases'
 //! binaries.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 mod host;
 
 use std::collections::BTreeMap;
@@ -19,7 +17,7 @@ use host::Host;
 
 const SOON: Duration = Duration::from_secs(120);
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_store_of_d51ae4f_opens() {
     let mut host = Host::of("d51ae4f", "version-1").await;
     host.start().await;
@@ -43,7 +41,7 @@ async fn a_store_of_d51ae4f_opens() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_backup_of_d51ae4f_restores() {
     let mut host = Host::of("d51ae4f", "version-1").await;
     host.restore(&[]);
@@ -59,7 +57,7 @@ async fn a_backup_of_d51ae4f_restores() {
 }
 
 /// 36a0362 wrote another snapshot format at each of its cluster versions.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn backups_of_36a0362_restore_whole() {
     for backup in ["version-1", "version-2", "version-3"] {
         let mut host = Host::of("36a0362", backup).await;
@@ -87,7 +85,7 @@ fn a_backup_of_36a0362_keeps_idle_histories() {
     assert!(backup.state().idle_histories.get("adaptive").unwrap().idle.samples() > 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_data_directory_of_36a0362_is_refused_and_stays_unchanged() {
     let host = Host::of("36a0362", "version-3").await;
     let data = host.dir().join("data");

@@ -1,7 +1,5 @@
 //! Malformed requests of all kinds, as raw bytes where needed.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::time::Duration;
 
 use http::Method;
@@ -15,7 +13,7 @@ use tokio::net::TcpStream;
 const SOON: Duration = Duration::from_secs(20);
 const BODY_MAX: usize = 6 * 1024 * 1024;
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn malformed_requests_are_refused_with_the_reason() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     cluster.client().put_function("echo", &functions::faulty("echo")).await.unwrap();

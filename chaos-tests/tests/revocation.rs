@@ -1,8 +1,6 @@
 //! After a revocation is acknowledged, no node accepts the key or grant, not even one that was isolated. The same
 //! holds for a new limit on calls.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -73,7 +71,7 @@ impl Setup {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn an_isolated_node_refuses_a_revoked_key() {
     let stage = Setup::set("alice").await;
     stage.cluster.peer_link(stage.away).set(Link::Silent);
@@ -82,7 +80,7 @@ async fn an_isolated_node_refuses_a_revoked_key() {
     stage.is_refused_everywhere(|cluster| cluster.peer_link(stage.away).set(Link::Open)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_paused_node_refuses_a_revoked_grant() {
     let stage = Setup::set("bob").await;
     stage.cluster.pause(stage.away).unwrap();
@@ -91,7 +89,7 @@ async fn a_paused_node_refuses_a_revoked_grant() {
     stage.is_refused_everywhere(|cluster| cluster.resume(stage.away).unwrap()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn an_isolated_node_admits_no_call_beyond_a_new_limit() {
     let stage = Setup::set("carol").await;
     stage.cluster.peer_link(stage.away).set(Link::Silent);

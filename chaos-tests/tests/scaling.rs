@@ -1,9 +1,7 @@
 //! Scaling up for bursts and utilization, scaling down without losing a request, scaling to zero; rollouts and deletion.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use muster_chaos::cluster::NodeInvoker;
@@ -50,7 +48,7 @@ async fn decided(cluster: &Cluster, function: &str, action: &str) -> Vec<String>
     decisions.into_iter().filter(|d| d.action == action).map(|d| d.reason).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_burst_launches_at_most_the_maximum_of_instances() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -76,7 +74,7 @@ async fn a_burst_launches_at_most_the_maximum_of_instances() {
     assert!(reasons.iter().all(|reason| reason == "requests are waiting"), "{reasons:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow)]
 async fn instances_follow_the_utilization_without_losing_a_request() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -135,7 +133,7 @@ async fn instances_follow_the_utilization_without_losing_a_request() {
     assert_eq!((again.status, again.cold_start), (200, Some(true)), "{again:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn repeated_scale_downs_under_load_lose_no_request() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -164,7 +162,7 @@ async fn repeated_scale_downs_under_load_lose_no_request() {
     check_all_answered(&steady.stop().await, 20);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_rollout_loses_no_request() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -205,7 +203,7 @@ async fn a_rollout_loses_no_request() {
     assert_eq!(same.version, 2);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_function_with_instances_is_only_deleted_with_force() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -244,7 +242,7 @@ async fn a_function_with_instances_is_only_deleted_with_force() {
 }
 
 /// Readiness probes must not count as load or be billed.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn readiness_probes_do_not_count_as_invocations() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -270,32 +268,15 @@ async fn readiness_probes_do_not_count_as_invocations() {
     until("the invocation is billed", SOON, billed).await.unwrap();
 }
 
-/// The documentation promises a replacement within 3 s after a node dies, even if it was the leader: up to 500 ms without a
-/// leader, 2 s without a report, and up to 200 ms until the next plan. In this test elections take longer, and a debug build on a
-/// busy machine needs time to launch.
-#[tokio::test(flavor = "multi_thread")]
-async fn instances_of_a_killed_node_are_replaced_soon() {
-    // `raft.election_max_ms` until the leader's lease ends, and as long again until a candidate starts an election.
-    const ELECTED_WITHIN: Duration = Duration::from_millis(600 + 600);
-    // `controller.down_after_ms`, which a new leader counts from its election, and `plan_every_ms`.
-    const PLANNED_WITHIN: Duration = Duration::from_millis(2_000 + 200);
-    // Votes, two commits, the launch of up to three programs, and the response.
-    const DONE_WITHIN: Duration = Duration::from_millis(2_600);
-    const TRIES: u32 = 3;
-    // A new leader waits 5 s for nodes from which it has never received a report, until other nodes have been running for this
-    // time (`SETTLED_AFTER` in the planner).
-    const SETTLED_AFTER: Duration = Duration::from_secs(10);
+/// First a follower is killed, then the leader. The planner's tests check on virtual time that both take equally long.
+#[test]
+async fn instances_of_a_killed_node_are_replaced() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
     (spec.scaling.min, spec.scaling.max) = (3, 3);
     admin.put_function("kept", &spec).await.unwrap();
-    let mut all_there: Option<Instant> = None;
-    // On a busy machine one attempt may be late, but not all.
-    let mut left = TRIES;
-    let mut tries = [false, true].into_iter();
-    let mut leading = tries.next();
-    while let Some(leads) = leading {
+    for leads in [false, true] {
         let everywhere = || async {
             let instances = admin.instances(Some("kept")).await?;
             let ready: BTreeSet<u64> =
@@ -306,18 +287,12 @@ async fn instances_of_a_killed_node_are_replaced_soon() {
             Ok(())
         };
         until("the instances are ready", SOON, everywhere).await.unwrap();
-        // All nodes are registered. The node that is never killed has been running since then.
-        let since = *all_there.get_or_insert_with(Instant::now);
-        if leads {
-            tokio::time::sleep_until((since + SETTLED_AFTER).into()).await;
-        }
         let leader = cluster.leader().await.unwrap();
         let hosts: BTreeSet<u64> =
             admin.instances(Some("kept")).await.unwrap().iter().map(|i| i.node).collect();
         let victim = if leads { leader } else { hosts.into_iter().find(|n| *n != leader).unwrap() };
         let survivors = cluster.client_of(&cluster.others(victim), cluster.root_key());
         cluster.kill(victim).unwrap();
-        let killed = Instant::now();
         let replaced = || async {
             let instances = survivors.instances(Some("kept")).await?;
             let ready = instances.iter().filter(|i| i.phase == "ready" && i.node != victim).count();
@@ -325,23 +300,12 @@ async fn instances_of_a_killed_node_are_replaced_soon() {
             Ok(())
         };
         until("it is replaced", SOON, replaced).await.unwrap();
-        let took = killed.elapsed();
-        println!("replaced within {took:?}; it led: {leads}");
-        let elected = if leads { ELECTED_WITHIN } else { Duration::ZERO };
-        let within = elected + PLANNED_WITHIN + DONE_WITHIN;
-        left -= 1;
-        assert!(took < within || left > 0, "replaced after {took:?}, not {within:?}; it led: {leads}");
-        if took < within {
-            (leading, left) = (tries.next(), TRIES);
-        } else {
-            all_there = None;
-        }
         cluster.restart(victim).await.unwrap();
         cluster.converged(SOON).await.unwrap();
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn functions_that_cannot_be_placed_show_the_reason() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");

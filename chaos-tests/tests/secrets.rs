@@ -1,7 +1,5 @@
 //! Secrets reach the functions that need them and nobody else, on both engines.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,6 +13,7 @@ use muster_chaos::load::Load;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_client::archive::Part;
+use muster_testing::DOCKER;
 
 const SOON: Duration = Duration::from_secs(60);
 /// Appears nowhere but in the value.
@@ -123,21 +122,21 @@ async fn is_kept_secret(cluster: &Cluster, image: Option<&str>) {
     assert_eq!(containing(cluster.dir(), MARKER), Vec::<PathBuf>::new());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn only_the_process_of_a_function_can_read_its_secrets() {
     // So that some of the state is in snapshots.
     let cluster = Cluster::start(Settings::default().set("raft.snapshot_after_entries", 20)).await.unwrap();
     is_kept_secret(&cluster, None).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn only_the_container_of_a_function_can_read_its_secrets() {
-    let Some(image) = programs::image() else { return };
+    let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
     is_kept_secret(&cluster, Some(image)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_new_value_replaces_the_instances_without_a_failed_request() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let root = cluster.root_key().to_owned();
@@ -182,7 +181,7 @@ fn ensure_ok(status: u16, body: &[u8]) -> Result<(), String> {
     if status == 200 { Ok(()) } else { Err(format!("{status}: {}", String::from_utf8_lossy(body))) }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn accounts_use_only_their_own_secrets() {
     let cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
     let (root, alice) = (cluster.root_key().to_owned(), cluster.key_for("alice").await.unwrap());
@@ -204,7 +203,7 @@ async fn accounts_use_only_their_own_secrets() {
     assert!(answer.status >= 500 && reported.contains("has no secret `db`"), "{answer:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn secrets_survive_the_founding_nodes_and_a_killed_node_leaves_none_in_memory() {
     let mut cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
     let root = cluster.root_key().to_owned();
@@ -247,7 +246,7 @@ fn left_in_memory(cluster: &Cluster) -> Vec<PathBuf> {
     entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&own)).map(|e| e.path()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn the_command_line_reads_values_from_standard_input() {
     let cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
     let file = cluster.dir().join("value");

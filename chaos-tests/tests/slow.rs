@@ -1,7 +1,5 @@
 //! With the default settings, a cluster works over links with a round trip of 150 ms and on disks whose syncs take 500 ms.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -12,6 +10,8 @@ use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::{Request, UsageQuery};
 use muster_faultdisk::Command;
+
+use crate::needs::FUSE;
 
 const SOON: Duration = Duration::from_secs(60);
 const SLOW_LINK: Link = Link::Slow(Duration::from_millis(75));
@@ -26,15 +26,6 @@ async fn serving(settings: Settings) -> Cluster {
     cluster.client().wait_ready("echo", SOON).await.unwrap();
     cluster.await_applied().await.unwrap();
     cluster
-}
-
-/// `None`, with a message on stderr, if this machine has no faulty disks.
-fn with_disks() -> Option<Settings> {
-    if let Some(why) = muster_faultdisk::missing() {
-        eprintln!("skipped: {why}");
-        return None;
-    }
-    Some(Settings::shipped().faulty_disks())
 }
 
 fn slow_down_links(cluster: &Cluster) {
@@ -119,7 +110,7 @@ async fn logs_delay(cluster: &Cluster, n: u64, text: &str, least_ms: u64) {
     until(&format!("node {n} logs `{text}`"), SOON, logged).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow)]
 async fn a_cluster_works_over_slow_links() {
     let cluster = serving(Settings::shipped().proxied()).await;
     slow_down_links(&cluster);
@@ -131,9 +122,9 @@ async fn a_cluster_works_over_slow_links() {
     changes_leaders(&cluster, follower).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow, needs(FUSE))]
 async fn a_cluster_works_with_one_slow_disk() {
-    let Some(settings) = with_disks() else { return };
+    let settings = Settings::shipped().faulty_disks();
     let cluster = serving(settings).await;
     let slow = cluster.others(cluster.leader().await.unwrap())[0];
     slow_down_disks(&cluster, &[slow]);
@@ -142,9 +133,9 @@ async fn a_cluster_works_with_one_slow_disk() {
     changes_leaders(&cluster, slow).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow, needs(FUSE))]
 async fn a_cluster_works_with_slow_links_and_disks() {
-    let Some(settings) = with_disks() else { return };
+    let settings = Settings::shipped().faulty_disks();
     let cluster = serving(settings.proxied()).await;
     slow_down_links(&cluster);
     slow_down_disks(&cluster, &[1, 2, 3]);
@@ -153,9 +144,9 @@ async fn a_cluster_works_with_slow_links_and_disks() {
     changes_leaders(&cluster, follower).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow, needs(FUSE))]
 async fn a_slow_cluster_starts_and_grows() {
-    let Some(settings) = with_disks() else { return };
+    let settings = Settings::shipped().faulty_disks();
     let mut cluster = Cluster::start(settings.proxied()).await.unwrap();
     cluster.kill_all().unwrap();
     slow_down_links(&cluster);
@@ -168,7 +159,7 @@ async fn a_slow_cluster_starts_and_grows() {
     cluster.voters_are(&[1, 2, 3, 4, 5]).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow)]
 async fn a_node_without_a_quorum_logs_the_measured_delays() {
     let cluster = Cluster::start(Settings::shipped().nodes(5).proxied()).await.unwrap();
     slow_down_links(&cluster);

@@ -1,16 +1,15 @@
 //! The status of the cluster and the health of functions tell the truth, with the settings that Muster ships with.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use http::Method;
-use muster_chaos::cluster::network::unsupported;
 use muster_chaos::cluster::{InstanceSignal, Link, programs};
 use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use tokio::process::Command;
+
+use crate::needs::{FUSE, NETWORK, SANDBOX};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -85,7 +84,7 @@ async fn check_alone(cluster: &Cluster, n: u64) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_leader_reports_dead_followers_also_after_its_restart() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -106,7 +105,7 @@ async fn a_leader_reports_dead_followers_also_after_its_restart() {
     await_quorum(&cluster, leader, 1, &[]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_follower_reports_paused_nodes() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let follower = cluster.others(cluster.leader().await.unwrap())[0];
@@ -120,12 +119,8 @@ async fn a_follower_reports_paused_nodes() {
     await_quorum(&cluster, follower, 1, &[]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(NETWORK))]
 async fn an_isolated_node_does_not_speak_for_the_majority() {
-    if let Some(reason) = unsupported() {
-        eprintln!("skipped: {reason}");
-        return;
-    }
     let cluster = Cluster::start(Settings::shipped().networked()).await.unwrap();
     let isolated = cluster.leader().await.unwrap();
     let other = cluster.others(isolated)[0];
@@ -143,12 +138,8 @@ async fn an_isolated_node_does_not_speak_for_the_majority() {
     until("the status is that of the majority", SOON, from_majority).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(FUSE))]
 async fn a_slow_node_is_measured_and_not_silent() {
-    if let Some(reason) = muster_faultdisk::missing() {
-        eprintln!("skipped: {reason}");
-        return;
-    }
     let cluster = Cluster::start(Settings::shipped().proxied().faulty_disks()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let slow = cluster.others(leader)[0];
@@ -170,7 +161,7 @@ async fn a_slow_node_is_measured_and_not_silent() {
     await_quorum(&cluster, leader, 1, &[]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn an_engine_that_does_not_start_shows_in_the_metrics() {
     let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     cluster.kill(1).unwrap();
@@ -188,7 +179,7 @@ async fn an_engine_that_does_not_start_shows_in_the_metrics() {
     assert_eq!(cluster.metric(1, "muster_engine_up").await.unwrap(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_pause_shows_until_the_cluster_is_resumed() {
     let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     let backup = cluster.dir().join("all.backup");
@@ -238,7 +229,7 @@ async fn kill_instances(cluster: &Cluster) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_function_is_ok_again_after_its_replacement_has_served() {
     let cluster = with_instances(Engine::Process, 1).await;
     kill_instances(&cluster).await;
@@ -256,14 +247,8 @@ async fn a_function_is_ok_again_after_its_replacement_has_served() {
 }
 
 /// Sandboxes outlive their node, but not a power cut.
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX))]
 async fn instances_that_end_with_their_host_have_not_failed() {
-    let check =
-        Command::new(programs::built().join("muster-node")).arg("check-sandbox").output().await.unwrap();
-    if !check.status.success() {
-        eprintln!("skipped: {}", String::from_utf8_lossy(&check.stderr));
-        return;
-    }
     let cluster = with_instances(Engine::Sandbox, 3).await;
     cluster.kill(1).unwrap();
     kill_instances(&cluster).await;
@@ -283,7 +268,7 @@ async fn instances_that_end_with_their_host_have_not_failed() {
 }
 
 /// A host that shuts down may signal all its processes at once.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn instances_that_end_while_their_node_stops_have_not_failed() {
     let cluster = with_instances(Engine::Process, 1).await;
     let instance = cluster.running_instances().await.unwrap().remove(0);

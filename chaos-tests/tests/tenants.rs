@@ -1,7 +1,5 @@
 //! Several accounts on one cluster cannot see or use each other's resources, and lose access when it is revoked.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -33,7 +31,7 @@ fn small() -> FunctionSpec {
     functions::faulty("echo")
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn accounts_are_isolated_from_each_other() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let (alice, bob) = (tenant(&cluster, "alice", "a-*").await, tenant(&cluster, "bob", "b-*").await);
@@ -119,7 +117,7 @@ async fn a_function_gets_a_new_owner(cluster: &Cluster, alice: &Client, bob: &Cl
 }
 
 /// The head of the request arrives before the revocation, its body after it.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_request_that_began_before_a_revocation_is_refused() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let root = cluster.client();

@@ -2,7 +2,6 @@
 //!
 //! Only debug builds support this, as built by `cargo test`.
 #![cfg(debug_assertions)]
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,7 +62,7 @@ async fn write(client: Client, writer: usize, turn: usize) -> (String, Result<()
     (name, written.map(drop))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(slow)]
 async fn a_rolling_upgrade_under_load_loses_nothing() {
     let mut cluster = Cluster::start(old()).await.unwrap();
     until("a new cluster reaches the newest version", SOON, || is_at(&cluster, CURRENT)).await.unwrap();
@@ -163,7 +162,7 @@ fn acknowledged_of(outcomes: Vec<Outcome<(String, Result<(), Error>)>>) -> BTree
     values.filter(|(_, written)| written.is_ok()).map(|(name, _)| name).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn an_offline_member_delays_the_new_version_until_it_is_removed() {
     let mut cluster = Cluster::start(old()).await.unwrap();
     until("a new cluster reaches the newest version", SOON, || is_at(&cluster, CURRENT)).await.unwrap();
@@ -184,7 +183,7 @@ async fn an_offline_member_delays_the_new_version_until_it_is_removed() {
     until("the version is raised without it", SOON, || is_at(&cluster, NEWEST)).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn an_operator_can_hold_the_version() {
     let cluster = Cluster::start(old().nodes(1).set("raft.hold_version", true)).await.unwrap();
     let is_held = || async {

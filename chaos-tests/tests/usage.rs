@@ -1,7 +1,5 @@
 //! The usage ledger counts every answered invocation once, even if nodes are killed, and charges all instance time.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -36,7 +34,7 @@ async fn settles_at(cluster: &Cluster, function: &str, account: &str, count: u64
     stays("nothing is counted twice", Duration::from_millis(500), exactly).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn answered_invocations_are_counted_once_per_account() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -104,7 +102,7 @@ async fn answered_invocations_are_counted_once_per_account() {
 }
 
 /// The node is killed immediately after its responses. Their usage must be in the ledger after its restart.
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_killed_node_loses_and_duplicates_no_usage() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -150,7 +148,7 @@ async fn a_killed_node_loses_and_duplicates_no_usage() {
     cluster.converged(SOON).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn charged_instance_time_matches_the_real_time() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();

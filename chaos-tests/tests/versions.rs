@@ -1,7 +1,5 @@
 //! Deployments, rollbacks and aliases while clients call all the time.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -42,7 +40,7 @@ async fn answers(cluster: &Cluster, called: &str, version: u64) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn no_request_fails_while_versions_change() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let client = cluster.client();
@@ -85,7 +83,7 @@ async fn no_request_fails_while_versions_change() {
     assert_eq!(versions.len(), 10, "both names were answered by five versions: {versions:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_thousand_calls_are_shared_by_weight() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let client = cluster.client();
@@ -105,7 +103,7 @@ async fn a_thousand_calls_are_shared_by_weight() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_failing_canary_is_rolled_back() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let client = cluster.client();

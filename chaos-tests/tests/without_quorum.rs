@@ -1,18 +1,17 @@
 //! Functions with `serve_without_quorum`, with the default settings.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::time::Duration;
 
 use anyhow::ensure;
 use http::Method;
 use muster_api::{Action, FunctionSpec, InvocationState, Limits, UsageDurability};
-use muster_chaos::cluster::network::unsupported;
 use muster_chaos::cluster::send;
 use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::UsageQuery;
 use serde_json::Value;
+
+use crate::needs::NETWORK;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -63,7 +62,7 @@ async fn is_billed(cluster: &Cluster, function: &str, invocations: u64) {
     until("each invocation is billed once", SOON, billed).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn the_last_node_serves_and_its_usage_survives_its_crash() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let (alice, stranger) = (cluster.key_for("alice").await.unwrap(), cluster.key_for("bob").await.unwrap());
@@ -114,11 +113,8 @@ async fn the_last_node_serves_and_its_usage_survives_its_crash() {
     is_billed(&cluster, "shop", served).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(NETWORK))]
 async fn a_partitioned_node_keeps_its_last_permissions_until_the_quorum_is_back() {
-    if let Some(reason) = unsupported() {
-        return eprintln!("skipped: {reason}");
-    }
     let cluster = Cluster::start(Settings::shipped().networked()).await.unwrap();
     let alice = cluster.key_for("alice").await.unwrap();
     deploy(&cluster, "plain", 1, functions::faulty("echo")).await;
@@ -143,7 +139,7 @@ async fn a_partitioned_node_keeps_its_last_permissions_until_the_quorum_is_back(
     is_billed(&cluster, "shop", 8).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 async fn a_minority_forwards_to_the_instances_that_it_reaches() {
     let cluster = Cluster::start(Settings::shipped().nodes(5)).await.unwrap();
     let alice = cluster.key_for("alice").await.unwrap();

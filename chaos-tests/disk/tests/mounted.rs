@@ -2,6 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
+#[macro_use]
+extern crate muster_testing;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
@@ -11,21 +14,23 @@ use std::process::Command as Process;
 use std::time::{Duration, Instant};
 
 use muster_faultdisk::{Command, Mount, Survivors, missing};
+use muster_testing::Need;
 use nix::errno::Errno;
 use tempfile::TempDir;
 
+const FUSE: Need = Need::new("fuse", missing);
 const CUT: Command = Command::Cut { survivors: Survivors::None };
 
-/// A disk and its mount point; `None` if this machine does not support it.
-fn mounted() -> Option<(Mount, TempDir)> {
-    if let Some(why) = missing() {
-        eprintln!("skipped: {why}");
-        return None;
-    }
+fn main() -> std::process::ExitCode {
+    muster_testing::run("tests")
+}
+
+/// A disk and its mount point.
+fn mounted() -> (Mount, TempDir) {
     let dir = TempDir::new().unwrap();
     let program = Path::new(env!("CARGO_BIN_EXE_muster-faultdisk"));
     let mount = Mount::start(program, &dir.path().join("disk")).unwrap();
-    Some((mount, dir))
+    (mount, dir)
 }
 
 fn sync(path: &Path) {
@@ -44,9 +49,9 @@ fn file(mount: &Mount, name: &str) -> (File, PathBuf) {
     (file, path)
 }
 
-#[test]
+#[test(needs(FUSE))]
 fn a_power_cut_loses_unsynced_writes() {
-    let Some((mount, _dir)) = mounted() else { return };
+    let (mount, _dir) = mounted();
     let (kept, kept_path) = file(&mount, "kept");
     kept.write_all_at(b"synced", 0).unwrap();
     kept.sync_data().unwrap();
@@ -64,9 +69,9 @@ fn a_power_cut_loses_unsynced_writes() {
     assert_eq!(fs::read(&lost_path).unwrap(), b"");
 }
 
-#[test]
+#[test(needs(FUSE))]
 fn a_power_cut_at_the_next_write_loses_that_write() {
-    let Some((mount, _dir)) = mounted() else { return };
+    let (mount, _dir) = mounted();
     let (file, path) = file(&mount, "file");
     let armed = mount.tell(&Command::CutAtWrite { survivors: Survivors::None }).unwrap();
     assert_eq!(armed.cuts, 0);
@@ -77,9 +82,20 @@ fn a_power_cut_at_the_next_write_loses_that_write() {
     assert_eq!(fs::read(&path).unwrap(), b"");
 }
 
-#[test]
-fn close_and_sync_file_range_do_not_make_data_durable() {
-    let Some((mount, _dir)) = mounted() else { return };
+#[test(needs(FUSE))]
+fn close_does_not_make_data_durable() {
+    let (mount, _dir) = mounted();
+    let (closed, path) = file(&mount, "closed");
+    closed.write_all_at(b"written back at most", 0).unwrap();
+    drop(closed);
+    assert_eq!(mount.tell(&Command::Counters).unwrap().dirty_bytes, 20);
+    mount.tell(&CUT).unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"");
+}
+
+#[test(needs(FUSE, Need::program("python3")))]
+fn sync_file_range_does_not_make_data_durable() {
+    let (mount, _dir) = mounted();
     let (ranged, path) = file(&mount, "ranged");
     ranged.write_all_at(b"written back at most", 0).unwrap();
     // No program of util-linux or coreutils calls it, and it would need `unsafe` here, so Python does.
@@ -88,10 +104,10 @@ fn close_and_sync_file_range_do_not_make_data_durable() {
          raise SystemExit(ctypes.CDLL(None).sync_file_range(fd, ctypes.c_long(0), ctypes.c_long(0), 7))",
         path.display()
     );
-    match Process::new("python3").args(["-c", &call]).status() {
-        Ok(status) => assert!(status.success(), "sync_file_range failed"),
-        Err(error) => eprintln!("skipped in part: no python3: {error}"),
-    }
+    assert!(
+        Process::new("python3").args(["-c", &call]).status().unwrap().success(),
+        "sync_file_range failed"
+    );
     assert!(ranged.as_raw_fd() > 2);
     drop(ranged);
     assert_eq!(mount.tell(&Command::Counters).unwrap().dirty_bytes, 20);
@@ -99,9 +115,9 @@ fn close_and_sync_file_range_do_not_make_data_durable() {
     assert_eq!(fs::read(&path).unwrap(), b"");
 }
 
-#[test]
+#[test(needs(FUSE))]
 fn directory_changes_need_a_sync_of_the_directory() {
-    let Some((mount, _dir)) = mounted() else { return };
+    let (mount, _dir) = mounted();
     let at = |name: &str| mount.point().join(name);
     let (whole, _) = file(&mount, "whole");
     whole.write_all_at(b"old", 0).unwrap();
@@ -130,9 +146,9 @@ fn directory_changes_need_a_sync_of_the_directory() {
     assert!(!at("folder").exists() && at("whole").exists());
 }
 
-#[test]
+#[test(needs(FUSE))]
 fn the_seed_determines_which_unsynced_data_survives() {
-    let Some((mount, _dir)) = mounted() else { return };
+    let (mount, _dir) = mounted();
     let cut = |name: &str, seed: u64| {
         let (file, path) = file(&mount, name);
         file.write_all_at(&[1; 8_192], 0).unwrap();
@@ -153,9 +169,9 @@ fn the_seed_determines_which_unsynced_data_survives() {
     assert_ne!(first, cut("c", 4));
 }
 
-#[test]
+#[test(needs(FUSE))]
 fn a_full_disk_refuses_new_data_until_it_is_healed() {
-    let Some((mount, _dir)) = mounted() else { return };
+    let (mount, _dir) = mounted();
     let (early, path) = file(&mount, "early");
     early.write_all_at(b"0123456789", 0).unwrap();
     early.sync_all().unwrap();
@@ -180,9 +196,9 @@ fn a_full_disk_refuses_new_data_until_it_is_healed() {
     assert_eq!(fs::read(&path).unwrap(), b"over456789more");
 }
 
-#[test]
+#[test(needs(FUSE))]
 fn a_failed_sync_loses_its_data_and_the_next_one_succeeds_without_it() {
-    let Some((mount, _dir)) = mounted() else { return };
+    let (mount, _dir) = mounted();
     let (file, path) = file(&mount, "file");
     file.write_all_at(b"gone", 0).unwrap();
     mount.tell(&Command::SyncError { syncs: 1 }).unwrap();
@@ -196,9 +212,9 @@ fn a_failed_sync_loses_its_data_and_the_next_one_succeeds_without_it() {
     assert_eq!(fs::read(&path).unwrap(), b"", "the second sync succeeded without writing the data");
 }
 
-#[test]
+#[test(needs(FUSE))]
 fn each_open_handle_reports_a_failed_sync_once() {
-    let Some((mount, _dir)) = mounted() else { return };
+    let (mount, _dir) = mounted();
     let (file, path) = file(&mount, "file");
     let (second, (unrelated, _)) = (File::open(&path).unwrap(), self::file(&mount, "unrelated"));
     mount.tell(&Command::SyncError { syncs: 1 }).unwrap();
@@ -210,9 +226,9 @@ fn each_open_handle_reports_a_failed_sync_once() {
     assert_eq!((counters.failed_syncs, counters.failed_inode), (1, file.metadata().unwrap().ino()));
 }
 
-#[test]
+#[test(needs(FUSE))]
 fn a_slow_sync_does_not_block_other_files() {
-    let Some((mount, _dir)) = mounted() else { return };
+    let (mount, _dir) = mounted();
     let (file, _) = file(&mount, "file");
     let (other, _) = self::file(&mount, "other");
     file.write_all_at(b"x", 0).unwrap();
@@ -231,9 +247,9 @@ fn a_slow_sync_does_not_block_other_files() {
     file.sync_data().unwrap();
 }
 
-#[test]
+#[test(needs(FUSE))]
 fn drop_unmounts_the_disk_even_with_an_open_file() {
-    let Some((mount, dir)) = mounted() else { return };
+    let (mount, dir) = mounted();
     let (_open, _) = file(&mount, "file");
     let point = mount.point().to_owned();
     drop(mount);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use muster_api::{Action, CreateKey, Role};
 
 use super::catalog::{self, ACCOUNTS};
@@ -38,12 +38,10 @@ pub async fn run(plan: Plan, bounds: Bounds, report_dir: &Path) -> Result<Eviden
     fs::create_dir_all(report_dir).with_context(|| format!("cannot make {}", report_dir.display()))?;
     let image = match plan.engine {
         Engine::Process | Engine::Sandbox => None,
-        Engine::Docker => Some(
-            tokio::task::spawn_blocking(programs::image)
-                .await
-                .context("the image was not built")?
-                .context("no Docker Engine answers")?,
-        ),
+        Engine::Docker => {
+            ensure!(muster_local::docker::answers(), "no Docker Engine responds");
+            Some(tokio::task::spawn_blocking(programs::image).await.context("the image was not built")?)
+        }
     };
     let settings = Settings::default()
         .nodes(plan.nodes)

@@ -111,7 +111,7 @@ impl Total {
         self.count("VIOLATED") == 0 && self.count(FAILED) == 0
     }
 
-    /// Markdown tables, as in `docs/records/chaos-runs.md`.
+    /// The summary as Markdown tables.
     pub fn text(&self) -> String {
         let mut text = String::new();
         self.write(&mut text).expect("writing to a String cannot fail");

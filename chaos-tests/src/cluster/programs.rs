@@ -10,10 +10,9 @@ use std::sync::OnceLock;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
-use muster_local::docker;
 
 /// The programs of a cluster and the functions that tests deploy.
-const PROGRAMS: [&str; 6] = ["muster-node", "muster", "muster-adapter", "alpha", "beta", "faulty"];
+pub(crate) const PROGRAMS: [&str; 6] = ["muster-node", "muster", "muster-adapter", "alpha", "beta", "faulty"];
 /// Where their sources are, in the repository.
 const SOURCES: [&str; 6] = ["Cargo.lock", "Cargo.toml", "client", "deploy", "node", "runtime"];
 /// The image of `faulty` for Docker tests. Its tag differs from that of a user's image.
@@ -30,22 +29,13 @@ pub fn built() -> &'static Path {
     })
 }
 
-/// The tag of a container image of `faulty`, which the first process of a test run that asks builds. `None`, with a
-/// message on stderr, if no Docker Engine answers.
+/// The tag of a container image of `faulty`, which the first process of a test run that asks builds.
 ///
 /// # Panics
-/// If the image cannot be built where an engine answers.
-pub fn image() -> Option<&'static str> {
-    static BUILT: OnceLock<bool> = OnceLock::new();
-    let answers = *BUILT.get_or_init(|| {
-        if !docker::answers() {
-            eprintln!("skipped: no Docker Engine answers");
-            return false;
-        }
-        once_per_run("image", build_image).unwrap_or_else(|error| panic!("cannot build {IMAGE}: {error:#}"));
-        true
-    });
-    answers.then_some(IMAGE)
+/// If the image cannot be built, for example because no Docker Engine responds.
+pub fn image() -> &'static str {
+    once_per_run("image", build_image).unwrap_or_else(|error| panic!("cannot build {IMAGE}: {error:#}"));
+    IMAGE
 }
 
 /// The program that serves a disk that can fail.
@@ -172,13 +162,10 @@ impl Build {
     }
 }
 
-/// Builds a static binary, then an image that holds it alone. A binary without all optimizations is built in half the time.
+/// Packs the binary that the other tests use, with its libraries.
 fn build_image() -> Result<()> {
-    let script = repository().join("runtime/images/build.sh");
-    let args = ["--engine", "process", "--profile", "dev", "--function", "faulty"];
-    let dir = output(Command::new(&script).args(args))?;
-    let binary = Path::new(dir.trim()).join("faulty");
-    run(Command::new(&script).arg("--binary").arg(binary).args(["--tag", IMAGE]))
+    let mut script = Command::new(repository().join("runtime/images/build.sh"));
+    run(script.arg("--binary").arg(built().join("faulty")).args(["--tag", IMAGE]))
 }
 
 /// Does something once in a test run: its other processes wait until the first has done it.
@@ -202,28 +189,14 @@ fn once_per_run(what: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
     note().with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Identifies this test run: nextest gives each run an id, and the processes of one `cargo test` have the same parent.
-/// Under another parent, such as a shell, each process is a run of its own.
+/// Identifies this test run. nextest and `muster-testing` give each run an id; any other process is a run of its own.
 fn run_id() -> String {
-    if let Ok(id) = env::var("NEXTEST_RUN_ID") {
-        return id;
-    }
-    let parent = nix::unistd::getppid();
-    let stat = fs::read_to_string(format!("/proc/{parent}/stat")).unwrap_or_default();
-    if !stat.contains("(cargo)") {
-        return format!("{}-alone", std::process::id());
-    }
-    // The 22nd field is the start time. The fields are counted after the name in parentheses.
-    let started = stat.rsplit(')').next().and_then(|rest| rest.split_whitespace().nth(19)).unwrap_or("0");
-    format!("{parent}-{started}")
+    let given = env::var("NEXTEST_RUN_ID").or_else(|_| env::var("MUSTER_TEST_RUN_ID"));
+    given.unwrap_or_else(|_| format!("{}-alone", std::process::id()))
 }
 
+/// Its stderr is this program's, so that the progress of a build is seen.
 fn run(command: &mut Command) -> Result<()> {
-    output(command).map(drop)
-}
-
-/// What a command prints on stdout. Its stderr is this program's, so that the progress of a build is seen.
-fn output(command: &mut Command) -> Result<String> {
     // What cargo tells a test about its package would make the build scripts of some dependencies run again.
     for (name, _) in env::vars_os() {
         if name
@@ -233,8 +206,8 @@ fn output(command: &mut Command) -> Result<String> {
             command.env_remove(name);
         }
     }
-    let ran = command.stdin(Stdio::null()).stderr(Stdio::inherit()).output();
-    let ran = ran.with_context(|| format!("cannot run {command:?}"))?;
-    ensure!(ran.status.success(), "{command:?} ended with {}", ran.status);
-    String::from_utf8(ran.stdout).context("its output is not text")
+    let status = command.stdin(Stdio::null()).stdout(Stdio::null()).status();
+    let status = status.with_context(|| format!("cannot run {command:?}"))?;
+    ensure!(status.success(), "{command:?} ended with {status}");
+    Ok(())
 }

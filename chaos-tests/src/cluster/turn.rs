@@ -7,9 +7,9 @@ use anyhow::{Context, Result};
 
 use super::programs;
 
-/// Clusters at a time. Each is several processes that sync to disk; more of them on a small machine
-/// would measure the machine.
-pub const CLUSTERS_MAX: usize = 2;
+/// Clusters at a time. Their tests mostly wait, but each cluster is several processes that sync to disk: with many
+/// more, a small machine would miss their heartbeats.
+pub const CLUSTERS_MAX: usize = 4;
 
 /// Between two attempts to get a permit.
 const POLL: Duration = Duration::from_millis(50);

@@ -1,7 +1,7 @@
 //! Measures how fast entries are appended to the log. Each batch is durable before the next one begins. The log is
 //! purged regularly.
 //!
-//!     cargo run --release -p muster-storage --example append_bench [ENTRIES [DIRECTORY [BATCH]]]
+//!     cargo run --release -p muster-storage --features bench --example append_bench [ENTRIES [DIRECTORY [BATCH]]]
 //!
 //! The default directory is a temporary one. The result depends on its file system. The default is several batch sizes.
 

@@ -27,6 +27,10 @@
 //! **Invariant.** Once a store is open, only the durability thread writes to it. It never retries a failed write or
 //! sync, but aborts the process.
 
+#[cfg(test)]
+#[macro_use]
+extern crate muster_testing;
+
 mod backend;
 mod background;
 pub mod blobs;
@@ -57,3 +61,8 @@ pub use open::{is_in_use, refuse_legacy};
 pub use records::RECORD_MAX;
 pub use snapshot::{Arrivals, Draft, Pace, Snapshot, SnapshotReader, SnapshotStore, Transfer};
 pub use store::{Options, Stats, Store};
+
+#[cfg(test)]
+fn main() -> std::process::ExitCode {
+    muster_testing::run("src")
+}

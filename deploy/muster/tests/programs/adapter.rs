@@ -1,7 +1,5 @@
 //! The adapter with real programs, over real connections.
 
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
-
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
@@ -11,6 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+use muster_testing::Need;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::TcpSocket;
@@ -161,7 +160,7 @@ fn stdio_passes_requests_and_answers() {
     for (path, reason) in [
         ("/fail", "the reason"),
         ("/fail", "half"),
-        ("/fail", "status 3"),
+        ("/fail", "code 3"),
         ("/kill", "SIGKILL"),
         ("/bad-head", "`Status: fine`"),
     ] {
@@ -219,19 +218,24 @@ fn a_program_that_cannot_start_ends_the_adapter() {
         ("stdio", &["no-such-program"][..], 127, "no-such-program"),
         ("stdio", &["/etc/passwd"], 127, "/etc/passwd"),
         ("lines", &["no-such-program"], 127, "no-such-program"),
-        ("lines", &["python3", "-m", "muster_handler", "/no/handler.py"], 1, "/no/handler.py"),
         ("lines", &["sh", "-c", "echo 'no such module' >&2; exit 3"], 3, "no such module"),
         ("http", &["true"], 2, "usage"),
         ("lines", &[], 2, "usage"),
     ] {
-        if command.first() == Some(&"python3") && !is_installed("python3") {
-            continue;
-        }
-        let mut adapter = Adapter::start(protocol, command, &[]);
-        until("it ends", || adapter.has_ended());
-        assert_eq!(adapter.child.wait().unwrap().code(), Some(status), "{command:?}");
-        adapter.logged(reason);
+        assert_ends(protocol, command, status, reason);
     }
+}
+
+#[test(needs(Need::program("python3")))]
+fn a_missing_handler_ends_the_adapter() {
+    assert_ends("lines", &["python3", "-m", "muster_handler", "/no/handler.py"], 1, "/no/handler.py");
+}
+
+fn assert_ends(protocol: &str, command: &[&str], status: i32, reason: &str) {
+    let mut adapter = Adapter::start(protocol, command, &[]);
+    until("it ends", || adapter.has_ended());
+    assert_eq!(adapter.child.wait().unwrap().code(), Some(status), "{command:?}");
+    adapter.logged(reason);
 }
 
 /// A program for `lines` in shell: it answers by the body of the request.
@@ -263,7 +267,7 @@ fn lines_keeps_its_program_and_starts_it_again() {
 
     assert_eq!(adapter.post("exit").0, 502);
     adapter.logged("last words");
-    adapter.logged("exited with status 4");
+    adapter.logged("exited with code 4");
     let (status, second) = adapter.post("a");
     assert!(status == 200 && second != first, "{status} {second}");
 
@@ -290,16 +294,8 @@ fn lines_replaces_a_program_that_hangs() {
     until("the program that hung has ended", || !runs(&first));
 }
 
-fn is_installed(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success());
-    if !found {
-        eprintln!("skipped: {program} is not installed");
-    }
-    found
-}
-
-#[test]
-fn handlers_are_plain_functions() {
+#[test(needs(Need::program("python3")))]
+fn python_handlers_are_plain_functions() {
     let python = r#"
 import asyncio, os, threading, time
 print("loading")
@@ -319,6 +315,11 @@ def handle(event, context):
         while not os.path.exists(os.environ["RELEASE"]): time.sleep(0.005)
     return {"event": event, "path": context.path, "query": context.query, "account": context.account}
 "#;
+    check_handler("python3", "-m", "handler.py", python);
+}
+
+#[test(needs(Need::program("node")))]
+fn node_handlers_are_plain_functions() {
     let node = r#"
 const fs = require("node:fs");
 console.log("loading");
@@ -341,48 +342,43 @@ exports.handle = async (event, context) => {
   return { event, path: context.path, query: context.query, account: context.account };
 };
 "#;
-    let dir = std::env::temp_dir().join(format!("muster-handlers-{}", std::process::id()));
-    fs::create_dir_all(&dir).unwrap();
+    check_handler("node", "-r", "handler.js", node);
+}
+
+fn check_handler(program: &str, option: &str, file: &str, text: &str) {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
     let release = dir.join("release");
-    for (program, option, file, text) in
-        [("python3", "-m", "handler.py", python), ("node", "-r", "handler.js", node)]
-    {
-        if !is_installed(program) {
-            continue;
-        }
-        fs::write(dir.join(file), text).unwrap();
-        let file: &Path = &dir.join(file);
-        let command = [program, option, "muster_handler", file.to_str().unwrap()];
-        let env = [("MUSTER_CONCURRENCY", "8"), ("RELEASE", release.to_str().unwrap())];
-        let mut adapter = Adapter::start("lines", &command, &env).ready();
-        adapter.logged("loading");
-        let (status, head, body) = adapter.ask("POST /p?a=1", "Muster-Account: ann\r\n", br#"{"x":[1]}"#);
-        assert!(status == 200 && head.contains("application/json"), "{program}: {head}");
-        let body = String::from_utf8(body).unwrap().replace(' ', "");
-        assert_eq!(body, r#"{"event":{"x":[1]},"path":"/p","query":{"a":"1"},"account":"ann"}"#, "{program}");
-        assert_eq!(adapter.post("async"), (200, "later".to_owned()), "{program}");
-        let (status, head, body) = adapter.ask("GET /", "", b"status");
-        assert!(status == 418 && head.contains("x-a: b") && body == [255], "{program}: {head}");
-        for body in ["throw", "nan"] {
-            let (status, answer) = adapter.post(body);
-            assert!(status == 500 && !answer.contains("secret"), "{program}: {answer}");
-        }
-        adapter.logged("the secret reason");
-
-        // With `concurrency`, requests run at the same time: each of these waits for the others.
-        let waiting: Vec<TcpStream> =
-            (0..8).map(|_| adapter.send("POST /", "Connection: close\r\n", b"together")).collect();
-        assert!(waiting.into_iter().all(|connection| read(connection).0 == 200), "{program}");
-
-        // The request in flight is finished.
-        let last = adapter.send("POST /", "Connection: close\r\n", b"last");
-        adapter.logged("the last one");
-        adapter.signal_end();
-        until("it takes no more requests", || TcpStream::connect(("127.0.0.1", adapter.port)).is_err());
-        fs::write(&release, "").unwrap();
-        assert_eq!(read(last).0, 200, "{program}");
-        assert!(adapter.child.wait().unwrap().success(), "{program}");
-        fs::remove_file(&release).unwrap();
+    fs::write(dir.join(file), text).unwrap();
+    let file: &Path = &dir.join(file);
+    let command = [program, option, "muster_handler", file.to_str().unwrap()];
+    let env = [("MUSTER_CONCURRENCY", "8"), ("RELEASE", release.to_str().unwrap())];
+    let mut adapter = Adapter::start("lines", &command, &env).ready();
+    adapter.logged("loading");
+    let (status, head, body) = adapter.ask("POST /p?a=1", "Muster-Account: ann\r\n", br#"{"x":[1]}"#);
+    assert!(status == 200 && head.contains("application/json"), "{program}: {head}");
+    let body = String::from_utf8(body).unwrap().replace(' ', "");
+    assert_eq!(body, r#"{"event":{"x":[1]},"path":"/p","query":{"a":"1"},"account":"ann"}"#, "{program}");
+    assert_eq!(adapter.post("async"), (200, "later".to_owned()), "{program}");
+    let (status, head, body) = adapter.ask("GET /", "", b"status");
+    assert!(status == 418 && head.contains("x-a: b") && body == [255], "{program}: {head}");
+    for body in ["throw", "nan"] {
+        let (status, answer) = adapter.post(body);
+        assert!(status == 500 && !answer.contains("secret"), "{program}: {answer}");
     }
-    fs::remove_dir_all(&dir).unwrap();
+    adapter.logged("the secret reason");
+
+    // With `concurrency`, requests run at the same time: each of these waits for the others.
+    let waiting: Vec<TcpStream> =
+        (0..8).map(|_| adapter.send("POST /", "Connection: close\r\n", b"together")).collect();
+    assert!(waiting.into_iter().all(|connection| read(connection).0 == 200), "{program}");
+
+    // The request in flight is finished.
+    let last = adapter.send("POST /", "Connection: close\r\n", b"last");
+    adapter.logged("the last one");
+    adapter.signal_end();
+    until("it takes no more requests", || TcpStream::connect(("127.0.0.1", adapter.port)).is_err());
+    fs::write(&release, "").unwrap();
+    assert_eq!(read(last).0, 200, "{program}");
+    assert!(adapter.child.wait().unwrap().success(), "{program}");
 }

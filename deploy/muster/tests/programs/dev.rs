@@ -1,6 +1,4 @@
-//! `muster dev` with real nodes. It needs `muster-node` beside `muster`, or `MUSTER_BIN_DIR`.
-
-#![expect(clippy::unwrap_used, reason = "test code may panic")]
+//! `muster dev` with real nodes.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -10,7 +8,6 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use parking_lot::Mutex;
 
 const MUSTER: &str = env!("CARGO_BIN_EXE_muster");
 
@@ -99,37 +96,29 @@ fn nodes_of(dir: &Path) -> Vec<String> {
     lines.filter(|line| line.contains(&*dir.to_string_lossy())).collect()
 }
 
-/// Held by each test. A process that another thread starts keeps this one's listeners open until it runs its program.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+/// Held by each test, since a port that is free now could otherwise be taken by another one.
+fn one_at_a_time() -> fs::File {
+    let lock = fs::File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/dev-ports.lock")).unwrap();
+    lock.lock().unwrap();
+    lock
+}
 
 fn node_program() -> PathBuf {
     let named = std::env::var_os("MUSTER_BIN_DIR").map(|dir| Path::new(&dir).join("muster-node"));
     named.unwrap_or_else(|| Path::new(MUSTER).with_file_name("muster-node"))
 }
 
-fn has_node() -> bool {
-    // A wrong MUSTER_BIN_DIR must fail the tests, not skip them.
-    let has_node = node_program().is_file() || std::env::var_os("MUSTER_BIN_DIR").is_some();
-    if !has_node {
-        eprintln!("skipped: there is no muster-node; `cargo build --workspace` builds it");
-    }
-    has_node
-}
-
 /// A port base whose ports for one node are free.
 fn port_base() -> u16 {
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    // Below the ports that the system gives to connections.
-    let start = 26_000 + u16::try_from(std::process::id() % 300).unwrap() * 10;
+    // Above the ports of the cluster tests, and below those that the system gives to connections.
+    let start = 28_000 + u16::try_from(std::process::id() % 200).unwrap() * 10;
     (start..31_000).step_by(10).find(|base| is_free(base + 1) && is_free(base + 1001)).unwrap()
 }
 
 #[test]
 fn an_empty_cluster_has_a_host_and_no_function() {
-    let _alone = ONE_AT_A_TIME.lock();
-    if !has_node() {
-        return;
-    }
+    let _alone = one_at_a_time();
     let (dir, base) = (tempfile::tempdir().unwrap(), port_base());
     let (_foreground, reported) =
         DevProcess::start(dir.path(), &format!("--empty --nodes 1 --port-base {base}"));
@@ -146,10 +135,7 @@ fn an_empty_cluster_has_a_host_and_no_function() {
 
 #[test]
 fn it_serves_until_interrupted_and_continues_with_its_state() {
-    let _alone = ONE_AT_A_TIME.lock();
-    if !has_node() {
-        return;
-    }
+    let _alone = one_at_a_time();
     let parent = tempfile::tempdir().unwrap();
     let dir = fs::canonicalize(parent.path()).unwrap().join("a folder");
     let base = port_base();
@@ -176,7 +162,7 @@ fn it_serves_until_interrupted_and_continues_with_its_state() {
         assert_eq!(String::from_utf8_lossy(&answer.stdout), "Hello, Ada!\n", "{answer:?}");
 
         let second = run(&dir, "dev");
-        assert!(!second.status.success() && errors(&second).contains("runs already"), "{second:?}");
+        assert!(!second.status.success() && errors(&second).contains("is already running"), "{second:?}");
         assert!(run(&dir, "dev status").status.success());
 
         assert!(foreground.interrupt().success());
@@ -198,10 +184,7 @@ fn it_serves_until_interrupted_and_continues_with_its_state() {
 
 #[test]
 fn nodes_keep_no_files_of_the_caller_and_are_found_without_their_pid_file() {
-    let _alone = ONE_AT_A_TIME.lock();
-    if !has_node() {
-        return;
-    }
+    let _alone = one_at_a_time();
     let parent = tempfile::tempdir().unwrap();
     let (dir, base) = (fs::canonicalize(parent.path()).unwrap().join("state"), port_base());
     let inherited = dir.with_file_name("inherited");
@@ -224,10 +207,7 @@ fn nodes_keep_no_files_of_the_caller_and_are_found_without_their_pid_file() {
 
 #[test]
 fn the_example_does_not_replace_a_function_of_the_user() {
-    let _alone = ONE_AT_A_TIME.lock();
-    if !has_node() {
-        return;
-    }
+    let _alone = one_at_a_time();
     let (cluster, base) = (BackgroundCluster::new(), port_base());
     let up = format!("up --nodes 1 --engine process --port-base {base}");
     let hello = || {
@@ -249,10 +229,7 @@ fn the_example_does_not_replace_a_function_of_the_user() {
 
 #[test]
 fn a_node_whose_engine_does_not_start_is_not_ready() {
-    let _alone = ONE_AT_A_TIME.lock();
-    if !has_node() {
-        return;
-    }
+    let _alone = one_at_a_time();
     let cluster = BackgroundCluster::new();
     let up = format!("up --empty --nodes 1 --engine process --port-base {}", port_base());
     cluster.must(&up);
@@ -280,10 +257,7 @@ fn a_node_whose_engine_does_not_start_is_not_ready() {
 /// The kernel may need longer to end a node than the next command needs to start.
 #[test]
 fn a_node_can_be_started_right_after_it_was_killed_or_has_crashed() {
-    let _alone = ONE_AT_A_TIME.lock();
-    if !has_node() {
-        return;
-    }
+    let _alone = one_at_a_time();
     let cluster = BackgroundCluster::new();
     let up = format!("up --empty --nodes 1 --engine process --port-base {}", port_base());
     cluster.must(&up);
@@ -299,10 +273,7 @@ fn a_node_can_be_started_right_after_it_was_killed_or_has_crashed() {
 
 #[test]
 fn an_invalid_setting_is_named_and_does_not_prevent_wipe() {
-    let _alone = ONE_AT_A_TIME.lock();
-    if !has_node() {
-        return;
-    }
+    let _alone = one_at_a_time();
     let up = format!("up --nodes 1 --port-base {}", port_base());
     for (has_run, setting, named) in
         [(false, "data_dir = 5", "data_dir"), (true, "raft.hartbeat_ms = 50", "hartbeat_ms")]
@@ -323,10 +294,7 @@ fn an_invalid_setting_is_named_and_does_not_prevent_wipe() {
 
 #[test]
 fn a_cluster_can_be_wiped_while_another_one_uses_its_ports() {
-    let _alone = ONE_AT_A_TIME.lock();
-    if !has_node() {
-        return;
-    }
+    let _alone = one_at_a_time();
     let (old, new) = (BackgroundCluster::new(), BackgroundCluster::new());
     let up = format!("up --nodes 1 --port-base {}", port_base());
     old.must(&up);
@@ -343,7 +311,7 @@ fn a_cluster_can_be_wiped_while_another_one_uses_its_ports() {
 
 #[test]
 fn it_says_why_it_cannot_start() {
-    let _alone = ONE_AT_A_TIME.lock();
+    let _alone = one_at_a_time();
     let parent = tempfile::tempdir().unwrap();
     let foreign = parent.path().join("home");
     fs::create_dir(&foreign).unwrap();

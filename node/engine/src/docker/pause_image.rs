@@ -117,7 +117,6 @@ fn elf(Program { machine, code }: Program) -> Vec<u8> {
 
 #[cfg(all(test, target_arch = "x86_64"))]
 mod tests {
-    use std::io::ErrorKind;
     use std::os::unix::fs::PermissionsExt;
     use std::process::{Command, Stdio};
     use std::time::{Duration, Instant};
@@ -125,36 +124,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_sleeps_until_it_is_killed() {
+    fn the_program_for_amd64_sleeps_until_it_is_killed() {
+        check("amd64", None, "34 ");
+    }
+
+    #[test]
+    #[ignore = "needs qemu-aarch64-static; .ci/run runs it where that is installed"]
+    fn the_program_for_arm64_sleeps_until_it_is_killed() {
+        check("arm64", Some("qemu-aarch64-static"), "271 ");
+    }
+
+    /// `system_call` is its number on this machine: `pause`, or `ppoll` made by the emulator.
+    fn check(architecture: &str, emulator: Option<&str>, system_call: &str) {
         let dir = tempfile::tempdir().unwrap();
-        // The number of the system call on this machine: `pause`, and `ppoll` made by the emulator.
-        for (architecture, emulator, system_call) in
-            [("amd64", None, "34 "), ("arm64", Some("qemu-aarch64-static"), "271 ")]
-        {
-            let path = dir.path().join(architecture);
-            std::fs::write(&path, elf(program_for(architecture).unwrap())).unwrap();
-            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-            let mut command = emulator.map_or_else(|| Command::new(&path), Command::new);
-            if emulator.is_some() {
-                command.arg(&path);
-            }
-            let mut child = match command.stdin(Stdio::null()).spawn() {
-                Err(error) if emulator.is_some() && error.kind() == ErrorKind::NotFound => {
-                    eprintln!("skipped for {architecture}: there is no {emulator:?}");
-                    continue;
-                }
-                spawned => spawned.unwrap(),
-            };
-            let state =
-                || std::fs::read_to_string(format!("/proc/{}/syscall", child.id())).unwrap_or_default();
-            let deadline = Instant::now() + Duration::from_secs(20);
-            while !state().starts_with(system_call) && Instant::now() < deadline {
-                std::thread::yield_now();
-            }
-            assert!(state().starts_with(system_call), "{architecture}: {}", state());
-            assert!(child.try_wait().unwrap().is_none(), "{architecture}: it has ended");
-            child.kill().unwrap();
-            assert!(!child.wait().unwrap().success());
+        let path = dir.path().join(architecture);
+        std::fs::write(&path, elf(program_for(architecture).unwrap())).unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let mut command = emulator.map_or_else(|| Command::new(&path), Command::new);
+        if emulator.is_some() {
+            command.arg(&path);
         }
+        let mut child = command.stdin(Stdio::null()).spawn().unwrap();
+        let state = || std::fs::read_to_string(format!("/proc/{}/syscall", child.id())).unwrap_or_default();
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while !state().starts_with(system_call) && Instant::now() < deadline {
+            std::thread::yield_now();
+        }
+        assert!(state().starts_with(system_call), "{architecture}: {}", state());
+        assert!(child.try_wait().unwrap().is_none(), "{architecture}: it has ended");
+        child.kill().unwrap();
+        assert!(!child.wait().unwrap().success());
     }
 }

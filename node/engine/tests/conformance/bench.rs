@@ -17,7 +17,7 @@ use muster_core::units::{Millis, Timestamp};
 use muster_engine::logs::{Limits, Store};
 use muster_engine::{
     DockerEngine, Engine, Launch, ProcessEngine, RunState, SandboxEngine, SandboxSettings, WantedImage,
-    docker_answers, readiness,
+    readiness,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -42,12 +42,7 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    /// `None` if no Docker Engine answers. Prints a message then.
-    pub(crate) async fn docker() -> Option<Bench> {
-        if !docker_answers(None).await {
-            eprintln!("skipped: no Docker Engine answers on this machine");
-            return None;
-        }
+    pub(crate) async fn docker() -> Bench {
         let cluster = ClusterId(random());
         let leftovers = Leftovers { cluster, images: vec![format!("muster-engine-test:{cluster}")] };
         let tag = leftovers.images[0].clone();
@@ -56,28 +51,20 @@ impl Bench {
         fixture.load(&client()).await.expect("Docker loads the image");
         let folder = tempfile::tempdir().expect("a temporary folder");
         let engine = DockerEngine::connect(None, cluster, NODE, logs_in(folder.path())).await;
-        Some(Bench {
+        Bench {
             engine: Arc::new(engine.expect("Docker answers")),
             cluster,
             source: Program::Image(tag).into(),
             folder,
             _leftovers: Some(leftovers),
-        })
+        }
     }
 
-    /// `None` without root, or if the host allows no complete sandboxes. Prints a message then.
-    pub(crate) async fn sandbox() -> Option<Bench> {
-        let probe = std::process::Command::new("unshare")
-            .args(["--mount", "--net", "--pid", "--fork", "iptables", "-S"])
-            .output();
-        if !probe.is_ok_and(|probe| probe.status.success()) {
-            eprintln!("skipped: the tests of sandboxes need root, namespaces and iptables");
-            return None;
-        }
+    pub(crate) async fn sandbox() -> Bench {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let engine = sandbox_engine(&folder.path().join("own"), |_| ()).await;
         let source = Program::Command(vec![program::path().display().to_string()]).into();
-        Some(Bench { engine, cluster: ClusterId(random()), source, folder, _leftovers: None })
+        Bench { engine, cluster: ClusterId(random()), source, folder, _leftovers: None }
     }
 
     pub(crate) fn process() -> Bench {

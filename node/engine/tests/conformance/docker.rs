@@ -11,9 +11,11 @@ use futures_util::{StreamExt, TryStreamExt};
 use muster_core::functions::{Program, Spec};
 use muster_core::ids::NodeId;
 use muster_engine::{DockerEngine, Engine, EngineError, Launch, LogRead, RunState, docker_answers};
+use muster_testing::{DOCKER, ROOT};
 
 use crate::bench::{Bench, Leftovers, NO_GRACE, NODE, client, get, logs_in, ready, until, wanted};
-use crate::image::{Image, has_pause_program, native};
+use crate::image::{Image, native};
+use crate::needs::{NETNS, PAUSE};
 use crate::stand_in::StandIn;
 use crate::suite::ended;
 
@@ -22,7 +24,8 @@ pub(crate) async fn inspect(launch: &Launch) -> ContainerInspectResponse {
     client().inspect_container(&name, None).await.unwrap()
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_missing_docker_engine_is_reported() {
     assert!(!docker_answers(Some("/nonexistent/docker.sock")).await);
     let cluster = muster_core::ids::ClusterId(1);
@@ -60,16 +63,17 @@ pub(crate) async fn pause_containers(bench: &Bench) -> BTreeSet<String> {
     found.into_iter().filter_map(|container| container.id).collect()
 }
 
-/// With a new network namespace, and with a prepared one.
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_container_is_hardened_and_limited() {
-    let Some(mut bench) = Bench::docker().await else { return };
+    is_hardened(&Bench::docker().await).await;
+}
+
+#[test(needs(DOCKER, PAUSE))]
+async fn a_container_in_a_prepared_namespace_is_hardened_and_limited() {
+    let mut bench = Bench::docker().await;
+    let engine = prepared(&mut bench, 1).await;
     is_hardened(&bench).await;
-    if has_pause_program() {
-        let engine = prepared(&mut bench, 1).await;
-        is_hardened(&bench).await;
-        settled(&engine, 1).await;
-    }
+    settled(&engine, 1).await;
 }
 
 async fn is_hardened(bench: &Bench) {
@@ -106,44 +110,45 @@ async fn is_hardened(bench: &Bench) {
     assert!((400..512).contains(&threads), "{threads} threads");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER, ROOT, NETNS))]
 async fn containers_cannot_connect_to_the_host_or_to_link_local_addresses() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: only root can set firewall rules");
-        return;
-    }
-    let Some(mut bench) = Bench::docker().await else { return };
-    let Some(link_local) = StandIn::link_local() else { return };
+    assert_isolated(0).await;
+}
+
+#[test(needs(DOCKER, ROOT, NETNS, PAUSE))]
+async fn containers_in_prepared_namespaces_cannot_connect_to_them_either() {
+    assert_isolated(1).await;
+}
+
+/// `ready` is the number of prepared namespaces.
+async fn assert_isolated(ready: usize) {
+    let mut bench = Bench::docker().await;
+    let link_local = StandIn::link_local();
     // Like a node, this listens on all addresses of the host.
     let listener = tokio::net::TcpListener::bind("0.0.0.0:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let for_calls = tokio::net::TcpListener::bind("0.0.0.0:0").await.unwrap();
-    for ready in [0, 1] {
-        let engine = match ready == 1 && has_pause_program() {
-            true => Some(prepared(&mut bench, ready).await),
-            false => None,
-        };
-        let (launch, addr) = bench.serving("serve").await;
-        let gateway = gateway(&bench).await;
-        for target in [format!("{gateway}:{port}"), link_local.address.to_string()] {
-            let reached = get(addr, &format!("/connect/{target}")).await;
-            assert_eq!(reached, "ConnectionRefused", "{target}");
-        }
-        // There is a listener, so it was the rule that rejected the connection.
-        assert!(tokio::net::TcpStream::connect((gateway.as_str(), port)).await.is_ok());
+    let engine = if ready > 0 { Some(prepared(&mut bench, ready).await) } else { None };
+    let (launch, addr) = bench.serving("serve").await;
+    let gateway = gateway(&bench).await;
+    for target in [format!("{gateway}:{port}"), link_local.address.to_string()] {
+        let reached = get(addr, &format!("/connect/{target}")).await;
+        assert_eq!(reached, "ConnectionRefused", "{target}");
+    }
+    // There is a listener, so it was the rule that rejected the connection.
+    assert!(tokio::net::TcpStream::connect((gateway.as_str(), port)).await.is_ok());
 
-        let host = bench.engine.host_address().await.unwrap();
-        assert_eq!(host.to_string(), gateway);
-        bench.engine.open_port((host, for_calls.local_addr().unwrap().port()).into()).await;
-        for (port, reached) in
-            [(for_calls.local_addr().unwrap().port(), "connected"), (port, "ConnectionRefused")]
-        {
-            assert_eq!(get(addr, &format!("/connect/{gateway}:{port}")).await, reached, "only one is open");
-        }
-        bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
-        if let Some(engine) = engine {
-            settled(&engine, ready).await;
-        }
+    let host = bench.engine.host_address().await.unwrap();
+    assert_eq!(host.to_string(), gateway);
+    bench.engine.open_port((host, for_calls.local_addr().unwrap().port()).into()).await;
+    for (port, reached) in
+        [(for_calls.local_addr().unwrap().port(), "connected"), (port, "ConnectionRefused")]
+    {
+        assert_eq!(get(addr, &format!("/connect/{gateway}:{port}")).await, reached, "only one is open");
+    }
+    bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+    if let Some(engine) = engine {
+        settled(&engine, ready).await;
     }
 }
 
@@ -157,13 +162,9 @@ async fn gateway(bench: &Bench) -> String {
     found.ipam.unwrap().config.unwrap()[0].gateway.clone().unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER, PAUSE))]
 async fn each_instance_joins_a_prepared_namespace_of_its_own() {
-    let Some(mut bench) = Bench::docker().await else { return };
-    if !has_pause_program() {
-        eprintln!("skipped: there is no pause program for this machine");
-        return;
-    }
+    let mut bench = Bench::docker().await;
     let engine = prepared(&mut bench, 2).await;
     let ready = pause_containers(&bench).await;
     let (one, one_addr) = bench.serving("serve").await;
@@ -200,12 +201,9 @@ async fn each_instance_joins_a_prepared_namespace_of_its_own() {
     assert!(pause_containers(&bench).await.is_disjoint(&joined));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER, PAUSE))]
 async fn an_instance_gets_a_new_namespace_if_the_prepared_one_is_gone() {
-    let Some(mut bench) = Bench::docker().await else { return };
-    if !has_pause_program() {
-        return;
-    }
+    let mut bench = Bench::docker().await;
     let engine = prepared(&mut bench, 1).await;
     for holder in pause_containers(&bench).await {
         let force = RemoveContainerOptionsBuilder::new().force(true).build();
@@ -242,9 +240,9 @@ fn assert_hardened(host: &HostConfig) {
     assert_eq!(host.restart_policy.as_ref().unwrap().name, Some(RestartPolicyNameEnum::NO));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn containers_run_as_the_user_of_their_image() {
-    let Some(mut bench) = Bench::docker().await else { return };
+    let mut bench = Bench::docker().await;
     let (_leftovers, image) = image(&bench, native(), "1234", &["/program"]).await;
     bench.source = Program::Image(image).into();
     let (_, addr) = bench.serving("serve").await;
@@ -252,18 +250,18 @@ async fn containers_run_as_the_user_of_their_image() {
     assert!(status.lines().any(|line| line.starts_with("Uid:\t1234\t")), "{status}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn containers_cannot_connect_to_each_other() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let (_, one) = bench.serving("serve").await;
     let (_, two) = bench.serving("serve").await;
     assert_eq!(get(one, &format!("/connect/{one}")).await, "connected");
     assert_eq!(get(one, &format!("/connect/{two}")).await, "TimedOut");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_restarted_node_finds_its_instances() {
-    let Some(mut bench) = Bench::docker().await else { return };
+    let mut bench = Bench::docker().await;
     let (serving, addr) = bench.serving("serve").await;
     let failed = bench.launch("fail");
     let _ = bench.engine.launch(&failed).await;
@@ -281,9 +279,9 @@ async fn a_restarted_node_finds_its_instances() {
     assert_eq!(get(addr, "/boot").await, boot, "it was started again");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn output_is_kept_while_the_node_does_not_run() {
-    let Some(mut bench) = Bench::docker().await else { return };
+    let mut bench = Bench::docker().await;
     let (launch, addr) = bench.serving("serve").await;
     // Replace the engine by one of another cluster, as if the node had stopped.
     let cluster = muster_core::ids::ClusterId(crate::bench::random());
@@ -306,9 +304,9 @@ async fn output_is_kept_while_the_node_does_not_run() {
     assert!(texts.contains(&b"alone on stdout".to_vec()), "{texts:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_created_container_is_started_by_the_next_launch() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let (launch, _) = bench.serving("serve").await;
     // As if the node had crashed between the two calls. This creates a copy of the container and does not start it.
     let found = inspect(&launch).await;
@@ -331,9 +329,9 @@ async fn a_created_container_is_started_by_the_next_launch() {
     assert_eq!(bench.state(launch.instance).await, Some(RunState::Running { addr }));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn running_out_of_memory_is_reported() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let launch = bench.launch("grow");
     let _ = bench.engine.launch(&launch).await;
     let exit = ended(&bench, &launch).await;
@@ -341,9 +339,9 @@ async fn running_out_of_memory_is_reported() {
     assert_eq!(exit.to_string(), "ran out of memory and was killed");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn errors_name_the_image() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let absent = "muster-engine-test:absent";
     let error = bench.engine.find_image(&wanted(absent, "root")).await.unwrap_err();
     assert!(matches!(error, EngineError::NoSuchImage { .. }), "{error:?}");
@@ -374,9 +372,9 @@ async fn errors_name_the_image() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn nodes_that_share_docker_share_one_network() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let launches = (1..=3).map(|node| {
         let launch = Launch { node: NodeId(node), ..bench.launch("serve") };
         let logs = logs_in(bench.folder());
@@ -394,26 +392,26 @@ async fn nodes_that_share_docker_share_one_network() {
     assert_eq!(ids.len(), 1, "{ids:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_removed_network_is_created_again() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let (launch, _) = bench.serving("serve").await;
     bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
     client().remove_network(&format!("muster-{}", bench.cluster)).await.unwrap();
     bench.serving("serve").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn instances_run_with_the_smallest_limits_of_a_spec() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let mut launch = bench.launch("serve");
     launch.spec = Arc::new(Spec { memory_mb: 4, cpu_millis: 1, ..Spec::clone(&launch.spec) });
     ready(bench.engine.launch(&launch).await.unwrap()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn the_watch_ends_with_the_engine() {
-    let Some(mut bench) = Bench::docker().await else { return };
+    let mut bench = Bench::docker().await;
     let changes = Arc::downgrade(&bench.engine.changes());
     bench.engine =
         Arc::new(DockerEngine::connect(None, bench.cluster, NODE, logs_in(bench.folder())).await.unwrap());

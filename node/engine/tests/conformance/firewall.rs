@@ -6,11 +6,13 @@ use std::net::SocketAddr;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use muster_testing::{DOCKER, Need, ROOT};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::bench::{Bench, get, until};
+use crate::needs::{NETNS, SANDBOX};
 use crate::stand_in::StandIn;
 
 fn iptables(arguments: &str) -> Output {
@@ -45,15 +47,11 @@ async fn assert_restored(device: &str, losses: &[String]) {
     }
 }
 
-/// A Docker engine and the name of its bridge. `None`, with a message, without root or Docker.
-async fn docker() -> Option<(Bench, String)> {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: only root can set firewall rules");
-        return None;
-    }
-    let bench = Bench::docker().await?;
+/// A Docker engine and the name of its bridge.
+async fn docker() -> (Bench, String) {
+    let bench = Bench::docker().await;
     let device = format!("mu{}", &bench.cluster.to_string()[5..]);
-    Some((bench, device))
+    (bench, device)
 }
 
 /// The prefix of the devices of a sandbox engine, from the address of one of its sandboxes.
@@ -64,7 +62,7 @@ fn sandbox_device(sandbox: SocketAddr) -> String {
 
 /// The instance cannot connect to a link-local stand-in, but can once the engine's rules exempt it.
 async fn assert_link_local_is_blocked(instance: SocketAddr, device: &str) {
-    let Some(stand_in) = StandIn::link_local() else { return };
+    let stand_in = StandIn::link_local();
     let connect = format!("/connect/{}", stand_in.address);
     assert_ne!(get(instance, &connect).await, "connected");
     // Repeated, because the engine may replace its chain at any time.
@@ -75,23 +73,23 @@ async fn assert_link_local_is_blocked(instance: SocketAddr, device: &str) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER, ROOT, NETNS))]
 async fn the_rules_block_link_local_addresses_for_containers() {
-    let Some((bench, device)) = docker().await else { return };
+    let (bench, device) = docker().await;
     let (_, addr) = bench.serving("serve").await;
     assert_link_local_is_blocked(addr, &device).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX, NETNS))]
 async fn the_rules_block_link_local_addresses_for_sandboxes() {
-    let Some(bench) = Bench::sandbox().await else { return };
+    let bench = Bench::sandbox().await;
     let (_, addr) = bench.serving("serve").await;
     assert_link_local_is_blocked(addr, &sandbox_device(addr)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER, ROOT))]
 async fn lost_rules_of_containers_are_restored() {
-    let Some((bench, device)) = docker().await else { return };
+    let (bench, device) = docker().await;
     bench.serving("serve").await;
     let rules = rules_of(&device);
     assert!(rules.iter().filter(|(table, _)| *table == "filter").count() >= 8, "{rules:?}");
@@ -100,9 +98,9 @@ async fn lost_rules_of_containers_are_restored() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX))]
 async fn lost_rules_of_sandboxes_are_restored() {
-    let Some(bench) = Bench::sandbox().await else { return };
+    let bench = Bench::sandbox().await;
     let (_, addr) = bench.serving("serve").await;
     let device = &sandbox_device(addr);
     let rules = rules_of(device);
@@ -113,15 +111,18 @@ async fn lost_rules_of_sandboxes_are_restored() {
     assert_restored(device, &losses).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// From version 28 on, Docker has its rules in chains of its own.
+const FORWARD_RULES: Need = Need::new("docker-before-28", || {
+    let has_own_chain = muster_testing::failure_of("iptables -w 5 -S DOCKER-FORWARD").is_none();
+    has_own_chain.then(|| "this version of Docker keeps containers apart with other rules".to_owned())
+});
+
+#[test(needs(DOCKER, ROOT, FORWARD_RULES))]
 async fn containers_stay_apart_without_the_rules_of_docker() {
-    let Some((bench, device)) = docker().await else { return };
+    let (bench, device) = docker().await;
     let ((_, own), (_, other)) = (bench.serving("serve").await, bench.serving("serve").await);
     let between = format!("FORWARD -i {device} -o {device}");
-    if !iptables(&format!("-D {between} -j DROP")).status.success() {
-        eprintln!("skipped: this version of Docker keeps containers apart with other rules");
-        return;
-    }
+    change(&format!("-D {between} -j DROP"));
     // After a flush, the policy of the chain may accept everything.
     change(&format!("-A {between} -j ACCEPT"));
     let reached = get(own, &format!("/connect/{other}")).await;
@@ -129,9 +130,9 @@ async fn containers_stay_apart_without_the_rules_of_docker() {
     assert_ne!(reached, "connected");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER, ROOT))]
 async fn a_connection_to_the_host_ends_when_the_rules_are_restored() {
-    let Some((bench, device)) = docker().await else { return };
+    let (bench, device) = docker().await;
     let (_, addr) = bench.serving("serve").await;
     let listener = TcpListener::bind((bench.engine.host_address().await.unwrap(), 0)).await.unwrap();
     let stream = format!("/stream/{}", listener.local_addr().unwrap());

@@ -12,13 +12,15 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use muster_core::functions::Program;
 use muster_engine::{Engine, EngineError, RunState};
+use muster_testing::DOCKER;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 use crate::bench::{Bench, Leftovers, NO_GRACE, NODE, client, get, random, until};
 use crate::docker::{inspect, pause_containers, prepared, settled};
-use crate::image::{Image, has_pause_program, native, tar_of};
+use crate::image::{Image, native, tar_of};
+use crate::needs::PAUSE;
 
 /// An image of the fixture with other settings, removed on drop.
 async fn image(bench: &Bench, settings: &Value) -> (Leftovers, String) {
@@ -72,10 +74,19 @@ async fn image_with(
     (Leftovers { cluster: bench.cluster, images: vec![tag.clone()] }, tag)
 }
 
-/// With a new network namespace, and with a prepared one.
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_container_inherits_only_safe_settings_from_its_image() {
-    let Some(mut bench) = Bench::docker().await else { return };
+    assert_inherits_only_safe_settings(0).await;
+}
+
+#[test(needs(DOCKER, PAUSE))]
+async fn a_container_in_a_prepared_namespace_inherits_only_safe_settings() {
+    assert_inherits_only_safe_settings(1).await;
+}
+
+/// `ready` is the number of prepared namespaces.
+async fn assert_inherits_only_safe_settings(ready: usize) {
+    let mut bench = Bench::docker().await;
     let settings = json!({
         "Env": ["GREETING=hello"],
         "WorkingDir": "/tmp",
@@ -91,53 +102,48 @@ async fn a_container_inherits_only_safe_settings_from_its_image() {
     });
     let (_leftovers, image) = image(&bench, &settings).await;
     bench.source = Program::Image(image).into();
-    for ready in [0, 1] {
-        let engine = match ready == 1 && has_pause_program() {
-            true => Some(prepared(&mut bench, ready).await),
-            false => None,
-        };
-        let (launch, addr) = bench.serving("serve").await;
-        assert!(get(addr, "/env").await.contains("GREETING=hello\n"));
-        assert_eq!(get(addr, "/write/data/file").await, "Ok(())");
-        assert_eq!(bench.state(launch.instance).await, Some(RunState::Running { addr }));
+    let engine = if ready > 0 { Some(prepared(&mut bench, ready).await) } else { None };
+    let (launch, addr) = bench.serving("serve").await;
+    assert!(get(addr, "/env").await.contains("GREETING=hello\n"));
+    assert_eq!(get(addr, "/write/data/file").await, "Ok(())");
+    assert_eq!(bench.state(launch.instance).await, Some(RunState::Running { addr }));
 
-        let found = inspect(&launch).await;
-        assert!(
-            found.mounts.as_ref().is_none_or(Vec::is_empty),
-            "a volume on the host's disk: {:?}",
-            found.mounts
-        );
-        let tmpfs = found.host_config.unwrap().tmpfs.unwrap();
-        let folders: BTreeSet<&str> = tmpfs.keys().map(String::as_str).collect();
-        assert_eq!(folders, BTreeSet::from(["/data", "/tmp", "/var/lib/db"]));
-        assert!(tmpfs.values().all(|options| options.contains("size=16m,nr_inodes=16k")), "{tmpfs:?}");
-        let config = found.config.unwrap();
-        assert_eq!(config.healthcheck.unwrap().test, Some(vec!["NONE".to_owned()]));
-        assert_eq!(config.stop_signal.as_deref(), Some("SIGTERM"));
-        let labels = config.labels.unwrap();
-        for (label, value) in [
-            ("muster.cluster", bench.cluster.to_string()),
-            ("muster.node", NODE.to_string()),
-            ("muster.role", "instance".to_owned()),
-            ("muster.instance", launch.instance.to_string()),
-            ("muster.port", "8080".to_owned()),
-            ("muster.born", launch.born.0.to_string()),
-            ("muster.holder", String::new()),
-            ("muster.address", String::new()),
-            ("proxy.enable", String::new()),
-        ] {
-            assert_eq!(labels.get(label), Some(&value), "{label}");
-        }
-        bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
-        if let Some(engine) = engine {
-            settled(&engine, ready).await;
-        }
+    let found = inspect(&launch).await;
+    assert!(
+        found.mounts.as_ref().is_none_or(Vec::is_empty),
+        "a volume on the host's disk: {:?}",
+        found.mounts
+    );
+    let tmpfs = found.host_config.unwrap().tmpfs.unwrap();
+    let folders: BTreeSet<&str> = tmpfs.keys().map(String::as_str).collect();
+    assert_eq!(folders, BTreeSet::from(["/data", "/tmp", "/var/lib/db"]));
+    assert!(tmpfs.values().all(|options| options.contains("size=16m,nr_inodes=16k")), "{tmpfs:?}");
+    let config = found.config.unwrap();
+    assert_eq!(config.healthcheck.unwrap().test, Some(vec!["NONE".to_owned()]));
+    assert_eq!(config.stop_signal.as_deref(), Some("SIGTERM"));
+    let labels = config.labels.unwrap();
+    for (label, value) in [
+        ("muster.cluster", bench.cluster.to_string()),
+        ("muster.node", NODE.to_string()),
+        ("muster.role", "instance".to_owned()),
+        ("muster.instance", launch.instance.to_string()),
+        ("muster.port", "8080".to_owned()),
+        ("muster.born", launch.born.0.to_string()),
+        ("muster.holder", String::new()),
+        ("muster.address", String::new()),
+        ("proxy.enable", String::new()),
+    ] {
+        assert_eq!(labels.get(label), Some(&value), "{label}");
+    }
+    bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+    if let Some(engine) = engine {
+        settled(&engine, ready).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn containers_of_other_programs_are_not_touched() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let launch = bench.launch("serve");
     for role in ["instance", "pause"] {
         let settings = json!({ "Labels": {
@@ -167,9 +173,9 @@ async fn containers_of_other_programs_are_not_touched() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn images_with_too_many_settings_are_rejected() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let volumes: Value =
         (0..9).map(|n| (format!("/v{n}"), json!({}))).collect::<serde_json::Map<_, _>>().into();
     for (settings, problem) in [
@@ -187,9 +193,9 @@ async fn images_with_too_many_settings_are_rejected() {
 }
 
 /// Docker would open the files at the start, and hang if one is a pipe.
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn images_with_special_files_as_user_files_are_rejected() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let pipe = ("dev/pipe", EntryType::Fifo, "");
     for special in [
         &[("etc/passwd", EntryType::Fifo, "")][..],
@@ -212,9 +218,9 @@ async fn images_with_special_files_as_user_files_are_rejected() {
     bench.engine.launch(&bench.launch_of(Program::Image(image).into(), "serve")).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn output_is_slowed_down() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let (launch, addr) = bench.serving("flood").await;
     let written = async || get(addr, "/written").await.parse::<u64>().unwrap();
     // Without the limit, Docker reads several hundred thousand lines per second.
@@ -230,12 +236,9 @@ async fn output_is_slowed_down() {
     tokio::time::timeout(Duration::from_secs(20), stop).await.expect("it stops soon").unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER, PAUSE))]
 async fn killed_pause_containers_are_replaced() {
-    let Some(mut bench) = Bench::docker().await else { return };
-    if !has_pause_program() {
-        return;
-    }
+    let mut bench = Bench::docker().await;
     let engine = prepared(&mut bench, 2).await;
     let before = pause_containers(&bench).await;
     for holder in &before {
@@ -250,12 +253,9 @@ async fn killed_pause_containers_are_replaced() {
 }
 
 /// Docker may give its address to a container of another function.
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER, PAUSE))]
 async fn an_instance_without_its_pause_container_has_ended() {
-    let Some(mut bench) = Bench::docker().await else { return };
-    if !has_pause_program() {
-        return;
-    }
+    let mut bench = Bench::docker().await;
     let engine = prepared(&mut bench, 1).await;
     let (launch, _) = bench.serving("serve").await;
     settled(&engine, 1).await;

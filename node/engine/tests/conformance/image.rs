@@ -24,11 +24,6 @@ pub(crate) fn native() -> &'static str {
     }
 }
 
-/// Whether there is a pause program for this machine, so that network namespaces can be prepared.
-pub(crate) fn has_pause_program() -> bool {
-    matches!(native(), "amd64" | "arm64")
-}
-
 impl Image<'_> {
     /// Loads it into Docker, with the fixture as its only file: `/program`.
     pub(crate) async fn load(&self, docker: &Docker) -> anyhow::Result<()> {

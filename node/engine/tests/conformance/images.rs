@@ -7,6 +7,7 @@ use muster_core::functions::{ImageDigest, PinnedImage, Program, Source};
 use muster_core::ids::PackageDigest;
 use muster_engine::images::{ImageRule, RegistryRule};
 use muster_engine::{DockerEngine, Engine, EngineError, ImageRules, Progress, WantedImage};
+use muster_testing::DOCKER;
 use parking_lot::Mutex;
 
 use crate::bench::{Bench, Leftovers, NO_GRACE, NODE, client, logs_in, ready, wanted};
@@ -23,9 +24,9 @@ async fn id_of(name: &str) -> Option<String> {
     client().inspect_image(name).await.ok()?.id
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn the_image_of_a_package_does_not_replace_another_one_with_its_name() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     // An image on the host has the same name as the one in the package.
     let (_leftovers, tag) = image(&bench, native(), "1234", &["/program"]).await;
     let namesake = id_of(&tag).await;
@@ -63,9 +64,9 @@ async fn the_image_of_a_package_does_not_replace_another_one_with_its_name() {
     assert_eq!(id_of(&tag).await, namesake);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_package_without_an_image_is_rejected() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let source = Source { program: Program::Image("a:1".into()), package: Some(PackageDigest([8; 32])) };
     let file = bench.folder().join("no.tar");
     std::fs::write(&file, tar_of(&[("a", b"b", 0o644)]).unwrap()).unwrap();
@@ -73,9 +74,9 @@ async fn a_package_without_an_image_is_rejected() {
     assert!(error.reason().contains("manifest.json") && !error.may_retry(), "{error:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn a_pinned_image_runs_after_its_name_was_moved() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let (_leftovers, tag) = image(&bench, native(), "1", &["/program"]).await;
     let first = bench.engine.find_image(&wanted(&tag, "a")).await.unwrap().unwrap();
     // Another image gets the name, as after a build.
@@ -98,9 +99,9 @@ async fn a_pinned_image_runs_after_its_name_was_moved() {
     assert!(matches!(error, EngineError::OtherImage { .. }), "{error:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn ids_and_names_of_internal_images_are_not_accepted() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let tag = bench.source.image().expect("an image").to_owned();
     let id = id_of(&tag).await.unwrap();
     let id = id.strip_prefix("sha256:").unwrap();
@@ -115,9 +116,9 @@ async fn ids_and_names_of_internal_images_are_not_accepted() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn pulled_images_can_be_used_only_by_accounts_that_may_pull_them() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let name = format!("muster-engine-test/{:x}", crate::bench::random());
     let fixture = Image { tag: &name, architecture: native(), user: "", entrypoint: &["/program"] };
     let (config, layer) = fixture.parts(&std::fs::read(crate::program::path()).unwrap()).unwrap();
@@ -181,9 +182,9 @@ async fn pulled_images_can_be_used_only_by_accounts_that_may_pull_them() {
     engine.retain_images(&BTreeSet::new()).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(DOCKER))]
 async fn only_some_accounts_may_use_restricted_images() {
-    let Some(bench) = Bench::docker().await else { return };
+    let bench = Bench::docker().await;
     let (_leftovers, tag): (Leftovers, String) = image(&bench, native(), "", &["/program"]).await;
     let pattern = "library/muster-engine-test".to_owned().try_into().unwrap();
     let given = ImageRule { pattern, accounts: vec!["b".parse().unwrap()] };

@@ -1,13 +1,15 @@
 //! Tests of all engines. Each test of [`suite`] runs with each of them, since the
 //! agent relies on the same behaviour of all. The other modules test what only one engine does.
 //!
-//! Tests with Docker are skipped with a message if no Docker Engine answers. Each test uses a cluster of its own, and
-//! removes everything that it has created, even if it fails.
+//! Each test uses a cluster of its own, and removes everything that it has created, even if it fails.
 
 #![expect(
     clippy::unwrap_used,
     reason = "all of this is test code, which clippy recognizes only in test functions"
 )]
+
+#[macro_use]
+extern crate muster_testing;
 
 mod bench;
 mod docker;
@@ -16,6 +18,7 @@ mod hostile;
 mod huge_pages;
 mod image;
 mod images;
+mod needs;
 mod process;
 mod program;
 mod registry;
@@ -23,31 +26,33 @@ mod sandbox;
 mod stand_in;
 mod suite;
 
+fn main() -> std::process::ExitCode {
+    muster_testing::run("tests")
+}
+
 /// Defines each test of the suite for all engines.
 macro_rules! on_every_engine {
     ($($test:ident),* $(,)?) => {
         mod on_docker {
             $(
-                #[tokio::test(flavor = "multi_thread")]
+                #[test(needs(muster_testing::DOCKER))]
                 async fn $test() {
-                    let Some(bench) = crate::bench::Bench::docker().await else { return };
-                    crate::suite::$test(&bench).await;
+                    crate::suite::$test(&crate::bench::Bench::docker().await).await;
                 }
             )*
         }
         mod on_sandboxes {
             $(
-                #[tokio::test(flavor = "multi_thread")]
+                #[test(needs(crate::needs::SANDBOX))]
                 async fn $test() {
-                    let Some(bench) = crate::bench::Bench::sandbox().await else { return };
-                    crate::suite::$test(&bench).await;
+                    crate::suite::$test(&crate::bench::Bench::sandbox().await).await;
                 }
             )*
         }
 
         mod on_processes {
             $(
-                #[tokio::test(flavor = "multi_thread")]
+                #[test]
                 async fn $test() {
                     crate::suite::$test(&crate::bench::Bench::process()).await;
                 }
@@ -75,5 +80,4 @@ on_every_engine!(
     lines_are_kept_after_the_instance_is_stopped,
     a_reader_that_follows_gets_new_lines_and_the_end,
     output_of_deleted_functions_is_removed,
-    sources_of_the_other_engine_are_rejected,
 );

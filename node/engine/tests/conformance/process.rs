@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use crate::bench::{Bench, DEADLINE, NO_GRACE, NODE, get, logs_in, random, try_get, until};
 use crate::suite::ended;
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn errors_name_a_missing_program() {
     let bench = Bench::process();
     let folder = bench.folder().to_str().unwrap().to_owned();
@@ -29,7 +30,8 @@ async fn errors_name_a_missing_program() {
     assert_eq!(left.count(), 0, "a folder was left");
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_program_without_a_folder_is_looked_up_in_the_path() {
     let bench = Bench::process();
     let command = ["sh", "-c", "echo found; exit 5"].map(str::to_owned).to_vec();
@@ -38,7 +40,8 @@ async fn a_program_without_a_folder_is_looked_up_in_the_path() {
     assert_eq!(ended(&bench, &launch).await.to_string(), "exited with code 5: found");
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn the_signal_that_ended_an_instance_is_reported() {
     let bench = Bench::process();
     let command = ["sh", "-c", "kill -SEGV $$"].map(str::to_owned).to_vec();
@@ -47,7 +50,8 @@ async fn the_signal_that_ended_an_instance_is_reported() {
     assert_eq!(ended(&bench, &launch).await.to_string(), "killed by signal 11");
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn instances_have_their_own_limits_environment_and_folder() {
     let bench = Bench::process();
     let (launch, addr) = bench.serving("serve").await;
@@ -84,7 +88,8 @@ async fn instances_have_their_own_limits_environment_and_folder() {
     assert!(!folder.exists());
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn folders_of_earlier_instances_are_removed() {
     let bench = Bench::process();
     let stale = bench.folder().join("node").join(InstanceId(random()).to_string());
@@ -95,7 +100,8 @@ async fn folders_of_earlier_instances_are_removed() {
     assert!(!stale.exists() && foreign.exists());
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn processes_started_by_an_instance_end_with_it() {
     let bench = Bench::process();
     let launch = bench.launch("abandon");
@@ -106,7 +112,8 @@ async fn processes_started_by_an_instance_end_with_it() {
     until("the end of the abandoned process", async || (!is_alive(abandoned)).then_some(())).await;
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn processes_with_a_session_of_their_own_end_with_their_instance() {
     let bench = Bench::process();
     let script = "echo $(setsid sh -c 'sleep 60 >/dev/null 2>&1 & echo $!')";
@@ -117,7 +124,8 @@ async fn processes_with_a_session_of_their_own_end_with_their_instance() {
     until("the end of the process", async || (!is_alive(stray)).then_some(())).await;
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn instances_end_with_the_engine() {
     let mut bench = Bench::process();
     let (_, addr) = bench.serving("stubborn").await;
@@ -128,7 +136,8 @@ async fn instances_end_with_the_engine() {
 }
 
 /// The owner of the instances is another process of this program, which runs only the next test.
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn instances_die_with_a_killed_node() {
     let folder = tempfile::tempdir().unwrap();
     let mut owner = Command::new(std::env::current_exe().unwrap())
@@ -166,7 +175,8 @@ async fn instances_die_with_a_killed_node() {
     assert_eq!(survivors, [], "instances still run after their node was killed");
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 #[ignore = "the owner in `instances_die_with_a_killed_node`, which kills it"]
 async fn owns_instances_until_killed() {
     let folder = std::path::PathBuf::from(std::env::var_os("OWNER_FOLDER").expect("started by its test"));
@@ -198,7 +208,8 @@ fn is_alive(pid: u32) -> bool {
     !matches!(state, Some(Some('Z' | 'X')))
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_package_is_unpacked_run_and_removed() {
     let bench = Bench::process();
     let package = PackageDigest([7; 32]);
@@ -241,7 +252,8 @@ async fn a_package_is_unpacked_run_and_removed() {
     assert!(!bench.engine.has_package(&source).await.unwrap());
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn an_invalid_package_leaves_no_files() {
     let bench = Bench::process();
     let source =

@@ -10,12 +10,14 @@ use futures_util::StreamExt;
 use muster_core::functions::{ImageDigest, Program, Source};
 use muster_core::ids::PackageDigest;
 use muster_engine::{EngineError, Launch, LogRead, RunState, SecretValue};
+use muster_testing::Need;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 use crate::bench::{Bench, NO_GRACE, get, ready, sandbox_engine, try_get, until, wanted};
 use crate::image::{Image, native, tar_of};
+use crate::needs::{NETNS, SANDBOX};
 use crate::program;
 use crate::registry::{LOGIN, Registry};
 use crate::stand_in::StandIn;
@@ -87,9 +89,9 @@ async fn serve(bench: &Bench, launch: &Launch) -> SocketAddr {
     address
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX, Need::program("perl")))]
 async fn a_function_has_no_privileges_and_sees_nothing_of_its_host() {
-    let Some(bench) = Bench::sandbox().await else { return };
+    let bench = Bench::sandbox().await;
     let data = format!("ls {}", bench.folder().display());
     for (script, expected) in [
         ("grep -c '^Cap.*\t0*$' /proc/self/status", "5\n"),
@@ -140,9 +142,9 @@ async fn a_function_has_no_privileges_and_sees_nothing_of_its_host() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX))]
 async fn memory_processes_and_output_are_limited() {
-    let Some(bench) = Bench::sandbox().await else { return };
+    let bench = Bench::sandbox().await;
     let growing = bench.launch("grow");
     bench.engine.launch(&growing).await.unwrap();
     assert!(ended(&bench, &growing).await.oom_killed);
@@ -161,9 +163,9 @@ async fn memory_processes_and_output_are_limited() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX, NETNS))]
 async fn a_function_reaches_other_hosts_but_not_its_host_nodes_or_instances() {
-    let Some(bench) = Bench::sandbox().await else { return };
+    let bench = Bench::sandbox().await;
     let ((_, own), (_, other)) = (bench.serving("serve").await, bench.serving("serve").await);
     let connect = async |to: SocketAddr| get(own, &format!("/connect/{to}")).await == "connected";
     let listener = TcpListener::bind("0.0.0.0:0").unwrap();
@@ -175,15 +177,15 @@ async fn a_function_reaches_other_hosts_but_not_its_host_nodes_or_instances() {
     bench.engine.open_port(host).await;
     assert!(connect(host).await);
 
-    let Some(remote) = StandIn::remote() else { return };
+    let remote = StandIn::remote();
     assert!(connect(remote.address).await);
     bench.engine.close_ports([remote.address.to_string()].into()).await;
     assert!(!connect(remote.address).await);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX))]
 async fn layers_are_stacked_shared_and_removed() {
-    let Some(bench) = Bench::sandbox().await else { return };
+    let bench = Bench::sandbox().await;
     let file = EntryType::Regular;
     let lower = layer(&[
         ("gone", file, "1"),
@@ -235,10 +237,10 @@ async fn layers_are_stacked_shared_and_removed() {
     assert_eq!(layers(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX))]
 async fn a_hostile_image_changes_and_reads_nothing_outside() {
     use EntryType::{Fifo, Link, Regular, Symlink};
-    let Some(bench) = Bench::sandbox().await else { return };
+    let bench = Bench::sandbox().await;
     let outside = tempfile::tempdir().unwrap();
     let folder = outside.path().to_str().unwrap();
     let victim = &format!("{folder}/victim");
@@ -288,9 +290,9 @@ async fn a_hostile_image_changes_and_reads_nothing_outside() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX))]
 async fn an_image_is_pulled_with_credentials_for_permitted_accounts() {
-    let Some(mut bench) = Bench::sandbox().await else { return };
+    let mut bench = Bench::sandbox().await;
     let image = Image { tag: "", architecture: native(), user: "", entrypoint: &["/program"] };
     let (config, layer) = image.parts(&fs::read(program::path()).unwrap()).unwrap();
     let registry = Registry::start("team/app", "1", config, layer).await;
@@ -319,9 +321,9 @@ async fn an_image_is_pulled_with_credentials_for_permitted_accounts() {
     assert!(matches!(find("root").await, Err(EngineError::NoSuchImage { .. })));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test(needs(SANDBOX))]
 async fn instances_and_their_output_outlive_the_engine() {
-    let Some(mut bench) = Bench::sandbox().await else { return };
+    let mut bench = Bench::sandbox().await;
     let ((running, address), (exiting, exiting_at)) =
         (bench.serving("serve").await, bench.serving("serve").await);
     let lines = async |bench: &Bench, count| {

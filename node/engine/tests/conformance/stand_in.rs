@@ -16,24 +16,19 @@ pub(crate) struct StandIn {
 
 impl StandIn {
     /// An ordinary host.
-    pub(crate) fn remote() -> Option<StandIn> {
+    pub(crate) fn remote() -> StandIn {
         let [c, d, ..] = random().to_le_bytes();
         StandIn::start([10, 253, c, d])
     }
 
     /// A link-local host in 169.254.64.0/18, where no cloud has its metadata service.
-    pub(crate) fn link_local() -> Option<StandIn> {
+    pub(crate) fn link_local() -> StandIn {
         let [c, d, ..] = random().to_le_bytes();
         StandIn::start([169, 254, 64 + c % 64, d])
     }
 
-    /// Uses the /30 network around the address. `None`, with a message, if no namespace can be made.
-    fn start([a, b, c, d]: [u8; 4]) -> Option<StandIn> {
-        let probe = Command::new("unshare").args(["--net", "ip", "link"]).output();
-        if !probe.is_ok_and(|probe| probe.status.success()) {
-            eprintln!("skipped: a stand-in for another host needs network namespaces and `ip`");
-            return None;
-        }
+    /// Uses the /30 network around the address.
+    fn start([a, b, c, d]: [u8; 4]) -> StandIn {
         let [near, far] = [d & !3 | 1, d & !3 | 2].map(|last| Ipv4Addr::new(a, b, c, last));
         let (device, pid) = (format!("far{:x}", far.to_bits()), std::process::id());
         let inside = format!(
@@ -52,7 +47,7 @@ impl StandIn {
         let address = listener.local_addr().unwrap();
         // The first connection waits until the devices are up.
         TcpStream::connect(address).unwrap();
-        Some(StandIn { address, _listener: listener })
+        StandIn { address, _listener: listener }
     }
 }
 

@@ -13,6 +13,7 @@ use muster_engine::readiness::wait_ready;
 use muster_engine::{
     CallCredentials, EngineError, Exit, Launch, LocalInstance, OUTPUT_MAX, RunState, SecretValue,
 };
+use muster_testing::DOCKER;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -361,14 +362,18 @@ pub(crate) async fn output_of_deleted_functions_is_removed(bench: &Bench) {
     .await;
 }
 
-pub(crate) async fn sources_of_the_other_engine_are_rejected(bench: &Bench) {
-    let other = match bench.engine.kind() {
-        EngineKind::Docker => Program::Command(vec!["true".into()]).into(),
-        // It runs all sources.
-        EngineKind::Sandbox => return,
-        EngineKind::Process => Program::Image("muster/alpha:latest".into()).into(),
-    };
-    let rejected = bench.engine.launch(&bench.launch_of(other, "serve")).await;
+#[test(needs(DOCKER))]
+async fn docker_rejects_a_command_of_the_host() {
+    assert_rejected(&Bench::docker().await, Program::Command(vec!["true".into()])).await;
+}
+
+#[test]
+async fn the_process_engine_rejects_an_image() {
+    assert_rejected(&Bench::process(), Program::Image("muster/alpha:latest".into())).await;
+}
+
+async fn assert_rejected(bench: &Bench, other: Program) {
+    let rejected = bench.engine.launch(&bench.launch_of(other.into(), "serve")).await;
     assert!(matches!(rejected, Err(EngineError::WrongEngine { .. })), "{rejected:?}");
     assert_eq!(bench.engine.list().await.unwrap(), []);
 }

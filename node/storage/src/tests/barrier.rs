@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use muster_testing::Need;
 use tempfile::TempDir;
 
 use super::{CHILD_DIR, Log, append, as_child, block_on, open, say};
@@ -14,27 +15,25 @@ use crate::{Options, Store};
 
 const APPENDS: u64 = 12;
 
-#[test]
+#[test(needs(Need::program("strace")))]
 fn an_append_is_synced_before_it_is_acknowledged() {
     if let Some(dir) = std::env::var_os(CHILD_DIR) {
         return append_and_acknowledge(open(Path::new(&dir)));
     }
-    if let Some((trace, dir)) = trace("an_append_is_synced_before_it_is_acknowledged") {
-        check(&trace, &dir).unwrap();
-    }
+    let (trace, dir) = trace("an_append_is_synced_before_it_is_acknowledged");
+    check(&trace, &dir).unwrap();
 }
 
 /// Proves that the check above can fail.
-#[test]
+#[test(needs(Need::program("strace")))]
 fn a_missing_sync_is_detected() {
     if let Some(dir) = std::env::var_os(CHILD_DIR) {
         let options = Options { sync: SyncPolicy::FlushOnly, ..Options::default() };
         return append_and_acknowledge(Store::open(Path::new(&dir), options).unwrap());
     }
-    if let Some((trace, dir)) = trace("a_missing_sync_is_detected") {
-        let violation = check(&trace, &dir).unwrap_err();
-        assert!(violation.contains("no fdatasync"), "{violation}");
-    }
+    let (trace, dir) = trace("a_missing_sync_is_detected");
+    let violation = check(&trace, &dir).unwrap_err();
+    assert!(violation.contains("no fdatasync"), "{violation}");
 }
 
 fn append_and_acknowledge(store: Store) {
@@ -47,9 +46,8 @@ fn append_and_acknowledge(store: Store) {
     });
 }
 
-/// Runs a test of this module under strace. Returns its system calls and the store's directory. `None` if there is no
-/// strace, which is an error in CI.
-fn trace(test: &str) -> Option<(String, String)> {
+/// Runs a test of this module under strace. Returns its system calls and the store's directory.
+fn trace(test: &str) -> (String, String) {
     let dir = TempDir::new().unwrap();
     let out = dir.path().join("trace");
     let store = dir.path().join("store");
@@ -65,15 +63,9 @@ fn trace(test: &str) -> Option<(String, String)> {
     ]);
     command.arg(&out).arg(std::env::current_exe().unwrap());
     as_child(&mut command, &format!("tests::barrier::{test}"), &store);
-    match command.stdout(Stdio::null()).stderr(Stdio::null()).status() {
-        Ok(status) => assert!(status.success(), "the traced child failed: {status}"),
-        Err(error) if std::env::var_os("CI").is_none() => {
-            eprintln!("skipped: strace cannot be run ({error}), and CI is not set");
-            return None;
-        }
-        Err(error) => panic!("strace cannot be run: {error}"),
-    }
-    Some((fs::read_to_string(out).unwrap(), store.to_str().unwrap().to_owned()))
+    let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap();
+    assert!(status.success(), "the traced child failed: {status}");
+    (fs::read_to_string(out).unwrap(), store.to_str().unwrap().to_owned())
 }
 
 /// One system call, with the lines of the trace where it began and ended.

@@ -20,10 +20,14 @@ struct History<T>(Vec<(Option<usize>, T)>);
 impl<T: PartialEq + Debug> History<T> {
     /// Checks what was found after `done` operations: it must be the last acknowledged value or a later one.
     fn allow(&self, done: usize, found: &T, what: &str) {
+        let allowed = self.allowed(done);
+        assert!(allowed.contains(&found), "{what}: {found:?} is none of {allowed:?}");
+    }
+
+    fn allowed(&self, done: usize) -> Vec<&T> {
         let acknowledged = |(at, _): &(Option<usize>, T)| at.is_some_and(|at| at <= done);
         let from = self.0.iter().rposition(acknowledged).unwrap_or(0);
-        let allowed = &self.0[from..];
-        assert!(allowed.iter().any(|(_, value)| value == found), "{what}: {found:?} is none of {allowed:?}");
+        self.0[from..].iter().map(|(_, value)| value).collect()
     }
 }
 
@@ -167,14 +171,14 @@ fn a_power_cut_after_any_operation_loses_nothing_acknowledged() {
 
 /// Proves that the check can fail.
 #[test]
-#[should_panic(expected = "is none of")]
 fn a_lost_acknowledged_write_is_detected() {
     let script = block_on(run());
     let operations = script.memory.operations();
-    block_on(async {
+    let vote = block_on(async {
         // As if the last syncs had been skipped.
         let store = Store::in_memory(&disk_after(&operations, operations.len() / 2, 0)).unwrap();
         let mut log = store.log::<TypeConfig>().unwrap();
-        script.vote.allow(operations.len(), &log.read_vote().await.unwrap(), "vote");
+        log.read_vote().await.unwrap()
     });
+    assert!(!script.vote.allowed(operations.len()).contains(&&vote), "{vote:?}");
 }

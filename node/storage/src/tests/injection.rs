@@ -6,6 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use muster_testing::Need;
 use tempfile::TempDir;
 
 use super::crash::{Acknowledged, check, note, write_until_killed};
@@ -18,13 +19,10 @@ const SIGKILL: i32 = 9;
 /// The calls with which a store changes its files. `when=N` counts per thread.
 const CALLS: &str = "pwrite64,fdatasync,fsync,rename,unlink,ftruncate,sync_file_range";
 
-#[test]
+#[test(slow, needs(Need::program("strace")))]
 fn faults_in_system_calls_lose_nothing_acknowledged() {
     if let Some(dir) = std::env::var_os(CHILD_DIR) {
         write_until_killed(Path::new(&dir));
-    }
-    if !strace_runs() {
-        return;
     }
     // Each call of the first open and the first writes, then some later ones.
     let moments = (1..=16).chain((20..=120).step_by(20));
@@ -86,16 +84,4 @@ fn no_sync_follows_a_failure(trace: &str, injection: &str) {
     let failed = after.next().unwrap_or_else(|| panic!("{injection}: nothing failed"));
     let more: Vec<&str> = after.filter(of_db).filter(|line| line.contains("fdatasync")).collect();
     assert!(more.is_empty(), "{injection}: after {failed}\n{more:?}");
-}
-
-/// Whether there is an strace. In CI, its absence is an error.
-fn strace_runs() -> bool {
-    match Command::new("strace").arg("-V").stdout(Stdio::null()).status() {
-        Ok(_) => true,
-        Err(error) if std::env::var_os("CI").is_none() => {
-            eprintln!("skipped: strace cannot be run ({error}), and CI is not set");
-            false
-        }
-        Err(error) => panic!("strace cannot be run: {error}"),
-    }
 }

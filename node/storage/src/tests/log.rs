@@ -211,7 +211,8 @@ fn synced(log: &Log, up_to: u64) -> Option<u64> {
     log.durable().last(&id(up_to)).map(|id| id.index)
 }
 
-#[tokio::test(start_paused = true)]
+#[test]
+#[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn a_log_that_runs_ahead_reports_what_is_durable() {
     let disk = Memory::new();
     let store = Store::in_memory(&disk).unwrap();
@@ -243,7 +244,8 @@ async fn a_log_that_runs_ahead_reports_what_is_durable() {
     expect_entries(&mut log, 0..8).await;
 }
 
-#[tokio::test(start_paused = true)]
+#[test]
+#[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn waiting_for_a_failed_sync_returns_an_error() {
     let disk = Memory::new();
     let store = Store::in_memory(&disk).unwrap();
@@ -258,7 +260,8 @@ async fn waiting_for_a_failed_sync_returns_an_error() {
 }
 
 /// Its followers may have entries that it has lost.
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_leader_that_ran_ahead_is_a_candidate_after_a_restart() {
     #[cfg(feature = "mutants")]
     muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
@@ -277,7 +280,8 @@ async fn a_leader_that_ran_ahead_is_a_candidate_after_a_restart() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[test]
+#[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn a_vote_is_synced_at_once_and_its_victory_with_the_next_entry() {
     let (vote, won) = (Vote::new(3, NodeId(2)), Vote::new_committed(3, NodeId(2)));
     let later = Vote::new(4, NodeId(3));

@@ -95,7 +95,7 @@ fn deploy_finds_the_file_and_says_what_changed() {
         (folder.path(), &["hello/function.toml", "--env", "A=b=c", "-e", "SECRET"], 0, "unchanged"),
         (folder.path(), &["-f", "big.toml"], 0, "deployed, version 4"),
         (folder.path(), &["bad.toml"], 1, "bad.toml, line 3"),
-        (folder.path(), &[], 2, "there is no function.toml in this folder"),
+        (folder.path(), &[], 2, "there is no function.toml in this directory"),
         (folder.path(), &["big"], 2, "did you mean big.toml?"),
         (folder.path(), &["hello", "--env", "NOT_SET_HERE"], 2, "NAME=VALUE"),
     ] {

@@ -121,11 +121,11 @@ fn invoke_reports_failures() {
     let node = echo();
     let ran = run(&node, "invoke alpha --path /teapot");
     assert_eq!((ran.status, ran.stdout.as_str()), (1, "short and stout"));
-    assert!(ran.stderr.contains("`alpha` answered 418"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("`alpha` returned 418"), "{}", ran.stderr);
 
     let ran = run(&node, "invoke full -d x");
     assert_eq!((ran.status, ran.stdout.as_str()), (1, ""));
-    for reported in ["`full`", "Queue full (429)", "1000 requests wait", "safe to invoke it again"] {
+    for reported in ["`full`", "Queue full (429)", "1000 requests wait", "safe to retry"] {
         assert!(ran.stderr.contains(reported), "{reported}: {}", ran.stderr);
     }
 

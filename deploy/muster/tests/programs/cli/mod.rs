@@ -116,7 +116,7 @@ fn failures_have_a_status_and_a_hint() {
         (&refusing.url, "nodes --key mk_1_hunter2", 1, &["is missing"]),
         (&refusing.url, "accounts delete bob --yes", 1, &["account `bob`", "403", "only an administrator"]),
         (&refusing.url, "accounts delete bob", 2, &["cannot be undone", "--yes"]),
-        (&refusing.url, "cluster remove 1", 2, &["remove node 1 for ever", "--yes"]),
+        (&refusing.url, "cluster remove 1", 2, &["remove node 1 permanently", "--yes"]),
         (&refusing.url, "logs hello", 1, &["`muster grant alice hello --action manage`"]),
         (&refusing.url, "cluster status", 1, &["`muster accounts role alice operator`"]),
         (&refusing.url, "logs hello --since 5", 2, &["unit is missing", "5m"]),

@@ -170,7 +170,8 @@ fn commands_that_change_a_part_keep_the_rest() {
     assert_eq!(put_body(&node), json!({"actions": ["invoke", "manage", "novel"]}));
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn an_update_of_a_function_keeps_unknown_settings() {
     let node = newer_node();
     let client = Client::new([&node.url], None).unwrap();
@@ -181,7 +182,8 @@ async fn an_update_of_a_function_keeps_unknown_settings() {
     assert_eq!(put_body(&node), want["spec"]);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn substitutes_promise_nothing() {
     let node = newer_node();
     let client = Client::new([&node.url], None).unwrap();
@@ -206,7 +208,8 @@ async fn substitutes_promise_nothing() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_value_of_a_wrong_type_is_still_an_error() {
     for (field, value) in [("memory_mb", json!("much")), ("protocol", json!(7)), ("scaling", json!(true))] {
         let mut function = fake::function("alpha", 1);

@@ -1,5 +1,4 @@
 //! The program `muster-node`: signals, log, core dumps, metrics, and the command `admin-key`.
-#![expect(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 #[path = "../../../../../node/server/tests/node/common.rs"]
 mod common;
@@ -80,7 +79,8 @@ impl Drop for Fixture {
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_node_survives_other_signals_and_a_full_log_device() {
     let mut node = Fixture::start(File::create("/dev/full").unwrap().into());
     node.ready().await;
@@ -97,7 +97,8 @@ async fn a_node_survives_other_signals_and_a_full_log_device() {
     assert_eq!(node.process.wait().unwrap().code(), Some(0));
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn admin_key_makes_a_working_key_while_the_node_runs() {
     let mut node = Fixture::start(Stdio::null());
     node.ready().await;
@@ -109,7 +110,8 @@ async fn admin_key_makes_a_working_key_while_the_node_runs() {
     assert_eq!(keys.len(), 2);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn metrics_are_valid_and_count_each_function() {
     let mut node = Fixture::start(Stdio::null());
     node.ready().await;

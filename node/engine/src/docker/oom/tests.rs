@@ -7,15 +7,14 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, pause, resume, sleep};
 
 use super::super::exits::Exits;
 use super::*;
 use crate::instance::RunState;
 
 const ID: &str = "c0ffee";
-/// Something that must be faster than [`REPORT_DEADLINE`] may take longer on a busy machine, but not each time.
-const TRIES: u32 = 3;
 
 const KILLED: Exit =
     Exit { code: None, signal: Some(SIGKILL), oom_killed: false, last_output: String::new() };
@@ -69,7 +68,8 @@ async fn answer(mut stream: UnixStream, script: Script) {
     } else if target.starts_with("/events") {
         assert!(target.contains("since=0") && target.contains(ID), "{target}");
         if let Some((action, signal, after)) = script.event {
-            sleep(after).await;
+            // In real time, so that it also passes while the clock is stopped.
+            spawn_blocking(move || std::thread::sleep(after)).await.unwrap();
             let actor = json!({ "ID": ID, "Attributes": { "signal": signal } });
             let event = json!({ "Type": "container", "Action": action, "Actor": actor });
             let _gone = stream.write_all(format!("{event}\n").as_bytes()).await;
@@ -77,6 +77,20 @@ async fn answer(mut stream: UnixStream, script: Script) {
         // The end of the stream would count as an answer.
         sleep(2 * REPORT_DEADLINE).await;
     }
+}
+
+/// Runs `work` while the clock is stopped, and fails if it waits for a timer.
+async fn without_waiting<T>(why: &str, work: impl Future<Output = T>) -> T {
+    pause();
+    // While a blocking task runs, tokio does not advance a paused clock.
+    let (done, running) = std::sync::mpsc::channel::<()>();
+    spawn_blocking(move || running.recv_timeout(Duration::from_secs(60)));
+    let began = Instant::now();
+    let result = work.await;
+    assert_eq!(began.elapsed(), Duration::ZERO, "{why}");
+    resume();
+    drop(done);
+    result
 }
 
 #[tokio::test]
@@ -93,19 +107,12 @@ async fn the_cause_of_a_kill_is_found_from_events_and_the_kernel_counter() {
         (Some((KILL, "15", at_once)), Some(true), true, never, "only SIGTERM was sent through Docker"),
         (Some((DESTROY, "", soon)), None, false, soon, "removed after the request"),
     ] {
-        for tries in 1.. {
-            let docker = FakeDocker::start(Script { code: 137, oom_killed: false, event });
-            let began = Instant::now();
-            let exit = explain(&docker.docker, ID, KILLED, has_grown).await;
-            let took = began.elapsed();
-            let late = least < never && took >= never;
-            if late && tries < TRIES {
-                continue;
-            }
-            assert_eq!(exit, Exit { oom_killed, ..KILLED }, "{why}");
-            assert!(least <= took && !late, "{why}: {took:?}");
-            break;
-        }
+        let docker = FakeDocker::start(Script { code: 137, oom_killed: false, event });
+        let began = Instant::now();
+        let explained = explain(&docker.docker, ID, KILLED, has_grown);
+        let exit = if least < never { without_waiting(why, explained).await } else { explained.await };
+        assert_eq!(exit, Exit { oom_killed, ..KILLED }, "{why}");
+        assert!(least < never || began.elapsed() >= never, "{why}");
     }
 }
 
@@ -153,28 +160,19 @@ fn linux_has_the_counter() {
 
 #[tokio::test]
 async fn a_list_does_not_wait_for_the_cause_of_an_exit() {
-    for tries in 1.. {
-        let docker = FakeDocker::start(Script { code: 137, oom_killed: false, event: None });
-        let changes = Arc::new(Notify::new());
-        let exits = Exits::new(docker.docker.clone(), changes.clone());
-        let began = Instant::now();
-        let mut states = Vec::new();
-        for _ in 0..3 {
-            states.push(exits.state_of(ID).await.unwrap());
-        }
-        let took = began.elapsed();
-        if took >= REPORT_DEADLINE && tries < TRIES {
-            continue;
-        }
-        assert!(took < REPORT_DEADLINE, "{took:?}");
-        assert!(states.iter().all(|state| *state == Some(RunState::Ended)), "{states:?}");
-        changes.notified().await;
-        let state = exits.state_of(ID).await.unwrap();
-        assert!(matches!(&state, Some(RunState::Exited(exit)) if exit.signal == Some(SIGKILL)), "{state:?}");
-        exits.listed(&[]);
-        assert_eq!(exits.state_of(ID).await.unwrap(), Some(RunState::Ended), "it must be looked up again");
-        break;
+    let docker = FakeDocker::start(Script { code: 137, oom_killed: false, event: None });
+    let changes = Arc::new(Notify::new());
+    let exits = Exits::new(docker.docker.clone(), changes.clone());
+    let mut states = Vec::new();
+    for _ in 0..3 {
+        states.push(without_waiting("a list", exits.state_of(ID)).await.unwrap());
     }
+    assert!(states.iter().all(|state| *state == Some(RunState::Ended)), "{states:?}");
+    changes.notified().await;
+    let state = exits.state_of(ID).await.unwrap();
+    assert!(matches!(&state, Some(RunState::Exited(exit)) if exit.signal == Some(SIGKILL)), "{state:?}");
+    exits.listed(&[]);
+    assert_eq!(exits.state_of(ID).await.unwrap(), Some(RunState::Ended), "it must be looked up again");
 }
 
 #[tokio::test]
