@@ -129,6 +129,16 @@ async fn a_retried_deletion_accepts_404() {
     assert_eq!(error.status(), Some(404));
 }
 
+/// A client whose deadline is two hours away, so that it can obey a `Retry-After` of one.
+fn patient_client(urls: &[&str], wait_and_retry: bool) -> Client {
+    let options = Options { deadline: Duration::from_secs(7_200), wait_and_retry, ..Options::default() };
+    Client::with_options(urls, None, options).expect("node URLs")
+}
+
+async fn without_waiting<T>(request: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(60), request).await.expect("the client must not wait")
+}
+
 #[tokio::test]
 async fn retry_after_is_obeyed() {
     let busy = |after| Reply::problem(503, "No quorum", "no leader").with("retry-after", after);
@@ -139,23 +149,18 @@ async fn retry_after_is_obeyed() {
     assert_eq!(node.lines().len(), 2);
 
     // Another node is tried without waiting.
-    let (first, second) = (FakeNode::new(move |_, _| busy("20")), FakeNode::new(|_, _| functions()));
-    let began = Instant::now();
-    client(&[&first.url, &second.url]).functions().await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+    let (first, second) = (FakeNode::new(move |_, _| busy("3600")), FakeNode::new(|_, _| functions()));
+    without_waiting(patient_client(&[&first.url, &second.url], true).functions()).await.unwrap();
 }
 
 #[tokio::test]
 async fn busy_nodes_are_not_tried_past_the_deadline() {
-    for (retry_after, wait_and_retry) in [("60", true), ("15", false), ("", true)] {
+    for (retry_after, wait_and_retry) in [("10000", true), ("3600", false), ("", true)] {
         let node = FakeNode::new(move |_, _| {
             Reply::problem(503, "No quorum", "no leader").with("retry-after", retry_after)
         });
-        let options = Options { deadline: Duration::from_secs(20), wait_and_retry, ..Options::default() };
-        let client = Client::with_options([&node.url], None, options).unwrap();
-        let began = Instant::now();
-        let error = client.functions().await.unwrap_err();
-        assert!(began.elapsed() < Duration::from_secs(10), "{retry_after} {:?}", began.elapsed());
+        let error =
+            without_waiting(patient_client(&[&node.url], wait_and_retry).functions()).await.unwrap_err();
         assert_eq!((error.status(), node.lines().len()), (Some(503), 1), "{retry_after}");
     }
 }
@@ -259,12 +264,10 @@ async fn keys_are_sent_but_never_printed() {
 #[tokio::test]
 async fn readyz_tries_each_node_once() {
     // `/readyz` answers in plain text.
-    let busy = || FakeNode::new(|_, _| Reply::raw(503, "no quorum").with("retry-after", "9"));
+    let busy = || FakeNode::new(|_, _| Reply::raw(503, "no quorum").with("retry-after", "3600"));
     let (first, second) = (busy(), busy());
-    let began = Instant::now();
-    let error = client(&[&first.url, &second.url]).readyz().await.unwrap_err();
+    let error = without_waiting(patient_client(&[&first.url, &second.url], true).readyz()).await.unwrap_err();
     assert_eq!((error.status(), first.lines().len(), second.lines().len()), (Some(503), 1, 1));
-    assert!(began.elapsed() < Duration::from_secs(5));
     let ready = FakeNode::new(|_, _| Reply::raw(200, "ok"));
     client(&[&first.url, &ready.url]).readyz().await.unwrap();
 }

@@ -268,12 +268,14 @@ mod tests {
         let output = Output::default();
         let log = LogOutput::to(output.clone()).unwrap();
         output.set(|state| state.stalled = true);
-        let (line, start) = (format!("{}\n", "x".repeat(1023)), Instant::now());
-        // The first line waits for a second, the others do not wait.
-        for _ in 0..2 * QUEUE_BYTES / line.len() {
-            log.write(&line);
-        }
-        assert!(start.elapsed() < 10 * FLUSH_LIMIT, "{:?}", start.elapsed());
+        let (done, written) = std::sync::mpsc::channel();
+        // The first line waits for a second. If the others did too, this would take minutes.
+        std::thread::spawn(move || {
+            let line = format!("{}\n", "x".repeat(1023));
+            (0..2 * QUEUE_BYTES / line.len()).for_each(|_| log.write(&line));
+            done.send(log).is_ok()
+        });
+        let log = written.recv_timeout(Duration::from_secs(60)).expect("writing must not block");
         output.set(|state| state.stalled = false);
         await_text(&output, "log lines were lost");
         log.write("the last\n");
