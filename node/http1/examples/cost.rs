@@ -1,7 +1,7 @@
 //! What an exchange costs over loopback, beside hyper's client: allocations, processor time of the client's thread, and
 //! time until the end.
 //!
-//!     cargo run --release -p muster-http1 --example cost
+//!     cargo run --release -p muster-http1 --features bench --example cost
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

@@ -4,6 +4,7 @@
 
 mod addresses;
 mod harness;
+mod storage_suite;
 mod versions;
 
 use std::time::{Duration, Instant};
