@@ -19,6 +19,9 @@ struct Arguments {
     /// How long faults are started in each chaos run [default: as in the table]
     #[arg(long, value_parser = clap::value_parser!(u64).range(5..=3_600))]
     seconds: Option<u64>,
+    /// How many proofs run at a time
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
 }
 
 fn mutant(name: &str) -> Result<String, String> {
@@ -45,7 +48,7 @@ fn prove(arguments: &Arguments) -> Result<()> {
         |mutant: &&Mutant| arguments.only.is_empty() || arguments.only.iter().any(|name| name == mutant.name);
     let mutants: Vec<Mutant> = MUTANTS.iter().filter(wanted).copied().collect();
     let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
-    let verdicts = runtime.block_on(campaign::run(&mutants, arguments.seconds))?;
+    let verdicts = runtime.block_on(campaign::run(&mutants, arguments.seconds, arguments.jobs.into()))?;
     std::io::stdout().write_all(campaign::table(&verdicts).as_bytes()).context("cannot print the results")?;
     let survivors: Vec<&str> =
         verdicts.iter().filter(|verdict| Verdict::survived(verdict)).map(|v| v.mutant.name).collect();

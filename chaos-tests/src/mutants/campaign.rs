@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use anyhow::{Result, ensure};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::programs;
+use super::programs::{self, TestProgram};
 use super::table::{Mutant, Proof};
 use super::trial::{self, Findings};
 
@@ -24,21 +25,24 @@ impl Verdict {
     }
 }
 
-/// Runs the proofs of these mutants. `seconds` replaces the durations of the table.
+/// Runs the proofs of these mutants, `jobs` at a time. `seconds` replaces the durations of the table.
 ///
 /// # Errors
 /// If something cannot be built or run, or if a proof fails without a bug.
-pub async fn run(mutants: &[Mutant], seconds: Option<u64>) -> Result<Vec<Verdict>> {
+pub async fn run(mutants: &[Mutant], seconds: Option<u64>, jobs: usize) -> Result<Vec<Verdict>> {
     let proofs: BTreeSet<Proof> = mutants.iter().map(|mutant| with_seconds(mutant.proof, seconds)).collect();
-    if proofs.iter().any(|proof| !matches!(proof, Proof::Tests { .. })) {
-        programs::build()?;
-    }
-    for proof in proofs {
-        control(proof).await?;
-    }
-    let mut verdicts = Vec::new();
-    for mutant in mutants {
-        verdicts.push(try_one(*mutant, with_seconds(mutant.proof, seconds)).await?);
+    let tests = &programs::build(&proofs)?;
+    let controls = stream::iter(proofs).map(|proof| control(proof, tests));
+    controls.buffer_unordered(jobs).try_collect::<()>().await?;
+
+    let hunt = |mutant: Mutant| try_one(mutant, with_seconds(mutant.proof, seconds), tests);
+    let hunts = stream::iter(mutants.iter().copied()).map(hunt);
+    let mut verdicts: Vec<Verdict> = hunts.buffer_unordered(jobs).try_collect().await?;
+    verdicts.sort_by_key(|verdict| mutants.iter().position(|mutant| mutant.name == verdict.mutant.name));
+    // A run that shares the CPUs does fewer operations, so a survivor is tried again alone.
+    for verdict in verdicts.iter_mut().filter(|verdict| jobs > 1 && verdict.survived()) {
+        let alone = hunt(verdict.mutant).await?;
+        *verdict = Verdict { runs: verdict.runs + alone.runs, ..alone };
     }
     Ok(verdicts)
 }
@@ -58,10 +62,10 @@ fn seeds(proof: Proof) -> &'static [u64] {
 }
 
 /// Runs the proof without a bug. It must find nothing.
-async fn control(proof: Proof) -> Result<()> {
+async fn control(proof: Proof, tests: &[TestProgram]) -> Result<()> {
     let mut last = Findings::default();
     for seed in seeds(proof) {
-        last = once(None, proof, *seed).await?;
+        last = once(None, proof, *seed, tests).await?;
         ensure!(last.violated.is_empty(), "{proof:?} finds {:?} without a bug", last.violated);
         if last.is_green() {
             eprintln!("{proof:?} passes without a bug");
@@ -72,11 +76,11 @@ async fn control(proof: Proof) -> Result<()> {
     Ok(())
 }
 
-async fn try_one(mutant: Mutant, proof: Proof) -> Result<Verdict> {
+async fn try_one(mutant: Mutant, proof: Proof, tests: &[TestProgram]) -> Result<Verdict> {
     let mut runs = 0;
     for seed in seeds(proof) {
         runs += 1;
-        let findings = once(Some(mutant.name), proof, *seed).await?;
+        let findings = once(Some(mutant.name), proof, *seed, tests).await?;
         // For tests, any failure counts.
         let counts = |name: &str| mutant.catchers.is_empty() || mutant.catchers.contains(&name);
         let all = findings.violated.iter().chain(&findings.unaffected);
@@ -96,16 +100,17 @@ async fn try_one(mutant: Mutant, proof: Proof) -> Result<Verdict> {
     Ok(Verdict { mutant, caught_by: Vec::new(), runs })
 }
 
-async fn once(mutant: Option<&str>, proof: Proof, seed: u64) -> Result<Findings> {
+async fn once(mutant: Option<&str>, proof: Proof, seed: u64, tests: &[TestProgram]) -> Result<Findings> {
+    let of = |package| tests.iter().filter(move |program| program.belongs_to(package));
     match proof {
         Proof::Chaos { faults, seconds, .. } => {
             let (findings, dir) = trial::chaos(mutant, faults, seconds, seed).await?;
             eprintln!("{}: {}", mutant.unwrap_or("control"), dir.display());
             Ok(findings)
         }
-        Proof::Tests { package, filter } => trial::tests(mutant, package, filter).await,
+        Proof::Tests { package, filter } => trial::tests(mutant, of(package), filter).await,
         Proof::Simulation { seconds, seeds } => trial::simulation(mutant, seconds, seeds).await,
-        Proof::Cluster { filter } => trial::cluster(mutant, filter).await,
+        Proof::Cluster { filter } => trial::tests(mutant, of(env!("CARGO_PKG_NAME")), filter).await,
     }
 }
 

@@ -1,18 +1,22 @@
 //! Builds the programs with seeded bugs. They get a separate target folder, so that they are never used by accident. The
 //! dependencies are shared with the ordinary build.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use crate::cluster::programs::repository;
+use super::table::Proof;
+use crate::cluster::programs::{PROGRAMS, repository};
 
-const FEATURES: &str = "muster-consensus/mutants,muster-gateway/mutants,muster-node/mutants,\
-                        muster-simulation/mutants,muster-storage/mutants";
-/// The test targets that may have to catch a bug.
-const TEST_TARGETS: [&str; 4] = ["--lib", "--test=cluster", "--test=gateway", "--test=state"];
+/// Selecting these packages enables all features of dependencies that the whole workspace enables, so no dependency is
+/// compiled again.
+const FEATURE_ANCHORS: [&str; 2] = ["muster", "muster-simulation"];
+/// The test targets that may have to catch a bug, besides the unit tests.
+const TEST_TARGETS: [(&str, &str); 3] =
+    [("muster-consensus", "cluster"), ("muster-core", "state"), ("muster-gateway", "gateway")];
 
 /// A test program, as cargo's JSON messages describe it.
 #[derive(Clone, Debug, Deserialize)]
@@ -51,32 +55,42 @@ pub fn chaos() -> Result<PathBuf> {
     Ok(this.with_file_name("muster-chaos"))
 }
 
-/// Builds everything that a chaos run needs.
+/// Builds what these proofs need, and returns the test programs among it.
 ///
 /// # Errors
 /// If something does not compile.
-pub fn build() -> Result<()> {
-    done(&mut cargo_with_mutants("build"))?;
-    let program = chaos()?;
-    let release = program.components().any(|part| part.as_os_str() == "release");
-    let mut runner = cargo("build");
-    done(runner.args(["--workspace", "--bin", "muster-chaos"]).args(release.then_some("--release")))
-}
-
-/// Builds the tests of single packages, with the feature.
-///
-/// # Errors
-/// If something does not compile.
-pub fn package_tests() -> Result<Vec<TestProgram>> {
-    build_tests(cargo_with_mutants("test").args(TEST_TARGETS))
-}
-
-/// Builds the cluster tests, without the feature.
-///
-/// # Errors
-/// If something does not compile.
-pub fn cluster_tests() -> Result<Vec<TestProgram>> {
-    build_tests(cargo("test").args(["--workspace", "--test=clusters"]))
+pub fn build(proofs: &BTreeSet<Proof>) -> Result<Vec<TestProgram>> {
+    let (mut binaries, mut packages) = (BTreeSet::new(), BTreeSet::new());
+    for proof in proofs {
+        match proof {
+            Proof::Chaos { .. } | Proof::Cluster { .. } => binaries.extend(PROGRAMS),
+            Proof::Simulation { .. } => binaries.extend(["muster-simulation"]),
+            Proof::Tests { package, .. } => packages.extend([*package]),
+        }
+    }
+    if !binaries.is_empty() {
+        let binaries = binaries.iter().flat_map(|binary| ["--bin", binary]);
+        done(cargo_with_mutants("build").arg("--workspace").args(binaries))?;
+    }
+    if proofs.iter().any(|proof| matches!(proof, Proof::Chaos { .. })) {
+        let release = chaos()?.components().any(|part| part.as_os_str() == "release");
+        done(
+            cargo("build").args(["--workspace", "--bin=muster-chaos"]).args(release.then_some("--release")),
+        )?;
+    }
+    let mut tests = Vec::new();
+    if proofs.iter().any(|proof| matches!(proof, Proof::Cluster { .. })) {
+        tests.extend(build_tests(cargo("test").args(["--workspace", "--test=clusters"]))?);
+    }
+    if !packages.is_empty() {
+        let mut cargo = cargo_with_mutants("test");
+        cargo.args(packages.iter().chain(&FEATURE_ANCHORS).flat_map(|package| ["--package", package]));
+        let targets = TEST_TARGETS.iter().filter(|(package, _)| packages.contains(package));
+        tests.extend(build_tests(
+            cargo.arg("--lib").args(targets.flat_map(|(_, target)| ["--test", target])),
+        )?);
+    }
+    Ok(tests)
 }
 
 fn build_tests(cargo: &mut Command) -> Result<Vec<TestProgram>> {
@@ -88,11 +102,11 @@ fn build_tests(cargo: &mut Command) -> Result<Vec<TestProgram>> {
     tests.map(|test| serde_json::from_value(test).context("cargo did not name a test program")).collect()
 }
 
-/// Selects the whole workspace: for some packages alone, cargo would compile the dependencies again with fewer features.
+/// Enables the feature in each selected package that has it.
 fn cargo_with_mutants(command: &str) -> Command {
     let ordinary = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
     let mut cargo = cargo(command);
-    cargo.args(["--workspace", "--features", FEATURES, "--target-dir"]).arg(target_dir());
+    cargo.args(["--features=mutants", "--target-dir"]).arg(target_dir());
     cargo.env("CARGO_BUILD_BUILD_DIR", repository().join(ordinary));
     cargo
 }

@@ -71,15 +71,6 @@ pub async fn chaos(
     Ok((findings, dir))
 }
 
-/// Runs the tests of a package whose names contain `filter`.
-///
-/// # Errors
-/// If they cannot be built or started.
-pub async fn tests(mutant: Option<&str>, package: &str, filter: &str) -> Result<Findings> {
-    let all = programs::package_tests()?;
-    run_tests(mutant, all.iter().filter(|program| program.belongs_to(package)), filter).await
-}
-
 /// Runs the simulation with seeds from 1 to `seeds`.
 ///
 /// # Errors
@@ -97,15 +88,11 @@ pub async fn simulation(mutant: Option<&str>, seconds: u64, seeds: u64) -> Resul
     Ok(Findings { violated: violated.into_iter().collect(), ..Findings::default() })
 }
 
-/// Runs cluster tests with the programs that have seeded bugs.
+/// Runs the tests whose names contain `filter`. Cluster tests use the programs that have seeded bugs.
 ///
 /// # Errors
-/// If they cannot be built or started.
-pub async fn cluster(mutant: Option<&str>, filter: &str) -> Result<Findings> {
-    run_tests(mutant, programs::cluster_tests()?.iter(), filter).await
-}
-
-async fn run_tests(
+/// If they cannot be started.
+pub async fn tests(
     mutant: Option<&str>,
     tests: impl Iterator<Item = &TestProgram>,
     filter: &str,
@@ -120,10 +107,14 @@ async fn run_tests(
         text += &String::from_utf8_lossy(&output.stdout);
     }
     let failed = text.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
-    let violated = failed.map(|test| (test.to_owned(), String::new())).collect();
+    let violated = failed.map(|test| (test.trim_end().to_owned(), String::new())).collect();
     let passed = text.lines().any(|line| line.starts_with("test result: ok.") && !line.contains(" 0 passed"));
-    let too_little = (!passed).then(|| format!("no test with {filter} in its name has passed"));
-    Ok(Findings { violated, too_little: too_little.into_iter().collect(), unaffected: Vec::new() })
+    let mut too_little = Vec::new();
+    if !passed {
+        too_little.push(format!("no test with {filter} in its name has passed"));
+        too_little.extend(text.lines().filter(|line| line.contains(" ... ignored")).map(str::to_owned));
+    }
+    Ok(Findings { violated, too_little, unaffected: Vec::new() })
 }
 
 fn with(mutant: Option<&str>, mut command: Command) -> Command {
