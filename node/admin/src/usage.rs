@@ -184,7 +184,7 @@ mod tests {
                 node: NodeId(1),
                 incarnation: Incarnation(1),
                 batch: u64::from(hour),
-                rows: vec![usage_row(hour)],
+                rows: vec![row(hour)],
             })
             .collect();
         let (hours_from, days_from) = (Day(NOVEMBER.0 + 19), NOVEMBER.month());
