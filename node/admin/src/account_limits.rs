@@ -21,7 +21,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(get_limits, set_limits))
 }
 
-/// An account's limits, and what it uses now.
+/// An account's limits and its current usage.
 ///
 /// For admins, auditors, and the account itself.
 #[utoipa::path(
@@ -44,8 +44,8 @@ async fn get_limits(
 
 /// Sets all limits of an account.
 ///
-/// For admins, and with the role `billing` if only the budget changes. A limit that is left out gets its default. What the account uses already is not taken away.
-/// All nodes know new limits on calls once the answer arrives.
+/// For admins, and with the role `billing` if only the budget changes. An omitted limit gets its default. Resources
+/// that are already in use are not taken away. New request limits are in effect on all nodes when this returns.
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/limits",
@@ -83,8 +83,8 @@ fn present(app: &App, name: &AccountName) -> Result<Json<api::AccountLimits>, Ap
     let warning = is_free.then(|| {
         let (plan, _) = state.plans.of(name, now);
         format!(
-            "the budget stops nothing: under the plan `{plan}`, calls of `{name}` cost nothing. Give the account a plan \
-             that charges for calls: `muster plans assign {name} PLAN`"
+            "the budget has no effect: under the plan `{plan}`, invocations cost `{name}` nothing. Assign a plan \
+             that charges for invocations: `muster plans assign {name} PLAN`"
         )
     });
     Ok(Json(api::AccountLimits {

@@ -31,7 +31,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     put,
     path = "/v1/functions/{name}/aliases/{alias}",
-    request_body(content = api::PutAlias, description = "The versions and how they share the calls."),
+    request_body(content = api::PutAlias, description = "The versions and their weights."),
     responses(
         (status = 200, description = "The alias.", body = api::Alias),
         (status = 404),
@@ -137,7 +137,7 @@ fn aliases<'s>(
 fn setting(body: api::PutAlias) -> Result<Alias, String> {
     let version = |(version, weight): (String, u32)| match version.parse::<u64>() {
         Ok(number) => Ok((number, weight)),
-        Err(_) => Err(format!("`weights`: `{version}` is not the number of a version")),
+        Err(_) => Err(format!("`weights`: `{version}` is not a version number")),
     };
     let rollback_above_ppm = match body.rollback_above {
         Some(part) if !(0.0..=1.0).contains(&part) => {

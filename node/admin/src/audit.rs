@@ -32,14 +32,14 @@ struct AuditParams {
     /// Only changes before this time.
     #[param(format = DateTime)]
     to: Option<String>,
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }
 
-/// Who changed functions, permissions, money and members, when, and from where.
+/// Who changed functions, permissions, billing and members, when, and from where.
 ///
-/// For admins and auditors. With `Accept: application/x-ndjson`, the answer has one record per line.
+/// For admins and auditors. With `Accept: application/x-ndjson`, the response has one record per line.
 #[utoipa::path(
     get,
     path = "/v1/audit",

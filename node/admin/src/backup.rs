@@ -49,7 +49,7 @@ struct BackupParams {
     /// after a restore until they are uploaded again.
     #[param(default = true)]
     packages: bool,
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }

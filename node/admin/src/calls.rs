@@ -47,20 +47,20 @@ struct ListParams {
     function: Option<String>,
     /// Only invocations in this state.
     state: Option<api::CallState>,
-    /// The most invocations in the answer, up to 1000.
+    /// The maximum number of invocations to return, up to 1000.
     #[param(default = 100)]
     limit: Option<usize>,
     /// Only invocations that were accepted before the one with this id, for the next page.
     before: Option<String>,
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }
 
-/// Invocations in the background, the newest first.
+/// Async invocations, the newest first.
 ///
-/// An account sees its own invocations, and those of functions that it may manage. Deliveries to URLs are not listed: the
-/// invocations whose answers they deliver name them.
+/// An account sees its own invocations, and those of functions that it may manage. Callbacks are not listed: each is
+/// named by the invocation whose response it delivers.
 #[utoipa::path(
     get,
     path = "/v1/invocations",
@@ -91,7 +91,7 @@ async fn list_invocations(
     Ok(Json(listed.map_err(|panic| ApiError::Unavailable(panic.to_string()))?))
 }
 
-/// An invocation in the background.
+/// An async invocation.
 #[utoipa::path(
     get,
     path = "/v1/invocations/{id}",
@@ -133,16 +133,16 @@ async fn get_request(
     Ok(response)
 }
 
-/// The function's answer: its status, headers and body.
+/// The function's response: its status, headers and body.
 ///
-/// While the invocation has not ended, the answer is 202 with its state. Answers are kept for a day, and those of dead
-/// invocations for 14 days.
+/// Returns 202 with the invocation's state until it has ended. Responses are kept for a day, and those of dead letters
+/// for 14 days.
 #[utoipa::path(
     get,
     path = "/v1/invocations/{id}/result",
     params(Read),
     responses(
-        (status = 200, description = "The function's answer, with its own status."),
+        (status = 200, description = "The function's response, with its own status."),
         (status = 202, description = "The invocation has not ended.", body = api::InvocationStatus),
         (status = 404),
     )
@@ -159,17 +159,17 @@ async fn get_result(
     }
     match app.calls.answer(&call, &caller.account).await.map_err(ApiError::Unavailable)? {
         Some(answer) => match answer.too_large() {
-            Some(why) => Err(ApiError::NotFound(format!("the invocation {id} has no answer: {why}"))),
+            Some(why) => Err(ApiError::NotFound(format!("the invocation {id} has no response: {why}"))),
             None => Ok(response(answer).map(Body::new)),
         },
         None => Err(ApiError::NotFound(format!(
-            "the invocation {id} has no answer: {}",
+            "the invocation {id} has no response: {}",
             missing_answer_reason(&call)
         ))),
     }
 }
 
-/// Sends an invocation that has ended again, with all its attempts. Has no effect on one that has not ended.
+/// Redrives an invocation that has ended, with all its retries. Has no effect on one that has not ended.
 #[utoipa::path(
     post,
     path = "/v1/invocations/{id}/redrive",
@@ -226,7 +226,7 @@ async fn get_webhook_secret(
     Ok(Json(api::WebhookSecret { secret: reveal(secret) }))
 }
 
-/// Makes a new secret. Callbacks are signed with the previous one too for a day.
+/// Rotates the secret. For a day, callbacks are also signed with the previous one.
 ///
 /// For the account itself and admins.
 #[utoipa::path(

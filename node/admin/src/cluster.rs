@@ -230,7 +230,7 @@ struct RemoveParams {
     force: bool,
 }
 
-/// Removes a node for good.
+/// Removes a node permanently.
 ///
 /// For admins and operators. The node is drained first. It disappears from the cluster's nodes once it has left.
 #[utoipa::path(
@@ -258,14 +258,14 @@ async fn remove_node(
     Ok(StatusCode::ACCEPTED)
 }
 
-/// Makes another node the leader.
+/// Transfers the leadership to another node.
 ///
 /// For admins and operators.
 #[utoipa::path(
     post,
     path = "/v1/cluster/transfer",
     request_body(content = api::Transfer, description = "The new leader; may be empty."),
-    responses((status = 200, description = "The present leader.", body = api::Transferred), (status = 404), (status = 409))
+    responses((status = 200, description = "The current leader.", body = api::Transferred), (status = 404), (status = 409))
 )]
 async fn transfer_leadership(
     State(app): State<App>,

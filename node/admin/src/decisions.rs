@@ -28,12 +28,12 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 struct ListParams {
     /// Only decisions about this function.
     function: Option<String>,
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }
 
-/// What the leader decided lately, and why.
+/// The leader's recent decisions, with their reasons.
 ///
 /// Only decisions about functions that the caller may manage. Operators and auditors see all.
 #[utoipa::path(

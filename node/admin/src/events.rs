@@ -37,8 +37,8 @@ pub(super) fn describe(paths: &mut Paths) {
 
 /// Sends events to functions.
 ///
-/// The body is a CloudEvent in the binary, structured or batched mode. Each event goes to the functions that the caller may
-/// invoke and whose `events` select it, as an invocation in the background. An event with the same `source` and `id` as an
+/// The body is a CloudEvent in the binary, structured or batched mode. Each event goes to the functions that the caller
+/// may invoke and whose `events` select it, as an async invocation. An event with the same `source` and `id` as an
 /// earlier one is not sent again.
 #[utoipa::path(
     post,

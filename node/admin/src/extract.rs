@@ -324,7 +324,7 @@ pub(crate) struct NoParams {}
 #[serde(deny_unknown_fields, default)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Read {
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     pub(crate) consistency: Consistency,
 }

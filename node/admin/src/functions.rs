@@ -52,9 +52,9 @@ struct PutParams {
     put,
     path = "/v1/functions/{name}",
     params(PutParams),
-    request_body(content = api::FunctionSpec, description = "The whole spec. A field that is left out gets its default."),
+    request_body(content = api::FunctionSpec, description = "The whole spec. An omitted field gets its default."),
     responses(
-        (status = 200, description = "The function existed. It was changed, or is the same.", body = api::Function),
+        (status = 200, description = "The function was updated, or is unchanged.", body = api::Function),
         (status = 201, description = "The function is new.", body = api::Function),
         (status = 404),
         (status = 409),
@@ -191,7 +191,7 @@ async fn delete_function(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Gives a function to another account.
+/// Transfers a function to another account.
 ///
 /// For admins. The new owner pays for instances that are launched from now on, and also owns the function's packages.
 #[utoipa::path(

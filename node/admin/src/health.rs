@@ -15,18 +15,18 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(livez)).routes(routes!(readyz)).routes(routes!(engine_readyz))
 }
 
-/// Whether the process answers. Says nothing about the cluster.
-#[utoipa::path(get, path = "/livez", responses((status = 200, description = "The process answers.", body = String)))]
+/// Liveness: whether the process responds. Says nothing about the cluster.
+#[utoipa::path(get, path = "/livez", responses((status = 200, description = "The process is alive.", body = String)))]
 async fn livez() -> &'static str {
     "ok\n"
 }
 
-/// Whether the node can serve.
+/// Readiness: whether the node can serve requests.
 #[utoipa::path(
     get,
     path = "/readyz",
     responses(
-        (status = 200, description = "A quorum confirmed a leader lately.", body = String),
+        (status = 200, description = "A quorum recently confirmed a leader.", body = String),
         (status = 503, description = "There was no recent round trip to a quorum.", body = String),
     )
 )]
@@ -50,7 +50,7 @@ async fn readyz(State(app): State<App>) -> Response {
     path = "/readyz/engine",
     responses(
         (status = 200, description = "The engines have started, and the cluster knows it.", body = String),
-        (status = 500, description = "The start failed. The node does not try again until it is restarted.", body = String),
+        (status = 500, description = "The start failed. The node does not retry until it is restarted.", body = String),
         (status = 503, description = "The node waits for an engine or for a quorum.", body = String),
     )
 )]

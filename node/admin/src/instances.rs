@@ -29,10 +29,10 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 struct ListParams {
     /// Only instances of this function.
     function: Option<String>,
-    /// Also instances that ended lately.
+    /// Include instances that ended recently.
     #[param(default = false)]
     all: bool,
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }

@@ -26,8 +26,8 @@ const FAILURES: [u16; 10] = [400, 401, 403, 404, 408, 413, 429, 502, 503, 504];
 pub(super) fn describe(paths: &mut Paths) {
     for (path, id, summary) in [
         ("/function/{name}", "invoke", "Invokes a function at its root."),
-        ("/async-function/{name}", "call", "Invokes a function in the background, at its root."),
-        ("/async-function/{name}/{path}", "call_path", "Invokes a function in the background, at a path."),
+        ("/async-function/{name}", "call", "Invokes a function asynchronously, at its root."),
+        ("/async-function/{name}/{path}", "call_path", "Invokes a function asynchronously, at a path."),
         (
             "/function/{name}/{path}",
             "invoke_path",
@@ -39,9 +39,10 @@ pub(super) fn describe(paths: &mut Paths) {
                 .operation_id(Some(format!("{id}_{name}")))
                 .summary(Some(summary))
                 .description(Some(
-                    "For accounts with an `invoke` grant, the function's owner, and admins. Public functions need no \
-                     key, and services that sign their requests neither, if the function has a `webhook`. The function receives the method, query, headers and body, and the part of the path after \
-                     its name. `{name}:7` calls version 7, and `{name}:live` the versions of the alias `live`.",
+                    "For accounts with an `invoke` grant, the function's owner, and admins. Public functions need \
+                     no key, nor do signed requests to a function with a `webhook`. The function receives the \
+                     method, query, headers and body, and the part of the path after its name. `{name}:7` invokes \
+                     version 7, and `{name}:live` the versions of the alias `live`.",
                 ))
                 .response(
                     if path.starts_with("/async-") { "202" } else { "default" },
@@ -61,25 +62,25 @@ pub(super) fn describe(paths: &mut Paths) {
 fn accepted() -> ResponseBuilder {
     let id = header(Type::String, "The id under `/v1/invocations`.");
     ResponseBuilder::new()
-        .description("The request is kept on a majority of the nodes, and runs until it succeeds.")
+        .description("The request is stored on a majority of the nodes, and is retried if it fails.")
         .header("Muster-Invocation-Id", id)
 }
 
 fn answer() -> ResponseBuilder {
     // Generators of clients do not understand `*/*` alone.
     let answer = ResponseBuilder::new()
-        .description("The function's answer, with any status.")
+        .description("The function's response, with any status.")
         .content(BYTES, bytes())
         .content("*/*", Content::default());
     [
         ("Muster-Invocation-Id", "Unique in the cluster."),
         ("Muster-Node", "The node that the instance runs on. Absent if the function was not reached."),
-        ("Muster-Instance", "The instance that answered. Absent if the function was not reached."),
+        ("Muster-Instance", "The instance that responded. Absent if the function was not reached."),
         (
             "Muster-Version",
-            "The version of the function that answered. Absent if the function was not reached.",
+            "The version of the function that responded. Absent if the function was not reached.",
         ),
-        ("Muster-Cold-Start", "`true` if the request waited for the launch of its instance."),
+        ("Muster-Cold-Start", "`true` for a cold start: the request waited for its instance to launch."),
     ]
     .into_iter()
     .fold(answer, |answer, (name, description)| answer.header(name, header(Type::String, description)))

@@ -99,7 +99,7 @@ pub(super) fn new_key() -> (KeyId, String, KeyHash) {
     (id, key, hash)
 }
 
-/// Replaces an API key by a new one.
+/// Rotates an API key.
 ///
 /// For admins. The new key has the same name and lifetime. The old one still works for a while, so that its users can
 /// change to the new one without an interruption.

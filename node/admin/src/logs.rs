@@ -37,15 +37,15 @@ struct ReadParams {
     since: Option<String>,
     /// Only lines of this instance.
     instance: Option<String>,
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }
 
-/// What the function's instances write.
+/// The logs of the function's instances.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name. The lines of all hosts
-/// are merged by time. If a host does not answer, a line says so.
+/// are merged by time. If a host does not respond, a line says so.
 #[utoipa::path(
     get,
     path = "/v1/functions/{name}/logs",

@@ -24,9 +24,9 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[serde(deny_unknown_fields, default)]
 #[into_params(parameter_in = Query)]
 struct MarginParams {
-    /// The month in UTC, such as `2026-11`. The present month if absent.
+    /// The month in UTC, such as `2026-11`. The current month if absent.
     period: Option<String>,
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }

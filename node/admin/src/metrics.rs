@@ -60,7 +60,7 @@ impl Collector for NodeMetrics {
 fn write_status(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
     let consensus = &app.consensus;
     let has_quorum = consensus.has_quorum();
-    out.gauge("muster_quorum", "1 if a quorum confirmed a leader lately.", has_quorum.into())?;
+    out.gauge("muster_quorum", "1 if a quorum recently confirmed a leader.", has_quorum.into())?;
     let is_leader = has_quorum && consensus.is_leader();
     out.gauge("muster_raft_is_leader", "1 if this node leads and has a quorum.", is_leader.into())?;
     let silent = app.silent.borrow().clone();
@@ -119,18 +119,18 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
     out.gauge("muster_cluster_version_newest", help, newest)?;
     out.gauge("muster_functions", "Functions in the cluster.", state.functions.len() as u64)?;
     let readers = app.logs.readers.taken() as u64;
-    out.gauge("muster_log_readers", "Requests for functions' logs that this node is answering.", readers)?;
+    out.gauge("muster_log_readers", "Requests for function logs that this node is serving.", readers)?;
     out.gauge("muster_packages", "Packages that the cluster keeps.", state.packages.len() as u64)?;
     out.gauge("muster_packages_here", "Packages on this node's disk.", packages)?;
     out.gauge("muster_packages_here_bytes", "Bytes of packages on this node's disk.", package_bytes)?;
     let live = state.instances.live().count() as u64;
     out.gauge("muster_instances_live", "Live instances in the cluster.", live)?;
     let Counts { waiting, running, dead } = state.calls.counts();
-    out.gauge("muster_calls_waiting", "Background calls that wait for an attempt.", waiting as u64)?;
-    out.gauge("muster_calls_running", "Background calls that are running.", running as u64)?;
-    out.gauge("muster_calls_dead", "Background calls whose attempts are used up.", dead as u64)?;
+    out.gauge("muster_calls_waiting", "Async invocations that are waiting for an attempt.", waiting as u64)?;
+    out.gauge("muster_calls_running", "Async invocations that are running.", running as u64)?;
+    out.gauge("muster_calls_dead", "Dead letters: async invocations that failed permanently.", dead as u64)?;
     let late = state.calls.next_due().map_or(0, |due| app.consensus.now().since(due).0 / 1000);
-    let help = "How long the oldest background call that may begin has been waiting.";
+    let help = "How long the oldest async invocation that is due has been waiting.";
     out.gauge("muster_calls_late_seconds", help, late)?;
     let Telemetry { dropped_traces, dropped_lines } = &app.telemetry;
     out.counter(
@@ -140,7 +140,7 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
     )?;
     out.counter(
         "muster_log_lines_dropped_total",
-        "Lines that a receiver did not take.",
+        "Log lines that a receiver did not accept.",
         dropped_lines.load(Relaxed),
     )?;
     let hosts = || {
@@ -150,11 +150,7 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
             .filter_map(|host| state.certificates.hosts.get(host))
     };
     let failing = hosts().filter(|host| host.failure.is_some()).count() as u64;
-    out.gauge(
-        "muster_certificates_failing",
-        "Host names whose last order of a certificate failed.",
-        failing,
-    )?;
+    out.gauge("muster_certificates_failing", "Host names whose last certificate order failed.", failing)?;
     if let Some(first) = hosts().filter_map(|host| Some(host.certificate.as_ref()?.expires_at)).min() {
         out.gauge(
             "muster_certificate_expiry_timestamp_seconds",
@@ -163,9 +159,8 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
         )?;
     }
     let bytes = app.store.stats().disk_bytes;
-    out.gauge("muster_storage_bytes", "Bytes that this node's store takes on disk.", bytes)?;
+    out.gauge("muster_storage_bytes", "Size of this node's store on disk, in bytes.", bytes)?;
     out.gauge("muster_disk_free_bytes", "Free bytes on the disk with this node's data.", disk_free)?;
-    let help =
-        "Below this number of free bytes, the node takes no packages and keeps no output of functions.";
+    let help = "Below this number of free bytes, the node accepts no packages and stores no function output.";
     out.gauge("muster_disk_reserved_bytes", help, disk_reserved)
 }

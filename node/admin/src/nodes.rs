@@ -69,7 +69,7 @@ async fn drain_node(
 #[utoipa::path(
     delete,
     path = "/v1/nodes/{id}/drain",
-    responses((status = 204, description = "The node takes instances."), (status = 404), (status = 409))
+    responses((status = 204, description = "The node accepts instances."), (status = 404), (status = 409))
 )]
 async fn undrain_node(
     State(app): State<App>,
@@ -97,7 +97,7 @@ async fn set_condition(
         return Err(ApiError::NotFound(format!("there is no node `{node}`")));
     };
     if present == Condition::Down && condition == Condition::Ready {
-        let detail = format!("node {node} is down. It takes instances again once it is back");
+        let detail = format!("node {node} is down. It accepts instances again once it is back");
         return Err(ApiError::Conflict(detail));
     }
     let command = Command::Nodes(Nodes::SetCondition { node, incarnation, condition, reason });

@@ -56,8 +56,8 @@ fn info() -> Info {
         .version(env!("CARGO_PKG_VERSION"))
         .description(Some(
             "Every node serves the whole API. Times are RFC 3339 in UTC. Durations are numbers with the unit in the \
-             name. Unknown fields and query parameters are refused. A path that exists answers other methods with 405 \
-             and `Allow`; GET includes HEAD. docs/reference/http-api.md has more.",
+             name. Unknown fields and query parameters are refused. An unsupported method returns 405 with `Allow`; \
+             GET includes HEAD. docs/reference/http-api.md has more.",
         ))
         .license(Some(LicenseBuilder::new().name(LICENSE).identifier(Some(LICENSE)).build()))
         .build()
@@ -74,7 +74,7 @@ pub(super) fn complete_admin(paths: &mut Paths) {
         for change in [put, post, delete, patch].into_iter().flatten() {
             complete_keyed(path, change, &[400, 401, 403, 429, 503], false);
             add_applied_header(change);
-            let note = "Answers once the change is committed and applied on this node.";
+            let note = "Returns once the change is committed and applied on this node.";
             change.description = Some(match change.description.take() {
                 Some(text) if !text.is_empty() => format!("{note}\n\n{text}"),
                 _ => note.to_owned(),
@@ -177,7 +177,7 @@ fn add_applied_header(operation: &mut Operation) {
         if let RefOr::T(response) = response
             && status.starts_with('2')
         {
-            let description = "The index of the last log entry that the answering node had applied.";
+            let description = "The index of the last log entry that the responding node had applied.";
             response
                 .headers
                 .insert("Muster-Applied".to_owned(), RefOr::T(header(Type::Integer, description)));
@@ -191,8 +191,7 @@ fn failure(status: u16, is_invocation: bool) -> Response {
         .description(meaning(status, is_invocation))
         .content(muster_api::PROBLEM_JSON, problem);
     if matches!(status, 429 | 503) {
-        response = response
-            .header("Retry-After", header(Type::Integer, "Seconds to wait before the request is repeated."));
+        response = response.header("Retry-After", header(Type::Integer, "Seconds to wait before retrying."));
     }
     response.build()
 }
@@ -200,22 +199,22 @@ fn failure(status: u16, is_invocation: bool) -> Response {
 fn meaning(status: u16, is_invocation: bool) -> &'static str {
     match (status, is_invocation) {
         (400, false) => "The request is malformed. The detail names the field, parameter or name at fault.",
-        (400, true) => "The request is malformed, or its body broke off.",
+        (400, true) => "The request is malformed, or its body is truncated.",
         (401, _) => "The key is missing, malformed, unknown, revoked or expired.",
         (403, false) => "The caller's account has no permission for this.",
         (403, true) => "The caller's account has no grant to invoke the function.",
-        (404, false) => "What the path names does not exist.",
+        (404, false) => "The resource does not exist.",
         (404, true) => "The function does not exist.",
         (408, _) => "The request's body arrived too slowly.",
-        (409, _) => "The request contradicts the present state, or a limit is reached.",
+        (409, _) => "The request conflicts with the current state, or a limit is reached.",
         (413, _) => "The request's body is too large.",
         (415, _) => "The format of the request's body is not supported.",
         (429, false) => "There are too many changes, uploads or log readers at the moment.",
-        (429, true) => "The queue is full, or a limit on calls or a budget is reached. The detail names it.",
-        (502, _) => "The function broke the connection, sent an invalid answer, or keeps failing to start.",
-        (503, false) => "No quorum answers.",
+        (429, true) => "The queue is full, or a request limit or a budget is reached. The detail names it.",
+        (502, _) => "The function broke the connection, sent an invalid response, or keeps failing to start.",
+        (503, false) => "There is no quorum.",
         (503, true) => "There is no quorum or no capacity, or the usage could not be recorded.",
-        (504, _) => "The function's deadline passed.",
+        (504, _) => "The function timed out.",
         (507, _) => "The disk of this node is nearly full.",
         _ => unreachable!("status {status} has no description: add one here"),
     }

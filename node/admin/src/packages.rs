@@ -37,10 +37,10 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 
 /// Uploads a package.
 ///
-/// For admins, developers, and accounts that own a function or have a `manage` grant. The digest is `sha256:` and the SHA-256 of
-/// the body in hexadecimal. For Docker a package is an image archive as `docker save` writes it, for the process engine
-/// a tar of a folder. Both may be compressed with gzip. Only accounts that have uploaded the file can deploy functions
-/// from it.
+/// For admins, developers, and accounts that own a function or have a `manage` grant. The digest is `sha256:` and the
+/// SHA-256 of the body in hexadecimal. For Docker a package is an image archive as `docker save` writes it, for the
+/// process engine a tar archive of a directory. Both may be compressed with gzip. Only accounts that have uploaded the
+/// file can deploy functions from it.
 #[utoipa::path(
     put,
     path = "/v1/packages/{digest}",

@@ -48,7 +48,7 @@ async fn list_plans(
     ))
 }
 
-/// A plan with its present, earlier and later prices.
+/// A plan with its current, past and future prices.
 #[utoipa::path(
     get,
     path = "/v1/plans/{name}",
@@ -117,10 +117,10 @@ async fn delete_plan(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Gives an account a plan.
+/// Assigns a plan to an account.
 ///
-/// For admins and the role `billing`. What the account used before keeps its price. Only an account that never had another plan than
-/// `instance-time` may get one from the start of a month that is not closed.
+/// For admins and the role `billing`. What the account used before keeps its price. Only an account that never had a
+/// plan other than `instance-time` may get one from the start of a month that is not closed.
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/plan",

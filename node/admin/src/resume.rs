@@ -15,7 +15,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(resume_cluster))
 }
 
-/// Starts the work that a paused cluster holds.
+/// Resumes a paused cluster.
 ///
 /// For admins and operators. Schedules, async invocations, callbacks, the export of usage and certificate orders continue.
 /// Has no effect on a cluster that is not paused.

@@ -79,7 +79,7 @@ async fn run_schedule(
     Ok((StatusCode::ACCEPTED, Json(status(id, &call))))
 }
 
-/// Pauses a schedule. Due times during the pause have no run.
+/// Pauses a schedule. Runs that are due during the pause are skipped.
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/schedules/{schedule}/pause",

@@ -53,7 +53,7 @@ async fn sign_in_provider(
 #[utoipa::path(
     post,
     path = "/v1/sign-in",
-    request_body(content = api::SignIn, description = "The code, and the secret of the program that requested it."),
+    request_body(content = api::SignIn, description = "The code, and the secret of the client that requested it."),
     responses(
         (status = 201, description = "The key. It is never shown again.", body = api::SignedIn),
         (status = 401),

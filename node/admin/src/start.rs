@@ -21,9 +21,9 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 /// Starts an instance of a function without a request.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name. Does nothing if an
-/// instance of the current version is ready. The answer does not wait for the instance: `GET /v1/instances` shows it,
-/// and `last_failure` and `blocked` of the function say why it does not start. It is kept for the keep-alive time. 409 if
-/// no node has the function's engine, or is large enough.
+/// instance of the current version is ready. Returns without waiting for the instance: `GET /v1/instances` shows it,
+/// and `last_failure` and `blocked` of the function say why it does not start. It is kept for the keep-alive time. 409
+/// if no node has the function's engine, or is large enough.
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/start",

@@ -34,17 +34,17 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[serde(deny_unknown_fields, default)]
 #[into_params(parameter_in = Query)]
 struct StatementParams {
-    /// The month in UTC, such as `2026-11`. The present month if absent.
+    /// The month in UTC, such as `2026-11`. The current month if absent.
     period: Option<String>,
     /// Charges the usage by this plan instead of the account's own, to compare them.
     plan: Option<String>,
-    /// The usage of deleted accounts that had this name, in place of the present account's. Needs the right to read all
+    /// The usage of deleted accounts that had this name, in place of the current account's. Needs the right to read all
     /// statements.
     deleted: bool,
     /// `csv` has one row per line, and `focus` the columns of FOCUS 1.0.
     #[param(inline)]
     format: Format,
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }
@@ -107,7 +107,7 @@ async fn get_statement(
     })
 }
 
-/// Adds an amount to an account's statement of the present month, or takes it off.
+/// Adds an amount to an account's statement of the current month, or subtracts it.
 ///
 /// For admins and accounts with the role `billing`. A correction is never changed: another one follows it.
 #[utoipa::path(

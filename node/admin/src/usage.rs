@@ -46,7 +46,7 @@ struct UsageParams {
     to: Option<String>,
     /// The length of a period; `day` if absent. Where only the sum of a longer period is kept, the row has that period.
     by: api::Grain,
-    /// `linearizable` asks a quorum first; `local` answers at once from what this node knows.
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }
@@ -123,8 +123,8 @@ fn select(
             return Ok(());
         }
         Err(ApiError::BadRequest(format!(
-            "the answer has more than {rows_max} rows: ask for one `account` or `function`, for less time \
-             by `from` and `to`, or for longer periods by `by`"
+            "the response has more than {rows_max} rows: select one `account` or `function`, a shorter range with \
+             `from` and `to`, or longer periods with `by`"
         )))
     })?;
     Ok(sums

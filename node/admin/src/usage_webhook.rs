@@ -47,8 +47,9 @@ async fn get_usage_webhook(
 
 /// Sends usage to a URL from now on.
 ///
-/// For admins and the role `billing`. The events are CloudEvents in batches, signed as Standard Webhooks. Each is sent until the
-/// receiver answers 2xx, always with the same `id`. Another URL gets the events that the present one has not confirmed.
+/// For admins and the role `billing`. The events are CloudEvents in batches, signed as Standard Webhooks. Each is sent
+/// until the receiver returns 2xx, always with the same `id`. Another URL gets the events that the current one has not
+/// confirmed.
 #[utoipa::path(
     put,
     path = "/v1/usage/webhook",
@@ -76,13 +77,13 @@ async fn put_usage_webhook(
     read(&app)
 }
 
-/// Sends no usage any more.
+/// Stops sending usage.
 ///
 /// For admins and the role `billing`. Events that the receiver has not confirmed are dropped.
 #[utoipa::path(
     delete,
     path = "/v1/usage/webhook",
-    responses((status = 204, description = "Usage is not sent any more."))
+    responses((status = 204, description = "Usage is no longer sent."))
 )]
 async fn delete_usage_webhook(
     State(app): State<App>,

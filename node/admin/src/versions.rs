@@ -23,7 +23,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(list_versions)).routes(routes!(roll_back))
 }
 
-/// The kept versions of a function.
+/// The retained versions of a function.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name.
 #[utoipa::path(
@@ -48,7 +48,7 @@ async fn list_versions(
     Ok(Json(function.versions().iter().rev().map(|found| version(function, found)).collect()))
 }
 
-/// Goes back to an earlier version of a function.
+/// Rolls a function back to an earlier version.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name. A new version gets the
 /// whole spec and the exact image of the earlier one, so schedules and the webhook change too. Instances are replaced one by
@@ -94,10 +94,12 @@ async fn roll_back(
 fn unchecked(is_public: bool) -> &'static str {
     match is_public {
         true => {
-            "signatures are not checked any more, because this version has no `webhook`, and it is `public`: anyone \
-                 can call the function"
+            "signatures are no longer checked, because this version has no `webhook`, and it is `public`: anyone \
+                 can invoke the function"
         }
-        false => "this version has no `webhook`: calls that are only signed, without an API key, are refused",
+        false => {
+            "this version has no `webhook`: requests that are only signed, without an API key, are refused"
+        }
     }
 }
 

@@ -66,7 +66,7 @@ pub(crate) fn run(setup: &Setup, cgroups: Vec<File>, mut node: &UnixStream) -> a
     seccompiler::apply_filter(&last_filter)?;
     let folder = &plan.working_dir;
     std::env::set_current_dir(folder)
-        .with_context(|| format!("cannot enter the working folder {}", folder.display()))?;
+        .with_context(|| format!("cannot enter the working directory {}", folder.display()))?;
     let Some((program, arguments)) = plan.command.split_first() else { exit(0) };
     Err(Command::new(program).args(arguments).env_clear().envs(&plan.env).exec()).context(NoProgram)
 }

@@ -26,9 +26,9 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::config;
-use observe::Observations;
 pub(crate) use observe::LeaderView;
 pub use observe::Load;
+use observe::Observations;
 use rpc::LeaderClient;
 pub use rpc::REPORT_PREFIX;
 pub(crate) use rpc::ReportError;
