@@ -6,13 +6,17 @@ use std::time::Duration;
 
 use muster_core::functions::{Callee, UsageDurability};
 use muster_core::ids::{AccountName, FunctionName};
+use muster_net::rpc::{Codec, Endpoint};
 use serde::{Deserialize, Serialize};
 
-/// `POST`: a [`SlotRequest`], answered with [`SlotTokens`].
-pub(crate) const SLOTS_PATH: &str = "/peer/gateway/slots";
-/// `POST`: returns unused [`SlotTokens`].
-pub(crate) const RELEASE_PATH: &str = "/peer/gateway/release";
-/// Followed by a token, or [`ANY_SLOT`], and the path for the function.
+/// A long poll for slots. The response has no tokens if no slot became free in time.
+pub(crate) const REQUEST_SLOTS: Endpoint<SlotRequest, SlotTokens> =
+    Endpoint::new("/peer/gateway/slots", MESSAGE_MAX_BYTES, Codec::json(), Codec::json());
+/// Returns unused slots.
+pub(crate) const RELEASE_SLOTS: Endpoint<SlotTokens, ()> =
+    Endpoint::new("/peer/gateway/release", MESSAGE_MAX_BYTES, Codec::json(), Codec::EMPTY);
+/// Followed by a token, or [`ANY_SLOT`], and the path for the function. Not an [`Endpoint`], because an invocation keeps
+/// its method and headers, and streams its bodies.
 pub(crate) const INVOKE_PATH: &str = "/peer/gateway/invoke/";
 /// In place of a token: run the invocation if a slot is free and the queue is empty, otherwise refuse it.
 pub(crate) const ANY_SLOT: &str = "any";

@@ -1,13 +1,16 @@
 //! Re-evaluates queued requests when the cluster state changes, and a few times per second for changes that only time
 //! causes.
 
+use std::future::ready;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use muster_core::ClusterState;
-use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use muster_net::tasks::{Next, on_change};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::admission::admit::crash_loop;
 use crate::error::{ErrorKind, InvocationError};
@@ -30,42 +33,51 @@ impl Gateway {
     /// Fails queued requests that can no longer be served, and polls other nodes for slots for the others. Without it,
     /// requests stay queued until their deadlines. Ends when the gateway is dropped.
     pub fn recheck_queues(self: &Arc<Self>) -> impl Future<Output = ()> + Send + use<> {
-        run(Arc::downgrade(self), self.control.changes())
+        let (gateway, dropped) = (Arc::downgrade(self), CancellationToken::new());
+        let mut rechecks = Rechecks { tick: 0, next_tick: Instant::now(), no_quorum_since: None };
+        let ended = dropped.clone();
+        let rounds = on_change(self.control.changes(), move || {
+            match gateway.upgrade() {
+                Some(gateway) => rechecks.round(&gateway),
+                None => {
+                    dropped.cancel();
+                    return ready(Next::Change);
+                }
+            }
+            ready(Next::ChangeOr(rechecks.next_tick.saturating_duration_since(Instant::now())))
+        });
+        ended.run_until_cancelled_owned(rounds).map(drop)
     }
 }
 
-async fn run(gateway: Weak<Gateway>, mut changes: watch::Receiver<u64>) {
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut tick = 0;
-    let mut has_changes = true;
-    let mut no_quorum_since = None;
-    loop {
-        let is_tick = tokio::select! {
-            _ = ticks.tick() => true,
-            changed = changes.changed(), if has_changes => {
-                has_changes = changed.is_ok();
-                false
-            }
-        };
-        let Some(gateway) = gateway.upgrade() else { return };
-        let state = gateway.control.state();
+/// What one round leaves for the next.
+struct Rechecks {
+    tick: u64,
+    /// Changes of the state do not postpone it.
+    next_tick: Instant,
+    no_quorum_since: Option<Instant>,
+}
+
+impl Rechecks {
+    fn round(&mut self, gateway: &Arc<Gateway>) {
+        let (state, now) = (gateway.control.state(), Instant::now());
         gateway.remote.observe(&state);
-        if is_tick {
-            tick += 1;
-            clean_up(&gateway, &state, tick);
-            no_quorum_since = match gateway.control.has_quorum() {
+        if now >= self.next_tick {
+            self.tick += 1;
+            self.next_tick = now + TICK;
+            clean_up(gateway, &state, self.tick);
+            self.no_quorum_since = match gateway.control.has_quorum() {
                 true => None,
-                false => no_quorum_since.or(Some(Instant::now())),
+                false => self.no_quorum_since.or(Some(now)),
             };
-            let is_cut_off = no_quorum_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
+            let is_cut_off = self.no_quorum_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
             gateway.is_cut_off.store(is_cut_off, Relaxed);
         }
         if gateway.metrics.waiting.load(Relaxed) > 0 {
             let grace = Duration::from_millis(gateway.config.quorum_grace_ms);
-            let can_launch = no_quorum_since.is_none_or(|since| since.elapsed() < grace);
+            let can_launch = self.no_quorum_since.is_none_or(|since| since.elapsed() < grace);
             for pool in gateway.instances.pools() {
-                recheck(&gateway, &pool, &state, can_launch);
+                recheck(gateway, &pool, &state, can_launch);
             }
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_core::ids::NodeId;
 use muster_net::peers::Peer;
 
-use crate::messages::{RELEASE_PATH, SlotTokens, Token};
+use crate::messages::{RELEASE_SLOTS, SlotTokens, Token};
 
 /// How long it may take to give a slot back. After an error the other node frees it by itself.
 const RELEASE_LIMIT: Duration = Duration::from_secs(1);
@@ -36,8 +36,7 @@ impl Drop for RemoteSlot {
         let (node, peer) = (self.node, self.peer.clone());
         runtime.spawn(async move {
             let tokens = SlotTokens { tokens: vec![token.to_string()] };
-            let message = serde_json::to_vec(&tokens).expect("tokens are plain text");
-            if let Err(error) = peer.call(RELEASE_PATH, message.into(), RELEASE_LIMIT).await {
+            if let Err(error) = RELEASE_SLOTS.call(&peer, &tokens, RELEASE_LIMIT).await {
                 tracing::debug!(%node, %error, "cannot release a slot");
             }
         });

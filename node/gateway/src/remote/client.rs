@@ -25,7 +25,7 @@ use crate::error::{ErrorKind, InvocationError};
 use crate::headers::{OptionalHeaders, PEER_INVOCATION, PEER_RESULT};
 use crate::limits::{Limits, Removal};
 use crate::messages::{
-    ANY_SLOT, Envelope, INVOKE_PATH, MESSAGE_MAX_BYTES, SLOTS_PATH, SlotRequest, SlotTokens, Token, as_us,
+    ANY_SLOT, Envelope, INVOKE_PATH, MESSAGE_MAX_BYTES, REQUEST_SLOTS, SlotRequest, Token, as_us,
 };
 use crate::metrics::Metrics;
 use crate::proxy::attempt::{Attempt, Message};
@@ -96,14 +96,11 @@ impl RemoteGateways {
         request: &SlotRequest,
     ) -> Result<Vec<RemoteSlot>, CallError> {
         let peer = self.peer(node).ok_or_else(|| CallError::Unreachable("the node has no address".into()))?;
-        let codec = |error: serde_json::Error| CallError::Codec(error.into());
-        let message = serde_json::to_vec(request).map_err(codec)?;
         let limit = Duration::from_millis(request.wait_ms) + EXTRA_TIME + self.connect_timeout;
-        let answer = tokio::select! {
-            answer = peer.call(SLOTS_PATH, message.into(), limit) => answer?,
+        let granted = tokio::select! {
+            granted = REQUEST_SLOTS.call(&peer, request, limit) => granted?,
             () = peer.lost().cancelled() => return Err(CallError::Broken("the node went down".into())),
         };
-        let granted: SlotTokens = serde_json::from_slice(&answer).map_err(codec)?;
         let slot = |text: &String| Some(RemoteSlot::new(node, peer.clone(), text.parse().ok()?));
         Ok(granted.tokens.iter().filter_map(slot).collect())
     }
@@ -269,8 +266,6 @@ fn not_started(detail: String) -> InvocationError {
 }
 
 /// Reads a message of at most [`MESSAGE_MAX_BYTES`].
-pub(super) async fn read_message(
-    body: impl Body<Data = Bytes, Error: Into<BoxError>>,
-) -> Result<Bytes, BoxError> {
+async fn read_message(body: impl Body<Data = Bytes, Error: Into<BoxError>>) -> Result<Bytes, BoxError> {
     Ok(Limited::new(body, MESSAGE_MAX_BYTES).collect().await?.to_bytes())
 }

@@ -4,22 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::HeaderValue;
-use http::request::Parts;
-use http::{Method, Request, Response, StatusCode, Uri};
+use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use muster_core::functions::Callee;
-use muster_net::peers::GREETING_PATH;
-use muster_net::{Body, Caller, ClientConnection, linger};
-use serde::de::DeserializeOwned;
+use muster_core::ids::NodeId;
+use muster_net::rpc::{Refusal, Router, Server};
+use muster_net::{Body, Caller, ClientConnection, LogLimiter, linger};
 use tokio::time::{Instant, timeout};
 
-use super::client::read_message;
 use crate::deps::BoxFuture;
 use crate::error::InvocationError;
 use crate::gateway::Gateway;
 use crate::headers::{PEER_INVOCATION, PEER_RESULT, accept_trailers, strip_own};
 use crate::messages::{
-    ANY_SLOT, Envelope, INVOKE_PATH, RELEASE_PATH, SLOTS_MAX, SLOTS_PATH, SlotRequest, SlotTokens, Token,
+    ANY_SLOT, Envelope, INVOKE_PATH, RELEASE_SLOTS, REQUEST_SLOTS, SLOTS_MAX, SlotRequest, SlotTokens, Token,
 };
 use crate::proxy::attempt::{Attempt, Message};
 use crate::proxy::forward::forward;
@@ -32,35 +30,33 @@ use crate::queue::pool::SlotGuard;
 const POLL_MAX: Duration = Duration::from_secs(60);
 
 impl Gateway {
-    /// Answers a request of the peer listener whose path starts with `/peer/gateway/`. The caller must be another node
-    /// of the cluster.
-    #[inline(never)]
+    /// Adds the handlers for the gateways of other nodes.
+    pub fn register(self: &Arc<Self>, router: &mut Router) {
+        router.add(&REQUEST_SLOTS, self, promise_slots);
+        router.add(&RELEASE_SLOTS, self, release_slots);
+        let gateway = Arc::clone(self);
+        router.add_raw(INVOKE_PATH, move |request, caller| {
+            Box::pin(invoke(Arc::clone(&gateway), request, caller))
+        });
+    }
+
+    /// Serves a request under `/peer/gateway/` for a listener without a [`Router`]. The caller must be a member.
     pub fn handle_peer(
         self: &Arc<Self>,
         request: Request<Incoming>,
         caller: Caller,
-    ) -> BoxFuture<'_, Response<Body>> {
-        Box::pin(self.answer_peer(request, caller))
-    }
-
-    async fn answer_peer(self: &Arc<Self>, request: Request<Incoming>, caller: Caller) -> Response<Body> {
-        let (head, body) = request.into_parts();
-        let path = head.uri.path();
-        if let Some(rest) = path.strip_prefix(INVOKE_PATH) {
-            let token = rest.split('/').next().unwrap_or_default().to_owned();
-            return invoke(self, head, body, &token, caller).await;
-        }
-        match (&head.method, path) {
-            (&Method::GET, GREETING_PATH) => status(StatusCode::NO_CONTENT),
-            (&Method::POST, SLOTS_PATH) => promise_slots(self, body).await,
-            (&Method::POST, RELEASE_PATH) => release_slots(self, body).await,
-            _ => status(StatusCode::NOT_FOUND),
-        }
+    ) -> BoxFuture<'static, Response<Body>> {
+        let mut router = Router::default();
+        self.register(&mut router);
+        Server::new(Arc::new(router), LogLimiter::default(), |_| true).handle(request, caller)
     }
 }
 
-async fn promise_slots(gateway: &Gateway, body: Incoming) -> Response<Body> {
-    let Some(request) = read::<SlotRequest>(body).await else { return status(StatusCode::BAD_REQUEST) };
+async fn promise_slots(
+    gateway: Arc<Gateway>,
+    _: NodeId,
+    request: SlotRequest,
+) -> Result<SlotTokens, Refusal> {
     let mut tokens = Vec::new();
     // Only existing callees have a pool, so that callers cannot create any number of them.
     if gateway.control.state().functions.called(&request.callee).is_some() {
@@ -75,31 +71,27 @@ async fn promise_slots(gateway: &Gateway, body: Incoming) -> Response<Body> {
             tokens = granted.into_iter().map(|slot| promised.promise(slot).to_string()).collect();
         }
     }
-    Response::new(Body::from(serde_json::to_vec(&SlotTokens { tokens }).expect("tokens are plain text")))
+    Ok(SlotTokens { tokens })
 }
 
-async fn release_slots(gateway: &Gateway, body: Incoming) -> Response<Body> {
-    let Some(released) = read::<SlotTokens>(body).await else { return status(StatusCode::BAD_REQUEST) };
+async fn release_slots(gateway: Arc<Gateway>, _: NodeId, released: SlotTokens) -> Result<(), Refusal> {
     for token in released.tokens.iter().filter_map(|text| text.parse::<Token>().ok()) {
         drop(gateway.instances.promised.take(token));
     }
-    status(StatusCode::OK)
+    Ok(())
 }
 
-async fn invoke(
-    gateway: &Gateway,
-    mut head: Parts,
-    body: Incoming,
-    token: &str,
-    caller: Caller,
-) -> Response<Body> {
+async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Caller) -> Response<Body> {
+    let (mut head, body) = request.into_parts();
+    let Some(rest) = head.uri.path().strip_prefix(INVOKE_PATH) else { return status(StatusCode::NOT_FOUND) };
+    let token = rest.split('/').next().unwrap_or_default();
     let envelope = head.headers.get(PEER_INVOCATION).and_then(|v| serde_json::from_slice(v.as_bytes()).ok());
     let target = target(&head.uri, token);
     let (Some(envelope), Some(target)) = (envelope, target) else {
         linger(body);
         return status(StatusCode::BAD_REQUEST);
     };
-    let Some(slot) = take_slot(gateway, token, &envelope) else {
+    let Some(slot) = take_slot(&gateway, token, &envelope) else {
         linger(body);
         return with_result(status(StatusCode::CONFLICT), "refused");
     };
@@ -158,10 +150,6 @@ fn attempt(envelope: &Envelope, client: Option<Arc<ClientConnection>>) -> Attemp
 fn target(uri: &Uri, token: &str) -> Option<Uri> {
     let path = uri.path_and_query()?.as_str();
     path.get(INVOKE_PATH.len() + token.len()..)?.parse().ok()
-}
-
-async fn read<T: DeserializeOwned>(body: Incoming) -> Option<T> {
-    serde_json::from_slice(&read_message(body).await.ok()?).ok()
 }
 
 fn failed(error: &InvocationError) -> Response<Body> {

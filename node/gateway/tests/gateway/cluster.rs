@@ -29,6 +29,7 @@ use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
 use muster_gateway::{
     BoxFuture, CallLimitError, Config, ControlPlane, Gateway, LimitedCall, Meter, MeterError, ReadyInstance,
 };
+use muster_net::rpc::{Router, Server};
 use muster_net::{CONNECTIONS_MAX, Caller, Limits, ListenerTls, LogLimiter, serve};
 use muster_tls::{Authority, Credentials, PeerTls, Validity};
 use tokio::net::{TcpListener, TcpStream};
@@ -231,10 +232,12 @@ impl Cluster {
         };
         tokio::spawn(serve(public, ListenerTls::None, handler, limits, self.stop.clone()));
         let asked = Arc::clone(&node.asked);
+        let mut router = Router::default();
+        gateway.register(&mut router);
+        let server = Server::new(Arc::new(router), LogLimiter::default(), |_| true);
         let handler = move |request: Request<Incoming>, caller| {
-            let gateway = Arc::clone(&gateway);
             asked.fetch_add(u64::from(request.uri().path() == "/peer/gateway/slots"), SeqCst);
-            async move { gateway.handle_peer(request, caller).await }
+            server.handle(request, caller)
         };
         tokio::spawn(serve(
             peer,
