@@ -76,7 +76,7 @@ use {linux_only as build, linux_only as dev, linux_only as run};
 /// Deploy and invoke functions on a Muster cluster, and manage the cluster
 #[derive(Parser)]
 #[command(name = "muster", version, propagate_version = true)]
-#[command(after_help = "Exit code: 0 success, 1 refused or failed, 2 wrong usage")]
+#[command(after_help = "Exit codes: 0 success, 1 refused or failed, 2 usage error")]
 struct Arguments {
     #[command(flatten)]
     global: GlobalOptions,
@@ -164,8 +164,8 @@ pub fn main() -> ExitCode {
     failure::exit(result, false)
 }
 
-/// The description of all arguments.
-fn command() -> clap::Command {
+/// The description of all commands and options.
+pub fn command() -> clap::Command {
     examples::add(Arguments::command())
 }
 

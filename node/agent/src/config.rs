@@ -9,33 +9,40 @@ use serde::Deserialize;
 
 pub use self::capacity::Capacity;
 
+/// How this host runs instances.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Engine {
+    /// The engine. `muster-node install` chooses `sandbox`.
     pub kind: EngineChoice,
-    /// The path of Docker's socket. Docker's default if absent.
+    /// The path of Docker's socket. If absent, Docker's default.
     pub docker_socket: Option<String>,
-    /// How many sandboxes, or network namespaces for Docker, are prepared for future instances, at most 32.
+    /// How many sandboxes, or network namespaces for Docker, are kept ready to shorten cold starts: 0 to 32. On Docker
+    /// each is a small waiting container.
     pub prepared_namespaces: usize,
-    /// Whether `iptables` prevents containers from reaching this host, the nodes' ports and link-local addresses.
+    /// Whether `iptables` rules keep Docker containers from reaching this host, the nodes' ports and link-local
+    /// addresses. For sandboxes the firewall is always on.
     pub firewall: bool,
-    /// The port of this host at which containers invoke other functions. Nodes on one host need different ones. If
-    /// absent, between 20,000 and 29,999 with the last four digits of the port of `http.listen`.
+    /// The port at which sandboxes and containers invoke other functions, on this host's address in their network.
+    /// Nodes on one host need different ports. If absent, 20000 plus the last four digits of the port of `http.listen`.
     pub calls_port: Option<u16>,
-    /// Whether missing images are pulled from their registries.
+    /// Whether images that this host lacks are pulled from their registries, ahead of the first request.
     pub pull_images: bool,
-    /// Credentials for registries, in the format of `docker login`. Used for functions that an admin has deployed.
+    /// Registry credentials for images that admins deploy, in the format of `docker login` (`~/.docker/config.json`).
+    /// The file is read for each pull.
     pub registry_auth_file: Option<PathBuf>,
-    /// What accounts that are not admins may pull. If absent, everything from Docker's default registry, without
-    /// credentials.
+    /// Without any entry, all accounts may pull from Docker's default registry, without credentials. Once there is an
+    /// entry, that takes one with the pattern `*/*`.
     pub registries: Vec<muster_engine::images::RegistryRule>,
-    /// Images on this host that only some accounts may use.
     pub images: Vec<muster_engine::images::ImageRule>,
-    /// The path of `muster-adapter`, which runs functions without a server. If absent, it is beside this program.
+    /// The path of `muster-adapter`, which runs functions with the protocols `stdio`, `lines` and `lambda`. If absent,
+    /// it is next to the `muster-node` binary.
     pub adapter: Option<PathBuf>,
-    /// The addresses of sandboxes. No network that the host or its functions need may use them.
+    /// The IPv4 network of sandboxes, from /12 to /16. It must not overlap a network that the host or its functions
+    /// need to reach. All nodes may use the same one.
     pub sandbox_network: muster_engine::SandboxNetwork,
-    /// Folders that all functions with a `command` can read in their sandboxes, besides those of the system.
+    /// Directories besides the system's that every sandboxed function with a `command` can read, such as `/opt/python`.
+    /// Each must be an existing absolute path without symbolic links.
     pub host_paths: Vec<PathBuf>,
 }
 
@@ -71,29 +78,36 @@ impl Default for Engine {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EngineChoice {
+    /// Runs images and packages in containers. Needs a Docker Engine.
     Docker,
+    /// Runs packages and binaries of the host as child processes, without isolation.
     #[default]
     Process,
     /// Docker for images, and processes for commands.
     Both,
+    /// Runs images, packages and binaries of the host in Muster's own containers. Needs Linux 5.12, and root and
+    /// `iptables` for full isolation.
     Sandbox,
 }
 
+/// How this node manages the instances on its host.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Agent {
     /// How often the load is reported to the leader. It is also reported at once when a request has to wait.
     pub report_every_ms: u64,
-    /// How often the running instances are compared with the assigned ones, at least.
+    /// The longest interval between two comparisons of the running instances with the replicated state.
     pub reconcile_every_ms: u64,
     /// How long a draining instance may take to finish its requests.
     pub drain_grace_ms: u64,
-    /// The time between SIGTERM and SIGKILL.
+    /// The time between SIGTERM and SIGKILL when an instance is stopped.
     pub stop_grace_ms: u64,
-    /// How often idle instances are checked for whether they still answer. 0: never.
+    /// The interval of liveness probes, for instances that are idle or have not responded to three requests in a row.
+    /// Within 5 s an instance must respond to a GET of its `readiness_path` with any status, or accept a connection if
+    /// it has none. After three failures it is replaced. 0 turns the probes off.
     pub probe_every_ms: u64,
-    /// An instance is paused after it was idle for this long. It keeps its memory, gets no CPU time, and is resumed by
-    /// the next request. 0: never.
+    /// Pauses an instance that has been idle for this long, until the next request. It keeps its memory and gets no
+    /// CPU, so this does not suit functions that work between requests. 0 never pauses.
     pub pause_idle_after_ms: u64,
 }
 
@@ -114,10 +128,11 @@ impl Default for Agent {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Logs {
-    /// In total, in MiB.
+    /// The limit for all functions together.
     pub ended_max_mb: u64,
-    /// Per function, in MiB.
+    /// The limit for each function.
     pub function_max_mb: u64,
+    /// How long the output is kept, in hours.
     pub keep_hours: u64,
 }
 
@@ -139,13 +154,13 @@ impl Logs {
     }
 }
 
-/// Packages, from which functions are deployed.
+/// The uploaded archives from which functions are deployed.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Packages {
-    /// The largest package that this node accepts, in MiB.
+    /// The largest package that this node accepts. A larger upload returns 413.
     pub max_mb: u64,
-    /// How long a package is kept that no function uses. The setting of the leader applies.
+    /// How long a package is kept once no function uses it. The leader's setting applies.
     pub keep_unused_seconds: u64,
 }
 
@@ -155,14 +170,15 @@ impl Default for Packages {
     }
 }
 
-/// How much of the disk with `data_dir` is reserved for the cluster's own data: the smaller of the two values. With
-/// less free space this node accepts no packages and keeps no output of instances. With less than half of it, it
-/// accepts no changes of functions.
+/// How much of the disk with `data_dir` is reserved for the cluster's own data; the smaller of the two values applies.
+/// With less free space, this node accepts no packages (507) and keeps no output of instances. With less than half of
+/// it, the node also refuses new and changed functions.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Disk {
+    /// The reserve as a percentage of the disk, below 100.
     pub keep_free_percent: u64,
-    /// In MiB.
+    /// The reserve in MiB.
     pub keep_free_mb: u64,
 }
 

@@ -7,32 +7,39 @@ use std::sync::Arc;
 use muster_core::version::{Range, SUPPORTED};
 use serde::Deserialize;
 
+/// The replicated log. The defaults fail over in about half a second on a LAN. They also work with round trips of 150
+/// ms and disk syncs of 500 ms; with both, a write takes up to 3 s and a failover 4 to 7 s. The node logs a warning for
+/// syncs from 100 ms and round trips from 50 ms. A leader whose sync takes longer than 1 s stops sending, so that
+/// another is elected.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The interval of the leader's heartbeats.
+    /// The interval of the leader's heartbeats. Must be below `election_min_ms`.
     pub heartbeat_ms: u64,
-    /// A node starts an election after it has received nothing from a leader for `election_max_ms` plus a random time
-    /// between `election_min_ms` and `election_max_ms`, if a majority has received nothing for `election_max_ms`.
+    /// The lower bound of the random part of the election timeout. Must be below `election_max_ms`.
     pub election_min_ms: u64,
+    /// A node starts an election after it has heard from no leader for this long plus a random time between
+    /// `election_min_ms` and this value, provided that a majority has also heard nothing for this long.
     pub election_max_ms: u64,
-    /// A snapshot is built after this many entries.
+    /// A snapshot is taken after this many log entries.
     pub snapshot_after_entries: u64,
-    /// Entries kept in the log although a snapshot covers them, for followers that lag a little.
+    /// How many log entries are kept behind a snapshot, for followers that lag a little.
     pub keep_entries: u64,
-    /// How long a proposal is retried before its outcome is reported as unknown.
+    /// How long a write is retried. After that it returns 503, and its outcome is unknown.
     pub propose_timeout_ms: u64,
     /// How long a linearizable read waits for a quorum.
     pub read_timeout_ms: u64,
-    /// A node is ready while its last successful round trip to a quorum is at most this old.
+    /// A node is ready (`/readyz`) while its last round trip to a quorum is at most this old and it holds a permission
+    /// lease.
     pub quorum_fresh_ms: u64,
-    /// How long a node may admit callers after a successful round trip to a quorum. A revocation is acknowledged at most
-    /// 1.05 times this long after its commit. Must be the same on every node.
+    /// How long a node admits callers after its last round trip to a quorum. A revocation is acknowledged at most 1.05
+    /// times this long after its commit. A shorter lease makes revocations faster while a node is down, but a long
+    /// election then fails invocations. At least `quorum_fresh_ms`, and the same on every node.
     pub permission_lease_ms: u64,
-    /// The maximum number of voters; must be odd. Further nodes are learners and run instances like the others. Should be
-    /// the same on every node: the leader's value applies.
+    /// The maximum number of voters, which must be odd. Further nodes are learners, and run instances like the others.
+    /// The leader's value applies, so use the same on every node.
     pub voters_max: usize,
-    /// The cluster version is not raised while this is set on any node, so that all nodes can still be downgraded.
+    /// While any node has this set, the cluster version is not raised, so that an upgrade can still be rolled back.
     pub hold_version: bool,
     /// The cluster versions that this node supports. Not a setting: tests use it to simulate other releases.
     #[serde(skip)]

@@ -3,15 +3,17 @@
 use muster_core::ledger::Retention;
 use serde::Deserialize;
 
+/// How the leader scales and places instances, and detects failed nodes.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Controller {
-    /// How often the leader plans. It also plans at once when a request has to wait.
+    /// How often the leader makes scaling decisions. It also does so at once when a request has to wait.
     pub plan_every_ms: u64,
-    /// A node is down if the leader has not heard from it for this long.
+    /// A node is declared down, and its instances are replaced, if the leader has not heard from it for this long. Must
+    /// be more than twice `agent.report_every_ms`.
     pub down_after_ms: u64,
-    /// The same for a node from which a new leader has never heard. After a restart of the whole cluster the nodes
-    /// return one after another, and their containers should be adopted, not replaced.
+    /// The same timeout for a node from which a new leader has never heard. After a restart of the whole cluster the
+    /// nodes return one by one, and their containers should be adopted, not replaced.
     pub returning_after_ms: u64,
 }
 
@@ -21,14 +23,17 @@ impl Default for Controller {
     }
 }
 
-/// How long usage is kept by hour and by day. The settings of the leader apply. Usage that was rolled up cannot be
-/// split again.
+/// How long usage is kept by hour and by day. Older usage is kept by month, forever. The leader's settings apply, so
+/// use the same on all nodes. Raising them does not bring back detail that was rolled up.
+///
+/// A row takes about 150 bytes of memory and 60 of disk. With the defaults, an account that uses a function all day has
+/// up to 864 hourly rows, 400 daily rows, and twelve more for each year.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Ledger {
-    /// How many whole days are kept by hour, besides the present one.
+    /// How many whole days are kept by hour, besides today. At least 1.
     pub hours_for_days: u32,
-    /// How many whole months are kept by day, besides the present one.
+    /// How many whole months are kept by day, besides the current one. At least 1.
     pub days_for_months: u32,
 }
 

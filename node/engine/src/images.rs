@@ -63,24 +63,29 @@ impl TryFrom<String> for ImagePattern {
     }
 }
 
-/// An entry of `engine.registries`, which allows accounts to pull images. The first entry that matches the image and
-/// the account applies. Admins may pull all images.
+/// Allows accounts to pull images. The first entry that matches the image and the account applies. Admins may pull all
+/// images.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegistryRule {
+    /// An image name with or without a tag, in which `*` matches any characters, such as
+    /// `registry.example.com/team-b/*`. Images of the default registry have no host in their name, and start with
+    /// `library/` if they have only one part. A single `*` matches every image of every registry.
     pub pattern: ImagePattern,
-    /// `None`: all accounts.
+    /// The accounts that may pull these images. If absent, all accounts.
     pub accounts: Option<Vec<AccountName>>,
-    /// A file with credentials, as `docker login` writes it. `None`: no credentials.
+    /// A file with credentials, in the format of `docker login`. It may name credential helpers, which the node runs,
+    /// so only the node's user may be able to write it. If absent, no credentials are used.
     pub auth_file: Option<PathBuf>,
 }
 
-/// An entry of `engine.images`, which restricts images that an operator has put on the host. Only these accounts and
-/// admins may use matching images. All accounts may use the others.
+/// Restricts images that an operator has put on the host. All accounts may use those that no entry matches.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ImageRule {
+    /// An image name, in the same form as in `engine.registries`.
     pub pattern: ImagePattern,
+    /// The accounts that may use these images, besides admins.
     pub accounts: Vec<AccountName>,
 }
 

@@ -12,7 +12,7 @@ use crate::headers::forwarded::Network;
 /// What nodes add to the head of a function's response.
 const NODE_HEAD_MAX_BYTES: usize = 64 * 1024;
 
-/// The gateway's section of the node's configuration.
+/// The path of an invocation, from the client to an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
@@ -22,40 +22,44 @@ pub struct Config {
     /// Whether clients use TLS. Set by the node.
     #[serde(skip)]
     pub is_https: bool,
-    /// Proxies before this node. What they say about the client in `Forwarded` and `X-Forwarded-…` is passed on to
-    /// functions.
+    /// The networks (`"10.0.0.0/8"`) or addresses of proxies and load balancers in front of this node. Their
+    /// `Forwarded` and `X-Forwarded-…` headers reach functions, and limits per address count the client behind them.
+    /// List only proxies that set these headers themselves.
     pub trusted_proxies: Vec<Network>,
-    /// How many requests per second one address may send to public functions without an API key. The response to more
-    /// is 429.
+    /// The rate limit for requests to public functions without an API key, per client address (per /64 for IPv6): 1 to
+    /// 1,000,000. Further requests return 429.
     pub anonymous_requests_per_second: u32,
-    /// How many requests without an API key may wait or run at a time, for each function. The response to more is 429.
+    /// How many requests without an API key may wait or run at the same time, per function: 1 to 1,000,000. Further
+    /// requests return 429.
     pub anonymous_in_flight: u32,
-    /// The largest request body. The response to a larger one is 413.
+    /// The largest request body, up to 1 TiB. A larger one returns 413.
     pub body_max_bytes: u64,
-    /// Bodies of known length up to this size are read before a slot is taken. So a slow client occupies no slot, and
-    /// the request can be sent again.
+    /// Bodies of known length up to this size are buffered before an instance is chosen, so a slow client occupies no
+    /// slot and the request can be retried. At most 16 MiB.
     pub replay_max_bytes: u64,
-    /// If a client sends nothing of its body for this long, the response is 408.
+    /// A request returns 408 if the client sends nothing of its body for this long. At most an hour.
     pub body_idle_ms: u64,
-    /// How long it may take to connect to an instance, or to a node with TLS.
+    /// The timeout for connecting to an instance, or to another node including TLS. At most a minute.
     pub connect_timeout_ms: u64,
-    /// How long idle connections to instances are kept. Common servers close theirs after 2 to 5 seconds, and a request
-    /// that arrives at that moment is lost.
+    /// How long idle connections to instances are reused. Common servers close theirs after 2 to 5 s, and a request
+    /// that arrives at that moment is lost. At most an hour.
     pub upstream_idle_ms: u64,
-    /// The largest head of a function's response.
+    /// The largest header section of a function's response: 8 KiB to 16 MiB. A larger one returns 502.
     pub upstream_head_max_bytes: usize,
-    /// How long an instance may still work on a request after its deadline. Then the instance is replaced.
+    /// How long an instance may still work on a request after its deadline. It is then drained and replaced, at the
+    /// next probe (`agent.probe_every_ms`). At most an hour.
     pub overrun_max_ms: u64,
-    /// How long no requests are sent to a node that could not be reached.
+    /// How long no requests are sent to a node that could not be reached. At most a minute.
     pub avoid_ms: u64,
-    /// How long requests stay queued without a quorum if no instance can serve them.
+    /// How long requests stay queued if there is neither a quorum nor an instance that can serve them. At most a
+    /// minute.
     pub quorum_grace_ms: u64,
-    /// How long another node may keep a slot without using it.
+    /// How long another node may hold a request slot of this host without using it. At most a minute.
     pub token_ttl_ms: u64,
-    /// How long a poll for slots on another node stays open.
+    /// How long a long poll for free slots on another node stays open. At most a minute.
     pub poll_ms: u64,
-    /// How many functions the metrics name: the most used ones. All others are counted together. With 0, `/metrics`,
-    /// which needs no key, contains no names.
+    /// How many functions `/metrics` names, at most 10,000: the most used ones. All others are counted together. With
+    /// 0, `/metrics`, which needs no key, contains no function names.
     pub metrics_functions_max: usize,
 }
 

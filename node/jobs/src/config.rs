@@ -2,11 +2,11 @@
 
 use serde::Deserialize;
 
-/// How answers of calls in the background are sent to URLs.
+/// How the results of async invocations are sent to URLs. Use the same settings on all nodes.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Callbacks {
-    /// Whether callbacks may go to addresses that are not public. Then each account that may invoke a function can send
-    /// requests to services in the nodes' network.
+    /// Whether callbacks may go to addresses that are not public, such as `10.0.0.1` or `localhost`. Any account that
+    /// may invoke a function can then send requests to services in the nodes' network.
     pub allow_private: bool,
 }

@@ -1,4 +1,4 @@
-//! The program `muster-node`: `--config FILE` runs a node, and commands work on the data of a node that is stopped.
+//! The binary `muster-node`: `--config FILE` runs a node, and commands work on the data of a node that is stopped.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use muster_consensus::Member;
 use muster_core::ids::NodeId;
 #[cfg(debug_assertions)]
@@ -24,11 +24,16 @@ use crate::{Config, Node, admin_key, config, signals};
 /// How long blocking work, such as a call to a file system that hangs, may delay the end of the process.
 const EXIT_LIMIT: Duration = Duration::from_secs(5);
 
-/// One dispatcher node of a Muster cluster.
+/// Run a node of a Muster cluster, or set up and repair one
 #[derive(Debug, Parser)]
-#[command(version, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(
+    name = "muster-node",
+    version,
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true
+)]
 struct Arguments {
-    /// The node's configuration, in TOML. Runs the node
+    /// Run the node with this configuration file, in TOML
     #[arg(long, value_name = "FILE", required = true)]
     config: Option<PathBuf>,
     #[command(subcommand)]
@@ -38,11 +43,11 @@ struct Arguments {
 /// Commands that work on a node's data. The node must be stopped, except for `admin-key`.
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Set up this host: a user, folders, a configuration and systemd units
+    /// Set up this host: a user, directories, a configuration and systemd units
     Install(crate::install::Install),
     /// Check whether this host and user can run sandboxes, and print what they would lack
     CheckSandbox,
-    /// End the sandboxes of a stopped node, and remove their network and firewall rules
+    /// Stop the sandboxes of a stopped node, and remove their network and firewall rules
     RemoveSandboxes {
         /// The node's configuration
         #[arg(long, value_name = "FILE")]
@@ -62,7 +67,7 @@ enum Command {
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Create a new cluster from this node's data, after a majority of the nodes was lost for good
+    /// Create a new cluster from this node's data, after a majority of the nodes was permanently lost
     Recover {
         #[command(flatten)]
         node: NodeArguments,
@@ -82,7 +87,7 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         packages: Vec<PathBuf>,
     },
-    /// Create and print a new key of the admin account `root`, after all admin keys were lost. The node may run
+    /// Create and print a new key of the admin account `root`, after all admin keys were lost. The node may be running
     AdminKey {
         /// The node's configuration
         #[arg(long, value_name = "FILE")]
@@ -93,7 +98,7 @@ enum Command {
 /// Which node a command works on, and where its data is.
 #[derive(Args, Debug)]
 struct NodeArguments {
-    /// The node's configuration. It replaces the other options
+    /// The node's configuration, in place of --data-dir, --node-id, --http and --peer
     #[arg(long, value_name = "FILE", required_unless_present = "data_dir")]
     config: Option<PathBuf>,
     /// The node's data directory, if there is no configuration
@@ -129,6 +134,11 @@ impl NodeArguments {
             _ => anyhow::bail!("give --config, or all of --data-dir, --node-id, --http and --peer"),
         }
     }
+}
+
+/// The description of all commands and options.
+pub fn command() -> clap::Command {
+    Arguments::command()
 }
 
 /// Parses the command line and does what it says.

@@ -23,14 +23,14 @@ use serde::de::DeserializeOwned;
 
 use crate::open_files::OpenFiles;
 
-/// The file given by `--config`. Relative paths in it are relative to the folder of the file.
+/// The file given by `--config`. Relative paths in it are relative to the directory of the file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The id of a founding member. A node that joins gets its id from the cluster and needs no setting. Ids are never
-    /// reused: a node whose data was deleted joins as a new one.
+    /// The id of a founding node, above 0. A node that joins gets its id from the cluster and omits this key. Never
+    /// reuse an id: a node that lost its data joins as a new one.
     pub node_id: Option<u64>,
-    /// The folder for all data of this node. Created with mode 0700 if it does not exist.
+    /// The directory for all data of this node. It is created with mode 0700 if it does not exist.
     pub data_dir: PathBuf,
     pub http: Http,
     pub peer: Peer,
@@ -38,10 +38,11 @@ pub struct Config {
     pub engine: Engine,
     #[serde(default)]
     pub capacity: Capacity,
+    /// Metadata about this node, which `GET /v1/nodes` shows.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// What this host costs per hour, such as `"0.12"`, in the currency of the plan `instance-time`. `muster margin`
-    /// compares it with what accounts are charged.
+    /// What this host costs per hour, as a decimal such as `"0.12"`, in the currency of the plan `instance-time`.
+    /// `muster margin` compares it with what accounts are charged.
     pub cost_per_hour: Option<String>,
     #[serde(default)]
     pub raft: muster_consensus::Config,
@@ -65,48 +66,49 @@ pub struct Config {
     pub callbacks: Callbacks,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
-    /// If absent, the cluster orders no certificates.
     pub acme: Option<AcmeConfig>,
-    /// Identity providers through which people and services sign in.
     #[serde(default)]
     pub oidc: Vec<ProviderConfig>,
-    /// For founding members: how the cluster is created. Ignored once it exists.
     pub bootstrap: Option<Bootstrap>,
-    /// For a new node: how it joins the cluster. Ignored once it has joined.
     pub join: Option<Join>,
 }
 
-/// How a new node joins the cluster.
+/// How a new node joins the cluster; ignored once it has joined. Not allowed together with `node_id` or `[bootstrap]`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Join {
-    /// `host:port` of members' peer listeners. One of them must answer.
+    /// The peer addresses of members, as `host:port`. At least one must respond. A node without a quorum also tries
+    /// them, which helps after the members' addresses have changed.
     pub addresses: Vec<String>,
-    /// A file with a token of `muster cluster join`. If absent, the token is in the environment variable
-    /// `MUSTER_JOIN_TOKEN`.
+    /// A file with a token from `muster cluster join`. If absent, the token is read from `MUSTER_JOIN_TOKEN`.
     pub token_file: Option<PathBuf>,
 }
 
-/// The public listener.
+/// The listener for clients: invocations, the HTTP API and the dashboard.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Http {
+    /// The IP address and port for clients. Choose a port outside the range of ephemeral ports.
     pub listen: SocketAddr,
-    /// `host:port` at which clients and other nodes reach the listener. The listening address if absent.
+    /// The `host:port` at which clients and other nodes reach this listener. Defaults to `listen`, and is required if
+    /// that is `0.0.0.0` or `[::]`.
     pub advertise: Option<String>,
-    /// If absent, the listener uses plain HTTP.
+    /// Without it and without `[acme]`, the listener uses plain HTTP.
     pub tls: Option<HttpTls>,
-    /// The most connections of clients. 10,000 if absent, or fewer if the limit of open files requires it.
+    /// The maximum number of client connections. If absent, 10,000. The limit of open files may lower it. When all are
+    /// taken, the oldest idle ones are closed.
     pub connections_max: Option<usize>,
-    /// The most connections from one address, without those of clients with a valid key. Half of `connections_max` if
-    /// absent.
+    /// The maximum per client address (per /64 for IPv6), not counting connections in use by clients with a valid key.
+    /// If absent, half of `connections_max`. Behind a load balancer, set it to `connections_max`.
     pub connections_per_address: Option<usize>,
-    /// The most connections of one account. Three quarters of `connections_max` if absent.
+    /// The maximum per account; further invocations of the account return 503. If absent, three quarters of
+    /// `connections_max`.
     pub connections_per_account: Option<usize>,
-    /// How long an idle connection is kept. 75 s if absent. Load balancers in front of the node must keep theirs for a
-    /// shorter time.
+    /// How long an idle client connection is kept. If absent, 75 s. Set it above the idle timeout of any load balancer
+    /// in front of the node (AWS and nginx: 60 s, Traefik: 90 s, Google: 600 s), or requests are occasionally lost.
     pub connection_idle_ms: Option<u64>,
-    /// The host name of the dashboard, perhaps with a port. Functions do not answer under it. `dashboard.localhost` works too.
+    /// The host name of the dashboard, optionally with a port. It needs HTTPS, from this node or a trusted proxy. No
+    /// function is served under this name. `dashboard.localhost` always works too.
     pub dashboard_host: Option<String>,
 }
 
@@ -127,7 +129,8 @@ impl Http {
     }
 }
 
-/// The public listener's certificate. Changed files are loaded automatically.
+/// The certificate for clients, which then need `https://` (TLS 1.2 or 1.3). The node reloads the files when they
+/// change.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HttpTls {
@@ -137,20 +140,23 @@ pub struct HttpTls {
     pub key_file: PathBuf,
 }
 
-/// The listener for other nodes.
+/// The listener for other nodes, which uses mutual TLS 1.3.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Peer {
+    /// The IP address and port for other nodes. Block it for everyone else.
     pub listen: SocketAddr,
-    /// `host:port` at which other nodes reach the listener. The listening address if absent.
+    /// The `host:port` at which other nodes reach this listener. Defaults to `listen`, and is required if that is
+    /// `0.0.0.0` or `[::]`.
     pub advertise: Option<String>,
-    /// A file with the secret that the founding nodes share. The cluster's certificate authority is derived from it. A
-    /// node that joined with a token does not need it.
+    /// A file with the secret that the founding nodes share: at least 32 random printable characters. The cluster's
+    /// certificate authority is derived from it. A node that joins with a token, or already has a certificate, does not
+    /// need it.
     pub secret_file: Option<PathBuf>,
-    /// The lifetime of the node's certificate. It is renewed when a third of it is left.
+    /// The lifetime of the node's certificate in days: 1 to 3650. It is renewed when a third of it is left.
     #[serde(default = "certificate_days")]
     pub certificate_days: u64,
-    /// Replaces `certificate_days` in tests.
+    /// Overrides `certificate_days`, in seconds. For tests.
     pub certificate_seconds: Option<u64>,
 }
 
@@ -161,20 +167,27 @@ fn certificate_days() -> u64 {
 /// The lower limit leaves a third of a day to renew a certificate, so that clocks may differ by hours.
 const CERTIFICATE_DAYS: std::ops::RangeInclusive<u64> = 1..=3650;
 
+/// How the founding nodes create the cluster; ignored once it exists. One node needs this table, and the others may
+/// have it too. It requires `node_id`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bootstrap {
-    /// The first voters, including this node.
+    /// A node without a quorum also tries these addresses, which helps after the members' addresses have changed.
     pub members: Vec<BootstrapMember>,
-    /// The file for the first API key, with mode 0600. If the file exists, its key is used.
+    /// The file to which the first admin key is written, with mode 0600, on the node that creates the cluster. If the
+    /// file exists, its key is used.
     pub root_key_file: PathBuf,
 }
 
+/// One of the first voters. This node must be among them.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BootstrapMember {
+    /// Its `node_id`.
     pub id: u64,
+    /// The `host:port` at which clients reach it.
     pub http: String,
+    /// The `host:port` at which other nodes reach it.
     pub peer: String,
 }
 

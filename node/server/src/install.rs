@@ -65,7 +65,7 @@ pub(crate) struct Install {
     /// Replace a configuration or secret that differs
     #[arg(long)]
     force: bool,
-    /// Write the files below this folder, and create no user
+    /// Write the files below this directory, and create no user
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
     /// Only print the configuration, for example in a container. It names the given files instead of copies

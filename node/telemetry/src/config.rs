@@ -15,31 +15,37 @@ use super::export::Receiver;
 
 const SERVICE_NAME: &str = "OTEL_SERVICE_NAME";
 
+/// The export of traces and of the functions' logs. The node's `OTEL_…` environment variables fill in what the file
+/// omits.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TelemetryConfig {
-    /// Where spans are sent. If absent, invocations are not traced.
+    /// Spans are sent as OTLP over HTTP. Without a receiver, invocations are not traced.
     pub traces: Option<Endpoint>,
-    /// The part of the traces that is sampled, from 0 to 1. All if absent.
+    /// The fraction of traces that is sampled, from 0 to 1. If absent, all are.
     pub sample_ratio: Option<f64>,
-    /// Whether `sample_ratio` also holds for requests with a `traceparent`. Otherwise their callers decide.
+    /// Whether to ignore the parent's sampling decision, and apply `sample_ratio` to requests with a `traceparent` too.
     pub ignore_parent: bool,
-    /// Where the output of functions is sent, by format.
+    /// The output of functions is sent to one receiver for each format.
     pub logs: BTreeMap<LogFormat, Endpoint>,
-    /// Attributes of all spans and lines, such as `deployment.environment.name`.
+    /// Attributes for all spans and log lines, such as `deployment.environment.name`.
     pub attributes: BTreeMap<String, String>,
-    /// Variables for all instances, unless their functions set them.
+    /// Environment variables for all instances, unless a function sets them itself. Instances also get the node's
+    /// `OTEL_…` variables, but credentials for the collector only if you put them here.
     pub function_env: BTreeMap<String, String>,
 }
 
+/// A receiver of telemetry. One that is down never delays an invocation.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Endpoint {
-    /// With the path, such as `http://collector:4318/v1/traces`. For syslog, `udp://HOST:PORT` or `tcp://HOST:PORT`.
+    /// The full URL, such as `http://collector:4318/v1/traces` or `http://loki:3100/loki/api/v1/push`. For syslog,
+    /// `udp://HOST:PORT` or `tcp://HOST:PORT`.
     pub url: String,
+    /// HTTP headers for each request, such as `authorization`.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
-    /// The authorities to trust, in PEM. Those of the system if absent.
+    /// A PEM file with the certificate authorities to trust for `url`. If absent, the system's.
     pub ca_file: Option<PathBuf>,
 }
 

@@ -5,13 +5,16 @@ use serde::Deserialize;
 /// Room for twenty default functions on two cores. Ten busy instances on a core still get 10 % of it each.
 const CPU_OVERCOMMIT: u32 = 10;
 
-/// What this host offers to instances. If absent, everything that it has.
+/// What instances may reserve on this host.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Capacity {
+    /// The memory for instances. If absent, all of the host's.
     pub memory_mb: Option<u64>,
+    /// The CPU for instances, in thousandths of a core. If absent, all of the host's.
     pub cpu_millis: Option<u64>,
-    /// How many times the processor time may be reserved. With 1, each instance always has its share.
+    /// The factor by which CPU may be overcommitted, at least 1. With 1, every instance always gets its full
+    /// `cpu_millis`.
     pub cpu_overcommit: u32,
 }
 

@@ -9,20 +9,25 @@ use muster_core::ClusterState;
 use muster_core::functions::is_host_name;
 use serde::Deserialize;
 
-/// The table `[acme]`. All nodes need the same one, except for `listen`. With it, the public listener speaks TLS.
+/// Automatic certificates through ACME, for example from Let's Encrypt. With this table, `http.listen` uses TLS, and
+/// the leader orders a certificate for the host of each route and for `hosts`. All nodes need the same settings, except
+/// for `listen`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AcmeConfig {
-    /// The URL of the authority's directory. By naming it, the operator accepts the authority's terms of service.
+    /// The `https://` URL of the certificate authority's directory. Setting it accepts the authority's terms of
+    /// service.
     pub directory: String,
-    /// An address at which the authority can reach the operator.
+    /// Your contact address for the certificate authority.
     pub email: Option<String>,
-    /// A listener for plain HTTP, which the authority must reach at port 80 of each host name.
+    /// The IP address and port of a plain HTTP listener, which the authority must reach at port 80 of each host name.
+    /// It serves HTTP-01 challenges and redirects other requests.
     pub listen: SocketAddr,
-    /// The host names of the API and the dashboard. Those of routes need no entry.
+    /// The host names of the API and the dashboard, without wildcards. Those of routes need no entry. Required without
+    /// `[http.tls]`.
     #[serde(default)]
     pub hosts: Vec<String>,
-    /// The authorities that sign the certificate of `directory`, in PEM. Those of the system if absent.
+    /// A PEM file with the certificate authorities to trust for `directory`. If absent, the system's.
     pub ca_file: Option<PathBuf>,
 }
 

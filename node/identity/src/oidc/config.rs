@@ -9,25 +9,26 @@ use muster_core::ids::{AccountName, NAME_MAX};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-/// One identity provider. All nodes of a cluster need the same.
+/// An OpenID Connect provider through which people and services sign in. All nodes need the same providers. Each needs
+/// `client_id` or `audiences`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProviderConfig {
-    /// The URL that the provider's tokens name as their issuer. It must begin with `https://`, unless it is on this host.
+    /// The issuer URL in the provider's tokens. It must begin with `https://`, unless the provider is on this host.
     pub issuer: String,
-    /// The id under which the provider knows this cluster, for people who sign in with `muster login --oidc`.
+    /// This cluster's client id at the provider, for people who sign in with `muster login --oidc` or in the dashboard.
     pub client_id: Option<String>,
-    /// A file with the client's secret, if the provider demands one.
+    /// A file with the client secret, if the provider requires one.
     pub client_secret_file: Option<PathBuf>,
-    /// Audiences of services' tokens that are accepted, besides the client's id.
+    /// The accepted audiences of tokens that services send in place of an API key, besides `client_id`.
     #[serde(default)]
     pub audiences: Vec<String>,
     /// The OAuth scopes that are requested when people sign in.
     #[serde(default = "scopes")]
     pub scopes: Vec<String>,
-    /// PEM file with the certificate authorities to trust for the provider, instead of the system's.
+    /// A PEM file with the certificate authorities to trust for the provider. If absent, the system's.
     pub ca_file: Option<PathBuf>,
-    /// The first rule that fits a token decides about its account. Without one, the token is refused.
+    /// The first matching rule applies. A token that matches none is refused.
     pub rules: Vec<Rule>,
 }
 
@@ -35,18 +36,20 @@ fn scopes() -> Vec<String> {
     ["openid", "profile", "email"].map(str::to_owned).to_vec()
 }
 
+/// Maps tokens to an account, which is created at its first sign-in. A rule needs either `account` or `account_claim`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
-    /// Claims that the token must have. `*` stands for any characters. Of a list, one value must match.
+    /// Claims that the token must all have. `*` matches any characters. If a claim is a list, one of its values must
+    /// match.
     #[serde(default)]
     pub claims: BTreeMap<String, String>,
-    /// The account for all tokens that this rule fits.
+    /// The account for all tokens that match this rule.
     pub account: Option<String>,
-    /// The claim with the account's name, such as `preferred_username`. Characters that names cannot have become `-`. Such
-    /// an account belongs to the first subject that signs in with it.
+    /// The claim that holds the account's name, such as `preferred_username`. Characters that a name cannot have become
+    /// `-`. Such an account belongs to the first subject that signs in with it.
     pub account_claim: Option<String>,
-    /// The role of a new account, `user` if absent. Admins can change it later.
+    /// The role of a new account. If absent, `user`. From then on only admins change it.
     pub role: Option<RoleName>,
 }
 

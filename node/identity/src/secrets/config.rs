@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-/// The encryption of secrets.
+/// The encryption of the secrets that users store.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SecretsConfig {
-    /// The file with the keys, outside of `data_dir`. The node writes it. `secrets.key` beside the configuration if
-    /// absent.
+    /// The file with the encryption keys, outside of `data_dir`. The node writes it, and all nodes have the same keys.
+    /// Keep a copy, but not with the backups. If absent, `secrets.key` next to the configuration file.
     pub key_file: Option<PathBuf>,
 }
