@@ -13,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 
 /// The programs of a cluster and the functions that tests deploy.
 pub(crate) const PROGRAMS: [&str; 6] = ["muster-node", "muster", "muster-adapter", "alpha", "beta", "faulty"];
+const FAULTDISK: &str = "muster-faultdisk";
 /// Where their sources are, in the repository.
 const SOURCES: [&str; 6] = ["Cargo.lock", "Cargo.toml", "client", "deploy", "node", "runtime"];
 /// The image of `faulty` for Docker tests. Its tag differs from that of a user's image.
@@ -43,7 +44,7 @@ pub fn image() -> &'static str {
 /// # Errors
 /// If it cannot be built.
 pub fn faultdisk() -> Result<PathBuf> {
-    extra("muster-faultdisk")
+    extra(FAULTDISK)
 }
 
 /// The library that gives a node a clock that can be wrong. It is preloaded, so it works only with programs that link
@@ -149,16 +150,18 @@ impl Build {
         })
     }
 
-    /// Builds the whole workspace: for some packages alone, cargo would compile their dependencies again with fewer
-    /// features.
+    /// Selects the whole workspace: for some packages alone, cargo would compile their dependencies again with fewer
+    /// features. After `cargo test` has built its targets, only the small clock library is left to compile.
     fn run(&self) -> Result<()> {
         let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.arg("build").arg("--profile").arg(&self.profile).arg("--target-dir").arg(&self.target_dir);
         if let Some(target) = &self.target {
             cargo.arg("--target").arg(target);
         }
+        cargo.args(["--workspace", "--lib"]);
+        cargo.args(PROGRAMS.iter().chain([&FAULTDISK]).flat_map(|binary| ["--bin", binary]));
         eprintln!("building the programs under test; a first build takes some minutes");
-        run(cargo.arg("--workspace").current_dir(repository()))
+        run(cargo.current_dir(repository()))
     }
 }
 

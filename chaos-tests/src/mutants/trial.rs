@@ -77,7 +77,9 @@ pub async fn chaos(
 /// If it cannot be started.
 pub async fn simulation(mutant: Option<&str>, seconds: u64, seeds: u64) -> Result<Findings> {
     let program = programs::program_dir().join("muster-simulation");
-    let mut command = tokio::process::Command::from(with(mutant, Command::new(program)));
+    // It uses all CPUs, and must not starve a real cluster that runs beside it.
+    let mut command = tokio::process::Command::from(with(mutant, Command::new("nice")));
+    command.args(["-n", "19"]).arg(program);
     command.args(["--seed", "1", "--seeds", &seeds.to_string(), "--seconds", &seconds.to_string()]);
     command.arg("--fail-fast");
     let output = command.output().await.context("cannot run muster-simulation")?;
