@@ -2,6 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
+pub(crate) mod guides;
+mod links;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -11,9 +14,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
 use muster_chaos::cluster::programs;
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings};
 use muster_testing::{DOCKER, Need};
 use nix::sys::signal::{Signal, kill};
@@ -148,104 +149,6 @@ async fn a_dockerfile_is_built_and_deployed() {
         id = cluster.id()
     );
     assert_eq!(done(&run(&cluster, dir.path(), &line)).0, "Hello, Ada!\n".repeat(2));
-}
-
-#[test(needs(Need::program("python3")))]
-async fn the_examples_in_the_docs_work_when_pasted() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
-    let examples = |page: &str| {
-        let text = fs::read_to_string(programs::repository().join(page)).unwrap();
-        let blocks = text.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-        blocks.map(str::to_owned).collect::<Vec<_>>()
-    };
-    let (readme, functions) = (examples("README.md"), examples("docs/guides/functions.md"));
-    assert_eq!((readme.len(), functions.len()), (1, 2));
-    for (example, answer) in readme.iter().chain(&functions).zip(["Hello, Ada!", "HELLO", "olleh"]) {
-        let dir = tempfile::tempdir().unwrap();
-        // As `local-cluster.sh` writes it.
-        let env = format!("export MUSTER_URL={} MUSTER_KEY={}\n", cluster.url(1), cluster.root_key());
-        fs::create_dir(dir.path().join(".local-cluster")).unwrap();
-        fs::write(dir.path().join(".local-cluster/env"), env).unwrap();
-        let (out, errors) = done(&run(&cluster, dir.path(), example));
-        assert!(out.trim_end().ends_with(answer), "{example}\n{out}\n{errors}");
-    }
-}
-
-/// For each job of the first week, in the order of its page: what happens before, a command that shows whether the job is
-/// done, and what it prints then.
-const JOBS: [(&str, &str, &str); 10] = [
-    // The lines that `up` prints can be pasted.
-    ("", "muster up hello | sh", "Hello, Ada!\nHello, Ada!\n"),
-    ("", "muster invoke hello -d Ada", "Hi, Ada!"),
-    ("", "muster invoke hello -d Ada", "Hello, Ada!"),
-    (
-        "echo 'def handle(event, context): raise Exception(\"no database\")' >hello/handler.py
-        muster up hello
-        ! muster invoke hello",
-        "muster logs hello --tail 20",
-        "no database",
-    ),
-    (
-        "echo correct horse >password.txt
-        echo 'import os' >hello/handler.py
-        echo 'def handle(*_): return open(os.environ[\"MUSTER_SECRETS_DIR\"] + \"/db-password\").read()' >>hello/handler.py",
-        "muster invoke hello",
-        "correct horse",
-    ),
-    ("", "muster result $(muster schedule run hello nightly) --wait", "correct horse"),
-    ("", "muster calls hello", "succeeded"),
-    (
-        "",
-        "muster invoke hello --key-file dave.key && ! muster delete hello --force --key-file dave.key",
-        "correct horse",
-    ),
-    ("", "muster usage --account dave", "hello"),
-    (
-        "echo it is secret >secret.txt",
-        "url=$(muster up hello | grep -o 'http://[^ ]*/function/hello' | head -n 1)
-        digest=$(python3 -c 'import hmac; print(hmac.new(b\"it is secret\", b\"{}\", \"sha256\").hexdigest())')
-        curl --silent --data {} --header \"X-Hub-Signature-256: sha256=$digest\" $url",
-        "correct horse",
-    ),
-];
-
-#[test(slow, needs(Need::program("python3"), Need::program("curl")))]
-async fn the_commands_in_the_first_week_guide_work() {
-    let page = fs::read_to_string(programs::repository().join("docs/guides/first-week.md")).unwrap();
-    let cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let run = |line: &str| done(&shell(dir.path(), line).output().unwrap()).0;
-    fs::write(dir.path().join("root.key"), cluster.root_key()).unwrap();
-    run(&format!("muster login {} <root.key", cluster.url(1)));
-    let sections: Vec<&str> = page.split("\n## ").skip(1).collect();
-    assert_eq!(sections.len(), JOBS.len());
-    for (section, (before, look, wanted)) in sections.into_iter().zip(JOBS) {
-        let title = section.lines().next().unwrap();
-        let steps = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).unwrap();
-        check_counts(&page, title, steps.lines().count(), section);
-        run(before);
-        run(steps);
-        let is_done = || async {
-            let printed = run(look);
-            ensure!(printed.contains(wanted), "{printed}");
-            Ok(())
-        };
-        until(title, SOON, is_done).await.unwrap();
-    }
-}
-
-/// The table of the page counts the steps in each section.
-fn check_counts(page: &str, title: &str, own: usize, section: &str) {
-    let link = format!("| [{}](", title.to_lowercase());
-    let row = page.lines().find(|line| line.to_lowercase().starts_with(&link)).expect(title);
-    let counts: Vec<usize> =
-        row.trim_matches('|').split('|').skip(1).map(|cell| cell.trim().parse().unwrap_or(0)).collect();
-    let steps_of = |name: &str| {
-        let line = section.lines().find(|line| line.starts_with(&format!("* {name}")));
-        line.map_or(0, |line| line.matches('`').count() / 2)
-    };
-    let others = ["OpenFaaS", "Fn", "Knative", "Nomad"].map(steps_of);
-    assert_eq!(counts, [&[own], &others[..]].concat(), "{title}");
 }
 
 /// `muster run`, with the lines that it prints.

@@ -1,4 +1,4 @@
-//! Tests `deploy/local-cluster.sh`, used as the README describes.
+//! Tests `deploy/local-cluster.sh`, used as the README describes, and the guide to a local cluster.
 
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use muster_chaos::cluster::{ClusterPermit, processes_of, programs};
 use muster_local::docker;
 use muster_testing::{DOCKER, Need};
+
+use crate::functions::guides::{LOCAL_CLUSTER, sh_blocks};
 
 const SOON: Duration = Duration::from_secs(30);
 /// How many port ranges are tried.
@@ -200,4 +202,19 @@ async fn all_commands_with_containers() {
     assert_eq!((docker::containers(&id, &[]).unwrap(), docker::networks(&id).unwrap()), (vec![], vec![]));
     local.run("wipe");
     assert!(!local.dir.exists());
+}
+
+#[test]
+async fn the_guide_works_when_pasted() {
+    let mut local = ScriptCluster::new().await;
+    let home = local.dir.parent().unwrap().to_owned();
+    local.dir = home.join(".local/state/muster/dev");
+    let lines = format!("PATH=$MUSTER_BIN_DIR:$PATH\n{}", sh_blocks(LOCAL_CLUSTER).concat());
+    let mut shell = local.command("bash");
+    shell.args(["-ec", &lines]).env("HOME", home).env_remove("MUSTER_LOCAL_DIR").env_remove("XDG_STATE_HOME");
+    let ran = shell.output().unwrap();
+    assert!(ran.status.success(), "{ran:?}\n{}", local.logs());
+    let responses = String::from_utf8_lossy(&ran.stdout).matches("Hello, world!").count();
+    assert_eq!(responses, 2, "one before a node is killed and one after: {ran:?}");
+    local.wait_until_healthy();
 }
