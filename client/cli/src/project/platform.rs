@@ -2,7 +2,6 @@
 //! machine's CPU architecture.
 
 use std::env::consts::ARCH;
-use std::fs::File;
 use std::io::{self, Read, Seek};
 
 pub(super) const IS_LINUX: bool = cfg!(target_os = "linux");
@@ -32,7 +31,7 @@ pub(super) fn rust_target(host: &str) -> (String, &'static str) {
 
 /// The Unix permissions of a file that was just opened.
 #[cfg(unix)]
-pub(super) fn mode(file: &mut File) -> io::Result<u32> {
+pub(super) fn mode(file: &mut std::fs::File) -> io::Result<u32> {
     Ok(std::os::unix::fs::PermissionsExt::mode(&file.metadata()?.permissions()))
 }
 
