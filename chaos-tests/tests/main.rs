@@ -19,6 +19,7 @@ mod functions;
 mod harness;
 mod idle_pause;
 mod images;
+mod installed;
 mod invocations;
 mod local_cluster;
 mod logs;

@@ -7,6 +7,7 @@ mod hello;
 mod logs;
 mod populate;
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -16,6 +17,7 @@ use muster_local::{Cluster, Engine, Folder, Lock, NODES_MAX, PORT_BASE_MAX, Requ
 
 use super::failure::{self, Failure};
 use super::output::{Output, note};
+use super::shell::quoted;
 use description::Description;
 use populate::Account;
 
@@ -230,6 +232,9 @@ async fn up(output: &Output, dir: &Path, start: &Start) -> Result<(), Failure> {
 
 /// Starts what does not run, waits until the cluster is ready, and deploys and creates what was asked for.
 async fn bring_up(cluster: &Cluster, start: &Start) -> Result<Description, Failure> {
+    if cluster.settings().engine == Engine::Sandbox {
+        warn_of_private_binaries(cluster);
+    }
     let started = cluster.start().await?;
     if !started.is_empty() {
         let nodes: Vec<String> = started.iter().map(u64::to_string).collect();
@@ -240,6 +245,17 @@ async fn bring_up(cluster: &Cluster, start: &Start) -> Result<Description, Failu
     let with_example = !start.empty && start.deploy.is_empty() && cluster.settings().engine != Engine::Docker;
     populate::populate(cluster, &start.deploy, with_example, &start.account).await?;
     Ok(Description::of(cluster, with_example).await)
+}
+
+/// Sandboxes run the example and the adapter as another user. Under a strict umask, `cargo install` makes both private.
+fn warn_of_private_binaries(cluster: &Cluster) {
+    let adapter = cluster.settings().bin_dir.join("muster-adapter");
+    for binary in std::env::current_exe().into_iter().chain([adapter]) {
+        if binary.metadata().is_ok_and(|found| found.permissions().mode() & 0o005 != 0o005) {
+            let path = quoted(&binary);
+            note(&format!("warning: sandboxes run as another user, who needs `chmod a+rx {path}`"));
+        }
+    }
 }
 
 async fn status(output: &Output, cluster: &Cluster) -> Result<(), Failure> {

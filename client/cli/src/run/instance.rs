@@ -92,7 +92,7 @@ fn command(project: &Project, folder: &Path, address: SocketAddr) -> Result<Comm
     let mut command = match (&spec.command, &spec.image) {
         (Some(words), _) => {
             let (program, arguments) = words.split_first().ok_or_else(|| {
-                Failure::Usage("in function.toml: field `command`: it must begin with a program".into())
+                Failure::Usage("in function.toml: field `command`: it must begin with an executable".into())
             })?;
             let packaged = folder.join(program);
             let program = if packaged.is_file() { packaged } else { program.into() };

@@ -1,0 +1,135 @@
+//! `muster dev` from installed binaries, with nothing of the checkout in its environment or its working directory.
+
+use std::fs::{self, Permissions};
+use std::net::TcpListener;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
+
+use muster_chaos::cluster::{ClusterPermit, programs};
+use muster_testing::Need;
+
+use crate::needs::SANDBOX;
+
+const NOBODY: u32 = 65_534;
+
+#[test]
+async fn cargo_install_as_an_ordinary_user_through_a_symlink() {
+    let mut user = User::new().await;
+    let muster = user.cargo_install("755").join("muster");
+    user.bin = user.home.path().join("bin");
+    fs::create_dir(&user.bin).unwrap();
+    symlink(muster, user.bin.join("muster")).unwrap();
+    if nix::unistd::geteuid().is_root() {
+        succeed(Command::new("chown").args(["-R", &format!("{NOBODY}:{NOBODY}")]).arg(user.home.path()));
+        user.id = Some(NOBODY);
+    }
+    user.run_functions("--engine process");
+}
+
+#[test(needs(SANDBOX))]
+async fn cargo_install_with_sandboxes() {
+    let mut user = User::new().await;
+    user.bin = user.cargo_install("755");
+    user.run_functions("--engine sandbox");
+}
+
+#[test(needs(SANDBOX))]
+async fn binaries_that_sandboxes_cannot_run_are_named() {
+    let mut user = User::new().await;
+    user.bin = user.cargo_install("700");
+    let notes = String::from_utf8(user.up("--engine sandbox").stderr).unwrap();
+    for name in ["muster", "muster-adapter"] {
+        assert!(notes.contains(&format!("`chmod a+rx {}`", user.bin.join(name).display())), "{notes}");
+    }
+}
+
+#[test(slow, needs(Need::program("dpkg-deb")))]
+async fn the_debian_package() {
+    let mut user = User::new().await;
+    let script = programs::repository().join("deploy/debian/build.sh");
+    let built = succeed(Command::new(script).arg(programs::built()).arg(user.home.path()));
+    let package = String::from_utf8(built.stdout).unwrap();
+    let root = user.home.path().join("root");
+    succeed(Command::new("dpkg-deb").args(["--extract", package.trim()]).arg(&root));
+    assert!(root.join("usr/share/doc/muster/docs/operations/install.md").is_file());
+    user.bin = root.join("usr/bin");
+    user.run_functions("");
+}
+
+/// Someone with a private home directory. Their cluster is wiped at the end.
+struct User {
+    home: tempfile::TempDir,
+    /// The first directory in `PATH`.
+    bin: PathBuf,
+    /// The user and group, if not those of the test.
+    id: Option<u32>,
+    port: u16,
+    _turn: ClusterPermit,
+}
+
+impl User {
+    async fn new() -> Self {
+        let turn = ClusterPermit::take().await.unwrap();
+        let home = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir().unwrap();
+        User { bin: home.path().to_owned(), home, id: None, port: free_port(), _turn: turn }
+    }
+
+    /// Copies the binaries to where `cargo install` puts them. Another process does it: a child of another test would
+    /// inherit the open file, which then cannot be executed.
+    fn cargo_install(&self, mode: &str) -> PathBuf {
+        let bin = self.home.path().canonicalize().unwrap().join(".cargo/bin");
+        let binaries = ["muster", "muster-node", "muster-adapter"].map(|name| programs::built().join(name));
+        succeed(Command::new("install").args(["-D", "-m", mode, "-t"]).arg(&bin).args(binaries));
+        bin
+    }
+
+    fn muster(&self, arguments: &str) -> Command {
+        let home = self.home.path();
+        let mut command = Command::new(self.bin.join("muster"));
+        command.args(arguments.split_whitespace()).current_dir(home).env_clear().env("HOME", home);
+        command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", self.bin.display()));
+        command.env("MUSTER_URL", format!("http://127.0.0.1:{}", self.port));
+        command.env("MUSTER_KEY_FILE", home.join(".local/state/muster/dev/root.key"));
+        if let Some(id) = self.id {
+            command.uid(id).gid(id);
+        }
+        command
+    }
+
+    fn up(&self, options: &str) -> Output {
+        succeed(&mut self.muster(&format!("dev up --nodes 1 --port-base {} {options}", self.port - 1)))
+    }
+
+    /// Invokes `hello`, which is the CLI itself, and a script, which needs the adapter.
+    fn run_functions(&self, options: &str) {
+        let notes = String::from_utf8(self.up(options).stderr).unwrap();
+        assert!(!notes.contains("chmod"), "{notes}");
+        succeed(&mut self.muster("new script --lang shell"));
+        succeed(&mut self.muster("up script"));
+        for function in ["hello", "script"] {
+            let invoked = succeed(&mut self.muster(&format!("invoke {function} -d Ada")));
+            assert_eq!(String::from_utf8_lossy(&invoked.stdout).trim(), "Hello, Ada!", "{function}");
+        }
+    }
+}
+
+impl Drop for User {
+    fn drop(&mut self) {
+        let _best_effort = self.muster("dev wipe").output();
+    }
+}
+
+/// A node's port for clients. Its port for peers is 1000 higher.
+fn free_port() -> u16 {
+    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let mut ports = muster_local::free_ports(16).unwrap().into_iter();
+    ports.find(|port| *port <= muster_local::PORT_BASE_MAX && is_free(port + 1000)).unwrap()
+}
+
+fn succeed(command: &mut Command) -> Output {
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    output
+}
