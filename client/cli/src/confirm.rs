@@ -7,7 +7,7 @@ use super::failure::Failure;
 /// The `--yes` option of commands that ask for confirmation.
 #[derive(clap::Args)]
 pub(super) struct Confirmation {
-    /// Do not ask for confirmation. Required without a terminal
+    /// Do not ask for confirmation, as in a script
     #[arg(long, short)]
     yes: bool,
 }

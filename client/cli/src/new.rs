@@ -92,7 +92,11 @@ pub(super) fn run(output: &Output, Arguments { name, lang }: Arguments) -> Resul
     }
     let text = files.join("\n");
     output.show(&CreatedProject { name: name.clone(), files }, || text)?;
-    note(&format!("next: `muster run {name}` runs it on this machine, `muster up {name}` deploys it"));
+    if cfg!(target_os = "linux") {
+        note(&format!("next: `muster run {name}` runs it on this machine, `muster up {name}` deploys it"));
+    } else {
+        note(&format!("next: `muster up {name}` deploys it"));
+    }
     Ok(())
 }
 

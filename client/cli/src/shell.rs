@@ -59,8 +59,9 @@ impl ShellAccess {
 pub(super) fn program() -> String {
     let Ok(own) = std::env::current_exe() else { return "muster".to_owned() };
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|dir| dir.join("muster")).find(|program| program.is_file());
-    let is_own = found.is_some_and(|found| std::fs::canonicalize(found).is_ok_and(|found| found == own));
+    let name = format!("muster{}", std::env::consts::EXE_SUFFIX);
+    let found = std::env::split_paths(&path).map(|dir| dir.join(&name)).find(|program| program.is_file());
+    let is_own = found.is_some_and(|found| dunce::canonicalize(found).is_ok_and(|found| found == own));
     if is_own { "muster".to_owned() } else { quoted(&own) }
 }
 
