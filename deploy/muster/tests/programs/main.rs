@@ -9,6 +9,7 @@ mod adapter;
 mod cli;
 mod dev;
 mod node;
+mod reference;
 
 fn main() -> std::process::ExitCode {
     muster_testing::run("tests")
