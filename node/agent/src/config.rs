@@ -31,8 +31,8 @@ pub struct Engine {
     /// Registry credentials for images that admins deploy, in the format of `docker login` (`~/.docker/config.json`).
     /// The file is read for each pull.
     pub registry_auth_file: Option<PathBuf>,
-    /// Without any entry, all accounts may pull from Docker's default registry, without credentials. Once there is an
-    /// entry, that takes one with the pattern `*/*`.
+    /// Without any entry, all accounts may pull from Docker's default registry, without credentials. To keep allowing
+    /// this beside other entries, add one with the pattern `*/*`.
     pub registries: Vec<muster_engine::images::RegistryRule>,
     pub images: Vec<muster_engine::images::ImageRule>,
     /// The path of `muster-adapter`, which runs functions with the protocols `stdio`, `lines` and `lambda`. If absent,
