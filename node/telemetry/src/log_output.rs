@@ -257,7 +257,7 @@ mod tests {
         }
         output.set(|state| state.full = false);
         // Without a new line.
-        await_text(&output, "WARN crate::log_output: 3 log lines were lost");
+        await_text(&output, "WARN muster_telemetry::log_output: 3 log lines were lost");
         log.write("two\n");
         let text = output.text();
         assert!(text.starts_with("one\n") && text.ends_with("\ntwo\n") && !text.contains("lost\n"), "{text}");
@@ -279,6 +279,6 @@ mod tests {
         output.set(|state| state.stalled = false);
         await_text(&output, "log lines were lost");
         log.write("the last\n");
-        assert!(output.text().ends_with("the last\n"));
+        await_text(&output, "the last\n");
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn muster(url: &str) -> Command {
     command
 }
 
-pub(crate) fn finish(command: &mut Command) -> Run {
+fn finish(command: &mut Command) -> Run {
     command.output().expect("the binary starts").into()
 }
 
@@ -52,11 +52,11 @@ impl From<Output> for Run {
     }
 }
 
-pub(crate) fn run(node: &FakeNode, line: &str) -> Run {
+fn run(node: &FakeNode, line: &str) -> Run {
     finish(muster(&node.url).args(line.split_whitespace()))
 }
 
-pub(crate) fn run_with_input(node: &FakeNode, arguments: &[&str], input: &[u8]) -> Run {
+fn run_with_input(node: &FakeNode, arguments: &[&str], input: &[u8]) -> Run {
     let mut command = muster(&node.url);
     let mut child = command
         .args(arguments)
