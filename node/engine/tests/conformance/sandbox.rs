@@ -282,7 +282,7 @@ async fn a_hostile_image_changes_and_reads_nothing_outside() {
     for path in (3..10).map(|fd| format!("/proc/self/fd/{fd}")).chain(["/proc/1/cwd".into()]) {
         std::sync::Arc::make_mut(&mut launch.spec).container.working_dir = Some(path);
         launch.instance.0 = crate::bench::random();
-        assert!(bench.engine.launch(&launch).await.unwrap_err().reason().contains("working folder"));
+        assert!(bench.engine.launch(&launch).await.unwrap_err().reason().contains("working directory"));
     }
     assert_eq!(
         (fs::read_to_string(victim).unwrap().as_str(), fs::read_dir(folder).unwrap().count()),
