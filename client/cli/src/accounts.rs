@@ -1,8 +1,6 @@
 //! `muster accounts`: list and manage accounts.
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Subcommand, ValueEnum};
 use muster_client::api::{Account, CreateKey, Grant, Role};
@@ -14,7 +12,7 @@ use super::failure::{ErrorContext, Failure};
 use super::grants::{self, ActionName, action_name};
 use super::human::moment;
 use super::output::{Table, note};
-use super::private;
+use super::private::SecretFile;
 
 /// List and manage accounts
 #[derive(clap::Args)]
@@ -138,7 +136,7 @@ async fn create(context: &Context, creation: &CreateArguments) -> Result<(), Fai
     let Context { client, output, .. } = context;
     let CreateArguments { name, role, admin, grant, action, new_key_file } = creation;
     // First, so that no key is lost because its file cannot be written.
-    let file = new_key_file.as_deref().map(NewKeyFile::create).transpose()?;
+    let file = new_key_file.as_deref().map(SecretFile::create).transpose()?;
     let role = if *admin { Role::Admin } else { (*role).into() };
     client.create_account(name, role).await.changing(format_args!("create account `{name}`"))?;
     for pattern in grant {
@@ -158,37 +156,6 @@ async fn create(context: &Context, creation: &CreateArguments) -> Result<(), Fai
     }
     let account = client.account(name).await.doing(format_args!("show account `{name}`"))?;
     output.show(&account, || table(std::slice::from_ref(&account)).to_string())
-}
-
-/// A new file that only its owner can read. It is removed if it gets no key.
-struct NewKeyFile<'a> {
-    path: &'a Path,
-    file: File,
-    written: bool,
-}
-
-impl<'a> NewKeyFile<'a> {
-    fn create(path: &'a Path) -> Result<Self, Failure> {
-        let file = private::create_file(path)
-            .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
-        Ok(NewKeyFile { path, file, written: false })
-    }
-
-    fn write(mut self, key: &str) -> Result<&'a Path, Failure> {
-        let written = writeln!(self.file, "{key}");
-        written.map_err(|error| Failure::failed(format!("cannot write {}: {error}", self.path.display())))?;
-        self.written = true;
-        Ok(self.path)
-    }
-}
-
-impl Drop for NewKeyFile<'_> {
-    fn drop(&mut self) {
-        if !self.written {
-            // Best effort: a leftover empty file is harmless.
-            let _left = fs::remove_file(self.path);
-        }
-    }
 }
 
 fn table(accounts: &[Account]) -> Table {

@@ -2,8 +2,7 @@
 
 pub(super) mod status;
 
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -15,7 +14,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{moment, parse_duration};
 use super::output::note;
-use super::private;
+use super::private::SecretFile;
 
 /// How long to wait for a removal, unless `--timeout` is given. The removal continues after that.
 const REMOVED_WITHIN: Duration = Duration::from_secs(120);
@@ -137,12 +136,13 @@ async fn token(
     joining: &JoinTokenArguments,
     replaces: Option<u64>,
 ) -> Result<CreatedToken, Failure> {
+    // First, because a token that nobody can use holds back the next cluster version until it expires.
+    let file = joining.token_file.as_deref().map(SecretFile::create).transpose()?;
     let expires_in_ms = joining.expires.map(|e| u64::try_from(e.as_millis()).unwrap_or(u64::MAX));
     let created = context.client.create_join_token(&CreateToken { expires_in_ms, replaces }).await;
     let created = created.changing("create a token")?;
-    if let Some(file) = &joining.token_file {
-        write_secret(file, &created.token)
-            .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
+    if let Some(file) = file {
+        file.write(&created.token)?;
     }
     note(&format!(
         "created a token for node {}, valid for one use until {} ({}); it is not shown again",
@@ -167,10 +167,6 @@ async fn join(context: &Context, joining: &JoinTokenArguments, replaces: Option<
             addresses.join(", ")
         )
     })
-}
-
-fn write_secret(path: &Path, secret: &str) -> std::io::Result<()> {
-    writeln!(private::create_file(path)?, "{secret}")
 }
 
 async fn wait_until_removed(context: &Context, id: u64) -> Result<(), Failure> {

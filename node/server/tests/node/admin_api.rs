@@ -147,9 +147,10 @@ async fn a_rollback_warns_if_signatures_are_not_checked_any_more() {
     let (node, client) = start(dir.path(), &FakeEngine::default()).await;
     client.set_secret("hook", "a secret").await.unwrap();
     let webhook = serde_json::json!({ "scheme": "github", "secret": "hook" });
-    for (name, public, warning) in
-        [("open", true, "anyone can invoke the function"), ("closed", false, "without an API key, are refused")]
-    {
+    for (name, public, warning) in [
+        ("open", true, "anyone can invoke the function"),
+        ("closed", false, "without an API key, are refused"),
+    ] {
         for webhook in [serde_json::Value::Null, webhook.clone()] {
             let spec = serde_json::json!({ "image": "a:1", "public": public, "webhook": webhook });
             client.put_function(name, &serde_json::from_value(spec).unwrap()).await.unwrap();

@@ -303,6 +303,21 @@ fn keys_create_prints_only_the_key_on_stdout() {
 }
 
 #[test]
+fn no_token_is_created_if_its_file_exists() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("join.token");
+    fs::write(&file, "earlier\n").unwrap();
+    let node = node();
+    for command in ["token", "join", "replace 3"] {
+        let ran = run(&node, &format!("cluster {command} --token-file {}", file.display()));
+        assert_eq!(ran.status, 1, "{command}: {}", ran.stderr);
+        assert!(ran.stderr.contains("cannot write"), "{command}: {}", ran.stderr);
+        assert!(node.seen().is_empty(), "{command} sent a request");
+        assert_eq!(fs::read_to_string(&file).unwrap(), "earlier\n");
+    }
+}
+
+#[test]
 fn tokens_are_written_to_private_files() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
