@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use muster_core::ids::NodeId;
 use muster_core::units::Timestamp;
 use muster_core::version::{Support, Unsupported};
 use muster_core::{ClusterState, Command, CommandResult, membership};
+use muster_net::rpc::Router;
+use muster_net::tasks::{Leadership, Retry, Tasks};
 use muster_storage::Store;
 use openraft::error::{Fatal, InitializeError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
@@ -18,8 +21,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::applied_state::AppliedState;
 use crate::clock::ClusterClock;
 use crate::config::Config;
-use crate::critical_task::CriticalTasks;
 use crate::election::ElectionTimer;
+use crate::endpoints::HAND_OVER;
 use crate::error::{ProposeError, ReadError, RpcError, StartError};
 use crate::identities::{Identities, Identity};
 use crate::leases::{LeaseTable, margin};
@@ -36,11 +39,11 @@ use crate::replica::Replica;
 use crate::replication::NetworkFactory;
 use crate::replication::leader_durability::STALLED_LIMIT_MIN;
 use crate::replication::lost_entries::LostEntriesDetector;
-use crate::rpc;
 use crate::snapshot::receive::SnapshotReceiver;
 use crate::transport::Transport;
 use crate::types::{Member, Raft, TypeConfig};
 use crate::versions::{Versions, find_too_new_version};
+use crate::{RPC_PREFIX, rpc};
 
 /// The time limit for a transfer of the leadership that another node carries out.
 const TRANSFER_LIMIT: Duration = Duration::from_secs(15);
@@ -60,7 +63,9 @@ pub struct Consensus {
     reads: Reads,
     /// Carries `true` once this node was removed from the cluster.
     removed: watch::Receiver<bool>,
-    critical: CriticalTasks,
+    tasks: Tasks,
+    /// For [`Consensus::handle_rpc`].
+    router: Arc<Router>,
     propose_timeout: Duration,
     read_timeout: Duration,
     quorum_fresh: Duration,
@@ -102,14 +107,14 @@ impl Consensus {
             let Identity { node, incarnation, .. } = identity;
             let raft_config = config.for_openraft().map_err(StartError::Config)?;
             let versions = Versions::new(Support { range: config.versions, holds: config.hold_version });
-            let critical = CriticalTasks::default();
+            let tasks = Tasks::default();
             let log = store.log::<TypeConfig>().map_err(StartError::Log)?.running_ahead(&node);
             let durable = log.durable();
             let machine = Machine::open(node, incarnation, store.snapshots(), versions.clone())
                 .await
                 .map_err(StartError::Storage)?
                 .wait_for_disk(durable.clone())
-                .report_panics_to(critical.clone());
+                .report_panics_to(tasks.clone());
             let (state, applied_index, pending) =
                 (machine.published(), machine.applied_index(), machine.pending());
             let identities = Identities::new(identity, store.identity().cluster, Arc::clone(&state));
@@ -139,13 +144,15 @@ impl Consensus {
                 snapshot_receiver: SnapshotReceiver::new(store.snapshots()),
                 arrivals: store.snapshots().arrivals(),
             };
-            critical.spawn(replica.clone().run_election_timer());
+            tasks.spawn("election timer", replica.clone().run_election_timer());
             let propose_timeout = Duration::from_millis(config.propose_timeout_ms);
             let read_timeout = Duration::from_millis(config.read_timeout_ms);
-            let proposer = Proposer::spawn(replica.clone(), pending, propose_timeout, &critical);
-            let reads = Reads::spawn(replica.clone(), read_timeout, &critical);
-            let removed = removal_check::spawn(replica.clone(), reads.clone(), &critical);
+            let proposer = Proposer::spawn(replica.clone(), pending, propose_timeout, &tasks);
+            let reads = Reads::spawn(replica.clone(), read_timeout, &tasks);
+            let removed = removal_check::spawn(replica.clone(), reads.clone(), &tasks);
             let quorum_fresh = Duration::from_millis(config.quorum_fresh_ms);
+            let mut router = Router::default();
+            rpc::register(&mut router, replica.clone());
             Ok(Consensus {
                 replica,
                 peers,
@@ -153,7 +160,8 @@ impl Consensus {
                 proposer,
                 reads,
                 removed,
-                critical,
+                tasks,
+                router: Arc::new(router),
                 propose_timeout,
                 read_timeout,
                 quorum_fresh,
@@ -184,7 +192,7 @@ impl Consensus {
             Ok(reason) = unsupported.wait_for(Option::is_some) => reason.expect("there is a reason").to_string(),
             reason = self.log_stopped() => reason,
             Ok(reason) = stop_reason.wait_for(Option::is_some) => reason.clone().expect("there is a reason"),
-            () = self.critical.panicked() => PANICKED.to_owned(),
+            _ = self.tasks.panicked() => PANICKED.to_owned(),
         }
     }
 
@@ -261,6 +269,12 @@ impl Consensus {
     pub async fn linearize(&self) -> Result<(), ReadError> {
         // The read may have to wait for the previous one, which may take as long as the whole timeout.
         timeout(self.read_timeout, self.reads.linearize()).await.unwrap_or(Err(ReadError::NoQuorum))
+    }
+
+    /// Repeats [`linearize`](Self::linearize) until there is a quorum.
+    #[inline(never)]
+    pub fn catch_up(&self, retry: Retry) -> BoxFuture<'_, ()> {
+        Box::pin(retry.until_ok(|| self.linearize(), drop))
     }
 
     /// The newest applied state. Never blocks.
@@ -407,7 +421,7 @@ impl Consensus {
         if leader == self.node() {
             return self.replica.transfer_leadership(to).await;
         }
-        let response = self.peers.call(leader, &member.peer, "hand-over", &to, TRANSFER_LIMIT).await;
+        let response = self.peers.call(leader, &member.peer, &HAND_OVER, to, TRANSFER_LIMIT).await;
         response.unwrap_or(Err(TransferError::Unreachable))
     }
 
@@ -478,9 +492,17 @@ impl Consensus {
             std::future::pending().await
         }
     }
+}
 
-    /// Handles a request of another node. The transport must have authenticated it as `caller`. `method` is the part of
-    /// the path after [`RPC_PREFIX`](crate::RPC_PREFIX).
+/// Requests of other nodes.
+impl Consensus {
+    /// Adds the endpoints about the log.
+    pub fn register(&self, router: &mut Router) {
+        rpc::register(router, self.replica.clone());
+    }
+
+    /// Handles a request that arrived without a router. The transport must have authenticated it as `caller`. `method`
+    /// is the part of the path after [`RPC_PREFIX`].
     #[inline(never)]
     pub fn handle_rpc<'a>(
         &'a self,
@@ -488,7 +510,25 @@ impl Consensus {
         method: &'a str,
         body: &'a [u8],
     ) -> BoxFuture<'a, Result<Vec<u8>, RpcError>> {
-        Box::pin(async move { rpc::handle(&self.replica, caller, method, body).await })
+        Box::pin(async move {
+            let path = format!("{RPC_PREFIX}{method}");
+            let response = self.router.answer(caller, &path, Bytes::copy_from_slice(body)).await;
+            // Handlers and codecs fail with an `RpcError`, so any other reason comes from the router.
+            response.map(Vec::from).map_err(|refusal| match refusal.reason.downcast() {
+                Ok(error) => *error,
+                Err(_) => RpcError::UnknownPath(method.to_owned()),
+            })
+        })
+    }
+}
+
+impl Leadership for Consensus {
+    fn is_leader(&self) -> bool {
+        Consensus::is_leader(self)
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        Consensus::changes(self)
     }
 }
 

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::endpoints::PRE_VOTE;
 use crate::replica::Replica;
 use crate::runtime::Runtime;
 use crate::transport::CallError;
@@ -194,9 +195,7 @@ impl Replica {
     ) -> (NodeId, Option<Duration>) {
         loop {
             let (began, last) = (Instant::now(), self.last_log_id());
-            let answer: Result<Result<PreVote, Fatal<NodeId>>, _> =
-                self.peers.call(id, address, "pre-vote", &last, ANSWER_LIMIT).await;
-            match answer {
+            match self.peers.call(id, address, &PRE_VOTE, last, ANSWER_LIMIT).await {
                 // A release without pre-votes refuses the request. Then the election itself decides.
                 Ok(Ok(PreVote::Granted)) | Err(CallError::Refused(_)) => return (id, Some(began.elapsed())),
                 Ok(Ok(PreVote::Busy)) => {}

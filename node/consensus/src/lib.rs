@@ -26,9 +26,8 @@
 //! | `membership` | voters, learners, leadership, and addresses |
 //! | `recovery`, `archive` | a new cluster from a backup or from the data of one node |
 //! | `legacy` | reads the backups of release 36a0362 |
-//! | `rpc`, `peers`, `messages`, `transport`, `identities` | requests between nodes |
+//! | `endpoints`, `rpc`, `peers`, `messages`, `transport`, `identities` | requests between nodes |
 //! | `versions`, `version_poll` | the cluster version during a rolling upgrade |
-//! | `critical_task` | stops the node if one of its essential tasks panics |
 //!
 //! # Where new things go
 //!
@@ -37,7 +36,8 @@
 //!   If a backup should list the number of its objects, add it to `archive::counts`.
 //! * **Large data** does not fit the log: a command has at most 48 KiB. Store the data in files or in `muster_storage`,
 //!   replicate only its hash and size, and let nodes copy it from each other, as packages do.
-//! * **A request between nodes** about the log gets a method in `rpc::handle`. The module that sends it uses `Peers::call`.
+//! * **A request between nodes** about the log gets a constant in `endpoints` and a handler in `rpc`. The module that sends it
+//!   uses `Peers::call`.
 //!
 //! Large operations return boxed futures. An `async fn` would be compiled in each crate that calls it, with its own copy of
 //! openraft and of the decoders.
@@ -50,9 +50,9 @@ mod archive;
 mod clock;
 mod config;
 mod consensus;
-mod critical_task;
 mod digest;
 mod election;
+mod endpoints;
 mod error;
 #[cfg(test)]
 mod fuzz;
@@ -84,7 +84,6 @@ pub use archive::{ArchiveError, DecodedBackup, begin_archive, packages_in_use, r
 pub use clock::now;
 pub use config::Config;
 pub use consensus::{Consensus, MemberStatus, Status};
-pub use critical_task::CriticalTasks;
 pub use digest::Digest;
 pub use error::{ProposeError, ReadError, RpcError, StartError};
 pub use identities::Identity;
@@ -92,7 +91,8 @@ pub use machine::Machine;
 pub use membership::address_book::Hints;
 pub use membership::change::ChangeError;
 pub use membership::leadership_transfer::TransferError;
-pub use messages::RPC_BODY_MAX;
+pub use messages::{RPC_BODY_MAX, bincode};
+pub use muster_net::tasks::Tasks as CriticalTasks;
 pub use recovery::{Founder, RecoveryError, SurvivingData, restore};
 pub use transport::{CallAnswer, CallError, Transport};
 pub use types::{Member, TypeConfig};

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use muster_core::ids::{Incarnation, NodeId};
 use muster_core::version::Unsupported;
 use muster_core::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId, mutant};
+use muster_net::tasks::Tasks;
 use muster_storage::{DurabilityWatch, SnapshotStore};
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, Snapshot, StorageIOError};
@@ -20,7 +21,6 @@ use tokio::time::Instant;
 
 use crate::applied_state::{AppliedState, SharedState};
 use crate::clock::now;
-use crate::critical_task::CriticalTasks;
 use crate::digest::Digest;
 use crate::snapshot::codec::Contents;
 use crate::snapshot::data::SnapshotData;
@@ -94,7 +94,7 @@ pub struct Machine {
     /// Set if the log returns entries that are not durable yet.
     durable: Option<DurabilityWatch<TypeConfig>>,
     /// Reports a panic while a snapshot is built.
-    critical: CriticalTasks,
+    tasks: Tasks,
 }
 
 impl Machine {
@@ -119,7 +119,7 @@ impl Machine {
             pending: Arc::default(),
             versions,
             durable: None,
-            critical: CriticalTasks::default(),
+            tasks: Tasks::default(),
         };
         if let Some((meta, contents)) = machine.snapshots.load().await? {
             machine.replace_state(&meta, contents);
@@ -133,8 +133,8 @@ impl Machine {
         self
     }
 
-    pub(crate) fn report_panics_to(mut self, critical: CriticalTasks) -> Self {
-        self.critical = critical;
+    pub(crate) fn report_panics_to(mut self, tasks: Tasks) -> Self {
+        self.tasks = tasks;
         self
     }
 
@@ -282,7 +282,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             contents: Contents { state: self.state.clone(), digest: self.digest },
             applied: self.applied,
             membership: self.membership.clone(),
-            critical: self.critical.clone(),
+            tasks: self.tasks.clone(),
         }
     }
 

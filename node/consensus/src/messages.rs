@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use muster_core::{Command, ProposalId};
+use muster_net::rpc::Codec;
 use muster_storage::Transfer;
 use muster_storage::codec::{self, CodecError};
 use serde::de::DeserializeOwned;
@@ -60,6 +61,11 @@ pub(crate) enum ReadIndexResponse {
     NoQuorum,
     /// As `At`, but without a permission lease: the reader is not a member yet, or is being removed.
     Unleased(u64),
+}
+
+/// The codec of peer messages in bincode, of at most [`RPC_BODY_MAX`] bytes.
+pub const fn bincode<T: Serialize + DeserializeOwned>() -> Codec<T> {
+    Codec { encode: |message| Ok(encode(message)?.into()), decode: |body| Ok(decode(&body)?) }
 }
 
 pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Vec<u8>, CodecError> {

@@ -1,23 +1,19 @@
-//! Sends requests to other nodes: encodes them, adds the header, and picks the address.
+//! Sends requests to other nodes: adds the header and picks the address.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::ids::NodeId;
-use muster_core::version::Support;
 use openraft::error::{NetworkError, RPCError, RaftError, RemoteError, Unreachable};
 use openraft::network::RPCOption;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
+use crate::endpoints::{APPLIED, RaftResult, Rpc};
 use crate::identities::Identities;
 use crate::membership::address_book::AddressBook;
 use crate::round_trips::RoundTrips;
 use crate::transport::{CallError, Transport};
 use crate::types::Member;
-use crate::versions::VersionPoll;
-use crate::{RPC_PREFIX, messages};
 
 pub(crate) type RaftRpcError<E = openraft::error::Infallible> =
     RPCError<NodeId, Member, RaftError<NodeId, E>>;
@@ -37,51 +33,37 @@ impl Peers {
     }
 
     /// Calls a member. `address` is its committed address; if it was found at another one, that is used instead.
-    pub(crate) async fn call<Q: Serialize, A: DeserializeOwned>(
+    pub(crate) async fn call<Q, A>(
         &self,
         target: NodeId,
         address: &str,
-        method: &str,
-        request: &Q,
+        endpoint: &Rpc<Q, A>,
+        request: Q,
         limit: Duration,
     ) -> Result<A, CallError> {
         let found = self.addresses.found_instead_of(target, address);
-        self.call_at(target, found.as_deref().unwrap_or(address), method, request, limit).await
+        self.call_at(target, found.as_deref().unwrap_or(address), endpoint, request, limit).await
     }
 
     /// Calls a node at exactly this address.
-    pub(crate) async fn call_at<Q: Serialize, A: DeserializeOwned>(
+    pub(crate) async fn call_at<Q, A>(
         &self,
         target: NodeId,
         address: &str,
-        method: &str,
-        request: &Q,
+        endpoint: &Rpc<Q, A>,
+        request: Q,
         limit: Duration,
     ) -> Result<A, CallError> {
         let message = (self.identities.header(target), request);
-        let body = messages::encode(&message).map_err(|error| CallError::Codec(error.into()))?;
-        let path = format!("{RPC_PREFIX}{method}");
-        let bytes = self.transport.call(target, address, &path, body, limit).await?;
-        messages::decode(&bytes).map_err(|error| CallError::Codec(error.into()))
+        endpoint.call_over(&*self.transport, target, address, &message, limit).await
     }
 
     /// Checks that a member answers, and measures the round trip. The answer waits for neither its disk nor its log.
     pub(crate) async fn ping(&self, target: NodeId, address: &str, limit: Duration) -> Result<(), CallError> {
         let began = Instant::now();
-        let _always: bool = self.call(target, address, "applied", &0_u64, limit).await?;
+        let _always: bool = self.call(target, address, &APPLIED, 0, limit).await?;
         self.round_trips.record(target, began.elapsed());
         Ok(())
-    }
-
-    /// Asks a member which versions it supports, and sends it what the other members support.
-    pub(crate) async fn support(
-        &self,
-        target: NodeId,
-        address: &str,
-        notice: &VersionPoll,
-        limit: Duration,
-    ) -> Result<Support, CallError> {
-        self.call(target, address, "support", notice, limit).await
     }
 }
 
@@ -102,28 +84,23 @@ impl Peer {
         self.node
     }
 
-    pub(crate) async fn call<Q: Serialize, A: DeserializeOwned>(
+    pub(crate) async fn call<Q, A>(
         &self,
-        method: &str,
-        request: &Q,
+        endpoint: &Rpc<Q, A>,
+        request: Q,
         option: &RPCOption,
     ) -> Result<A, CallError> {
-        self.peers.call(self.node, &self.address, method, request, option.hard_ttl()).await
+        self.peers.call(self.node, &self.address, endpoint, request, option.hard_ttl()).await
     }
 
-    /// Calls a method whose response is a `Result` of openraft.
-    pub(crate) async fn raft_call<Q, A, E>(
+    /// Calls an endpoint whose response is a `Result` of openraft.
+    pub(crate) async fn raft_call<Q, A, E: std::error::Error>(
         &self,
-        method: &str,
-        request: &Q,
+        endpoint: &Rpc<Q, RaftResult<A, E>>,
+        request: Q,
         option: &RPCOption,
-    ) -> Result<A, RaftRpcError<E>>
-    where
-        Q: Serialize,
-        A: DeserializeOwned,
-        E: std::error::Error + DeserializeOwned,
-    {
-        match self.call::<Q, Result<A, RaftError<NodeId, E>>>(method, request, option).await {
+    ) -> Result<A, RaftRpcError<E>> {
+        match self.call(endpoint, request, option).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(remote)) => Err(RPCError::RemoteError(RemoteError::new(self.node, remote))),
             Err(error) => Err(to_raft_error(error)),

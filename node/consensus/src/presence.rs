@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::ids::NodeId;
+use muster_net::tasks::Retry;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -19,7 +20,7 @@ const PROBE_EVERY: Duration = Duration::from_millis(500);
 const SILENT_AFTER: Duration = Duration::from_millis(1_200);
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(2);
 /// Short, so that a restarted member is not silent any more when it is ready.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY: Retry = Retry::every(Duration::from_millis(100));
 
 impl Consensus {
     /// Keeps `silent` at the members that do not respond to this node. Never returns.
@@ -54,11 +55,7 @@ impl Consensus {
 
     async fn probe(&self, member: NodeId, address: &str, silent: &watch::Sender<BTreeSet<NodeId>>) {
         loop {
-            let mut response = pin!(async {
-                while self.peers.ping(member, address, ATTEMPT_LIMIT).await.is_err() {
-                    sleep(RETRY_PAUSE).await;
-                }
-            });
+            let mut response = pin!(RETRY.until_ok(|| self.peers.ping(member, address, ATTEMPT_LIMIT), drop));
             if timeout(SILENT_AFTER, &mut response).await.is_err() {
                 if silent.send_if_modified(|silent| silent.insert(member)) {
                     tracing::info!(%member, "a member does not respond");

@@ -17,12 +17,13 @@ use std::time::Duration;
 
 use muster_core::version::{self, Step};
 use muster_core::{Command, CommandResult, ProposalId, mutant};
+use muster_net::tasks::Tasks;
 use muster_storage::codec;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::applied_state::SharedState;
-use crate::critical_task::CriticalTasks;
+use crate::endpoints::PROPOSE;
 use crate::error::ProposeError;
 use crate::machine::{PendingProposal, ProposalOutcome};
 use crate::messages::{Proposal, ProposeResponse};
@@ -37,7 +38,7 @@ const BYTES_MAX: usize = 48 * 1024;
 /// The maximum number of waiting commands. Further ones are refused.
 const QUEUE_MAX: usize = 10_000;
 /// The pause before a proposal is sent again.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RESEND_AFTER: Duration = Duration::from_millis(20);
 /// The time limit of one attempt, enough for a commit on slow disks. An attempt also ends when the leader changes.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(3);
 
@@ -77,12 +78,12 @@ impl Proposer {
         replica: Replica,
         pending: Arc<PendingProposal>,
         timeout: Duration,
-        critical: &CriticalTasks,
+        tasks: &Tasks,
     ) -> Self {
         let (queue, commands) = mpsc::channel(QUEUE_MAX);
         let version_check =
             VersionCheck { state: Arc::clone(&replica.state), versions: replica.versions.clone() };
-        critical.spawn(ProposeTask { replica, pending, timeout }.run(commands));
+        tasks.spawn("proposer", ProposeTask { replica, pending, timeout }.run(commands));
         Proposer { queue, version_check }
     }
 
@@ -216,7 +217,7 @@ impl ProposeTask {
                 },
             }
             // The entry may be applied at any moment, also during the pause.
-            if let Ok(outcome) = timeout(RETRY_PAUSE, &mut outcome).await {
+            if let Ok(outcome) = timeout(RESEND_AFTER, &mut outcome).await {
                 return outcome.map_err(|_| ProposeError::Stopping);
             }
         }
@@ -232,11 +233,11 @@ impl ProposeTask {
         }
         let Some(member) = member else { return ProposeResponse::NotLeader };
         let limit = deadline.saturating_duration_since(Instant::now()).min(ATTEMPT_LIMIT);
-        let (peers, proposal) = (self.replica.peers.clone(), Arc::clone(proposal));
+        let (peers, proposal) = (self.replica.peers.clone(), Proposal::clone(proposal));
         // In a separate task, which is not cancelled. This node often applies the entry before the leader's response
         // arrives, and a cancelled call would close its connection.
         let call =
-            tokio::spawn(async move { peers.call(leader, &member.peer, "propose", &*proposal, limit).await });
+            tokio::spawn(async move { peers.call(leader, &member.peer, &PROPOSE, proposal, limit).await });
         let Some(called) = self.replica.while_leader(leader, call).await else {
             return ProposeResponse::Unknown;
         };

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use muster_net::tasks::{Retry, Tasks};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use crate::critical_task::CriticalTasks;
+use crate::endpoints::READ_INDEX;
 use crate::error::ReadError;
 use crate::messages::ReadIndexResponse;
 use crate::replica::Replica;
@@ -19,7 +20,7 @@ const WAITING_MAX: usize = 100_000;
 /// The time limit of one attempt: two round trips, each perhaps over a new connection. An attempt also ends when the leader
 /// changes.
 const ATTEMPT_LIMIT: Duration = Duration::from_millis(1_500);
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY: Retry = Retry::every(Duration::from_millis(20));
 /// The interval of reads that only check the quorum.
 const PROBE_EVERY: Duration = Duration::from_millis(300);
 
@@ -65,10 +66,10 @@ impl LastRead {
 }
 
 impl Reads {
-    pub(crate) fn spawn(replica: Replica, timeout: Duration, critical: &CriticalTasks) -> Self {
+    pub(crate) fn spawn(replica: Replica, timeout: Duration, tasks: &Tasks) -> Self {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let progress = Arc::new(Progress { confirmed: LastRead::new(), caught_up: LastRead::new() });
-        critical.spawn(ReadTask { replica, timeout, progress: Arc::clone(&progress) }.run(waiting));
+        tasks.spawn("reads", ReadTask { replica, timeout, progress: Arc::clone(&progress) }.run(waiting));
         Reads { queue, progress }
     }
 
@@ -134,16 +135,15 @@ impl ReadTask {
 
     /// Asks the leader until a quorum confirms a read.
     async fn confirm(&self) -> Confirmed {
-        loop {
+        let attempt = || async {
             let began = Instant::now();
-            match timeout_at(began + ATTEMPT_LIMIT, self.read_index()).await.ok().flatten() {
-                Some(ReadIndexResponse::At(index)) => return Confirmed { index, leased_at: Some(began) },
-                Some(ReadIndexResponse::Unleased(index)) => return Confirmed { index, leased_at: None },
-                Some(ReadIndexResponse::NotLeader | ReadIndexResponse::NoQuorum) | None => {
-                    sleep(RETRY_PAUSE).await
-                }
+            match timeout_at(began + ATTEMPT_LIMIT, self.read_index()).await.ok()?? {
+                ReadIndexResponse::At(index) => Some(Confirmed { index, leased_at: Some(began) }),
+                ReadIndexResponse::Unleased(index) => Some(Confirmed { index, leased_at: None }),
+                ReadIndexResponse::NotLeader | ReadIndexResponse::NoQuorum => None,
             }
-        }
+        };
+        RETRY.until_some(attempt).await
     }
 
     async fn read_index(&self) -> Option<ReadIndexResponse> {
@@ -152,7 +152,7 @@ impl ReadTask {
             if leader == self.replica.node() {
                 return Some(self.replica.read_index(leader).await);
             }
-            self.replica.peers.call(leader, &member?.peer, "read-index", &(), ATTEMPT_LIMIT).await.ok()
+            self.replica.peers.call(leader, &member?.peer, &READ_INDEX, (), ATTEMPT_LIMIT).await.ok()
         };
         self.replica.while_leader(leader, asking).await?
     }

@@ -1,116 +1,114 @@
 //! Handles requests of other nodes. The listener has authenticated the caller; this module checks that the request names
-//! the same node, then dispatches it by its method.
+//! the same node.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use muster_core::ids::NodeId;
 use muster_core::mutant;
+use muster_net::rpc::{self, Router};
 use openraft::Snapshot;
 use openraft::error::{Fatal, RaftError};
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotResponse, VoteRequest};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotResponse};
 
+use crate::RPC_PREFIX;
+use crate::endpoints::{
+    APPEND, APPLIED, CAMPAIGN, HAND_OVER, LEASES, MOVED, OFFER_SNAPSHOT, PRE_VOTE, PROPOSE, READ_INDEX,
+    RaftResult, Rpc, SEARCH, SNAPSHOT, STAND_ASIDE, STANDING, SUPPORT, VOTE,
+};
 use crate::error::RpcError;
-use crate::identities::{Header, Identities};
-use crate::membership::leadership_transfer::TransferRequest;
-
-use crate::messages::{self, Proposal, SnapshotOffer, SnapshotPart};
+use crate::identities::Header;
+use crate::messages::{SnapshotOffer, SnapshotPart};
 use crate::replica::Replica;
 use crate::snapshot::data::SnapshotData;
 use crate::snapshot::receive::Refusal;
-use crate::types::{Member, TypeConfig, Vote};
-use crate::versions::VersionPoll;
+use crate::types::{TypeConfig, Vote};
 
-/// Handles one request of the node `caller`. `method` is the last segment of its path. Returns the body of the response.
-pub(crate) async fn handle(
-    replica: &Replica,
-    caller: NodeId,
-    method: &str,
-    body: &[u8],
-) -> Result<Vec<u8>, RpcError> {
-    let Replica { raft, identities, .. } = replica;
-    match method {
-        "append" => {
-            let request: AppendEntriesRequest<TypeConfig> = decode(identities, caller, body)?;
-            check_caller(caller, request.vote.leader_id.node_id)?;
-            let heartbeat_after = request.entries.is_empty().then_some(request.prev_log_id);
-            let appended = raft.append_entries(request).await;
-            // openraft returns before the entries are durable, but the leader counts this response towards the quorum.
-            if !mutant!("appends-answered-before-sync") {
-                let durable = &replica.durable;
-                match heartbeat_after {
-                    None => durable.all().await,
-                    // A response to a heartbeat confirms only the previous entry, so it need not wait for later ones.
-                    Some(Some(previous)) => durable.up_to(previous.index).await,
-                    Some(None) => Ok(()),
-                }
-                .map_err(RpcError::Log)?;
-            }
-            encode(&appended)
-        }
-        "vote" => {
-            let request: VoteRequest<NodeId> = decode(identities, caller, body)?;
-            check_caller(caller, request.vote.leader_id.node_id)?;
-            replica.election.note_election();
-            encode(&raft.vote(request).await)
-        }
-        "pre-vote" => encode(&replica.answer_pre_vote(decode(identities, caller, body)?).await),
-        "snapshot-held" => {
-            let offer: SnapshotOffer = decode(identities, caller, body)?;
-            check_caller(caller, offer.vote.leader_id.node_id)?;
-            encode(&prepare_snapshot(replica, offer).await)
-        }
-        "snapshot" => {
-            let part: SnapshotPart = decode(identities, caller, body)?;
-            check_caller(caller, part.vote.leader_id.node_id)?;
-            // In a separate task, because it must finish also if the caller closes the connection.
-            let replica = replica.clone();
-            let receiving = tokio::spawn(async move { receive_snapshot(&replica, part).await });
-            encode(&receiving.await.expect("receiving a snapshot does not panic"))
-        }
-        "propose" => {
-            let proposal: Proposal = decode(identities, caller, body)?;
-            check_caller(caller, proposal.id.node)?;
-            encode(&replica.propose(proposal).await)
-        }
-        "read-index" => {
-            let () = decode(identities, caller, body)?;
-            encode(&replica.read_index(caller).await)
-        }
-        "leases" => {
-            let () = decode(identities, caller, body)?;
-            encode(&replica.lease_holders().await)
-        }
-        "applied" => encode(&replica.has_applied(decode(identities, caller, body)?).await),
-        "moved" => {
-            let member: Member = decode(identities, caller, body)?;
-            encode(&replica.commit_address(caller, member).await)
-        }
-        "search" => {
-            let address: String = decode(identities, caller, body)?;
-            encode(&replica.peers.addresses.answer(caller, address))
-        }
-        "hand-over" => encode(&replica.transfer_leadership(decode(identities, caller, body)?).await),
-        "stand-aside" => {
-            let request: TransferRequest = decode(identities, caller, body)?;
-            encode(&replica.release_vote(caller, request).await)
-        }
-        "campaign" => {
-            let request: TransferRequest = decode(identities, caller, body)?;
-            encode(&replica.start_election(caller, request).await)
-        }
-        "support" => {
-            let notice: VersionPoll = decode(identities, caller, body)?;
-            encode(&replica.versions.answer(notice))
-        }
-        "standing" => {
-            // Without the check of the header, which refuses removed nodes.
-            let (_, ()): (Header, ()) = messages::decode(body).map_err(RpcError::Decode)?;
-            encode(&replica.state.load().state.members.is_removed(caller))
-        }
-        unknown => Err(RpcError::UnknownPath(unknown.to_owned())),
+/// Adds the handlers of all endpoints about the log.
+pub(crate) fn register(router: &mut Router, replica: Replica) {
+    let replica = Arc::new(replica);
+    router.reserve(RPC_PREFIX);
+    // Without the check of the header, which refuses removed nodes.
+    router.add(&STANDING, &replica, async |replica, caller, _| {
+        Ok(replica.state.load().state.members.is_removed(caller))
+    });
+    let mut checked = CheckedRouter { router, replica };
+    checked.add(&APPEND, append);
+    checked.add(&VOTE, async |replica, caller, request| {
+        check_caller(caller, request.vote.leader_id.node_id)?;
+        replica.election.note_election();
+        Ok(replica.raft.vote(request).await)
+    });
+    checked.add(&PRE_VOTE, async |replica, _, last| Ok(replica.answer_pre_vote(last).await));
+    checked.add(&OFFER_SNAPSHOT, async |replica, caller, offer| {
+        check_caller(caller, offer.vote.leader_id.node_id)?;
+        Ok(prepare_snapshot(&replica, offer).await)
+    });
+    checked.add(&SNAPSHOT, async |replica, caller, part| {
+        check_caller(caller, part.vote.leader_id.node_id)?;
+        // In a separate task, because it must finish even if the caller closes the connection.
+        let receiving = tokio::spawn(async move { receive_snapshot(&replica, part).await });
+        Ok(receiving.await.expect("receiving a snapshot does not panic"))
+    });
+    checked.add(&PROPOSE, async |replica, caller, proposal| {
+        check_caller(caller, proposal.id.node)?;
+        Ok(replica.propose(proposal).await)
+    });
+    checked.add(&READ_INDEX, async |replica, caller, ()| Ok(replica.read_index(caller).await));
+    checked.add(&LEASES, async |replica, _, ()| Ok(replica.lease_holders().await));
+    checked.add(&APPLIED, async |replica, _, index| Ok(replica.has_applied(index).await));
+    checked.add(&MOVED, async |replica, caller, member| Ok(replica.commit_address(caller, member).await));
+    checked
+        .add(&SEARCH, async |replica, caller, address| Ok(replica.peers.addresses.answer(caller, address)));
+    checked.add(&HAND_OVER, async |replica, _, to| Ok(replica.transfer_leadership(to).await));
+    checked
+        .add(&STAND_ASIDE, async |replica, caller, request| Ok(replica.release_vote(caller, request).await));
+    checked
+        .add(&CAMPAIGN, async |replica, caller, request| Ok(replica.start_election(caller, request).await));
+    checked.add(&SUPPORT, async |replica, _, poll| Ok(replica.versions.answer(poll)));
+}
+
+/// Adds handlers that run only if the caller sent the request under its own name and to this node.
+struct CheckedRouter<'a> {
+    router: &'a mut Router,
+    replica: Arc<Replica>,
+}
+
+impl CheckedRouter<'_> {
+    fn add<Q: Send + 'static, R: 'static, F>(
+        &mut self,
+        endpoint: &Rpc<Q, R>,
+        handler: impl Fn(Arc<Replica>, NodeId, Q) -> F + Copy + Send + Sync + 'static,
+    ) where
+        F: Future<Output = Result<R, RpcError>> + Send + 'static,
+    {
+        self.router.add(endpoint, &self.replica, move |replica, caller, (header, request)| async move {
+            check_header(&replica, caller, &header).map_err(rpc::Refusal::bad_request)?;
+            handler(replica, caller, request).await.map_err(rpc::Refusal::bad_request)
+        });
     }
+}
+
+async fn append(
+    replica: Arc<Replica>,
+    caller: NodeId,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> Result<RaftResult<AppendEntriesResponse<NodeId>>, RpcError> {
+    check_caller(caller, request.vote.leader_id.node_id)?;
+    let heartbeat_after = request.entries.is_empty().then_some(request.prev_log_id);
+    let appended = replica.raft.append_entries(request).await;
+    // openraft returns before the entries are durable, but the leader counts this response towards the quorum.
+    if !mutant!("appends-answered-before-sync") {
+        let durable = &replica.durable;
+        match heartbeat_after {
+            None => durable.all().await,
+            // A response to a heartbeat confirms only the previous entry, so it need not wait for later ones.
+            Some(Some(previous)) => durable.up_to(previous.index).await,
+            Some(None) => Ok(()),
+        }
+        .map_err(RpcError::Log)?;
+    }
+    Ok(appended)
 }
 
 /// Returns how many bytes of an offered snapshot this node has.
@@ -157,19 +155,12 @@ fn is_outdated(vote: Vote, own_vote: Vote) -> bool {
     vote.partial_cmp(&own_vote).is_none_or(Ordering::is_lt)
 }
 
-/// Decodes a request after checking that `caller` sent it under its own name and to this node.
-fn decode<T: DeserializeOwned>(identities: &Identities, caller: NodeId, body: &[u8]) -> Result<T, RpcError> {
-    let (header, message): (Header, T) = messages::decode(body).map_err(RpcError::Decode)?;
+fn check_header(replica: &Replica, caller: NodeId, header: &Header) -> Result<(), RpcError> {
     check_caller(caller, header.sender.node)?;
-    identities.check(&header)?;
-    Ok(message)
+    replica.identities.check(header)
 }
 
 /// Refuses a request that names another node than its caller as the sender, leader or proposer.
 fn check_caller(caller: NodeId, claimed: NodeId) -> Result<(), RpcError> {
     if caller == claimed { Ok(()) } else { Err(RpcError::Mismatch { caller, claimed }) }
-}
-
-fn encode<T: Serialize>(response: &T) -> Result<Vec<u8>, RpcError> {
-    messages::encode(response).map_err(RpcError::Encode)
 }

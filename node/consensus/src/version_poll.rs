@@ -8,6 +8,7 @@ use muster_core::ids::NodeId;
 use muster_core::version::{self, Range, Step, Version};
 
 use crate::Consensus;
+use crate::endpoints::SUPPORT;
 use crate::versions::{MemberSupport, VersionPoll};
 
 /// The time limit for one member's answer, over a slow link and a new connection.
@@ -41,7 +42,7 @@ impl Consensus {
         let notice = VersionPoll::new(self.version(), self.members_support());
         let asked = members.iter().filter(|(id, _)| **id != own).map(|(id, peer)| {
             let (peers, notice) = (&self.peers, &notice);
-            async move { (*id, peers.support(*id, peer, notice, ASK_LIMIT).await.ok()) }
+            async move { (*id, peers.call(*id, peer, &SUPPORT, notice.clone(), ASK_LIMIT).await.ok()) }
         });
         let mut supports: MemberSupport = join_all(asked).await.into_iter().collect();
         supports.insert(own, Some(self.versions.own()));

@@ -11,6 +11,7 @@ use muster_core::ids::NodeId;
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::sleep;
 
+use crate::endpoints::MOVED;
 use crate::replica::Replica;
 use crate::types::Member;
 
@@ -43,7 +44,7 @@ impl Replica {
             let others = self.other_members();
             let announcements = others
                 .iter()
-                .map(|(id, member)| self.peers.call(*id, &member.peer, "moved", &own, ANNOUNCE_LIMIT));
+                .map(|(id, member)| self.peers.call(*id, &member.peer, &MOVED, own.clone(), ANNOUNCE_LIMIT));
             let (by_this_node, by_others) =
                 tokio::join!(self.commit_address(node, own.clone()), join_all(announcements));
             let committed = by_this_node || by_others.into_iter().any(|committed| committed.unwrap_or(false));

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use muster_core::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
+use crate::endpoints::SEARCH;
 use crate::membership::address_book::{Hints, SearchResponse};
 use crate::reads::Reads;
 use crate::replica::Replica;
@@ -82,7 +83,7 @@ impl Replica {
 
     /// Asks whether `node` is at `address`, and reports this node's `own` address.
     async fn search(&self, node: NodeId, address: &str, own: &str) -> Result<SearchResponse, CallError> {
-        self.peers.call_at(node, address, "search", &own, ANSWER_LIMIT).await
+        self.peers.call_at(node, address, &SEARCH, own.to_owned(), ANSWER_LIMIT).await
     }
 
     /// Whether another process runs as this node at `address`. If so, this process has a copy of its data directory.

@@ -24,6 +24,7 @@ use openraft::Snapshot;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
+use crate::endpoints::{CAMPAIGN, STAND_ASIDE};
 use crate::replica::Replica;
 use crate::types::{SnapshotMeta, Vote};
 
@@ -171,14 +172,14 @@ impl Replica {
         // At the same time and in a separate task, so that slow disks sync the votes while the successor syncs its own.
         let replica = self.clone();
         let standing_aside = tokio::spawn(async move {
-            let asked = others.iter().map(|(id, address)| {
-                replica.peers.call::<_, bool>(*id, address, "stand-aside", &request, ELECTION_LIMIT)
-            });
+            let asked = others
+                .iter()
+                .map(|(id, address)| replica.peers.call(*id, address, &STAND_ASIDE, request, ELECTION_LIMIT));
             let _responses = tokio::join!(replica.adopt_next_vote(request), join_all(asked));
         });
         let _continues_if_late = timeout(STAND_ASIDE_WAIT, standing_aside).await;
         let Some((id, address)) = successor.first() else { return false };
-        self.peers.call(*id, address, "campaign", &request, REQUEST_LIMIT).await.unwrap_or_else(|error| {
+        self.peers.call(*id, address, &CAMPAIGN, request, REQUEST_LIMIT).await.unwrap_or_else(|error| {
             tracing::warn!(%error, successor = %id, "cannot ask the successor to start an election");
             false
         })

@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use muster_net::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::critical_task::CriticalTasks;
+use crate::endpoints::STANDING;
 use crate::reads::Reads;
 use crate::replica::Replica;
 
@@ -19,9 +20,9 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// Starts the check. The returned channel carries `true` once this node was removed.
-pub(crate) fn spawn(replica: Replica, reads: Reads, critical: &CriticalTasks) -> watch::Receiver<bool> {
+pub(crate) fn spawn(replica: Replica, reads: Reads, tasks: &Tasks) -> watch::Receiver<bool> {
     let (sender, removed) = watch::channel(false);
-    critical.spawn(async move {
+    tasks.spawn("removal check", async move {
         let mut applied_index = replica.applied_index.clone();
         loop {
             let is_removed = match timeout(ASK_EVERY, applied_index.changed()).await {
@@ -44,6 +45,6 @@ pub(crate) fn spawn(replica: Replica, reads: Reads, critical: &CriticalTasks) ->
 async fn any_member_reports_removal(replica: &Replica) -> bool {
     let members = replica.other_members();
     let asked =
-        members.iter().map(|(id, member)| replica.peers.call(*id, &member.peer, "standing", &(), ASK_LIMIT));
+        members.iter().map(|(id, member)| replica.peers.call(*id, &member.peer, &STANDING, (), ASK_LIMIT));
     join_all(asked).await.into_iter().any(|removed| removed.unwrap_or(false))
 }

@@ -17,6 +17,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::endpoints::APPEND;
 use crate::peers::{Peer, RaftRpcError};
 use crate::types::{LogId, TypeConfig, Vote};
 
@@ -108,7 +109,7 @@ impl Appender {
     /// A conflict ends the batch in flight. openraft may now send a snapshot that ends at the batch's previous entry, and
     /// would take the batch's old conflict for the loss of that snapshot.
     async fn heartbeat(&mut self, peer: &Peer, request: &Request, limit: &RPCOption) -> AppendResult {
-        let response = peer.raft_call("append", request, limit).await;
+        let response = peer.raft_call(&APPEND, request.clone(), limit).await;
         if matches!(response, Ok(AppendEntriesResponse::Conflict)) {
             self.in_flight = None;
         }
@@ -122,7 +123,7 @@ impl Batch {
         let (vote, previous) = (request.vote, request.prev_log_id);
         let last = request.entries.last().expect("a batch has at least one entry").log_id;
         let (peer, option) = (peer.clone(), RPCOption::new(limit(failures)));
-        let response = tokio::spawn(async move { peer.raft_call("append", &request, &option).await });
+        let response = tokio::spawn(async move { peer.raft_call(&APPEND, request, &option).await });
         let response = AbortOnDropHandle::new(response);
         Batch { vote, previous, last, began: Instant::now(), previous_confirmed: false, response }
     }

@@ -19,6 +19,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 
+use crate::endpoints::VOTE;
 use crate::peers::{Peer, Peers, RaftRpcError};
 use crate::snapshot::data::SnapshotData;
 use crate::snapshot::send;
@@ -88,7 +89,7 @@ impl RaftNetwork<TypeConfig> for MemberNetwork {
         rpc: VoteRequest<NodeId>,
         option: RPCOption,
     ) -> Result<VoteResponse<NodeId>, RaftRpcError> {
-        self.peer.raft_call("vote", &rpc, &RPCOption::new(option.hard_ttl().max(VOTE_LIMIT))).await
+        self.peer.raft_call(&VOTE, rpc, &RPCOption::new(option.hard_ttl().max(VOTE_LIMIT))).await
     }
 
     async fn full_snapshot(

@@ -11,6 +11,7 @@ use openraft::error::{
 use openraft::network::RPCOption;
 use openraft::raft::{InstallSnapshotResponse, SnapshotResponse};
 
+use crate::endpoints::{OFFER_SNAPSHOT, SNAPSHOT};
 use crate::messages::{SnapshotOffer, SnapshotPart};
 use crate::peers::{Peer, RaftRpcError, to_raft_error};
 use crate::transport::CallError;
@@ -99,7 +100,7 @@ impl Sender<'_> {
         let transfer = self.reader.transfer(&self.meta.snapshot_id);
         let offer = SnapshotOffer { vote: self.vote, transfer };
         let option = self.within(ANSWER_LIMIT);
-        match self.peer.call::<_, Result<u64, RaftError<NodeId>>>("snapshot-held", &offer, &option).await {
+        match self.peer.call(&OFFER_SNAPSHOT, offer, &option).await {
             Ok(Ok(held)) => Ok(held.min(self.reader.bytes())),
             Ok(Err(error)) => {
                 let error =
@@ -137,7 +138,7 @@ impl Sender<'_> {
         let parts = u32::try_from(self.reader.bytes() / PART_BYTES as u64).unwrap_or(u32::MAX);
         let install = if done { INSTALL_LIMIT_PER_PART.saturating_mul(parts) } else { Duration::ZERO };
         let option = self.within(ANSWER_LIMIT + install);
-        let call = self.peer.raft_call("snapshot", &request, &option);
+        let call = self.peer.raft_call(&SNAPSHOT, request, &option);
         let (response, next): (Result<InstallSnapshotResponse<NodeId>, PartError>, _) =
             tokio::join!(call, async { if done { Ok(Vec::new()) } else { self.read(end).await } });
         *prefetched = Some((end, next?));

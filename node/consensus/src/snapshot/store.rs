@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use muster_core::ledger::Ledger;
 use muster_core::mutant;
+use muster_net::tasks::Tasks;
 use muster_storage::codec::{self as record, CodecError};
 use muster_storage::snapshot::Stream;
 use muster_storage::{Draft, Pace, SnapshotReader, SnapshotStore, StoreError};
@@ -12,7 +13,6 @@ use openraft::Snapshot;
 use openraft::storage::RaftSnapshotBuilder;
 use tokio::sync::{Mutex, mpsc};
 
-use crate::critical_task::CriticalTasks;
 use crate::snapshot::codec::{Contents, SLICE_BYTES};
 use crate::snapshot::data::SnapshotData;
 use crate::types::{
@@ -205,7 +205,7 @@ pub struct SnapshotBuilder {
     pub(crate) contents: Contents,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
-    pub(crate) critical: CriticalTasks,
+    pub(crate) tasks: Tasks,
 }
 
 impl SnapshotBuilder {
@@ -228,7 +228,7 @@ impl SnapshotBuilder {
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
         // After a panic openraft would wait forever for this snapshot, build no other, and never purge the log.
-        self.critical.clone().watch(self.build()).await
+        self.tasks.clone().watch("snapshot", self.build()).await
     }
 }
 
