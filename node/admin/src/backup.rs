@@ -15,6 +15,7 @@ use http::{HeaderMap, header};
 use muster_archive::Inventory;
 use muster_core::accounts::Right;
 use muster_core::{Command, nodes};
+use muster_net::while_allowed;
 use muster_problem::ApiError;
 use muster_storage::blobs::Files;
 use muster_util::time::time;
@@ -27,7 +28,6 @@ use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, Consistency, Params};
-use crate::while_allowed::while_allowed;
 
 /// Backups that one node writes at the same time. Each takes a thread and keeps an old state in memory.
 const BACKUPS_MAX: usize = 2;
@@ -150,7 +150,8 @@ async fn get_backup(
         Consistency::Linearizable => caller.must_still_have(Right::ManageCluster, &app).is_ok(),
         Consistency::Local => caller.has_locally(Right::ManageCluster, &app),
     };
-    Ok((headers, while_allowed(Body::from_stream(body), still_allowed)).into_response())
+    let body = while_allowed(muster_net::Body::from_chunks(body), still_allowed);
+    Ok((headers, Body::new(body)).into_response())
 }
 
 /// Whether the client checks the inventory itself, and wants a backup even if files are missing (RFC 7240).

@@ -40,7 +40,6 @@ mod statements;
 mod usage;
 mod usage_webhook;
 mod versions;
-mod while_allowed;
 
 use std::sync::{Arc, LazyLock};
 
@@ -56,7 +55,6 @@ use utoipa_axum::routes;
 
 pub use app::{App, Handles};
 pub use extract::ClientAddress;
-pub use while_allowed::while_allowed;
 
 /// Makes the routes of a resource, with their description.
 type Resource = fn() -> OpenApiRouter<App>;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use futures_util::{StreamExt, future};
@@ -111,7 +112,7 @@ async fn read_logs(
             text: record.text,
         })
     });
-    let mut response = Response::new(body_of(lines.boxed()));
+    let mut response = Response::new(Body::new(body_of(lines.boxed())));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(api::NDJSON));
     Ok(response)
 }

@@ -10,6 +10,7 @@ use muster_core::functions::EngineKind;
 use muster_core::ids::{ClusterId, NodeId};
 use muster_core::with_causes;
 use muster_engine::{DockerEngine, Engine, ProcessEngine, SandboxEngine, SandboxSettings, logs};
+use muster_net::tasks::Retry;
 
 use crate::config::{self, EngineChoice};
 use crate::engines::EngineConnector;
@@ -70,16 +71,13 @@ impl EngineConnector for HostEngines {
         if self.engine.kind != EngineChoice::Process {
             let socket = self.engine.docker_socket.as_deref();
             let logs = self.logs("docker")?;
-            let engine = loop {
-                match DockerEngine::connect(socket, cluster, self.node, logs.clone()).await {
-                    Ok(engine) => break engine,
-                    // It may be restarting. The node votes and serves other requests meanwhile.
-                    Err(error) => {
-                        tracing::warn!("the Docker Engine does not answer: {}", with_causes(&error));
-                        tokio::time::sleep(Duration::from_secs(1)).await;
-                    }
-                }
-            };
+            let connect = || DockerEngine::connect(socket, cluster, self.node, logs.clone());
+            // It may be restarting. The node votes and serves other requests meanwhile.
+            let engine = Retry::every(Duration::from_secs(1))
+                .until_ok(connect, |error| {
+                    tracing::warn!("the Docker Engine does not answer: {}", with_causes(&error))
+                })
+                .await;
             let engine = engine.prepare_namespaces(self.engine.prepared_namespaces);
             let engine = if self.engine.firewall { engine } else { engine.without_firewall() };
             let engine = engine.with_image_rules(self.engine.image_rules());

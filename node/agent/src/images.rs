@@ -16,10 +16,10 @@ use muster_core::functions::{self, Function, ImageDigest, PinnedImage, Source, S
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::{ClusterState, Command};
 use muster_engine::{Engine, EngineError, Progress, WantedImage};
+use muster_net::tasks::{Next, Retry, Tasks, on_change};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 /// The most images that are pulled at the same time ahead of a launch.
 const PULLS_MAX: usize = 2;
@@ -31,8 +31,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(30);
 /// How often pulled images that no function needs are removed.
 const REMOVE_EVERY: Duration = Duration::from_secs(600);
 /// The pause before a failed pull is repeated. It doubles with each failure, up to the maximum.
-const RETRY_FIRST: Duration = Duration::from_secs(5);
-const RETRY_MAX: Duration = Duration::from_secs(300);
+const RETRY: Retry = Retry::doubling(Duration::from_secs(5), Duration::from_secs(300));
 /// How often the progress of a pull is logged.
 const LOG_EVERY: Duration = Duration::from_secs(5);
 /// How long a deployment waits for the engine to resolve an image's name. If only the image may have changed, it also waits
@@ -86,8 +85,11 @@ impl Images {
     }
 
     /// Sets the engine that runs images. Called once.
-    pub fn serve(&self, engine: Arc<dyn Engine>, pulls: bool) {
+    pub fn serve(&self, engine: Arc<dyn Engine>, pulls: bool, tasks: &Tasks) {
         let _set_once = self.engine.set((engine, pulls));
+        if pulls {
+            tasks.spawn("image pulls", self.clone().pull_ahead());
+        }
     }
 
     /// Resolves the image of a function that is being deployed.
@@ -241,29 +243,23 @@ impl Images {
     }
 
     /// Pulls the images of functions before a launch needs them, until stopped.
-    pub async fn pull_ahead(self, stop: CancellationToken) {
-        let keeping = async {
-            let mut states = self.consensus.changes();
-            let (mut schedule, mut removed_at) = (BTreeMap::new(), Instant::now());
-            loop {
-                self.pull_due(&mut schedule).await;
-                if removed_at.elapsed() >= REMOVE_EVERY {
-                    self.remove_unneeded().await;
-                    removed_at = Instant::now();
-                }
-                sleep(CHECK_PAUSE).await;
-                let _elapsed = timeout(CHECK_EVERY, states.changed()).await;
+    async fn pull_ahead(self) {
+        let (mut schedule, mut removed_at) = (BTreeMap::new(), Instant::now());
+        on_change(self.consensus.changes(), async move || {
+            self.pull_due(&mut schedule).await;
+            if removed_at.elapsed() >= REMOVE_EVERY {
+                self.remove_unneeded().await;
+                removed_at = Instant::now();
             }
-        };
-        tokio::select! {
-            () = keeping => {}
-            () = stop.cancelled() => {}
-        }
+            sleep(CHECK_PAUSE).await;
+            Next::ChangeOr(CHECK_EVERY)
+        })
+        .await;
     }
 
     /// Pulls the missing images that are due. `schedule` has the time of the next check of each version's image, and
-    /// the pause after its last failure.
-    async fn pull_due(&self, schedule: &mut BTreeMap<ChangeId, (Instant, Duration)>) {
+    /// the pause after its next failure.
+    async fn pull_due(&self, schedule: &mut BTreeMap<ChangeId, (Instant, Retry)>) {
         let served: BTreeMap<ChangeId, (FunctionName, u64)> = self.consensus.with_state(|state| {
             let versions = state
                 .functions
@@ -280,15 +276,10 @@ impl Images {
             .map(|(change, (name, version))| async move { (change, self.provide(&name, version).await) })
             .buffer_unordered(PULLS_MAX);
         while let Some((change, provided)) = done.next().await {
-            let last = schedule.get(&change).map_or(Duration::ZERO, |(_, pause)| *pause);
-            let (pause, next) = match provided {
-                Ok(_) => (Duration::ZERO, CHECK_EVERY),
-                Err(_) => {
-                    let pause = (last * 2).clamp(RETRY_FIRST, RETRY_MAX);
-                    (pause, pause)
-                }
-            };
-            schedule.insert(change, (Instant::now() + next, pause));
+            let mut retry =
+                schedule.get(&change).filter(|_| provided.is_err()).map_or(RETRY, |(_, retry)| *retry);
+            let pause = if provided.is_ok() { CHECK_EVERY } else { retry.fail() };
+            schedule.insert(change, (Instant::now() + pause, retry));
         }
     }
 

@@ -11,7 +11,8 @@ use muster_consensus::{Consensus, Identity};
 use muster_core::nodes::PreviousRun;
 use muster_core::units::Timestamp;
 use muster_engine::RunState;
-use tokio::time::{sleep, timeout};
+use muster_net::tasks::repeat;
+use tokio::time::timeout;
 
 use crate::engines::Engines;
 
@@ -62,7 +63,7 @@ pub async fn keep(data_dir: PathBuf, identity: Identity, consensus: Consensus) {
         }
     }
     let boot_id = boot_id();
-    loop {
+    repeat(async move || {
         // The length never changes, so the file is whole after each crash.
         let text = format!("{:020} {boot_id}\n", consensus.now().0);
         let path = data_dir.join(FILE);
@@ -70,8 +71,9 @@ pub async fn keep(data_dir: PathBuf, identity: Identity, consensus: Consensus) {
         if let Ok(Err(error)) = written {
             tracing::debug!(%error, "cannot write when this node was last alive");
         }
-        sleep(EVERY).await;
-    }
+        EVERY
+    })
+    .await;
 }
 
 fn write(path: &Path, text: &[u8]) -> io::Result<()> {

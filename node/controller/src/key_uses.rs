@@ -10,7 +10,7 @@ use muster_core::ids::KeyId;
 use muster_core::units::{Millis, Timestamp};
 use muster_core::{ClusterState, Command as Any};
 use muster_gateway::Gateway;
-use tokio::time::sleep;
+use muster_net::tasks::{Tasks, every};
 
 /// At most one report of each node goes into the log in this time.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -19,22 +19,25 @@ const PRECISION: Millis = Millis::from_secs(5 * 60);
 /// Keys in one report. The others wait for the next one.
 const REPORTED_MAX: usize = 1_000;
 
-/// Never returns.
-pub async fn report(gateway: Arc<Gateway>, consensus: Consensus) {
+pub fn spawn(gateway: Arc<Gateway>, consensus: Consensus, tasks: &Tasks) {
+    tasks.spawn("key uses", report(gateway, consensus));
+}
+
+async fn report(gateway: Arc<Gateway>, consensus: Consensus) {
     let mut used = BTreeSet::new();
-    loop {
-        sleep(CHECK_EVERY).await;
+    every(CHECK_EVERY, async move || {
         used.extend(gateway.key_uses().take());
         let now = consensus.now();
         let due = consensus.with_state(|state| due(state, &mut used, now));
         if due.is_empty() {
-            continue;
+            return;
         }
         let command = Command::MarkKeysUsed { keys: due.clone() };
         if let Ok(Ok(_)) = consensus.propose(Any::Accounts(command)).await {
             used.retain(|key| !due.contains(key));
         }
-    }
+    })
+    .await;
 }
 
 /// The used keys whose last report is old enough. Removes those that do not exist any more.

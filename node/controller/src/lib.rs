@@ -11,5 +11,5 @@ pub mod metering;
 pub mod quotas;
 mod usage_row;
 
-pub use control_loop::{Controller, Load, REPORT_PREFIX};
+pub use control_loop::{Controller, Load};
 pub use usage_row::usage_row;

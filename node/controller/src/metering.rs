@@ -11,29 +11,36 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use muster_consensus::{Consensus, CriticalTasks};
+use muster_consensus::Consensus;
 use muster_core::Command;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId};
 use muster_core::ledger::{self, ROWS_PER_BATCH_MAX, Usage, UsageRow};
 use muster_core::units::Hour;
 use muster_gateway::MeterError;
+use muster_net::MESSAGE_MAX_BYTES;
+use muster_net::rpc::{Codec, Endpoint, Router};
+use muster_net::tasks::{Retry, Tasks, repeat};
 use muster_storage::{Journal, codec};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
 
-/// The path at which a node that writes a backup asks another one to ship its usage. The response is the byte 1 if all of it
-/// is in the ledger.
-pub const SETTLE_PATH: &str = "/peer/usage/1/settle";
+/// A node that writes a backup asks another one to ship its usage. The response says whether all of it is in the ledger.
+pub const SETTLE: Endpoint<(), bool> = Endpoint::new(
+    "/peer/usage/1/settle",
+    MESSAGE_MAX_BYTES,
+    Codec::EMPTY,
+    Codec { encode: |is_settled| Ok(vec![u8::from(*is_settled)].into()), decode: |body| Ok(body[..] == [1]) },
+);
 /// How long a node tries that.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(3);
 
 /// A crash loses the usage of at most this time if a function has `usage_durability = "interval"`.
 const FLUSH_EVERY: Duration = Duration::from_millis(100);
 /// The pause before a batch is proposed again while there is no quorum.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY: Retry = Retry::every(Duration::from_millis(200));
 /// How often a response that may do without a quorum checks whether there still is one.
 const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The most batches in one proposal.
@@ -84,7 +91,7 @@ impl Meter {
         incarnation: Incarnation,
         journal: Journal,
         consensus: Consensus,
-        critical_tasks: &CriticalTasks,
+        tasks: &Tasks,
     ) -> Self {
         let meter = Meter(Arc::new(Inner {
             consensus: consensus.clone(),
@@ -100,9 +107,15 @@ impl Meter {
             next_batch: 1,
             journaled_through: 0,
         };
-        critical_tasks.spawn(flusher.run());
-        critical_tasks.spawn(ship(meter.clone(), node, journal, consensus));
+        // Detached, because the last requests of a stopping node end after its other tasks.
+        tasks.spawn_detached("usage journal", flusher.run());
+        tasks.spawn_detached("usage shipping", ship(meter.clone(), node, journal, consensus));
         meter
+    }
+
+    /// Adds the endpoint [`SETTLE`].
+    pub fn register(&self, router: &mut Router) {
+        router.add(&SETTLE, self, async |meter, _, ()| Ok(meter.settle(SETTLE_LIMIT).await));
     }
 
     /// Waits until all usage so far is in the ledger, at most `limit`. Returns whether it is.
@@ -261,18 +274,17 @@ fn row(((account, function, instance, hour), usage): (SumKey, Usage)) -> UsageRo
 
 /// Proposes the batches of the journal to the ledger, in order. Never returns.
 async fn ship(meter: Meter, node: NodeId, journal: Journal, consensus: Consensus) {
-    loop {
+    repeat(async move || {
         let pending = match journal.pending(BATCHES_PER_PROPOSAL) {
             Ok(pending) => pending,
             Err(error) => {
                 tracing::error!(%error, "the usage journal cannot be read");
-                tokio::time::sleep(RETRY_PAUSE).await;
-                continue;
+                return RETRY.pause();
             }
         };
         let Some((last, _)) = pending.last() else {
             meter.0.journaled.notified().await;
-            continue;
+            return Duration::ZERO;
         };
         let last = *last;
         let commands: Vec<Command> = pending.iter().map(|(_, record)| command(node, record)).collect();
@@ -282,13 +294,15 @@ async fn ship(meter: Meter, node: NodeId, journal: Journal, consensus: Consensus
                     tracing::warn!(%error, "recorded usage stays in the journal. It is not counted twice");
                 }
                 meter.0.shipped.send_replace(last);
+                Duration::ZERO
             }
             Err(error) => {
                 tracing::debug!(%error, "usage stays in the journal until there is a quorum");
-                tokio::time::sleep(RETRY_PAUSE).await;
+                RETRY.pause()
             }
         }
-    }
+    })
+    .await;
 }
 
 fn command(node: NodeId, record: &[u8]) -> Command {

@@ -11,6 +11,7 @@ use muster_core::ids::{AccountName, FunctionName};
 use muster_core::plans::Decimal;
 use muster_core::quota::{Grant, Limit, Refusal, Request, Subject};
 use muster_gateway::{BoxFuture, CallLimitError, LimitedCall};
+use muster_net::tasks::{Retry, Tasks, repeat};
 use muster_util::time::time;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -22,7 +23,7 @@ use crate::metering::Meter;
 /// The pause between two requests to the leader.
 const PAUSE: Duration = Duration::from_millis(2);
 /// The pause after a request that failed.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY: Retry = Retry::every(Duration::from_millis(20));
 /// How often calls in flight are reported to the leader if there is nothing to request.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// How long a call waits for the leader before it is refused. An election takes less. Without a leader for longer, the
@@ -123,11 +124,15 @@ impl Quotas {
         CallPermit { quotas: self.clone(), subject: subject.clone(), is_charged: false }
     }
 
-    /// Requests calls from the leader. Never returns.
-    pub async fn run(self, meter: Meter) {
+    /// Starts the task that requests calls from the leader.
+    pub fn spawn(&self, meter: Meter, tasks: &Tasks) {
+        tasks.spawn("quotas", self.clone().run(meter));
+    }
+
+    async fn run(self, meter: Meter) {
         let mut leadership = self.0.consensus.leadership();
         let mut known = None;
-        loop {
+        repeat(async move || {
             let new_leader =
                 leadership.wait_for(|now| now.current_leader.is_some() && Some(now.current_term) != known);
             let consensus_stopped = async { new_leader.await.is_err() };
@@ -143,14 +148,13 @@ impl Quotas {
                 // A new leader knows only the calls that are recorded, and those that nodes report to it.
                 if !meter.settle(SETTLE_MAX).await {
                     self.0.changed.notify_one();
-                    sleep(RETRY_PAUSE).await;
-                    continue;
+                    return RETRY.pause();
                 }
                 known = Some(term);
             }
             let requests = self.requests();
             if requests.is_empty() {
-                continue;
+                return Duration::ZERO;
             }
             match self.0.controller.request_calls(requests).await {
                 Ok(grants) => grants.into_iter().for_each(|grant| self.apply(grant)),
@@ -158,11 +162,12 @@ impl Quotas {
                     tracing::debug!(%error, "the leader did not answer a request for calls");
                     // Waiting calls are requested again.
                     self.0.changed.notify_one();
-                    sleep(RETRY_PAUSE).await;
+                    return RETRY.pause() + PAUSE;
                 }
             }
-            sleep(PAUSE).await;
-        }
+            PAUSE
+        })
+        .await;
     }
 
     fn requests(&self) -> Vec<Request> {

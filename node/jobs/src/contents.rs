@@ -9,23 +9,35 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
+use http::StatusCode;
 use muster_consensus::Consensus;
 use muster_core::calls::Content;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_core::nodes::Condition;
 use muster_core::with_causes;
-use muster_net::PeerClient;
+use muster_net::rpc::{Codec, Endpoint, Refusal, Router};
+use muster_net::tasks::every;
+use muster_net::{MESSAGE_MAX_BYTES, PeerClient};
 use muster_storage::blobs::{FileGuard, Files};
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::bundles::{self, Bundles};
 
-/// The path at which another node stores a file on this one. The body is the file. It contains the version of the format.
-pub const KEEP_PATH: &str = "/peer/calls/1/keep";
-/// The path at which another node reads a file. The body is its digest.
-pub const READ_PATH: &str = "/peer/calls/1/read";
+/// Stores a file on another node.
+const KEEP: Endpoint<Bytes, ()> =
+    Endpoint::new("/peer/calls/1/keep", MESSAGE_MAX_BYTES, Codec::RAW, Codec::EMPTY);
+/// Reads a file from another node.
+const READ: Endpoint<PackageDigest, Bytes> =
+    Endpoint::new("/peer/calls/1/read", MESSAGE_MAX_BYTES, DIGEST, Codec::RAW)
+        .refusing_malformed_with(StatusCode::SERVICE_UNAVAILABLE);
+const DIGEST: Codec<PackageDigest> = Codec {
+    encode: |digest| Ok(digest.hex().into()),
+    decode: |body| {
+        Ok(PackageDigest::from_hex(std::str::from_utf8(&body)?).ok_or("the request has no digest")?)
+    },
+};
 const COPY_LIMIT: Duration = Duration::from_secs(10);
 /// How long a file is kept that no call needs. Its call may be about to be committed.
 const KEEP_UNKNOWN: Duration = Duration::from_secs(600);
@@ -113,7 +125,7 @@ impl Contents {
         let copy = |(node, address): (NodeId, String)| {
             let (contents, bytes) = (self.clone(), bytes.clone());
             async move {
-                let stored = contents.call(node, &address, KEEP_PATH, bytes).await;
+                let stored = contents.call(node, &address, &KEEP, &bytes).await;
                 stored.map_err(|why| format!("node {node}: {why}"))
             }
         };
@@ -121,7 +133,7 @@ impl Contents {
         let mut stored = 0;
         while let Some(copy) = copies.next().await {
             match copy {
-                Ok(_) => stored += 1,
+                Ok(()) => stored += 1,
                 Err(why) => problem = why,
             }
             if stored == needed {
@@ -139,9 +151,15 @@ impl Contents {
         Err(format!("no majority of the nodes could store the body: {problem}"))
     }
 
-    async fn call(&self, node: NodeId, address: &str, path: &str, body: Bytes) -> Result<Bytes, String> {
+    async fn call<Q, R>(
+        &self,
+        node: NodeId,
+        address: &str,
+        endpoint: &Endpoint<Q, R>,
+        request: &Q,
+    ) -> Result<R, String> {
         let peer = self.peers.peer(node, address).ok_or("this node has no certificate")?;
-        peer.call(path, body, COPY_LIMIT).await.map_err(|error| with_causes(&error))
+        endpoint.call(&peer, request, COPY_LIMIT).await.map_err(|error| with_causes(&error))
     }
 
     /// The bytes of a content, if necessary from another node.
@@ -193,7 +211,7 @@ impl Contents {
     ) -> Result<Bytes, String> {
         let mut problem = "no other node has it".to_owned();
         for (node, address) in nodes {
-            match self.call(node, &address, READ_PATH, Bytes::from(digest.hex())).await {
+            match self.call(node, &address, &READ, &digest).await {
                 Ok(bytes) if digest_of(&bytes) == digest => return Ok(bytes),
                 Ok(_) => problem = format!("the copy on node {node} is damaged"),
                 Err(why) => problem = format!("node {node}: {why}"),
@@ -213,13 +231,14 @@ impl Contents {
         }
     }
 
-    /// Answers another node. `None`: this node does not have the file.
-    pub async fn answer(&self, path: &str, body: Bytes) -> Result<Option<Bytes>, String> {
-        if path == KEEP_PATH {
-            return self.write(body).await.map(|_held| Some(Bytes::new()));
-        }
-        let digest = std::str::from_utf8(&body).ok().and_then(PackageDigest::from_hex);
-        self.read_own(digest.ok_or("the request has no digest")?).await
+    pub(crate) fn register(&self, router: &mut Router) {
+        router.add(&KEEP, self, async |contents, _, file| {
+            contents.write(file).await.map(drop).map_err(Refusal::unavailable)
+        });
+        router.add(&READ, self, async |contents, _, digest| {
+            let file = contents.read_own(digest).await.map_err(Refusal::unavailable)?;
+            file.ok_or_else(|| Refusal::not_found("the file is not here"))
+        });
     }
 
     /// Fetches the files that calls need and this node lacks. Tries all of them, and returns the first problem.
@@ -250,21 +269,20 @@ impl Contents {
         self.files()?.set_copied().map_err(|error| with_causes(&error))
     }
 
-    /// Removes files that no call needs. Never returns.
-    pub async fn remove_unused(self) {
-        let Some(files) = &self.files else { return std::future::pending().await };
+    /// Removes files that no call needs.
+    pub(crate) async fn remove_unused(self) {
+        let Some(files) = self.files.clone() else { return };
         let mut unused: BTreeMap<PackageDigest, Instant> = BTreeMap::new();
-        loop {
-            sleep(REMOVE_EVERY).await;
+        every(REMOVE_EVERY, async move || {
             // A replica that has not caught up does not know new calls, whose files must stay.
             if self.consensus.linearize().await.is_err() {
-                continue;
+                return;
             }
             let present = match files.list() {
                 Ok(present) => present,
                 Err(error) => {
                     tracing::warn!(%error, "the folder of the calls' files cannot be read");
-                    continue;
+                    return;
                 }
             };
             let state = self.consensus.state();
@@ -280,7 +298,8 @@ impl Contents {
                     tracing::warn!(%error, "a file of a call could not be removed");
                 }
             }
-        }
+        })
+        .await;
     }
 }
 

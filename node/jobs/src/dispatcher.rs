@@ -2,7 +2,6 @@
 //!
 //! It only proposes. The commands are checked again when they are applied, so two leaders at a time do no harm.
 
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,60 +9,49 @@ use muster_controller::Controller;
 use muster_core::calls::{BATCH_MAX, Command, NextStep, Outcome};
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command as Any};
+use muster_net::tasks::{Next, Retry, while_leader};
 use muster_storage::blobs::FileGuard;
 use muster_util::random;
-use tokio::time::{sleep, timeout};
 
 use super::Calls;
 use super::ending::Attempt;
 use super::message::decode;
 
 /// The longest pause between two checks. Nodes can go down without a new call.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The pause after a proposal that failed.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY: Retry = Retry::every(Duration::from_millis(200));
 
 impl Calls {
-    /// Never returns.
-    pub async fn dispatch(self, controller: Controller) {
-        let has_heard = |node, incarnation| controller.has_heard(node, incarnation);
-        // In separate loops, because ending a lost call may have to read its request from another node.
-        tokio::join!(
-            self.propose_if_leader(|state, now| ready((state.plan_calls(now, has_heard), Vec::new()))),
-            self.propose_if_leader(|state, now| self.end_lost(state, now)),
-        );
+    /// Gives waiting calls to nodes. Never returns.
+    pub(crate) async fn dispatch(self, controller: Controller) {
+        while_leader(self.consensus.clone(), Next::ChangeOr(CHECK_EVERY), async move || {
+            let (state, now) = (self.consensus.cluster_state(), self.consensus.now());
+            let commands = state.plan_calls(now, |node, incarnation| controller.has_heard(node, incarnation));
+            self.commit(commands).await.unwrap_or(Next::ChangeOr(until_due(state.calls.next_due(), now)))
+        })
+        .await;
     }
 
-    /// Repeatedly proposes the commands of `plan`, and holds its file guards until then. Never returns.
-    async fn propose_if_leader<F>(&self, plan: impl Fn(Arc<ClusterState>, Timestamp) -> F)
-    where
-        F: Future<Output = (Vec<Command>, Vec<Arc<FileGuard>>)>,
-    {
-        let mut changes = self.consensus.changes();
-        loop {
-            changes.mark_unchanged();
-            let mut pause = CHECK_EVERY;
-            if self.consensus.is_leader() {
-                let published = self.consensus.state();
-                let (state, now) = (&published.state, self.consensus.now());
-                let (commands, _held) = plan(Arc::clone(state), now).await;
-                if !commands.is_empty() {
-                    let commands = commands.into_iter().map(Any::Calls).collect();
-                    let results = self.consensus.propose_all(commands).await;
-                    // A refusal means that the state has changed, or that a limit is reached.
-                    if !results.is_ok_and(|results| results.iter().all(Result::is_ok)) {
-                        sleep(RETRY_PAUSE).await;
-                    }
-                    continue;
-                }
-                if let Some(due) = state.calls.next_due().filter(|due| *due > now) {
-                    pause = pause.min(due.since(now).to_duration());
-                }
-            }
-            if let Ok(Err(_consensus_has_stopped)) = timeout(pause, changes.changed()).await {
-                return std::future::pending().await;
-            }
+    /// Takes back the calls of lost nodes. Never returns.
+    pub(crate) async fn reclaim(self) {
+        while_leader(self.consensus.clone(), Next::ChangeOr(CHECK_EVERY), async move || {
+            let (state, now) = (self.consensus.cluster_state(), self.consensus.now());
+            let (commands, _held) = self.end_lost(Arc::clone(&state), now).await;
+            self.commit(commands).await.unwrap_or(Next::ChangeOr(until_due(state.calls.next_due(), now)))
+        })
+        .await;
+    }
+
+    /// Proposes the commands of a round, and returns when the next round begins. `None` if there are no commands.
+    pub(crate) async fn commit(&self, commands: Vec<Command>) -> Option<Next> {
+        if commands.is_empty() {
+            return None;
         }
+        let results = self.consensus.propose_all(commands.into_iter().map(Any::Calls).collect()).await;
+        // A refusal means that the state has changed, or that a limit is reached.
+        let is_accepted = results.is_ok_and(|results| results.iter().all(Result::is_ok));
+        Some(if is_accepted { Next::Now } else { Next::After(RETRY.pause()) })
     }
 
     /// Ends the attempts of lost calls.
@@ -101,4 +89,9 @@ impl Calls {
         }
         (commands, held)
     }
+}
+
+/// The time until something is due, at most [`CHECK_EVERY`].
+pub(crate) fn until_due(due: Option<Timestamp>, now: Timestamp) -> Duration {
+    due.filter(|due| *due > now).map_or(CHECK_EVERY, |due| due.since(now).to_duration().min(CHECK_EVERY))
 }

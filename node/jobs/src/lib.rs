@@ -37,12 +37,15 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
 use hyper::body::Body as HttpBody;
 use muster_consensus::Consensus;
+use muster_controller::Controller;
 use muster_core::calls::{
     Call, CallId, CallKind, Command, Content, KeyDigest, NewCall, Outcome, WebhookSecret, Worker,
 };
 use muster_core::ids::{AccountName, FunctionName, Incarnation};
 use muster_core::{ClusterState, Command as Any, Rejection, Reply, mutant};
 use muster_gateway::{BackgroundRequest, Gateway};
+use muster_net::rpc::Router;
+use muster_net::tasks::Tasks;
 use muster_net::{Body, PeerClient};
 use muster_tls::WebTls;
 use parking_lot::Mutex;
@@ -51,7 +54,7 @@ use tokio::time::timeout;
 
 pub(crate) use awaited::IdempotentAnswer;
 pub use config::Callbacks;
-pub use contents::{Contents, KEEP_PATH, READ_PATH};
+pub use contents::Contents;
 pub use cron::CronSchedule;
 pub use entry::{answer_call, is_call, redirect_cancel, response, web_url};
 pub use message::{AnswerHead, RequestHead};
@@ -174,6 +177,22 @@ impl Calls {
             deliveries: PerAccount::new(DELIVERIES_PER_ACCOUNT),
             waiting: Arc::default(),
         }
+    }
+
+    /// Adds the endpoints at which other nodes store and read requests and responses.
+    pub fn register(&self, router: &mut Router) {
+        self.contents.register(router);
+    }
+
+    /// Starts the worker, and the tasks that act while this node leads.
+    pub fn spawn(&self, controller: Controller, tasks: &Tasks) {
+        tasks.spawn("async invocations", self.clone().work());
+        // Separate tasks, because ending a lost call may have to read its request from another node.
+        tasks.spawn("dispatcher", self.clone().dispatch(controller));
+        tasks.spawn("lost invocations", self.clone().reclaim());
+        tasks.spawn("schedules", self.clone().schedule());
+        tasks.spawn("usage export", self.clone().send_usage());
+        tasks.spawn("unused bodies", self.contents.clone().remove_unused());
     }
 
     /// Refuses a URL to which nothing would be sent, as far as that is known now.

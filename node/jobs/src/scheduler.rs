@@ -12,17 +12,15 @@ use muster_core::calls::{
     ScheduleState,
 };
 use muster_core::units::Timestamp;
-use muster_core::{ClusterState, Command as Any, mutant};
+use muster_core::{ClusterState, mutant};
 use muster_gateway::BackgroundRequest;
+use muster_net::tasks::{Next, while_leader};
 use muster_storage::blobs::FileGuard;
-use tokio::time::{sleep, timeout};
 
 use super::cron::CronSchedule;
 use super::{Calls, Draft};
+use crate::dispatcher::{CHECK_EVERY, until_due};
 
-/// The longest pause between two checks.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Each check reads all functions, so it is not made after each of many changes.
 const SCAN_PAUSE: Duration = Duration::from_millis(100);
 /// Runs that are proposed together.
@@ -35,37 +33,22 @@ type ScheduleEntry<'a> = (ScheduleKey, &'a Schedule, Option<&'a ScheduleState>);
 
 impl Calls {
     /// Never returns.
-    pub async fn schedule(self) {
-        let mut changes = self.consensus.changes();
+    pub(crate) async fn schedule(self) {
         let mut parsed: BTreeMap<ScheduleKey, (Rule, CronSchedule)> = BTreeMap::new();
-        loop {
-            changes.mark_unchanged();
-            let mut pause = CHECK_EVERY;
-            if self.consensus.is_leader() && !self.consensus.with_state(|state| state.paused) {
-                let published = self.consensus.state();
-                let (state, now) = (&*published.state, self.consensus.now());
-                let known = all(state);
-                parsed.retain(|key, _| state.schedule(key).is_some());
-                let (commands, _held) = self.due(state, &known, &mut parsed, now).await;
-                if !commands.is_empty() {
-                    let commands = commands.into_iter().map(|command| Any::Calls(Command::Schedule(command)));
-                    let results = self.consensus.propose_all(commands.collect()).await;
-                    // A refusal means that the state has changed, or that a limit is reached.
-                    if !results.is_ok_and(|results| results.iter().all(Result::is_ok)) {
-                        sleep(RETRY_PAUSE).await;
-                    }
-                    continue;
-                }
-                if let Some(due) = state.calls.schedules.next_due().filter(|due| *due > now) {
-                    pause = pause.min(due.since(now).to_duration());
-                }
+        let idle = Next::Debounced { within: CHECK_EVERY, delay: SCAN_PAUSE };
+        while_leader(self.consensus.clone(), idle, async move || {
+            let (state, now) = (self.consensus.cluster_state(), self.consensus.now());
+            if state.paused {
+                return idle;
             }
-            match timeout(pause, changes.changed()).await {
-                Ok(Ok(())) => sleep(SCAN_PAUSE).await,
-                Ok(Err(_consensus_has_stopped)) => return std::future::pending().await,
-                Err(_elapsed) => {}
-            }
-        }
+            let known = all(&state);
+            parsed.retain(|key, _| state.schedule(key).is_some());
+            let (commands, _held) = self.due(&state, &known, &mut parsed, now).await;
+            let committed = self.commit(commands.into_iter().map(Command::Schedule).collect()).await;
+            let within = until_due(state.calls.schedules.next_due(), now);
+            committed.unwrap_or(Next::Debounced { within, delay: SCAN_PAUSE })
+        })
+        .await;
     }
 
     async fn due(

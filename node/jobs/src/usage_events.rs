@@ -15,9 +15,10 @@ use muster_core::ledger::{self, Period, Slice, Sums};
 use muster_core::units::Millis;
 use muster_core::{ClusterState, Command as Any};
 use muster_gateway::retry_after;
+use muster_net::tasks::{Next, while_leader};
 use muster_util::random;
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::Calls;
 use super::webhook::{post, signed};
@@ -50,23 +51,18 @@ struct ExportRetry {
 
 impl Calls {
     /// Never returns.
-    pub async fn send_usage(self) {
-        let mut changes = self.consensus.changes();
-        let mut failures = ExportRetry::default();
-        loop {
-            changes.mark_unchanged();
-            if self.consensus.is_leader()
-                && let Some(command) = self.next_export(&mut failures).await
+    pub(crate) async fn send_usage(self) {
+        let (mut failures, next) = (ExportRetry::default(), Next::ChangeOr(CHECK_EVERY));
+        while_leader(self.consensus.clone(), next, async move || {
+            if let Some(command) = self.next_export(&mut failures).await
+                && let Err(error) =
+                    self.consensus.propose(Any::Ledger(ledger::Command::Export(command))).await
             {
-                let command = Any::Ledger(ledger::Command::Export(command));
-                if let Err(error) = self.consensus.propose(command).await {
-                    tracing::debug!(%error, "the export of usage waits for a quorum");
-                }
+                tracing::debug!(%error, "the export of usage waits for a quorum");
             }
-            if let Ok(Err(_consensus_has_stopped)) = timeout(CHECK_EVERY, changes.changed()).await {
-                return std::future::pending().await;
-            }
-        }
+            next
+        })
+        .await;
     }
 
     /// Sends the next events, and returns what is to be committed.

@@ -17,6 +17,7 @@ use muster_core::ids::AccountName;
 use muster_core::units::Millis;
 use muster_gateway::{BackgroundRequest, retry_after};
 use muster_net::Body;
+use muster_net::tasks::{Next, Retry, on_change};
 use muster_util::random;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -29,14 +30,14 @@ use super::webhook::{post, signed};
 use super::{AnswerWithStream, BODY_MAX, CallResponse, Calls};
 
 /// The pause before the end of an attempt is proposed again.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY: Retry = Retry::every(Duration::from_millis(200));
 /// The pause before a call is retried if its account has no memory left for it.
 const FULL_PAUSE: Millis = Millis::from_secs(5);
 /// How long a node with a quorum tries to store an answer before it gives it up, for example because the disks are full.
 const STORE_LIMIT: Duration = Duration::from_secs(60);
 /// The same if a client waits for the answer. The client gets it in any case.
 const AWAITED_STORE_LIMIT: Duration = Duration::from_secs(1);
-const STORE_PAUSE_MAX: Duration = Duration::from_secs(2);
+const STORE_RETRY: Retry = Retry::doubling(RETRY.pause(), Duration::from_secs(2));
 /// How long a call waits here for a limit, before others of its function get their turn.
 const LIMITED_MAX: Duration = Duration::from_secs(60);
 /// A longer pause is not waited for here.
@@ -44,11 +45,9 @@ const LIMITED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 impl Calls {
     /// Never returns. When this is dropped, all attempts are interrupted.
-    pub async fn work(self) {
-        let mut changes = self.consensus.changes();
+    pub(crate) async fn work(self) {
         let mut running: BTreeMap<(CallId, u32), AbortOnDropHandle<()>> = BTreeMap::new();
-        loop {
-            changes.mark_unchanged();
+        on_change(self.consensus.changes(), async move || {
             let assigned: BTreeMap<(CallId, u32), Arc<Call>> = self.consensus.with_state(|state| {
                 let own = state.calls.running_on(self.own.node);
                 let own =
@@ -64,10 +63,9 @@ impl Calls {
                     AbortOnDropHandle::new(tokio::spawn(async move { calls.run(id, &call).await }))
                 });
             }
-            if changes.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-        }
+            Next::Change
+        })
+        .await;
     }
 
     /// Makes one attempt and commits its result.
@@ -124,16 +122,10 @@ impl Calls {
                 Err(error) => tracing::warn!(call = %id, error, "the answer to a call could not be kept"),
             }
         }
-        let (follow_ups, follow_up_files) = loop {
-            match self.follow_ups(id, call, request.as_ref(), &attempt, after).await {
-                Ok(made) => break made,
-                // The answer must be delivered, so this is retried until it works or the node stops.
-                Err(error) => {
-                    tracing::debug!(call = %id, error, "the delivery of an answer could not be prepared yet");
-                    sleep(RETRY_PAUSE).await;
-                }
-            }
-        };
+        // The answer must be delivered, so this is retried until it works or the node stops.
+        let prepare = || self.follow_ups(id, call, request.as_ref(), &attempt, after);
+        let failed = |error: String| tracing::debug!(call = %id, error, "the delivery of an answer could not be prepared yet");
+        let (follow_ups, follow_up_files) = RETRY.until_ok(prepare, failed).await;
         let problem = attempt.problem.as_ref().map(|problem| problem.chars().take(PROBLEM_MAX).collect());
         let status = attempt.answer.as_ref().map(|answer| answer.head.status);
         let outcome = Outcome { at: now, status, problem, answer };
@@ -142,10 +134,9 @@ impl Calls {
         // In a task of its own, because this one is aborted when the end is applied, and the client must get the answer.
         let ending = tokio::spawn(async move {
             // After a refusal, the call was cancelled or belongs to another node.
-            while let Err(error) = consensus.propose(Any::Calls(command.clone())).await {
-                tracing::debug!(call = %id, %error, "the end of a call could not be committed yet");
-                sleep(RETRY_PAUSE).await;
-            }
+            let failed =
+                |error| tracing::debug!(call = %id, %error, "the end of a call could not be committed yet");
+            let _ended = RETRY.until_ok(|| consensus.propose(Any::Calls(command.clone())), failed).await;
             drop(kept);
             if let Some((client, answer)) = client.zip(attempt.answer) {
                 let _client_gone = client.send((answer, attempt.body.into_inner()));
@@ -278,17 +269,17 @@ async fn store_with_retries<T, F>(
 where
     F: Future<Output = Result<T, String>>,
 {
-    let (mut pause, mut left) = (RETRY_PAUSE, limit);
+    let (mut retry, mut left) = (STORE_RETRY, limit);
     loop {
         let stored = store().await;
         if stored.is_ok() || left.is_zero() && has_quorum() {
             return stored;
         }
+        let pause = retry.fail();
         if has_quorum() {
             left = left.saturating_sub(pause);
         }
         sleep(pause).await;
-        pause = (2 * pause).min(STORE_PAUSE_MAX);
     }
 }
 

@@ -15,6 +15,7 @@ use muster_core::accounts::{
 };
 use muster_core::ids::{AccountName, KeyId};
 use muster_core::{ClusterState, Command as Any};
+use muster_net::tasks::every;
 use muster_util::random;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -77,14 +78,13 @@ fn write(dir: &Path, request: &Request) -> io::Result<()> {
 /// Commits the requests that are written to `dir`. Never returns.
 pub(crate) async fn answer_requests(dir: PathBuf, consensus: Consensus) {
     let path = dir.join(FILE);
-    loop {
-        sleep(CHECK_EVERY).await;
+    every(CHECK_EVERY, async move || {
         let text = match fs::read(&path) {
             Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "the request for an admin key cannot be read");
-                continue;
+                return;
             }
         };
         // The file may contain another request by now.
@@ -94,7 +94,8 @@ pub(crate) async fn answer_requests(dir: PathBuf, consensus: Consensus) {
         {
             tracing::warn!(path = %path.display(), %error, "the request for an admin key cannot be removed");
         }
-    }
+    })
+    .await;
 }
 
 /// Returns whether the request is finished and can be removed.

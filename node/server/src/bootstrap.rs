@@ -18,11 +18,12 @@ use muster_core::accounts::{self, KeyHash, SECRET_BYTES};
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::{ClusterId, KeyId, NodeId};
 use muster_core::{Command, Rejection};
+use muster_net::tasks::Retry;
 use muster_util::random;
 
 use crate::config::Bootstrap;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY: Retry = Retry::every(Duration::from_millis(100));
 
 /// Creates the cluster, unless it exists.
 pub(crate) async fn run(
@@ -68,24 +69,16 @@ async fn create(
     let cluster = ClusterId(random::id());
     let mut commands = vec![Command::Bootstrap { cluster, key: id, hash: KeyHash::of(secret) }];
     commands.extend(authority.map(|seed| Command::SetAuthority { seed }));
-    loop {
-        match consensus.propose_all(commands.clone()).await {
-            Ok(answers) => {
-                match answers.into_iter().next().context("the log returned no answer to the proposal")? {
-                    Ok(_) => {
-                        tracing::info!(%cluster, "the cluster was created");
-                        return Ok(());
-                    }
-                    Err(Rejection::Conflict(_)) => return Ok(()),
-                    Err(rejection) => bail!("cannot create the cluster: {rejection}"),
-                }
-            }
-            // The other founding nodes may not have started yet.
-            Err(error) => {
-                tracing::info!(%error, "waiting for a quorum to create the cluster");
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
+    // The other founding nodes may not have started yet.
+    let failed = |error| tracing::info!(%error, "waiting for a quorum to create the cluster");
+    let answers = RETRY.until_ok(|| consensus.propose_all(commands.clone()), failed).await;
+    match answers.into_iter().next().context("the log returned no answer to the proposal")? {
+        Ok(_) => {
+            tracing::info!(%cluster, "the cluster was created");
+            Ok(())
         }
+        Err(Rejection::Conflict(_)) => Ok(()),
+        Err(rejection) => bail!("cannot create the cluster: {rejection}"),
     }
 }
 

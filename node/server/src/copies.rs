@@ -12,6 +12,7 @@ use muster_consensus::Consensus;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_identity::secrets::Secrets;
 use muster_jobs::Contents;
+use muster_net::tasks::{Retry, every};
 use tokio::time::{Instant, sleep};
 
 /// With fewer voters, learners keep copies too, because they take over when a voter leaves.
@@ -22,7 +23,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const FETCH_EVERY: Duration = Duration::from_secs(30);
 /// How often a new node tries. A file that was lost with its cluster must not keep it from joining.
 const JOIN_ATTEMPTS: u32 = 3;
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY: Retry = Retry::every(Duration::from_millis(500));
 
 #[derive(Debug)]
 pub(crate) struct Copies {
@@ -46,12 +47,10 @@ impl Copies {
             return;
         }
         for attempt in 1..=JOIN_ATTEMPTS {
-            while self.consensus.linearize().await.is_err() {
-                sleep(RETRY_PAUSE).await;
-            }
+            self.consensus.catch_up(RETRY).await;
             match self.fetch_missing().await {
                 Ok(()) => return,
-                Err(_) if attempt < JOIN_ATTEMPTS => sleep(RETRY_PAUSE).await,
+                Err(_) if attempt < JOIN_ATTEMPTS => sleep(RETRY.pause()).await,
                 Err(problem) => tracing::warn!(problem, "this node joins without a copy of everything"),
             }
         }
@@ -61,13 +60,12 @@ impl Copies {
     pub(crate) async fn keep(self) {
         let mut last: Option<(BTreeSet<NodeId>, Instant)> = None;
         let (mut packages, mut is_complete) = (Vec::<PackageDigest>::new(), true);
-        loop {
-            sleep(CHECK_EVERY).await;
+        every(CHECK_EVERY, async move || {
             let (node, holders) = (self.consensus.node(), self.holders());
             let is_registered = self.consensus.with_state(|state| state.nodes.get(node).is_some());
             if !is_registered || !holders.contains(&node) || !self.consensus.has_quorum() {
                 last = None;
-                continue;
+                return;
             }
             if last.as_ref().is_some_and(|(known, at)| *known == holders && at.elapsed() < FETCH_EVERY) {
                 // An upload reaches only two nodes.
@@ -76,14 +74,15 @@ impl Copies {
                 if std::mem::replace(&mut packages, known) != packages {
                     let _retried_later = self.packages.fetch_missing().await;
                 }
-                continue;
+                return;
             }
             let fetched = self.fetch_missing().await;
             if let (Err(problem), true) = (&fetched, is_complete) {
                 tracing::warn!(problem, "this node does not have a copy of everything, and keeps trying");
             }
             (last, is_complete) = (Some((holders, Instant::now())), fetched.is_ok());
-        }
+        })
+        .await;
     }
 
     async fn fetch_missing(&self) -> Result<(), String> {

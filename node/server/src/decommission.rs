@@ -15,10 +15,11 @@ use muster_core::members::Command as Members;
 use muster_core::units::Millis;
 use muster_core::{Command, mutant};
 use muster_engine::{Engine, EngineError};
+use muster_net::tasks::Retry;
 use tokio::time::timeout;
 
 /// The pause before a failed step is repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY: Retry = Retry::every(Duration::from_millis(100));
 /// How long one attempt to ship the usage may take.
 const SETTLE_LIMIT: Duration = Duration::from_secs(2);
 /// How long an instance may take to end after SIGTERM. It has no requests.
@@ -55,16 +56,16 @@ pub(crate) async fn leave(consensus: &Consensus, incarnation: Incarnation, meter
     while !meter.settle(SETTLE_LIMIT).await {
         tracing::info!("waiting for a quorum to record the last usage");
     }
-    loop {
-        match consensus.propose(Command::Members(Members::Leave { node, incarnation })).await {
-            Ok(Ok(_)) => {
-                return tracing::info!("this node has left and waits for the cluster to confirm its removal");
-            }
-            Ok(Err(rejection)) => tracing::warn!(%rejection, "the cluster refused that this node leaves"),
-            Err(error) => tracing::info!(%error, "waiting for a quorum to leave"),
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
+    let attempt = || async {
+        let proposed = consensus.propose(Command::Members(Members::Leave { node, incarnation })).await;
+        let result =
+            proposed.inspect_err(|error| tracing::info!(%error, "waiting for a quorum to leave")).ok()?;
+        result
+            .inspect_err(|rejection| tracing::warn!(%rejection, "the cluster refused that this node leaves"))
+            .ok()
+    };
+    RETRY.until_some(attempt).await;
+    tracing::info!("this node has left and waits for the cluster to confirm its removal");
 }
 
 /// How long the last tasks of a stopping node may take.
@@ -106,9 +107,9 @@ async fn clear_engines(engines: &Engines) {
 }
 
 async fn clear_engine(engine: &dyn Engine) {
-    loop {
+    let attempt = || async {
         match clear_listed(engine).await {
-            Ok(0) => return,
+            Ok(0) => return Some(()),
             Ok(instances) => {
                 tracing::info!(kind = %engine.kind(), instances, "removed the instances on this host")
             }
@@ -117,8 +118,9 @@ async fn clear_engine(engine: &dyn Engine) {
             }
         }
         // Instances that were being launched may be listed only now.
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
+        None
+    };
+    RETRY.until_some(attempt).await;
 }
 
 /// Removes the listed instances and returns their number.

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use muster_engine::package;
+use muster_net::tasks::repeat;
 use muster_storage::Store;
 use nix::fcntl::{FallocateFlags, fallocate};
-use tokio::time::sleep;
 
 pub(crate) use muster_util::disk::Disk;
 
@@ -28,7 +28,7 @@ const SPARE_FRACTION_OF_RESERVE: u64 = 16;
 /// Logs when the disk is nearly full and when it has space again, and allocates space for the store. Never returns.
 pub(crate) async fn watch(disk: Disk, store: Store) {
     let mut was_full = false;
-    loop {
+    repeat(async move || {
         let room = disk.room_for(0);
         match &room {
             Err(full) if !was_full => tracing::warn!(
@@ -51,8 +51,9 @@ pub(crate) async fn watch(disk: Disk, store: Store) {
             // The disk is full, or its file system does not support it.
             tracing::debug!(%error, "no space could be allocated for the store");
         }
-        sleep(CHECK_EVERY).await;
-    }
+        CHECK_EVERY
+    })
+    .await;
 }
 
 fn create_spare(data_dir: &Path, bytes: u64) -> io::Result<()> {

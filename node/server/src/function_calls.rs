@@ -12,11 +12,10 @@ use muster_engine::Engine;
 use muster_jobs::Calls;
 use muster_jobs::{answer_call, is_call};
 use muster_net::socket::listen;
+use muster_net::tasks::Tasks;
 use muster_net::{Body, Caller, Limits, ListenerTls};
 use muster_problem::ApiError;
 use tokio::sync::Mutex;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 /// Connections of all instances of this host.
 const CONNECTIONS_MAX: usize = 1_000;
@@ -30,15 +29,14 @@ struct Inner {
     calls: Calls,
     /// The port for containers. They keep it while the node restarts, and the firewall names it.
     port: u16,
-    stop: CancellationToken,
-    tasks: TaskTracker,
+    tasks: Tasks,
     /// The listeners by their address.
     listening: Mutex<BTreeMap<IpAddr, SocketAddr>>,
 }
 
 impl FunctionCalls {
-    pub(crate) fn new(calls: Calls, port: u16, stop: CancellationToken, tasks: TaskTracker) -> Self {
-        FunctionCalls(Arc::new(Inner { calls, port, stop, tasks, listening: Mutex::default() }))
+    pub(crate) fn new(calls: Calls, port: u16, tasks: Tasks) -> Self {
+        FunctionCalls(Arc::new(Inner { calls, port, tasks, listening: Mutex::default() }))
     }
 
     /// The URL for the instances of an engine. The first call begins to listen there.
@@ -85,8 +83,9 @@ impl FunctionCalls {
             }
         };
         let limits = Limits::for_public(CONNECTIONS_MAX, CONNECTIONS_MAX);
-        let stop = self.0.stop.clone();
-        self.0.tasks.spawn(muster_net::serve(listener, ListenerTls::None, handler, limits, stop));
+        let serving =
+            muster_net::serve(listener, ListenerTls::None, handler, limits, self.0.tasks.stop_token());
+        self.0.tasks.spawn_graceful("listener for instances", serving);
         tracing::info!(%address, "instances can invoke functions");
         Ok(address)
     }

@@ -6,10 +6,10 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
+use anyhow::{Context, anyhow, ensure};
 use muster_consensus::Consensus;
 use muster_core::accounts::KeyHash;
 use muster_core::ids::{NodeId, StoreId, TokenId};
@@ -18,23 +18,32 @@ use muster_core::version::Range;
 use muster_core::{Command, Reply, with_causes};
 use muster_identity::join_token::Token;
 use muster_net::LogLimiter;
+use muster_net::rpc::{Codec, Endpoint, Refusal, Router};
+use muster_net::tasks::Retry;
 use muster_storage::codec;
 use muster_tls::{Authority, Chain, Credentials, JoinTls, NodeKey, Validity};
 use rustls::pki_types::CertificateSigningRequestDer;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::config::{Config, Join};
 
-pub(crate) const ENROLL_PATH: &str = "/peer/enroll";
+const ENROLL: Endpoint<JoinRequest, JoinResponse> =
+    Endpoint::new("/peer/enroll", MESSAGE_MAX, bincode(), bincode());
 /// The largest message. Messages contain a certificate or a request for one, which are much smaller.
-pub(crate) const MESSAGE_MAX: usize = 64 * 1024;
+const MESSAGE_MAX: usize = 64 * 1024;
 /// The format of both messages.
 const FORMAT: u8 = 1;
 /// How long one member may take to answer. It commits the use of the token and signs a certificate.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(15);
 /// The pause before all members are asked again.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY: Retry = Retry::every(Duration::from_millis(500));
+/// Join requests that are handled at a time. Each may need a quorum, and nodes join one after another.
+const ENROLLMENTS_MAX: usize = 4;
+/// How long a join request waits for its turn. A refused node asks again.
+const ENROLLMENT_WAIT: Duration = Duration::from_secs(5);
 /// The environment variable with the token, if the configuration names no file.
 const TOKEN_VARIABLE: &str = "MUSTER_JOIN_TOKEN";
 
@@ -61,25 +70,52 @@ enum JoinResponse {
     NotNow(String),
 }
 
-/// Answers a new node. An error means that the message is malformed.
-pub(crate) async fn answer(
-    consensus: &Consensus,
+const fn bincode<T: Serialize + DeserializeOwned>() -> Codec<T> {
+    Codec {
+        encode: |message| Ok(codec::encode(FORMAT, message)?.into()),
+        decode: |body| Ok(codec::decode(&[FORMAT], MESSAGE_MAX, &body)?),
+    }
+}
+
+/// A member's end: decides on the requests of new nodes.
+#[derive(Debug)]
+pub(crate) struct Enrollment {
+    consensus: Consensus,
+    /// The validity of their certificates.
     lasts: Duration,
-    body: &[u8],
-    remote: SocketAddr,
-    log_limiter: &LogLimiter,
-) -> Result<Vec<u8>, String> {
-    let join_request = codec::decode(&[FORMAT], MESSAGE_MAX, body).map_err(|error| error.to_string())?;
-    let decision = decide(consensus, lasts, join_request).await;
-    match &decision {
-        JoinResponse::Enrolled { node, .. } => tracing::info!(%node, "a node joined"),
-        JoinResponse::Refused(why) | JoinResponse::NotNow(why) => {
-            if let Some(suppressed) = log_limiter.check(remote.ip(), None, "not enrolled") {
-                tracing::warn!(%remote, why, suppressed, "a node could not join");
+    log_limiter: LogLimiter,
+    turns: Semaphore,
+}
+
+impl Enrollment {
+    pub(crate) fn new(consensus: Consensus, lasts: Duration, log_limiter: LogLimiter) -> Self {
+        Enrollment { consensus, lasts, log_limiter, turns: Semaphore::new(ENROLLMENTS_MAX) }
+    }
+
+    pub(crate) fn register(self, router: &mut Router) {
+        router.add_anonymous(&ENROLL, &Arc::new(self), Enrollment::answer);
+    }
+
+    /// Runs after the body was read, so that slow senders do not block others.
+    async fn answer(
+        self: Arc<Self>,
+        remote: SocketAddr,
+        request: JoinRequest,
+    ) -> Result<JoinResponse, Refusal> {
+        let Ok(Ok(_turn)) = timeout(ENROLLMENT_WAIT, self.turns.acquire()).await else {
+            return Err(Refusal::unavailable("too many nodes ask to join; ask again"));
+        };
+        let decision = decide(&self.consensus, self.lasts, request).await;
+        match &decision {
+            JoinResponse::Enrolled { node, .. } => tracing::info!(%node, "a node joined"),
+            JoinResponse::Refused(why) | JoinResponse::NotNow(why) => {
+                if let Some(suppressed) = self.log_limiter.check(remote.ip(), None, "not enrolled") {
+                    tracing::warn!(%remote, why, suppressed, "a node could not join");
+                }
             }
         }
+        Ok(decision)
     }
-    codec::encode(FORMAT, &decision).map_err(|error| error.to_string())
 }
 
 async fn decide(consensus: &Consensus, lasts: Duration, join_request: JoinRequest) -> JoinResponse {
@@ -138,35 +174,34 @@ pub(crate) async fn join(config: &Config, settings: &Join, store: StoreId) -> an
         request: request.as_ref().to_vec(),
         versions: config.raft.versions,
     };
-    let body = Bytes::from(codec::encode(FORMAT, &join_request).context("cannot encode the request")?);
-    loop {
-        for address in &settings.addresses {
-            let asking = timeout(ATTEMPT_LIMIT, ask(&tls, address, body.clone()));
-            let why = match asking.await {
-                Ok(Ok(JoinResponse::Enrolled { node, chain })) => {
-                    let chain = Chain::from_der(chain).context("the member sent no certificate")?;
-                    let credentials = Credentials::new(chain, key)
-                        .context("the member sent a certificate for another key")?;
-                    ensure!(credentials.node() == node, "the member sent the certificate of another node");
-                    credentials.save(&config.credentials_dir()).context("cannot save the certificate")?;
-                    return Ok(node);
-                }
-                Ok(Ok(JoinResponse::Refused(why))) => {
-                    bail!("the member at {address} refuses this node: {why}")
-                }
-                Ok(Ok(JoinResponse::NotNow(why))) => why,
-                Ok(Err(error)) => format!("{error:#}"),
-                Err(_elapsed) => "no answer".to_owned(),
-            };
-            tracing::info!(address, why, "this node could not join yet");
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
+    let (node, chain) = RETRY.until_some(|| ask(&tls, &settings.addresses, &join_request)).await?;
+    let chain = Chain::from_der(chain).context("the member sent no certificate")?;
+    let credentials =
+        Credentials::new(chain, key).context("the member sent a certificate for another key")?;
+    ensure!(credentials.node() == node, "the member sent the certificate of another node");
+    credentials.save(&config.credentials_dir()).context("cannot save the certificate")?;
+    Ok(node)
 }
 
-async fn ask(tls: &JoinTls, address: &str, body: Bytes) -> anyhow::Result<JoinResponse> {
-    let answer = muster_net::call_without_certificate(tls, address, ENROLL_PATH, body).await?;
-    codec::decode(&[FORMAT], MESSAGE_MAX, &answer).context("cannot decode its answer")
+/// Asks each member once, and returns this node's id and certificate chain. `None`: no member has decided.
+async fn ask(
+    tls: &JoinTls,
+    addresses: &[String],
+    request: &JoinRequest,
+) -> Option<anyhow::Result<(NodeId, Vec<Vec<u8>>)>> {
+    for address in addresses {
+        let why = match timeout(ATTEMPT_LIMIT, ENROLL.call_anonymously(tls, address, request)).await {
+            Ok(Ok(JoinResponse::Enrolled { node, chain })) => return Some(Ok((node, chain))),
+            Ok(Ok(JoinResponse::Refused(why))) => {
+                return Some(Err(anyhow!("the member at {address} refuses this node: {why}")));
+            }
+            Ok(Ok(JoinResponse::NotNow(why))) => why,
+            Ok(Err(error)) => with_causes(&error),
+            Err(_elapsed) => "no response".to_owned(),
+        };
+        tracing::info!(address, why, "this node could not join yet");
+    }
+    None
 }
 
 fn read_token(file: Option<&Path>) -> anyhow::Result<Token> {

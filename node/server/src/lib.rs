@@ -4,7 +4,7 @@
 //! listeners:
 //!
 //! * `control_plane` gives the gateway access to the replicated state, and `environment` gives the agent what instances are told.
-//! * `listeners`, `function_calls`, `peer` and `credentials` connect the node with clients, instances and other nodes.
+//! * `listeners`, `function_calls` and `credentials` connect the node with clients, instances and other nodes.
 //! * `bootstrap` creates a cluster, `join` adds this node to one, and `decommission` removes it.
 //! * `copies` keeps packages, request bodies and keys for secrets on every voter.
 //! * `disk` and `open_files` reserve resources for the node itself.
@@ -29,7 +29,6 @@ mod listeners;
 mod node;
 mod offline;
 mod open_files;
-mod peer;
 pub mod services;
 mod signals;
 

@@ -12,6 +12,7 @@ use muster_admin::{App, ClientAddress};
 use muster_api::headers;
 use muster_gateway::{Gateway, Refusal, Routing};
 use muster_jobs::{answer_call, is_call, redirect_cancel};
+use muster_net::tasks::every;
 use muster_net::{Body, Caller, Limits, ListenerTls, LogLimiter, with_lingering_close};
 use muster_problem::ApiError;
 use muster_tls::{PeerTls, PublicTls};
@@ -21,7 +22,7 @@ use tower::ServiceExt;
 
 use crate::config::Config;
 use crate::open_files::OpenFiles;
-use crate::peer::PeerService;
+use crate::services::Services;
 
 /// Characters of a refused request's path in the log. A function's name has at most 64.
 const LOGGED_PATH_MAX: usize = 80;
@@ -41,8 +42,7 @@ pub(crate) fn public_tls(config: &Config) -> anyhow::Result<ListenerTls> {
 
 /// Reloads the public certificate when its files change. Never returns.
 pub(crate) async fn keep_reloaded(tls: PublicTls) {
-    loop {
-        tokio::time::sleep(RELOAD_EVERY).await;
+    every(RELOAD_EVERY, async move || {
         let reloading = tls.clone();
         let reloaded = tokio::task::spawn_blocking(move || reloading.reload()).await;
         match reloaded.expect("reloading does not panic") {
@@ -53,18 +53,16 @@ pub(crate) async fn keep_reloaded(tls: PublicTls) {
                 anyhow::Error::new(error)
             ),
         }
-    }
+    })
+    .await;
 }
 
-pub(crate) async fn serve_peers(
-    listener: TcpListener,
-    tls: PeerTls,
-    service: PeerService,
-    stop: CancellationToken,
-) {
-    let tls = ListenerTls::Peers(tls, service.log_limiter());
-    let service = Arc::new(service);
-    let handler = move |request, caller| Arc::clone(&service).handle(request, caller);
+pub(crate) async fn serve_peers(listener: TcpListener, tls: PeerTls, services: Services) {
+    let Services { consensus, router, peer_warnings, tasks, .. } = services;
+    let (tls, stop) = (ListenerTls::Peers(tls, peer_warnings.clone()), tasks.stop_token());
+    let is_member = move |node| consensus.with_state(|state| !state.members.is_removed(node));
+    let server = muster_net::rpc::Server::new(router, peer_warnings, is_member);
+    let handler = move |request, caller| server.handle(request, caller);
     let limits = Limits::for_peers(OpenFiles::of_process().peer_connections());
     muster_net::serve(listener, tls, handler, limits, stop).await;
 }

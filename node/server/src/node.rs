@@ -30,7 +30,6 @@ use crate::credentials::NodeCredentials;
 use crate::disk::{self, Disk};
 use crate::listeners::{keep_reloaded, public_tls, serve_peers, serve_public};
 use crate::open_files::OpenFiles;
-use crate::peer::PeerService;
 use crate::services::{Dependencies, Services};
 use crate::{admin_key, decommission, join};
 
@@ -73,7 +72,7 @@ impl Node {
             open(&config).await.map_err(|error| disk::explain(error, &config.data_dir))?;
         let Identity { node: id, incarnation, .. } = identity;
         config.node_id = Some(id.0);
-        let (certificate_lasts, data_dir) = (config.certificate_lasts(), config.data_dir.clone());
+        let data_dir = config.data_dir.clone();
         let credentials = NodeCredentials::open(&config)?;
         let tls = credentials.tls.clone();
         let peers = config.gateway.peer_client(tls.clone());
@@ -90,37 +89,30 @@ impl Node {
         };
         let (own_address, hints) = (config.peer_address(), config.hints());
         let services = Services::start(config, dependencies).await?;
-        let consensus = services.consensus.clone();
-        services.spawn_endless(async move { consensus.find_members(&own_address, &hints).await });
-        services.spawn_endless(services.secrets.clone().keep_key());
-        services.spawn_endless(credentials.keep_renewed(services.consensus.clone()));
-        services.spawn_endless(disk::watch(services.disk.clone(), store.clone()));
-        services.spawn_endless(last_alive::keep(data_dir.clone(), identity, services.consensus.clone()));
-        services.spawn_endless(admin_key::answer_requests(data_dir, services.consensus.clone()));
-        let peer_service = PeerService::new(services.clone(), certificate_lasts);
-        services.spawn_critical(serve_peers(peer_listener, tls, peer_service, services.stop.clone()));
+        let Services { consensus, secrets, tasks, .. } = &services;
+        let searching = consensus.clone();
+        tasks.spawn("member search", async move { searching.find_members(&own_address, &hints).await });
+        secrets.spawn(tasks);
+        tasks.spawn("node certificate", credentials.keep_renewed(consensus.clone()));
+        tasks.spawn("disk space", disk::watch(services.disk.clone(), store.clone()));
+        tasks.spawn("last alive", last_alive::keep(data_dir.clone(), identity, consensus.clone()));
+        tasks.spawn("admin key requests", admin_key::answer_requests(data_dir, consensus.clone()));
+        tasks.spawn_graceful("peer listener", serve_peers(peer_listener, tls, services.clone()));
         let public_address = public_listener.local_addr().context("the listener has no address")?;
         let (stop_public, public) = (CancellationToken::new(), TaskTracker::new());
         if let ListenerTls::Public(tls) = &public_tls {
-            services.spawn_endless(keep_reloaded(tls.clone()));
+            tasks.spawn("certificate reload", keep_reloaded(tls.clone()));
             if let Some((config, listener)) = services.acme.clone().zip(plain_listener) {
-                let Services { consensus, secrets, .. } = services.clone();
-                services.spawn_endless(
-                    acme::Orders::new(config.clone(), consensus.clone(), secrets.clone())?.run(),
-                );
-                services.spawn_endless(acme::install_certificates(consensus.clone(), secrets, tls.clone()));
-                services.spawn_critical(acme::serve_plain_http(
-                    listener,
-                    config,
-                    consensus,
-                    stop_public.clone(),
-                ));
+                acme::spawn(config.clone(), consensus.clone(), secrets.clone(), tls.clone(), tasks)?;
+                let serving =
+                    acme::serve_plain_http(listener, config, consensus.clone(), stop_public.clone());
+                tasks.spawn_graceful("plain HTTP listener", serving);
             }
         }
         let gateway = Arc::clone(&services.gateway);
         let app = services.app(stop_public.clone());
         let serving = serve_public(public_listener, public_tls, gateway, app, limits, stop_public.clone());
-        public.spawn(services.critical_tasks.clone().watch(serving));
+        public.spawn(tasks.clone().watch("public listener", serving));
         tracing::info!(node = %id, %incarnation, address = %public_address, "listening");
         Ok(Node { store, services, incarnation, public_address, stop_public, public })
     }
@@ -172,12 +164,11 @@ impl Node {
         if !self.services.meter.settle(SETTLE_LIMIT).await {
             tracing::info!("some usage stays in the journal until the next start");
         }
-        self.services.stop.cancel();
+        self.services.tasks.stop();
         // Before the requests of other nodes have finished, so that they can elect another leader.
         self.services.consensus.shutdown().await;
-        self.services.tasks.close();
         let limit = decommission::stop_limit(self.services.consensus.is_removed());
-        if tokio::time::timeout(limit, self.services.tasks.wait()).await.is_err() {
+        if tokio::time::timeout(limit, self.services.tasks.finished()).await.is_err() {
             tracing::warn!("some tasks did not stop in time");
         }
         if !self.services.meter.journal(SETTLE_LIMIT).await {

@@ -12,36 +12,37 @@ use std::time::Duration;
 
 use anyhow::Context;
 use axum::body::Body;
-use http::{Request, Response};
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
 use muster_admin::{App, Handles};
 use muster_agent::engines::EngineConnector;
 use muster_agent::images::Images;
 use muster_agent::logs::Logs;
 use muster_agent::packages::Packages;
 use muster_agent::{Agent, host, last_alive};
-use muster_consensus::{Consensus, CriticalTasks, Identity, Member, RPC_PREFIX, Transport};
-use muster_controller::key_uses;
-use muster_controller::metering::{Meter, SETTLE_LIMIT, SETTLE_PATH};
+use muster_consensus::{Consensus, Identity, Member, Transport};
+use muster_controller::metering::Meter;
 use muster_controller::quotas::Quotas;
-use muster_controller::{Controller, REPORT_PREFIX};
+use muster_controller::{Controller, key_uses};
 use muster_core::authority::AuthoritySeed;
 use muster_core::functions::EngineKind;
 use muster_core::ids::{ClusterId, NodeId};
 use muster_core::nodes::PreviousRun;
-use muster_core::{Command, nodes, with_causes};
+use muster_core::{Command, nodes};
 use muster_engine::Engine;
 use muster_gateway::Gateway;
 use muster_identity::acme::AcmeConfig;
 use muster_identity::oidc::Identities;
 use muster_identity::secrets::Secrets;
 use muster_jobs::Calls;
-use muster_net::PeerClient;
+use muster_net::rpc::Router;
+use muster_net::tasks::{Retry, Tasks};
+use muster_net::{LogLimiter, PeerClient};
 use muster_storage::Store;
 use muster_storage::blobs::Files;
 use muster_telemetry::{Telemetry, export_traces, forward_output};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
 use crate::config::Config;
@@ -50,12 +51,13 @@ use crate::copies::Copies;
 use crate::disk::Disk;
 use crate::environment::NodeEnvironment;
 use crate::function_calls::FunctionCalls;
+use crate::join::Enrollment;
 use crate::{bootstrap, decommission};
 
 /// The pause before a proposal without a quorum is repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY: Retry = Retry::every(Duration::from_millis(100));
 /// The pause before the creation of the cluster is retried. An operator may have to correct something first.
-const BOOTSTRAP_PAUSE: Duration = Duration::from_secs(2);
+const BOOTSTRAP_RETRY: Retry = Retry::every(Duration::from_secs(2));
 
 /// What the services need from outside of the process.
 pub struct Dependencies {
@@ -108,12 +110,13 @@ pub struct Services {
     is_cluster_created: Arc<AtomicBool>,
     /// Whether this node has started its engines and registered as a host. Not set while it tries.
     is_host: Arc<OnceLock<bool>>,
-    /// Cancelled when the node begins to stop. The services run until `stop`.
+    /// Cancelled when the node begins to stop. The services run until `tasks` are stopped.
     pub(crate) stopping: CancellationToken,
-    pub(crate) stop: CancellationToken,
-    pub(crate) tasks: TaskTracker,
-    /// Watches the tasks without which the node cannot work.
-    pub(crate) critical_tasks: CriticalTasks,
+    pub(crate) tasks: Tasks,
+    /// The endpoints that other nodes call.
+    pub(crate) router: Arc<Router>,
+    /// Limits the warnings about callers at the peer port.
+    pub(crate) peer_warnings: LogLimiter,
 }
 
 impl Services {
@@ -137,8 +140,8 @@ impl Services {
         let consensus = Consensus::start(identity, &config.raft, &store, Arc::clone(&transport));
         let consensus = consensus.await.context("cannot start consensus")?;
         let cluster = store.identity().cluster;
-        let critical_tasks = CriticalTasks::default();
-        let meter = Meter::spawn(node, incarnation, store.journal(), consensus.clone(), &critical_tasks);
+        let tasks = Tasks::default();
+        let meter = Meter::spawn(node, incarnation, store.journal(), consensus.clone(), &tasks);
         let gateway_config =
             muster_gateway::Config { node, is_https: config.is_https(), ..config.gateway.clone() };
         let dashboard = muster_dashboard::Settings {
@@ -171,12 +174,23 @@ impl Services {
         let files =
             packages_dir.map(|dir| Files::open(dir, &disk)).transpose().context("cannot keep packages")?;
         let packages = Packages::new(&config.packages, files, consensus.clone(), peers.clone());
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let files = calls_dir.map(|dir| Files::open(dir, &disk)).transpose().context("cannot keep calls")?;
         let (keeping, calling) = (consensus.clone(), peers.clone());
         let calls = Calls::new(&config.callbacks, incarnation, keeping, Arc::clone(&gateway), calling, files);
-        let function_calls =
-            FunctionCalls::new(calls.clone(), config.calls_port(), stop.clone(), tasks.clone());
+        let function_calls = FunctionCalls::new(calls.clone(), config.calls_port(), tasks.clone());
+
+        let (mut router, peer_warnings) = (Router::default(), LogLimiter::default());
+        consensus.register(&mut router);
+        controller.register(&mut router);
+        meter.register(&mut router);
+        gateway.register(&mut router);
+        secrets.register(&mut router);
+        logs.register(&mut router, tasks.stop_token());
+        packages.register(&mut router);
+        calls.register(&mut router);
+        Enrollment::new(consensus.clone(), config.certificate_lasts(), peer_warnings.clone())
+            .register(&mut router);
+
         let (probed, silent) = watch::channel(BTreeSet::new());
         let services = Services {
             silent,
@@ -200,30 +214,36 @@ impl Services {
             disk,
             is_cluster_created: Arc::new(AtomicBool::new(config.bootstrap.is_none())),
             is_host: Arc::default(),
-            stop,
             tasks,
-            critical_tasks,
+            router: Arc::new(router),
+            peer_warnings,
         };
-        let (consensus, stop) = (services.consensus.clone(), services.stop.clone());
-        let dropped = Arc::clone(&services.telemetry.dropped_traces);
-        if let Some(task) = export_traces(&config.telemetry, consensus, &services.gateway, dropped, stop)? {
-            services.spawn_critical(task);
-        }
-        services.critical_tasks.spawn(services.gateway.recheck_queues());
-        services.spawn_critical(services.controller.clone().run(services.stop.clone()));
-        services.spawn_endless(services.consensus.clone().probe_members(probed));
-        services.spawn_endless(quotas.run(services.meter.clone()));
-        services.spawn_critical(services.packages.clone().keep(services.stop.clone()));
-        services.spawn_endless(services.calls.clone().work());
-        services.spawn_endless(services.calls.clone().dispatch(services.controller.clone()));
-        services.spawn_endless(services.calls.clone().schedule());
-        services.spawn_endless(services.calls.clone().send_usage());
-        services.spawn_endless(services.calls.contents.clone().remove_unused());
-        services.spawn_endless(services.copies().keep());
-        services.spawn_endless(key_uses::report(Arc::clone(&services.gateway), services.consensus.clone()));
+        services.spawn_tasks(&config, &quotas, probed)?;
         let startup = StartupState { previous_run, store, cluster, authority };
-        services.spawn_critical(host_instances(config, identity, startup, services.clone(), engines));
+        let hosting = host_instances(config, identity, startup, services.clone(), engines);
+        services.tasks.spawn_graceful("agent", hosting);
         Ok(services)
+    }
+
+    /// Starts the tasks that need no engine.
+    fn spawn_tasks(
+        &self,
+        config: &Config,
+        quotas: &Quotas,
+        silent: watch::Sender<BTreeSet<NodeId>>,
+    ) -> anyhow::Result<()> {
+        let Services { consensus, gateway, controller, tasks, .. } = self;
+        let dropped = Arc::clone(&self.telemetry.dropped_traces);
+        export_traces(&config.telemetry, consensus.clone(), gateway, dropped, tasks)?;
+        tasks.spawn_detached("queue checks", gateway.recheck_queues());
+        controller.spawn(tasks);
+        tasks.spawn("member probes", consensus.clone().probe_members(silent));
+        quotas.spawn(self.meter.clone(), tasks);
+        self.packages.spawn(tasks);
+        self.calls.spawn(controller.clone(), tasks);
+        tasks.spawn("copies", self.copies().keep());
+        key_uses::spawn(Arc::clone(gateway), consensus.clone(), tasks);
+        Ok(())
     }
 
     fn copies(&self) -> Copies {
@@ -235,22 +255,6 @@ impl Services {
         }
     }
 
-    /// Spawns a task that runs until the node stops. The node ends if the task panics.
-    pub(crate) fn spawn_critical(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.critical_tasks.clone().watch(task));
-    }
-
-    /// Spawns endless work, which is cancelled when the node stops. The node ends if the work panics.
-    pub(crate) fn spawn_endless(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop.clone();
-        self.spawn_critical(async move {
-            tokio::select! {
-                () = work => {}
-                () = stop.cancelled() => {}
-            }
-        });
-    }
-
     /// Answers a message to `path` from another node. `caller` is authenticated. `None`: there is no such path. An
     /// error says what was wrong with the message.
     pub async fn answer_peer(
@@ -259,21 +263,16 @@ impl Services {
         path: &str,
         body: &[u8],
     ) -> Option<Result<Vec<u8>, String>> {
-        if let Some(method) = path.strip_prefix(RPC_PREFIX) {
-            let answer = self.consensus.handle_rpc(caller, method, body).await;
-            Some(answer.map_err(|error| with_causes(&error)))
-        } else if path == SETTLE_PATH {
-            Some(Ok(vec![u8::from(self.meter.settle(SETTLE_LIMIT).await)]))
-        } else {
-            let method = path.strip_prefix(REPORT_PREFIX)?;
-            let answer = self.controller.handle_rpc(caller, method, body);
-            Some(answer.map_err(|error| with_causes(&error)))
+        match self.router.answer(caller, path, Bytes::copy_from_slice(body)).await {
+            Ok(response) => Some(Ok(response.into())),
+            Err(refusal) if refusal.status == StatusCode::NOT_FOUND => None,
+            Err(refusal) => Some(Err(refusal.text())),
         }
     }
 
     /// Answers a request to the admin API.
     pub async fn answer_admin(&self, request: Request<Body>) -> Response<Body> {
-        let router = muster_admin::router(self.app(self.stop.clone()));
+        let router = muster_admin::router(self.app(self.tasks.stop_token()));
         router.oneshot(request).await.unwrap_or_else(|never| match never {})
     }
 
@@ -317,7 +316,7 @@ impl Services {
     pub async fn failed(&self) -> String {
         tokio::select! {
             reason = self.consensus.stopped() => format!("consensus has stopped: {reason}"),
-            () = self.critical_tasks.panicked() => "a task of the node panicked: see the log".to_owned(),
+            name = self.tasks.panicked() => format!("a task of the node panicked: see the log (task: {name})"),
         }
     }
 }
@@ -338,7 +337,8 @@ async fn host_instances(
     services: Services,
     engines: Box<dyn EngineConnector>,
 ) {
-    let (consensus, stop, cluster) = (services.consensus.clone(), services.stop.clone(), startup.cluster);
+    let (consensus, stop, cluster) =
+        (services.consensus.clone(), services.tasks.stop_token(), startup.cluster);
     let registering = register_host(&config, identity, startup, &services, engines.as_ref());
     let registered = tokio::select! {
         registered = registering => registered.map(Some),
@@ -358,16 +358,13 @@ async fn host_instances(
         return;
     };
     services.logs.serve(engines.clone());
-    match forward_output(&config.telemetry, &consensus, &engines, &services.telemetry.dropped_lines, &stop) {
-        Ok(tasks) => tasks.into_iter().for_each(|task| services.spawn_critical(task)),
-        Err(error) => tracing::error!("the output of functions is not forwarded: {error:#}"),
+    let (dropped, tasks) = (&services.telemetry.dropped_lines, &services.tasks);
+    if let Err(error) = forward_output(&config.telemetry, &consensus, &engines, dropped, tasks) {
+        tracing::error!("the output of functions is not forwarded: {error:#}");
     }
     services.packages.serve(engines.clone());
     if let Some(engine) = engines.get(&EngineKind::Docker).or(engines.get(&EngineKind::Sandbox)) {
-        services.images.serve(Arc::clone(engine), config.engine.pull_images);
-        if config.engine.pull_images {
-            tokio::spawn(services.images.clone().pull_ahead(stop.clone()));
-        }
+        services.images.serve(Arc::clone(engine), config.engine.pull_images, tasks);
     }
     let context = muster_agent::Context {
         node: config.node(),
@@ -388,7 +385,7 @@ async fn host_instances(
         stopping: services.stopping.clone(),
         settings: config.agent.clone(),
     };
-    Agent::new(context).run(stop).await;
+    Agent::new(context).run(tasks).await;
     match consensus.is_removed() {
         true => decommission::clear(&engines).await,
         false => decommission::retire(&engines).await,
@@ -407,10 +404,10 @@ async fn register_host(
     let consensus = &services.consensus;
     if let Some(bootstrap) = &config.bootstrap {
         // It fails, for example, while the folder for the root key does not exist.
-        while let Err(error) = bootstrap::run(consensus, bootstrap, startup.authority).await {
-            tracing::error!("the cluster cannot be created yet: {error:#}");
-            tokio::time::sleep(BOOTSTRAP_PAUSE).await;
-        }
+        let create = || bootstrap::run(consensus, bootstrap, startup.authority);
+        BOOTSTRAP_RETRY
+            .until_ok(create, |error| tracing::error!("the cluster cannot be created yet: {error:#}"))
+            .await;
         services.is_cluster_created.store(true, Ordering::Relaxed);
     }
     if let Some(member) = changed_address(config, identity.node, consensus) {
@@ -487,14 +484,9 @@ async fn register(
 }
 
 async fn propose_until_committed(consensus: &Consensus, command: Command) -> anyhow::Result<()> {
-    loop {
-        match consensus.propose(command.clone()).await {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(rejection)) => anyhow::bail!("the cluster refused this node: {rejection}"),
-            Err(error) => {
-                tracing::debug!(%error, "waiting for a quorum to register");
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-        }
+    let failed = |error| tracing::debug!(%error, "waiting for a quorum to register");
+    match RETRY.until_ok(|| consensus.propose(command.clone()), failed).await {
+        Ok(_) => Ok(()),
+        Err(rejection) => anyhow::bail!("the cluster refused this node: {rejection}"),
     }
 }

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::StreamExt;
 use muster_agent::engines::Engines;
 use muster_agent::logs::Record;
 use muster_consensus::Consensus;
@@ -16,9 +15,9 @@ use muster_core::instances::Instance;
 use muster_core::units::Millis;
 use muster_engine::logs::Nanos;
 use muster_engine::{Engine, LogRead};
+use muster_net::tasks::{Tasks, repeat};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::TelemetryConfig;
@@ -32,45 +31,67 @@ const SEARCH_EVERY: Duration = Duration::from_millis(500);
 /// How long after its end the output of an instance may still be read.
 const ENDED_LIMIT: Millis = Millis::from_secs(120);
 
-/// Returns the tasks that forward what instances write from now on, until `stop`.
+/// Starts the tasks that forward what instances write from now on.
 pub fn forward_output(
     config: &TelemetryConfig,
     consensus: &Consensus,
     engines: &Engines,
     dropped: &Arc<AtomicU64>,
-    stop: &CancellationToken,
-) -> anyhow::Result<Vec<BoxFuture<'static, ()>>> {
-    let mut tasks = Vec::new();
-    for (&format, endpoint) in &config.logs {
+    tasks: &Tasks,
+) -> anyhow::Result<()> {
+    let receivers = config
+        .logs
+        .iter()
+        .map(|(&format, endpoint)| Ok((format, Receiver::new(endpoint, format.media_type())?)));
+    for (format, receiver) in receivers.collect::<anyhow::Result<Vec<_>>>()? {
         let (entries, items) = mpsc::channel(QUEUE_MAX);
         let queue = Queue { items, batch_max: BATCH_MAX, dropped: Arc::clone(dropped) };
         let attributes = config.attributes.clone();
         let encode = move |batch: &[Entry]| format.encode(batch, &attributes);
-        tasks.push(Receiver::new(endpoint, format.media_type())?.export(queue, encode, stop.clone()).boxed());
-        let following = follow_all(consensus.clone(), engines.clone(), entries, Nanos::now());
-        tasks.push(stop.clone().run_until_cancelled_owned(following).map(drop).boxed());
+        tasks.spawn_graceful("log export", receiver.export(queue, encode, tasks.stop_token()));
+        let (consensus, engines, after) = (consensus.clone(), engines.clone(), Nanos::now());
+        let mut followers = Followers { consensus, engines, entries, after, followed: BTreeMap::new() };
+        let search = async move || {
+            followers.update();
+            SEARCH_EVERY
+        };
+        tasks.spawn("log followers", repeat(search));
     }
-    Ok(tasks)
+    Ok(())
 }
 
-async fn follow_all(consensus: Consensus, engines: Engines, entries: mpsc::Sender<Entry>, after: Nanos) {
-    let mut followed = BTreeMap::new();
-    loop {
+/// Follows the output of each instance of this host, for one receiver.
+struct Followers {
+    consensus: Consensus,
+    engines: Engines,
+    entries: mpsc::Sender<Entry>,
+    after: Nanos,
+    followed: BTreeMap<InstanceId, AbortOnDropHandle<()>>,
+}
+
+impl Followers {
+    /// Starts following new instances, and stops following those that ended long ago.
+    fn update(&mut self) {
+        let Followers { consensus, engines, entries, after, followed } = self;
         let (node, now) = (consensus.node(), consensus.now());
         let is_wanted =
             |it: &Instance| it.node == node && it.ended_at.is_none_or(|end| now < end + ENDED_LIMIT);
-        let mut before = std::mem::take(&mut followed);
+        let mut before = std::mem::take(followed);
         consensus.with_state(|state| {
             for (id, instance) in state.instances.iter().filter(|(_, instance)| is_wanted(instance)) {
                 let Some(engine) = engines.get(&instance.engine) else { continue };
                 let start = || {
-                    tokio::spawn(follow(Arc::clone(engine), id, Arc::clone(instance), after, entries.clone()))
+                    tokio::spawn(follow(
+                        Arc::clone(engine),
+                        id,
+                        Arc::clone(instance),
+                        *after,
+                        entries.clone(),
+                    ))
                 };
                 followed.insert(id, before.remove(&id).unwrap_or_else(|| AbortOnDropHandle::new(start())));
             }
         });
-        drop(before);
-        sleep(SEARCH_EVERY).await;
     }
 }
 

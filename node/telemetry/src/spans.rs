@@ -11,13 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, UNIX_EPOCH};
 
-use futures_util::future::BoxFuture;
 use muster_consensus::Consensus;
 use muster_core::ClusterState;
 use muster_gateway::{Gateway, Trace, Tracer};
+use muster_net::tasks::Tasks;
 use muster_util::random;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
 use super::TelemetryConfig;
 use super::export::{Queue, Receiver};
@@ -27,15 +26,15 @@ use super::otlp::{self, Span, attribute};
 const QUEUE_MAX: usize = 16_384;
 const BATCH_MAX: usize = 1_024;
 
-/// Turns tracing on, if the configuration names a receiver. Returns the task that exports the traces until `stop`.
+/// Turns tracing on and starts the task that exports the traces, if the configuration names a receiver.
 pub fn export_traces(
     config: &TelemetryConfig,
     consensus: Consensus,
     gateway: &Gateway,
     dropped: Arc<AtomicU64>,
-    stop: CancellationToken,
-) -> anyhow::Result<Option<BoxFuture<'static, ()>>> {
-    let Some(endpoint) = &config.traces else { return Ok(None) };
+    tasks: &Tasks,
+) -> anyhow::Result<()> {
+    let Some(endpoint) = &config.traces else { return Ok(()) };
     let (finished, items) = mpsc::channel(QUEUE_MAX);
     let (ratio, follows_parent) = (config.sample_ratio.unwrap_or(1.0), !config.ignore_parent);
     gateway.trace_with(Tracer { ratio, follows_parent, finished, dropped: Arc::clone(&dropped) });
@@ -47,7 +46,9 @@ pub fn export_traces(
         vec![otlp::request(&resource, traces.iter().flat_map(|trace| spans(trace, &published.state)))]
     };
     let queue = Queue { items, batch_max: BATCH_MAX, dropped };
-    Ok(Some(Box::pin(Receiver::new(endpoint, otlp::MEDIA_TYPE)?.export(queue, encode, stop))))
+    let receiver = Receiver::new(endpoint, otlp::MEDIA_TYPE)?;
+    tasks.spawn_graceful("trace export", receiver.export(queue, encode, tasks.stop_token()));
+    Ok(())
 }
 
 fn spans(trace: &Trace, state: &ClusterState) -> Vec<Span> {

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use http::StatusCode;
-use muster_controller::metering::{SETTLE_LIMIT, SETTLE_PATH};
+use muster_controller::metering::{SETTLE, SETTLE_LIMIT};
 use muster_core::ids::NodeId;
 use muster_core::nodes::Condition;
 use muster_net::CallError;
@@ -15,7 +14,7 @@ use crate::App;
 
 /// The time for the RPC itself, in addition to [`SETTLE_LIMIT`].
 const RPC_LIMIT: Duration = Duration::from_secs(1);
-/// How long to wait for a node of a release without [`SETTLE_PATH`]. It ships its usage every 100 ms.
+/// How long to wait for a node of a release without [`SETTLE`]. It ships its usage every 100 ms.
 const OLD_RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// Asks all nodes to ship their usage. Returns those that did not confirm it.
@@ -35,8 +34,8 @@ pub(super) async fn settle(app: &App) -> Vec<u64> {
 
 async fn ask(app: &App, node: NodeId, address: &str) -> bool {
     let Some(peer) = app.peers.peer(node, address) else { return false };
-    match peer.call(SETTLE_PATH, Bytes::new(), SETTLE_LIMIT + RPC_LIMIT).await {
-        Ok(response) => response[..] == [1],
+    match SETTLE.call(&peer, &(), SETTLE_LIMIT + RPC_LIMIT).await {
+        Ok(is_settled) => is_settled,
         Err(CallError::Refused(status)) if status == StatusCode::NOT_FOUND.as_u16() => {
             sleep(OLD_RELEASE_WAIT).await;
             true

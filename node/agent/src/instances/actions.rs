@@ -14,6 +14,7 @@ use muster_core::units::{Millis, Timestamp};
 use muster_core::{ClusterState, Command, mutant, with_causes};
 use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState};
 use muster_gateway::ReadyInstance;
+use muster_net::tasks::Retry;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -25,11 +26,11 @@ use crate::images::ProvisionError;
 /// still counted, but no longer considered when the instance's cost is split among callers.
 const SETTLE_LIMIT: Duration = Duration::from_secs(10);
 /// The pause before a launch is retried after a temporary failure.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY: Retry = Retry::every(Duration::from_millis(500));
 /// The pauses before a launch is retried after an internal error of the engine. After the last one the instance fails,
 /// and the function's back-off applies. Docker also reports permanent problems as internal errors, such as an image
 /// whose user does not exist, and each attempt delays the launches of other functions.
-const REFUSED_PAUSES: [Duration; 3] = [RETRY_PAUSE, Duration::from_secs(1), Duration::from_secs(2)];
+const REFUSED_PAUSES: [Duration; 3] = [RETRY.pause(), Duration::from_secs(1), Duration::from_secs(2)];
 
 /// The engine gets this much longer than the start-up timeout to say why an instance is not ready.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(1);
@@ -209,18 +210,20 @@ async fn provide(
 ) -> Result<(), Failure> {
     let Some(package) = source.package else { return Ok(()) };
     let mut problem = "it is still being fetched".to_owned();
-    let providing = async {
-        while let Err(ProvisionError { why, may_retry }) = context.packages.provide(source).await {
-            if !may_retry {
-                return Err(Failure { reason: why, observed: Some("its package cannot be used".to_owned()) });
+    let attempt = || async {
+        match context.packages.provide(source).await {
+            Ok(()) => Ok(Ok(())),
+            Err(ProvisionError { why, may_retry: true }) => Err(why),
+            Err(ProvisionError { why, may_retry: false }) => {
+                Ok(Err(Failure { reason: why, observed: Some("its package cannot be used".to_owned()) }))
             }
-            tracing::debug!(instance = %id, %package, why, "a launch waits for its package");
-            problem = why;
-            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Ok(())
     };
-    let in_time = timeout_at(deadline, providing).await;
+    let waiting = |why: String| {
+        tracing::debug!(instance = %id, %package, why, "a launch waits for its package");
+        problem = why;
+    };
+    let in_time = timeout_at(deadline, RETRY.until_ok(attempt, waiting)).await;
     in_time.map_err(|_elapsed| Failure {
         reason: format!("its package {package} was not ready in time: {problem}"),
         observed: Some("its node did not get its package in time".to_owned()),
@@ -282,7 +285,7 @@ async fn launch(
                 Ok(image) => launch.image = image,
                 Err(unready) if unready.may_retry => {
                     tracing::warn!(instance = %id, "a launch waits for its image: {}", unready.why);
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY.pause()).await;
                     continue;
                 }
                 Err(unready) => {
@@ -294,7 +297,7 @@ async fn launch(
         match engine.launch(&launch).await {
             Ok(addr) => return Ok(addr),
             // The image was removed since. The caller's deadline limits the retries.
-            Err(EngineError::NoSuchImage { .. }) => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(EngineError::NoSuchImage { .. }) => tokio::time::sleep(RETRY.pause()).await,
             Err(error) => {
                 let failure = || Failure { reason: error.reason(), observed: error.public_reason() };
                 let pause = pause_after(&error, &mut pauses).ok_or_else(failure)?;
@@ -334,7 +337,7 @@ fn pause_after(error: &EngineError, refused_pauses: &mut impl Iterator<Item = Du
     match error {
         _ if !error.may_retry() => None,
         EngineError::Refused { .. } => refused_pauses.next(),
-        _ => Some(RETRY_PAUSE),
+        _ => Some(RETRY.pause()),
     }
 }
 
@@ -428,7 +431,7 @@ mod tests {
         // An engine that does not answer does not use up the retries.
         let no_answer = EngineError::Deadline { operation: "start the container" };
         for _ in 0..100 {
-            assert_eq!(pause_after(&no_answer, &mut refused_pauses), Some(RETRY_PAUSE));
+            assert_eq!(pause_after(&no_answer, &mut refused_pauses), Some(RETRY.pause()));
         }
         assert_eq!(pause_after(&refused(io::ErrorKind::NotFound), &mut refused_pauses), None);
         let temporary = refused(io::ErrorKind::OutOfMemory);

@@ -14,9 +14,9 @@ pub(super) async fn run(context: Arc<Context>) {
     let host = context.gateway.instances();
     // Also if pausing is disabled: instances may be paused since before a restart with another configuration.
     host.set_pauser(Arc::new(EnginePauser(Arc::clone(&context))));
-    match context.settings.pause_idle_after_ms {
-        0 => std::future::pending().await,
-        after_ms => host.pause_idle(Duration::from_millis(after_ms)).await,
+    let after_ms = context.settings.pause_idle_after_ms;
+    if after_ms > 0 {
+        host.pause_idle(Duration::from_millis(after_ms)).await;
     }
 }
 

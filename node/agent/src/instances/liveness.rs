@@ -15,6 +15,7 @@ use muster_core::functions::EngineKind;
 use muster_core::ids::{Generation, InstanceId};
 use muster_core::instances::{Command, DrainReason, Phase};
 use muster_core::with_causes;
+use muster_net::tasks::every;
 
 use super::actions;
 use super::context::Context;
@@ -38,11 +39,10 @@ struct Candidate {
 pub(super) async fn run(context: Arc<Context>) {
     let every_ms = context.settings.probe_every_ms;
     if every_ms == 0 {
-        return std::future::pending().await;
+        return;
     }
     let mut missed: BTreeMap<InstanceId, u32> = BTreeMap::new();
-    loop {
-        tokio::time::sleep(Duration::from_millis(every_ms)).await;
+    every(Duration::from_millis(every_ms), async move || {
         let results: Vec<_> = stream::iter(candidates(&context))
             .map(|candidate| async {
                 let engine = actions::engine(&context, candidate.engine)?;
@@ -76,7 +76,8 @@ pub(super) async fn run(context: Arc<Context>) {
         }
         missed = still_missed;
         replace_overrun(&context);
-    }
+    })
+    .await;
 }
 
 /// Drains instances that still work on a request long after its deadline. Their other requests may finish.

@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_net::tasks::every;
+
 use super::context::Context;
 
 const COLLECT_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(context: Arc<Context>) {
-    loop {
-        tokio::time::sleep(COLLECT_EVERY).await;
+    every(COLLECT_EVERY, async move || {
         // A replica that has not caught up lacks new functions, whose logs must stay.
         if context.consensus.linearize().await.is_err() {
-            continue;
+            return;
         }
         let functions: BTreeMap<_, _> = context.consensus.with_state(|state| {
             state.functions.iter().map(|(name, function)| (name.clone(), function.created_at)).collect()
@@ -22,5 +23,6 @@ pub(super) async fn run(context: Arc<Context>) {
         for engine in context.engines.values() {
             engine.retain_logs(functions.clone()).await;
         }
-    }
+    })
+    .await;
 }

@@ -19,11 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use muster_core::functions::EngineKind;
 use muster_core::ids::InstanceId;
 use muster_core::instances;
 use muster_core::reconcile::{self, AgentAction, FoundInstance, FoundPhase};
 use muster_engine::{LocalInstance, RunState};
+use muster_net::tasks::{Retry, Tasks};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
@@ -33,7 +35,7 @@ pub use context::Context;
 use listing::{LIST_LIMIT, Listing, Listings};
 
 /// The pause before the agent asks again whether this replica is up to date.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY: Retry = Retry::every(Duration::from_millis(100));
 
 /// The shortest time between two comparisons after changes of the state. A comparison visits every instance of this
 /// host, and under load the state changes thousands of times a second.
@@ -90,24 +92,23 @@ impl Agent {
     }
 
     /// Runs until stopped. Instances keep running; the next start adopts them.
-    pub async fn run(mut self, stop: CancellationToken) {
-        let context = Arc::clone(&self.context);
-        tokio::select! {
-            () = self.reconcile() => {}
-            () = report::run(Arc::clone(&context)) => {}
-            () = log_gc::run(Arc::clone(&context)) => {}
-            () = firewall::run(Arc::clone(&context)) => {}
-            () = liveness::run(Arc::clone(&context)) => {}
-            () = idle_pause::run(context) => {}
-            () = stop.cancelled() => {}
-        }
+    #[inline(never)]
+    pub fn run(mut self, tasks: &Tasks) -> BoxFuture<'static, ()> {
+        let context = || Arc::clone(&self.context);
+        report::spawn(context(), tasks);
+        tasks.spawn("log removal", log_gc::run(context()));
+        tasks.spawn("firewall", firewall::run(context()));
+        tasks.spawn("liveness probes", liveness::run(context()));
+        tasks.spawn("idle pauses", idle_pause::run(context()));
+        let stop = tasks.stop_token();
+        Box::pin(async move {
+            stop.run_until_cancelled(self.reconcile()).await;
+        })
     }
 
     async fn reconcile(&mut self) {
         // A replica that has not caught up does not know all instances, and the agent would stop those.
-        while self.context.consensus.linearize().await.is_err() {
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
+        self.context.consensus.catch_up(RETRY).await;
         let engine_changed = Arc::new(Notify::new());
         let mut forwarders = JoinSet::new();
         for engine in self.context.engines.values() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_core::functions::Source;
 use muster_core::ids::FunctionName;
 use muster_core::observation::NodeReport;
+use muster_net::tasks::{Tasks, repeat};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -19,24 +20,22 @@ const IMAGES_EVERY: Duration = Duration::from_secs(10);
 /// The most images in a report.
 const IMAGES_MAX: usize = 1_000;
 
-pub(super) async fn run(context: Arc<Context>) {
-    let images = watch::Sender::new(BTreeSet::new());
-    // Concurrently, because the leader considers a host down if its reports wait for a slow engine.
-    tokio::join!(update_images(&context, &images), send_reports(&context, images.subscribe()));
+pub(super) fn spawn(context: Arc<Context>, tasks: &Tasks) {
+    let (present, images) = watch::channel(BTreeSet::new());
+    // Separate tasks, because the leader considers a host down if its reports wait for a slow engine.
+    tasks.spawn("reports", send_reports(Arc::clone(&context), images));
+    let update = async move || {
+        present.send_replace(present_images(&context).await);
+        IMAGES_EVERY
+    };
+    tasks.spawn("image inventory", repeat(update));
 }
 
-async fn update_images(context: &Context, images: &watch::Sender<BTreeSet<String>>) {
-    loop {
-        images.send_replace(present_images(context).await);
-        tokio::time::sleep(IMAGES_EVERY).await;
-    }
-}
-
-async fn send_reports(context: &Context, images: watch::Receiver<BTreeSet<String>>) {
+async fn send_reports(context: Arc<Context>, images: watch::Receiver<BTreeSet<String>>) {
     let every = Duration::from_millis(context.settings.report_every_ms);
     let pressure = context.gateway.queue_grew();
     loop {
-        let report = report(context, &images.borrow());
+        let report = report(&context, &images.borrow());
         context.controller.report(report).await;
         tokio::time::sleep(PAUSE).await;
         // Both the end of the interval and a waiting request cause a report.

@@ -10,19 +10,20 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use muster_core::ids::{FunctionName, InstanceId, NodeId};
 use muster_core::units::Timestamp;
 use muster_core::with_causes;
+use muster_net::tasks::Retry;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::merge::merged;
-use super::record::{Record, Request, decode, line_of};
-use super::{Logs, OPEN_LIMIT, PEER_PATH};
+use super::record::{Record, Request, decode};
+use super::{Logs, OPEN_LIMIT, READ};
 
 /// Reading the existing output of a host ends if it sends nothing for this long.
 const STALL: Duration = Duration::from_secs(15);
 /// The pause before a host that did not answer is asked again.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY: Retry = Retry::every(Duration::from_secs(1));
 /// How often the reader's permission and the list of hosts are checked.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// How many records are buffered for the reader.
@@ -162,7 +163,7 @@ impl Logs {
             if !std::mem::replace(&mut missed, true) && to.send((node, problem)).await.is_err() {
                 return;
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY.pause()).await;
         }
     }
 
@@ -179,7 +180,7 @@ impl Logs {
         if node == self.node {
             return Ok(self.read_host(request).await?.map(Ok).boxed());
         }
-        let opened = self.peers.open(node, PEER_PATH, line_of(&request), OPEN_LIMIT).await;
+        let opened = READ.open(&self.peers, node, &request, OPEN_LIMIT).await;
         let opened = opened.map_err(|error| with_causes(&error))?;
         let chunks = stream::try_unfold(opened, |mut opened| async move {
             let chunk: Option<Bytes> = opened.chunk().await.map_err(|error| with_causes(&error))?;

@@ -12,12 +12,13 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::body::Body;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
+use http::StatusCode;
 use muster_consensus::Consensus;
 use muster_core::ids::NodeId;
-use muster_net::PeerClient;
+use muster_net::rpc::{Codec, Endpoint, Refusal, Router, Streamed};
+use muster_net::{Body, PeerClient};
 use muster_util::shares::Shares;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -27,10 +28,15 @@ pub use cluster::Query;
 use record::Request;
 pub use record::{Record, line_of};
 
-/// The path at which another node reads this host's output. It contains the version of the format.
-pub const PEER_PATH: &str = "/peer/logs/1";
+/// Reads the output of another host, as one [`Record`] per line.
+const READ: Endpoint<Request, Streamed> = Endpoint::streaming(
+    "/peer/logs/1",
+    REQUEST_MAX,
+    Codec { encode: |request| Ok(line_of(request)), ..Codec::json() },
+)
+.refusing_malformed_with(StatusCode::SERVICE_UNAVAILABLE);
 /// The largest request between nodes. It lists the instances whose output was read already.
-pub const REQUEST_MAX: usize = 1024 * 1024;
+const REQUEST_MAX: usize = 1024 * 1024;
 /// The most clients that can read logs from this node at the same time. Each may need a file or a connection to the
 /// engine for each instance.
 const READERS_MAX: usize = 64;
@@ -73,10 +79,14 @@ impl Logs {
         let _set_once = self.engines.set(Arc::new(engines));
     }
 
-    /// Answers another node with the output of this host's instances. `stop` ends the answer.
-    pub async fn answer_peer(&self, body: &[u8], stop: CancellationToken) -> Result<Body, String> {
-        let request: Request =
-            serde_json::from_slice(body).map_err(|error| format!("the request is malformed: {error}"))?;
+    /// Adds the endpoint at which other nodes read the output of this host's instances. `stop` ends its responses.
+    pub fn register(&self, router: &mut Router, stop: CancellationToken) {
+        router.add_stream(&READ, &(self.clone(), stop), async |(logs, stop), _, request| {
+            logs.answer_peer(request, stop).await.map_err(Refusal::unavailable)
+        });
+    }
+
+    async fn answer_peer(&self, request: Request, stop: CancellationToken) -> Result<Body, String> {
         let permit = Arc::clone(&self.peer_readers).try_acquire_owned();
         let permit = permit.map_err(|_| "too many nodes are reading logs from this node".to_owned())?;
         let records = self.read_host(request).await?.take_until(stop.cancelled_owned());
@@ -99,7 +109,7 @@ impl Logs {
 
 /// A body with these lines. Lines that are available at the same time are sent in one chunk.
 pub fn body_of(lines: BoxStream<'static, Bytes>) -> Body {
-    Body::from_stream(
+    Body::from_chunks(
         lines.ready_chunks(CHUNK_RECORDS).map(|lines| Ok::<_, Infallible>(Bytes::from(lines.concat()))),
     )
 }

@@ -4,21 +4,23 @@
 use std::io::SeekFrom;
 use std::time::Duration;
 
-use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use http::StatusCode;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_core::with_causes;
+use muster_net::Body;
+use muster_net::rpc::{Codec, Endpoint, Refusal, Router, Streamed};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::time::{sleep, timeout};
 
 use super::{FileGuard, Files, Packages, PartialFile};
 
-/// The path at which another node reads a package. It contains the version of the format.
-pub const READ_PATH: &str = "/peer/packages/1/read";
-/// The path at which another node asks this node to fetch a package from it.
-pub const COPY_PATH: &str = "/peer/packages/1/copy";
+/// Reads a package from an offset.
+const READ: Endpoint<(PackageDigest, u64), Streamed> = endpoint("/peer/packages/1/read");
+/// Asks a node to fetch a package of this size from the caller.
+const COPY: Endpoint<(PackageDigest, u64), Streamed> = endpoint("/peer/packages/1/copy");
 /// The largest request, in bytes.
 const REQUEST_MAX: usize = 1024;
 const OPEN_LIMIT: Duration = Duration::from_secs(5);
@@ -42,8 +44,10 @@ struct Request {
     number: u64,
 }
 
-pub const fn request_max() -> usize {
-    REQUEST_MAX
+const fn endpoint(path: &'static str) -> Endpoint<(PackageDigest, u64), Streamed> {
+    let codec =
+        Codec { encode: |&(package, number)| Ok(encode(package, number)), decode: |body| Ok(decode(&body)?) };
+    Endpoint::streaming(path, REQUEST_MAX, codec).refusing_malformed_with(StatusCode::SERVICE_UNAVAILABLE)
 }
 
 fn encode(package: PackageDigest, number: u64) -> Bytes {
@@ -58,6 +62,17 @@ fn decode(body: &[u8]) -> Result<(PackageDigest, u64), String> {
 }
 
 impl Packages {
+    /// Adds the endpoints at which other nodes read and copy packages.
+    pub fn register(&self, router: &mut Router) {
+        router.add_stream(&READ, self, async |packages, _, (package, offset)| {
+            let file = packages.answer_read(package, offset).await.map_err(Refusal::unavailable)?;
+            file.ok_or_else(|| Refusal::not_found("the package is not here"))
+        });
+        router.add_stream(&COPY, self, async |packages, caller, (package, bytes)| {
+            packages.answer_copy(caller, package, bytes).map_err(Refusal::unavailable)
+        });
+    }
+
     /// The other nodes. The order depends on this node and the package, so that the nodes share the load.
     pub(super) fn other_nodes(&self, package: PackageDigest) -> Vec<NodeId> {
         let others = self.consensus.with_state(|state| {
@@ -75,7 +90,8 @@ impl Packages {
             return true;
         }
         // A node that has the file answers a read at its end, with nothing.
-        let has_it = |node| self.peers.open(node, READ_PATH, encode(package, bytes), OPEN_LIMIT);
+        let request = (package, bytes);
+        let has_it = |node| READ.open(&self.peers, node, &request, OPEN_LIMIT);
         let nodes = stream::iter(self.other_nodes(package));
         let mut answers = nodes.map(has_it).buffer_unordered(ASKED_AT_ONCE);
         while let Some(answer) = answers.next().await {
@@ -133,8 +149,7 @@ impl Packages {
         bytes: u64,
         partial: &mut PartialFile,
     ) -> Result<(), String> {
-        let request = encode(package, partial.bytes());
-        let opened = self.peers.open(node, READ_PATH, request, OPEN_LIMIT).await;
+        let opened = READ.open(&self.peers, node, &(package, partial.bytes()), OPEN_LIMIT).await;
         let mut opened = opened.map_err(|error| with_causes(&error))?;
         while partial.bytes() < bytes {
             let chunk = timeout(STALL, opened.chunk()).await.map_err(|_| "it stopped sending".to_owned())?;
@@ -175,8 +190,7 @@ impl Packages {
     }
 
     async fn copy_to(&self, other: NodeId, package: PackageDigest, bytes: u64) -> Result<(), String> {
-        let request = encode(package, bytes);
-        let opened = self.peers.open(other, COPY_PATH, request, OPEN_LIMIT).await;
+        let opened = COPY.open(&self.peers, other, &(package, bytes), OPEN_LIMIT).await;
         let mut opened = opened.map_err(|error| with_causes(&error))?;
         let mut answer = Vec::new();
         while let Some(chunk) = timeout(STALL, opened.chunk())
@@ -193,8 +207,7 @@ impl Packages {
     }
 
     /// Answers another node that reads a package. `None`: this node does not have it.
-    pub async fn answer_read(&self, body: &[u8]) -> Result<Option<Body>, String> {
-        let (package, offset) = decode(body)?;
+    async fn answer_read(&self, package: PackageDigest, offset: u64) -> Result<Option<Body>, String> {
         let files = self.files()?;
         let held = files.hold(package);
         let permit = std::sync::Arc::clone(&self.readers).try_acquire_owned();
@@ -213,12 +226,11 @@ impl Packages {
             chunk.truncate(count);
             Ok::<_, std::io::Error>((count > 0).then(|| (Bytes::from(chunk), (file, held, permit))))
         });
-        Ok(Some(Body::from_stream(chunks)))
+        Ok(Some(Body::from_chunks(chunks)))
     }
 
     /// Fetches a package at the request of another node. The answer is dots while the fetch runs, then its result.
-    pub async fn answer_copy(&self, caller: NodeId, body: &[u8]) -> Result<Body, String> {
-        let (package, bytes) = decode(body)?;
+    fn answer_copy(&self, caller: NodeId, package: PackageDigest, bytes: u64) -> Result<Body, String> {
         if bytes > self.bytes_max {
             return Err(format!("this node accepts packages of at most {} bytes", self.bytes_max));
         }
@@ -242,7 +254,7 @@ impl Packages {
             };
             Some((result, None))
         });
-        Ok(Body::from_stream(progress))
+        Ok(Body::from_chunks(progress))
     }
 }
 

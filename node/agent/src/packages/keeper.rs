@@ -10,8 +10,8 @@ use muster_core::functions::Source;
 use muster_core::ids::PackageDigest;
 use muster_core::packages;
 use muster_core::units::Timestamp;
+use muster_net::tasks::{Next, Retry, Tasks, every, on_change};
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use super::{FETCHES_MAX, Packages};
 
@@ -20,29 +20,25 @@ const CHECK_PAUSE: Duration = Duration::from_millis(200);
 /// How often missing packages are looked for without a change of the state. A node that has one may be back.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// The pause before a failed fetch is repeated. It doubles with each failure, up to the maximum.
-const RETRY_FIRST: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(60);
+const RETRY: Retry = Retry::doubling(Duration::from_secs(1), Duration::from_secs(60));
 /// How long a file is kept whose package is not in the state. The package may be about to be committed.
 const KEEP_UNKNOWN: Duration = Duration::from_secs(600);
 const REMOVE_EVERY: Duration = Duration::from_secs(5);
 
 impl Packages {
-    pub async fn keep(self, stop: CancellationToken) {
-        if self.files.is_none() {
-            return;
-        }
-        tokio::select! {
-            ((), ()) = async { tokio::join!(self.fetch_ahead(), self.remove_unused()) } => {}
-            () = stop.cancelled() => {}
+    /// Starts the tasks that fetch needed packages and remove unused ones.
+    pub fn spawn(&self, tasks: &Tasks) {
+        if self.files.is_some() {
+            tasks.spawn("package fetches", self.clone().fetch_ahead());
+            tasks.spawn("unused packages", self.clone().remove_unused());
         }
     }
 
     /// Prepares the packages of functions before a launch needs them.
-    async fn fetch_ahead(&self) {
-        let mut states = self.consensus.changes();
-        let mut failed: BTreeMap<PackageDigest, (Instant, Duration)> = BTreeMap::new();
+    async fn fetch_ahead(self) {
+        let mut failed: BTreeMap<PackageDigest, (Instant, Retry)> = BTreeMap::new();
         let mut taken = BTreeSet::new();
-        loop {
+        on_change(self.consensus.changes(), async move || {
             let wanted = self.wanted();
             taken.retain(|source| wanted.contains(source));
             let digest = |source: &Source| source.package.expect("wanted sources have a package");
@@ -52,12 +48,12 @@ impl Packages {
                 !taken.contains(source) && failed.get(&digest(source)).is_none_or(|(at, _)| *at <= now)
             });
             let due: Vec<Source> = due.collect();
-            let mut done =
-                stream::iter(due)
-                    .map(|source| async move {
-                        (self.provide(&source).await.map_err(|unready| unready.why), source)
-                    })
-                    .buffer_unordered(FETCHES_MAX);
+            let packages = &self;
+            let mut done = stream::iter(due)
+                .map(|source| async move {
+                    (packages.provide(&source).await.map_err(|unready| unready.why), source)
+                })
+                .buffer_unordered(FETCHES_MAX);
             while let Some((provided, source)) = done.next().await {
                 let package = digest(&source);
                 match provided {
@@ -66,16 +62,16 @@ impl Packages {
                         taken.insert(source);
                     }
                     Err(why) => {
-                        let pause = failed.get(&package).map_or(RETRY_FIRST, |(_, last)| *last * 2);
-                        let pause = pause.min(RETRY_MAX);
+                        let mut retry = failed.get(&package).map_or(RETRY, |(_, retry)| *retry);
                         tracing::warn!(%package, why, "a package is not ready on this host yet");
-                        failed.insert(package, (Instant::now() + pause, pause));
+                        failed.insert(package, (Instant::now() + retry.fail(), retry));
                     }
                 }
             }
             sleep(CHECK_PAUSE).await;
-            let _elapsed = tokio::time::timeout(CHECK_EVERY, states.changed()).await;
-        }
+            Next::ChangeOr(CHECK_EVERY)
+        })
+        .await;
     }
 
     /// The sources with a package that an engine of this host can run.
@@ -95,14 +91,14 @@ impl Packages {
         wanted.into_values().collect()
     }
 
-    async fn remove_unused(&self) {
+    async fn remove_unused(self) {
         let mut unknown: BTreeMap<PackageDigest, Instant> = BTreeMap::new();
-        loop {
-            sleep(REMOVE_EVERY.min(self.keep_unused.max(Duration::from_millis(100)))).await;
+        let pause = REMOVE_EVERY.min(self.keep_unused.max(Duration::from_millis(100)));
+        every(pause, async move || {
             self.propose_removals().await;
             // A replica that has not caught up does not know new packages, which must stay.
             if self.consensus.linearize().await.is_err() {
-                continue;
+                return;
             }
             let known: BTreeSet<PackageDigest> =
                 self.consensus.with_state(|state| state.packages.iter().map(|(digest, _)| digest).collect());
@@ -112,7 +108,8 @@ impl Packages {
                     tracing::warn!("unused packages could not be removed: {}", error.reason());
                 }
             }
-        }
+        })
+        .await;
     }
 
     fn remove_all_but(

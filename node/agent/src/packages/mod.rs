@@ -23,7 +23,6 @@ use tokio::time::timeout;
 
 use crate::engines::Engines;
 use crate::images::ProvisionError;
-pub use fetch::{COPY_PATH, READ_PATH, request_max};
 use muster_storage::blobs::{FileGuard, Files, PartialFile};
 
 /// The folder in a node's data directory that has the files.

@@ -8,6 +8,7 @@ use muster_core::Command;
 use muster_core::ids::NodeId;
 use muster_core::membership::{self, Limits, RemovalTimers, Step};
 use muster_core::units::Millis;
+use muster_net::tasks::every;
 use tokio::time::{Instant, timeout};
 
 /// After this time without a commit the leader decides again. The change may still be committed later.
@@ -28,23 +29,23 @@ pub(super) struct MembershipManager {
 
 impl MembershipManager {
     /// Checks and changes the membership. Never returns.
-    pub(super) async fn run(mut self, consensus: &Consensus, voters_max: usize) {
+    pub(super) async fn run(mut self, consensus: Consensus, voters_max: usize) {
         let lease = consensus.lease_and_margin();
         let limits = Limits { voters_max, lease: millis(lease) };
-        loop {
-            tokio::time::sleep(CHECK_EVERY).await;
+        every(CHECK_EVERY, async move || {
             // The leader must have a quorum, and have applied all entries of earlier leaders.
             if consensus.linearize().await.is_err() {
-                continue;
+                return;
             }
-            let Some(step) = self.next_step(consensus, &limits) else { continue };
+            let Some(step) = self.next_step(&consensus, &limits) else { return };
             tracing::info!(?step, "changing the membership");
-            match timeout(CHANGE_LIMIT, perform(consensus, step)).await {
+            match timeout(CHANGE_LIMIT, perform(&consensus, step)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!("{error:#}"),
                 Err(_elapsed) => tracing::warn!("a change of the membership is not committed yet"),
             }
-        }
+        })
+        .await;
     }
 
     fn next_step(&mut self, consensus: &Consensus, limits: &Limits) -> Option<Step> {

@@ -21,17 +21,16 @@ use muster_core::observation::NodeReport;
 use muster_core::planner::{self, Limits, Memory};
 use muster_core::quota::{Grant, Request};
 use muster_core::units::Millis;
+use muster_net::tasks::Tasks;
 use muster_util::random;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 
 use crate::config;
 pub(crate) use observe::LeaderView;
 pub use observe::Load;
 use observe::Observations;
-use rpc::LeaderClient;
-pub use rpc::REPORT_PREFIX;
 pub(crate) use rpc::ReportError;
+use rpc::{GRANT, REPORT, VIEW};
 
 /// Before a plan, the leader confirms its leadership with a quorum if the last confirmation is older than this fraction
 /// of `controller.down_after_ms`.
@@ -48,7 +47,7 @@ pub struct Controller(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     consensus: Consensus,
-    leader: LeaderClient,
+    transport: Arc<dyn Transport>,
     observations: Observations,
     quotas: quotas::Quotas,
     /// Requests are waiting on some node: plan now.
@@ -73,7 +72,7 @@ impl Controller {
             ..Limits::default()
         };
         Controller(Arc::new(Inner {
-            leader: LeaderClient::new(transport, consensus.clone()),
+            transport,
             consensus,
             observations: Observations::default(),
             quotas: quotas::Quotas::default(),
@@ -93,7 +92,7 @@ impl Controller {
         let Some((leader, member)) = self.0.consensus.leader() else { return };
         if leader == self.0.consensus.node() {
             self.take(report);
-        } else if let Err(error) = self.0.leader.submit(leader, &member.peer, &report).await {
+        } else if let Err(error) = self.call_leader(&REPORT, leader, &member.peer, &report).await {
             tracing::debug!(%error, %leader, "a report did not reach the leader");
         }
     }
@@ -103,7 +102,7 @@ impl Controller {
         let Some((leader, member)) = self.0.consensus.leader() else { return Err(ReportError::NoLeader) };
         match leader == self.0.consensus.node() {
             true => self.grant_calls(leader, &requests),
-            false => self.0.leader.request_calls(leader, &member.peer, &requests).await,
+            false => self.call_leader(&GRANT, leader, &member.peer, &requests).await,
         }
     }
 
@@ -129,7 +128,7 @@ impl Controller {
         match self.0.consensus.leader() {
             Some((leader, _)) if leader == self.0.consensus.node() => self.own_view(),
             Some((leader, member)) => {
-                self.0.leader.view(leader, &member.peer).await.unwrap_or_else(|error| {
+                self.call_leader(&VIEW, leader, &member.peer, &()).await.unwrap_or_else(|error| {
                     tracing::debug!(%error, %leader, "the leader did not answer");
                     LeaderView::default()
                 })
@@ -153,15 +152,12 @@ impl Controller {
         }
     }
 
-    /// Plans while this node leads, until stopped.
-    pub async fn run(self, stop: CancellationToken) {
-        tokio::select! {
-            () = self.lead_when_elected() => {}
-            () = stop.cancelled() => {}
-        }
+    /// Starts the task that plans while this node leads.
+    pub fn spawn(&self, tasks: &Tasks) {
+        tasks.spawn("controller", self.clone().lead_when_elected());
     }
 
-    async fn lead_when_elected(&self) {
+    async fn lead_when_elected(self) {
         let mut leadership = self.0.consensus.leadership();
         loop {
             let term = {
@@ -185,8 +181,8 @@ impl Controller {
         self.0.observations.begin();
         tokio::select! {
             () = self.plan_for_a_term(term) => {}
-            () = membership::MembershipManager::default().run(&self.0.consensus, self.0.voters_max) => {}
-            () = version::run(&self.0.consensus) => {}
+            () = membership::MembershipManager::default().run(self.0.consensus.clone(), self.0.voters_max) => {}
+            () = version::run(self.0.consensus.clone()) => {}
         }
         self.0.quotas.end();
     }

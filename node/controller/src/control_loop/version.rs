@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_consensus::Consensus;
 use muster_core::Command;
 use muster_core::version::{self, Obstacle, Step};
+use muster_net::tasks::repeat;
 
 /// How often the members are asked. A node that is too old for the cluster notices it within this time.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -13,18 +14,19 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const CHECK_SILENT_EVERY: Duration = Duration::from_millis(100);
 
 /// Asks the members and raises the version. Never returns.
-pub(super) async fn run(consensus: &Consensus) {
+pub(super) async fn run(consensus: Consensus) {
     let mut last_step = None;
-    loop {
-        let raised = raise(consensus, &mut last_step).await;
-        if !raised {
-            let only_silent = matches!(
-                &last_step,
-                Some(Step::Held { by, .. }) if by.values().all(|why| *why == Obstacle::Silent)
-            );
-            tokio::time::sleep(if only_silent { CHECK_SILENT_EVERY } else { CHECK_EVERY }).await;
+    repeat(async move || {
+        if raise(&consensus, &mut last_step).await {
+            return Duration::ZERO;
         }
-    }
+        let only_silent = matches!(
+            &last_step,
+            Some(Step::Held { by, .. }) if by.values().all(|why| *why == Obstacle::Silent)
+        );
+        if only_silent { CHECK_SILENT_EVERY } else { CHECK_EVERY }
+    })
+    .await;
 }
 
 /// Returns whether the version was raised. Then it may be possible to raise it again.

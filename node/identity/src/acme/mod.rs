@@ -12,20 +12,37 @@ use std::time::Duration;
 
 use muster_consensus::Consensus;
 use muster_core::certificates::Certificate;
+use muster_net::tasks::{Tasks, repeat};
 use muster_tls::{HostCertificate, PublicTls};
 
 pub use self::config::AcmeConfig;
-pub use self::orders::Orders;
+use self::orders::Orders;
 pub use self::plain_http::serve_plain_http;
 use crate::secrets::{Purpose, Secrets};
 
 /// How often a node looks for new certificates, and the leader for host names that need one.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
+/// Starts the tasks that order certificates and give them to the public listener.
+///
+/// # Errors
+/// If `acme.ca_file` cannot be used.
+pub fn spawn(
+    config: AcmeConfig,
+    consensus: Consensus,
+    secrets: Secrets,
+    tls: PublicTls,
+    tasks: &Tasks,
+) -> anyhow::Result<()> {
+    tasks.spawn("certificate orders", Orders::new(config, consensus.clone(), secrets.clone())?.run());
+    tasks.spawn("certificates", install_certificates(consensus, secrets, tls));
+    Ok(())
+}
+
 /// Gives the public listener the certificates of the replicated state. Never returns.
-pub async fn install_certificates(consensus: Consensus, secrets: Secrets, tls: PublicTls) {
+async fn install_certificates(consensus: Consensus, secrets: Secrets, tls: PublicTls) {
     let mut shown = None;
-    loop {
+    repeat(async move || {
         let hosts = consensus.with_state(|state| state.certificates.hosts.clone());
         if shown.as_ref() != Some(&hosts) {
             let (mut loaded, mut is_complete) = (BTreeMap::new(), true);
@@ -42,8 +59,9 @@ pub async fn install_certificates(consensus: Consensus, secrets: Secrets, tls: P
             tls.set_hosts(loaded);
             shown = is_complete.then_some(hosts);
         }
-        tokio::time::sleep(CHECK_EVERY).await;
-    }
+        CHECK_EVERY
+    })
+    .await;
 }
 
 async fn load(secrets: &Secrets, host: &str, certificate: &Certificate) -> anyhow::Result<HostCertificate> {

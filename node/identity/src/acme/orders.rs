@@ -14,6 +14,7 @@ use instant_acme::{
 };
 use muster_consensus::Consensus;
 use muster_core::certificates::{Certificate, Command};
+use muster_net::tasks::{Next, while_leader};
 use muster_tls::HostCertificate;
 use tokio::sync::OnceCell;
 
@@ -27,7 +28,7 @@ const POLL_POLICY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(
 const ORDERS_MAX: usize = 8;
 
 #[derive(Debug)]
-pub struct Orders {
+pub(super) struct Orders {
     config: AcmeConfig,
     consensus: Consensus,
     secrets: Secrets,
@@ -35,20 +36,17 @@ pub struct Orders {
 }
 
 impl Orders {
-    pub fn new(config: AcmeConfig, consensus: Consensus, secrets: Secrets) -> anyhow::Result<Self> {
+    pub(super) fn new(config: AcmeConfig, consensus: Consensus, secrets: Secrets) -> anyhow::Result<Self> {
         let client = muster_net::web_client::builder(config.ca_file.as_deref()).context("`acme.ca_file`")?;
         Ok(Orders { client: client.timeout(REQUEST_LIMIT).build()?, config, consensus, secrets })
     }
 
     /// Never returns.
-    pub async fn run(self) {
-        loop {
-            tokio::time::sleep(CHECK_EVERY).await;
+    pub(super) async fn run(self) {
+        let next = Next::After(CHECK_EVERY);
+        while_leader(self.consensus.clone(), next, async move || {
             // A new leader may not have applied the last certificates yet.
-            if self.consensus.is_leader()
-                && !self.due().await.is_empty()
-                && self.consensus.linearize().await.is_ok()
-            {
+            if !self.due().await.is_empty() && self.consensus.linearize().await.is_ok() {
                 let account = OnceCell::new();
                 let due = stream::iter(self.due().await);
                 due.for_each_concurrent(ORDERS_MAX, |(host, failures)| {
@@ -59,7 +57,9 @@ impl Orders {
             if self.consensus.is_leader() {
                 self.forget_unused().await;
             }
-        }
+            next
+        })
+        .await;
     }
 
     /// The host names that need an order now, each with its failures so far.

@@ -13,24 +13,38 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use http::StatusCode;
 use muster_consensus::Consensus;
 use muster_core::ids::{AccountName, KeyId, NodeId, SealingKeyId};
 use muster_core::secrets::{Encrypted, Sealed, SecretName};
 use muster_core::with_causes;
 use muster_engine::{SecretValue, SecretValues};
 use muster_net::PeerClient;
+use muster_net::rpc::{Codec, Endpoint, Refusal, Router};
+use muster_net::tasks::{Tasks, repeat};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 pub use self::config::SecretsConfig;
 use self::sealing::SealingKey;
 
-/// The path at which a node asks another one for a key. The request is the id of the key, or empty for the one that
-/// encrypts new secrets.
-pub const KEY_PATH: &str = "/peer/secrets/1/key";
+/// Asks a node for the key with this id, or without an id for the one that encrypts new secrets.
+const KEY: Endpoint<Option<SealingKeyId>, SealingKey> =
+    Endpoint::new("/peer/secrets/1/key", MESSAGE_MAX, ID_TEXT, KEY_TEXT)
+        .refusing_malformed_with(StatusCode::NOT_FOUND);
+const ID_TEXT: Codec<Option<SealingKeyId>> = Codec {
+    encode: |id| Ok(id.map(|id| id.to_string()).unwrap_or_default().into()),
+    decode: |body| match &body[..] {
+        [] => Ok(None),
+        id => Ok(Some(std::str::from_utf8(id)?.parse().map_err(|_| "the request has no key id")?)),
+    },
+};
+const KEY_TEXT: Codec<SealingKey> = Codec {
+    encode: |key| Ok(key.reveal().into()),
+    decode: |body| Ok(SealingKey::parse(std::str::from_utf8(&body)?).ok_or("the response is no key")?),
+};
 /// Bytes of a request or an answer: a key in hexadecimal.
-pub const MESSAGE_MAX: usize = 64;
+const MESSAGE_MAX: usize = 64;
 const ASK_LIMIT: Duration = Duration::from_secs(2);
 /// How often a node checks whether it has the cluster's key.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -110,10 +124,14 @@ impl Secrets {
         Ok(Secrets(Arc::new(inner)))
     }
 
-    /// Gets the cluster's key if this node does not have it, and saves it. Never returns.
-    pub async fn keep_key(self) {
+    /// Starts the task that gets the cluster's key if this node does not have it, and saves it.
+    pub fn spawn(&self, tasks: &Tasks) {
+        tasks.spawn("key for secrets", self.clone().keep_key());
+    }
+
+    async fn keep_key(self) {
         let mut saved = None;
-        loop {
+        repeat(async move || {
             if self.current().await.is_some() {
                 // Keys are only added.
                 let count = self.0.keys.lock().len();
@@ -121,8 +139,9 @@ impl Secrets {
                     self.save().await;
                 }
             }
-            tokio::time::sleep(CHECK_EVERY).await;
-        }
+            CHECK_EVERY
+        })
+        .await;
     }
 
     /// Fetches and saves the keys of all secrets. There are several if secrets were set after a restore without the old key.
@@ -209,13 +228,11 @@ impl Secrets {
         Ok(values)
     }
 
-    /// Answers another node that asks for a key.
-    pub fn answer(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let id = match request {
-            [] => None,
-            id => Some(std::str::from_utf8(id).ok()?.parse().ok()?),
-        };
-        self.known(id).map(|key| key.reveal().into_bytes())
+    /// Adds the endpoint at which members fetch a key that they lack.
+    pub fn register(&self, router: &mut Router) {
+        router.add(&KEY, self, async |secrets, _, id| {
+            secrets.known(id).ok_or_else(|| Refusal::not_found("this node does not have the key"))
+        });
     }
 
     /// The key for new secrets: that of the latest one, or else this node's first.
@@ -259,8 +276,7 @@ impl Secrets {
     }
 
     async fn ask(&self, node: NodeId, id: Option<SealingKeyId>) -> Result<SealingKey, String> {
-        let request = Bytes::from(id.map(|id| id.to_string()).unwrap_or_default());
-        let opened = self.0.peers.open(node, KEY_PATH, request, ASK_LIMIT).await;
+        let opened = KEY.open(&self.0.peers, node, &id, ASK_LIMIT).await;
         let mut opened = opened.map_err(|error| with_causes(&error))?;
         let mut text = Vec::new();
         while let Some(chunk) = opened.chunk().await.map_err(|error| with_causes(&error))? {
@@ -269,7 +285,6 @@ impl Secrets {
                 return Err("its answer is too long".to_owned());
             }
         }
-        let key = std::str::from_utf8(&text).ok().and_then(SealingKey::parse);
-        key.ok_or_else(|| "its answer is no key".to_owned())
+        KEY.decode_response(text.into()).map_err(|error| with_causes(&error))
     }
 }

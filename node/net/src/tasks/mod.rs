@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A round is an `async move` closure that owns its state. The compiler often cannot prove that the future is `Send` if
-//! the closure captures a reference instead.
+//! the closure captures a reference or a trait object directly; a struct around them helps.
 //!
 //! Everything here waits on tokio's clock and uses no randomness, so the simulation stays deterministic.
 
