@@ -58,3 +58,58 @@ impl ClusterState {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::calls::{Content, Phase};
+
+    fn call(kind: CallKind, attempts: u32) -> Call {
+        Call {
+            account: "alice".parse().unwrap(),
+            function: "f".parse().unwrap(),
+            kind,
+            request: Content::Inline(Arc::from(*b"request")),
+            key: None,
+            depth: 0,
+            is_sent: false,
+            order: None,
+            accepted_at: Timestamp(0),
+            deadline: Timestamp(60_000),
+            phase: Phase::Waiting { due: Timestamp(0) },
+            attempts,
+            attempts_before: 0,
+            refused: 0,
+            run_time: Millis::ZERO,
+            last: None,
+            follow_ups: Vec::new(),
+            ended_at: Timestamp(0),
+        }
+    }
+
+    #[test]
+    fn the_next_step_follows_from_kind_status_attempts_and_deadline() {
+        use CallKind::{Awaited, Callback, Request};
+        use NextStep::{Dead, Remove, Succeeded};
+        let retry = |due| NextStep::Retry { due: Timestamp(due) };
+        for (kind, attempts, status, not_started, now, want) in [
+            (Request, 1, Some(302), false, 0, Succeeded),
+            (Request, 1, Some(400), false, 0, Dead),
+            (Request, 1, Some(500), false, 0, retry(1_000)),
+            (Request, 4, None, false, 0, retry(8_000)),
+            (Request, 5, None, false, 0, Dead),
+            (Request, 1, Some(500), false, 59_000, Dead),
+            (Callback, 1, Some(302), false, 0, Dead),
+            (Callback, 1, Some(400), false, 0, retry(5_000)),
+            (Awaited, 1, Some(500), false, 0, Dead),
+            (Awaited, 1, Some(503), true, 0, Remove),
+        ] {
+            let (call, result) =
+                (call(kind, attempts), AttemptResult { status, not_started, retry_after: None });
+            let next = ClusterState::default().after_attempt(&call, result, Timestamp(now), 0);
+            assert_eq!(next, want, "{:?}, attempt {attempts}, {result:?}, at {now}", call.kind);
+        }
+    }
+}
