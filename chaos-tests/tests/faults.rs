@@ -207,7 +207,7 @@ async fn hanging_instances_are_replaced() {
             }
             // The first is found by a probe, the second by its request, which still runs long after the deadline.
             let (phase, why) = match running.function.as_str() {
-                "idle" => ("failed", "does not answer any more"),
+                "idle" => ("failed", "no longer responds"),
                 _ => ("stopped", "long after the request's deadline"),
             };
             ensure!(old.phase == phase && old.reason.as_deref().unwrap_or_default().contains(why), "{old:?}");

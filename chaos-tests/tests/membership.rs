@@ -324,7 +324,7 @@ async fn a_rolling_restart_under_load_loses_nothing() {
     for (n, led, from, to) in stopped {
         println!("node {n}, leading: {led}: the longest pause of writes was {:?}", gap(&writes, from, to));
     }
-    let handed = cluster.log(leader).contains("gave the leadership away");
+    let handed = cluster.log(leader).contains("transferred the leadership");
     assert!(handed, "the leader did not transfer the leadership before it stopped: {}", cluster.log(leader));
 }
 

@@ -166,6 +166,6 @@ async fn a_node_without_a_quorum_logs_the_measured_delays() {
     for n in 3..=5 {
         cluster.kill(n).unwrap();
     }
-    logs_delay(&cluster, 1, &format!("Node 2 answers at {} in ", cluster.peer_link(2).address()), 150).await;
+    logs_delay(&cluster, 1, &format!("Node 2 responds at {} in ", cluster.peer_link(2).address()), 150).await;
     logs_delay(&cluster, 1, "A sync of its disk takes ", 0).await;
 }

@@ -30,7 +30,7 @@ impl HostEngines {
     /// Opens the folder in which an engine keeps the output of its instances.
     fn logs(&self, engine: &str) -> anyhow::Result<logs::Store> {
         let dir = self.data_dir.join("logs").join(engine);
-        logs::Store::open(dir, self.logs).context("cannot open the folder for the output of instances")
+        logs::Store::open(dir, self.logs).context("cannot open the directory for the output of instances")
     }
 }
 
@@ -75,7 +75,7 @@ impl EngineConnector for HostEngines {
             // It may be restarting. The node votes and serves other requests meanwhile.
             let engine = Retry::every(Duration::from_secs(1))
                 .until_ok(connect, |error| {
-                    tracing::warn!("the Docker Engine does not answer: {}", with_causes(&error))
+                    tracing::warn!("the Docker Engine does not respond: {}", with_causes(&error))
                 })
                 .await;
             let engine = engine.prepare_namespaces(self.engine.prepared_namespaces);

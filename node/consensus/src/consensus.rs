@@ -217,7 +217,7 @@ impl Consensus {
         self.replica.transfer.set_stopping();
         if self.is_leader() {
             match self.replica.transfer_leadership(None).await {
-                Ok(successor) => tracing::info!(%successor, "gave the leadership away"),
+                Ok(successor) => tracing::info!(%successor, "transferred the leadership"),
                 Err(error) => tracing::info!(%error, "the leadership was not transferred"),
             }
         }

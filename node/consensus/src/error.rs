@@ -12,7 +12,7 @@ pub enum ProposeError {
     #[error("no leader could be reached; nothing was changed")]
     NoLeader,
     /// The proposal was sent but not confirmed in time. It may still be applied until this node's next proposal is.
-    #[error("no quorum answered in time; whether the change was made is unknown")]
+    #[error("no quorum responded in time; whether the change was made is unknown")]
     Unknown,
     #[error("the change is {bytes} bytes long; the log accepts at most {max}")]
     TooLarge { bytes: usize, max: usize },
@@ -27,7 +27,7 @@ pub enum ProposeError {
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadError {
-    #[error("no quorum answered in time")]
+    #[error("no quorum responded in time")]
     NoQuorum,
     #[error("the node is shutting down")]
     Stopping,
@@ -73,7 +73,7 @@ pub enum RpcError {
     Log(#[source] muster_storage::StoreError),
     #[error("cannot decode the peer's request")]
     Decode(#[source] muster_storage::codec::CodecError),
-    #[error("cannot encode the answer")]
+    #[error("cannot encode the response")]
     Encode(#[source] muster_storage::codec::CodecError),
 }
 

@@ -178,7 +178,7 @@ impl ProposeTask {
             batch.into_iter().map(|queued| (queued.command, queued.answer)).unzip();
         let error = match self.deliver(Arc::new(Proposal { id, commands: commands.into() })).await {
             Ok(ProposalOutcome::Answers(answers)) => {
-                assert_eq!(answers.len(), senders.len(), "one answer for each command");
+                assert_eq!(answers.len(), senders.len(), "one result for each command");
                 for (sender, answer) in senders.into_iter().zip(answers) {
                     // Fails if the caller was cancelled. Its command was applied anyway.
                     let _cancelled = sender.send(Ok(answer));
@@ -245,7 +245,7 @@ impl ProposeTask {
             Ok(Ok(response)) => response,
             Ok(Err(CallError::Unreachable(_))) => ProposeResponse::NotLeader,
             Ok(Err(error)) => {
-                tracing::debug!(%error, %leader, "the leader did not answer a proposal");
+                tracing::debug!(%error, %leader, "the leader did not respond to a proposal");
                 ProposeResponse::Unknown
             }
             Err(_panicked) => ProposeResponse::Unknown,

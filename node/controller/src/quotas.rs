@@ -159,7 +159,7 @@ impl Quotas {
             match self.0.controller.request_calls(requests).await {
                 Ok(grants) => grants.into_iter().for_each(|grant| self.apply(grant)),
                 Err(error) => {
-                    tracing::debug!(%error, "the leader did not answer a request for calls");
+                    tracing::debug!(%error, "the leader did not respond to a quota request");
                     // Waiting calls are requested again.
                     self.0.changed.notify_one();
                     return RETRY.pause() + PAUSE;
@@ -258,8 +258,8 @@ impl Quotas {
                 format!("{}. Until then, one request per second is served", used_up(amount))
             }
             Limit::FirstCalls(max) => format!(
-                "{whose} has a budget, and its first calls show what a call costs. Until one has ended, {max} are served at \
-                 a time"
+                "{whose} has a budget, and its first invocations show what one costs. Until one has ended, {max} \
+                 are served at a time"
             ),
         };
         CallLimitError::LimitReached { detail, retry_after: refusal.retry_after.to_duration() }

@@ -26,7 +26,7 @@ impl Attempts {
     }
 
     pub fn encode(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
-        let help = "Attempts of background calls that ended on this node, by what followed.";
+        let help = "Attempts of async invocations that ended on this node, by outcome.";
         let all = [("succeeded", &self.succeeded), ("retried", &self.retried), ("dead", &self.dead)];
         out.counters(
             "muster_call_attempts_total",

@@ -83,7 +83,7 @@ impl Calls {
                     None if call.phase == Phase::Cancelled => "it was cancelled".to_owned(),
                     None => missing_answer_reason(&call),
                 };
-                let detail = format!("the invocation {id} has this key and no answer: {why}");
+                let detail = format!("the invocation {id} has this key and no response: {why}");
                 return Err(ApiError::NoAnswer(detail));
             }
             if !matches!(timeout_at(end, changes.changed()).await, Ok(Ok(()))) {

@@ -281,7 +281,7 @@ impl Contents {
             let present = match files.list() {
                 Ok(present) => present,
                 Err(error) => {
-                    tracing::warn!(%error, "the folder of the calls' files cannot be read");
+                    tracing::warn!(%error, "the directory of async invocation bodies cannot be read");
                     return;
                 }
             };
@@ -295,7 +295,7 @@ impl Contents {
                 .collect();
             for (digest, _) in unused.iter().filter(|(_, since)| now - **since >= KEEP_UNKNOWN) {
                 if let Err(error) = files.remove(*digest) {
-                    tracing::warn!(%error, "a file of a call could not be removed");
+                    tracing::warn!(%error, "a body of an async invocation could not be removed");
                 }
             }
         })

@@ -62,7 +62,7 @@ impl Calls {
     ) -> (Vec<Command>, Vec<Arc<FileGuard>>) {
         let (mut commands, mut held) = (Vec::new(), Vec::new());
         for (id, call, on) in state.lost_calls().take(BATCH_MAX) {
-            let problem = format!("node {} went down while it ran the call", on.node);
+            let problem = format!("node {} went down while it ran the invocation", on.node);
             let attempt = Attempt::failed(problem.clone());
             let next = state.after_failure(call, None, now, random::id());
             // The request is needed only if the call is dead.
@@ -84,7 +84,9 @@ impl Calls {
                     });
                     held.extend(kept);
                 }
-                Err(error) => tracing::debug!(call = %id, error, "the end of a lost call has to wait"),
+                Err(error) => {
+                    tracing::debug!(call = %id, error, "ending a lost async invocation is postponed")
+                }
             }
         }
         (commands, held)

@@ -123,7 +123,9 @@ async fn call<B: HttpBody<Data = Bytes> + Unpin>(
         return Ok(accepted(id));
     }
     if let Some(max) = calls.consensus.with_state(|state| state.reached_call_limit(&function, &account)) {
-        return Err(ApiError::CallsFull { what: format!("running calls of `{function}`"), max }.into());
+        return Err(
+            ApiError::CallsFull { what: format!("running async invocations of `{function}`"), max }.into()
+        );
     }
     let limit = calls.consensus.with_state(|state| {
         state

@@ -148,12 +148,12 @@ fn structured(event: &RawValue) -> Result<Event, EventError> {
     }
     let content_type = fields
         .remove("datacontenttype")
-        .map(|kind| text(kind).ok_or_else(|| malformed("`datacontenttype` must be a text")))
+        .map(|kind| text(kind).ok_or_else(|| malformed("`datacontenttype` must be a string")))
         .transpose()?;
     let (data, default_type) = match (fields.remove("data"), fields.remove("data_base64")) {
         (Some(_), Some(_)) => return Err(malformed("an event has either `data` or `data_base64`")),
         (None, Some(encoded)) => {
-            let encoded = text(encoded).ok_or_else(|| malformed("`data_base64` must be a text"))?;
+            let encoded = text(encoded).ok_or_else(|| malformed("`data_base64` must be a string"))?;
             let bytes =
                 BASE64.decode(encoded.as_bytes()).map_err(|_| malformed("`data_base64` is not base64"))?;
             (Bytes::from(bytes), None)

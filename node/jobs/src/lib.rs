@@ -95,8 +95,9 @@ impl CallResponse {
     /// Why the body is missing, if it is.
     pub fn too_large(&self) -> Option<String> {
         let (status, max_mib) = (self.head.status, BODY_MAX >> 20);
-        let why =
-            || format!("the function answered {status}, but answers of more than {max_mib} MiB are not kept");
+        let why = || {
+            format!("the function returned {status}, but responses of more than {max_mib} MiB are not kept")
+        };
         self.head.is_cut.then(why)
     }
 }
@@ -106,9 +107,11 @@ pub fn missing_answer_reason(call: &Call) -> String {
     match call.last.as_deref() {
         Some(Outcome { problem: Some(problem), .. }) => problem.clone(),
         Some(Outcome { status: Some(status), .. }) => {
-            format!("the function answered {status}, but the answer could not be kept: the disks may be full")
+            format!(
+                "the function returned {status}, but the response could not be kept: the disks may be full"
+            )
         }
-        _ => "the function did not answer".to_owned(),
+        _ => "the function did not respond".to_owned(),
     }
 }
 
@@ -219,7 +222,7 @@ impl Calls {
             Ok(Ok((body, false))) => Ok(body),
             Ok(Ok((_, true))) => Err(ApiError::TooLarge { max_bytes }),
             Ok(Err(ReadError::NoMemory(full))) => Err(ApiError::MemoryFull(full.to_string())),
-            Ok(Err(ReadError::Body(_))) => Err(ApiError::BadRequest("the body broke off".into())),
+            Ok(Err(ReadError::Body(_))) => Err(ApiError::BadRequest("the body is truncated".into())),
             Err(_elapsed) => Err(ApiError::TooSlow { limit: RECEIVE_LIMIT }),
         }
     }

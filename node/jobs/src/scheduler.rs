@@ -94,7 +94,7 @@ impl Calls {
                         Some(Box::new(call))
                     }
                     Err(error) => {
-                        tracing::warn!(function = %key.function, schedule = key.name, %error, "a run has to wait");
+                        tracing::warn!(function = %key.function, schedule = key.name, %error, "a scheduled run is postponed");
                         continue;
                     }
                 },

@@ -87,7 +87,7 @@ impl Calls {
         let asked = asked.map(|span| Millis(span.as_millis().try_into().unwrap_or(u64::MAX)));
         failures.again_at =
             Some(Instant::now() + RETRY.wait(failures.count, random::id(), asked).to_duration());
-        tracing::warn!(first = batch.first, problem, "usage could not be sent, and is sent again later");
+        tracing::warn!(first = batch.first, problem, "usage could not be sent and will be retried");
         (export.problem() != Some(&problem)).then_some(Command::Fail { problem })
     }
 
@@ -100,7 +100,7 @@ impl Calls {
         let response = posting.await.map_err(|problem| (problem, None))?;
         match response.status() {
             status if status.is_success() => Ok(()),
-            status => Err((format!("the receiver answered {status}"), retry_after(response.headers()))),
+            status => Err((format!("the receiver returned {status}"), retry_after(response.headers()))),
         }
     }
 }

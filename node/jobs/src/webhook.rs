@@ -105,7 +105,7 @@ pub(super) async fn post(
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("muster"));
         sender.send_request(request).await.map_err(|error| with_causes(&error))
     };
-    timeout(LIMIT, posting).await.unwrap_or_else(|_| Err(format!("no answer within {} s", LIMIT.as_secs())))
+    timeout(LIMIT, posting).await.unwrap_or_else(|_| Err(format!("no response within {} s", LIMIT.as_secs())))
 }
 
 #[cfg(test)]

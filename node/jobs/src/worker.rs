@@ -119,12 +119,15 @@ impl Calls {
             let store = || self.contents.keep(encode(&made.head, &made.body));
             match store_with_retries(store, || self.consensus.has_quorum(), limit).await {
                 Ok((content, file)) => (answer, held) = (Some(content), file),
-                Err(error) => tracing::warn!(call = %id, error, "the answer to a call could not be kept"),
+                Err(error) => {
+                    tracing::warn!(call = %id, error, "the response of an async invocation could not be kept")
+                }
             }
         }
         // The answer must be delivered, so this is retried until it works or the node stops.
         let prepare = || self.follow_ups(id, call, request.as_ref(), &attempt, after);
-        let failed = |error: String| tracing::debug!(call = %id, error, "the delivery of an answer could not be prepared yet");
+        let failed =
+            |error: String| tracing::debug!(call = %id, error, "a callback could not be prepared yet");
         let (follow_ups, follow_up_files) = RETRY.until_ok(prepare, failed).await;
         let problem = attempt.problem.as_ref().map(|problem| problem.chars().take(PROBLEM_MAX).collect());
         let status = attempt.answer.as_ref().map(|answer| answer.head.status);
@@ -134,8 +137,7 @@ impl Calls {
         // In a task of its own, because this one is aborted when the end is applied, and the client must get the answer.
         let ending = tokio::spawn(async move {
             // After a refusal, the call was cancelled or belongs to another node.
-            let failed =
-                |error| tracing::debug!(call = %id, %error, "the end of a call could not be committed yet");
+            let failed = |error| tracing::debug!(call = %id, %error, "the outcome of an async invocation could not be committed yet");
             let _ended = RETRY.until_ok(|| consensus.propose(Any::Calls(command.clone())), failed).await;
             drop(kept);
             if let Some((client, answer)) = client.zip(attempt.answer) {
@@ -218,7 +220,7 @@ impl Calls {
         };
         let retry_after = retry_after(response.headers());
         let status = response.status();
-        let problem = (!status.is_success()).then(|| format!("the receiver answered {status}"));
+        let problem = (!status.is_success()).then(|| format!("the receiver returned {status}"));
         // What receivers write is not kept.
         let head = AnswerHead { status: status.as_u16(), headers: Headers::default(), is_cut: false };
         Attempt {
@@ -248,7 +250,7 @@ async fn collect(
     let (read, is_cut) =
         memory.read(Some(account), &mut body, BODY_MAX).await.map_err(|error| match error {
             ReadError::NoMemory(full) => full.to_string(),
-            ReadError::Body(error) => format!("the function's answer broke off: {error}"),
+            ReadError::Body(error) => format!("the function's response is truncated: {error}"),
         })?;
     let head = AnswerHead { status, headers, is_cut };
     if !is_cut {

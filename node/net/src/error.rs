@@ -12,7 +12,7 @@ pub type BoxError = Box<dyn Error + Send + Sync>;
 pub enum SendError {
     #[error("cannot connect")]
     Connect(#[source] io::Error),
-    #[error("the node did not answer the greeting")]
+    #[error("the node did not respond to the greeting")]
     Greeting(#[source] muster_http1::Error),
     #[error("the node rejected the greeting with status {0}")]
     Rejected(StatusCode),
@@ -55,9 +55,9 @@ pub enum CallError {
     #[error("cannot connect to the node")]
     Unreachable(#[source] BoxError),
     /// The node may have received the call.
-    #[error("the node did not answer")]
+    #[error("the node did not respond")]
     Broken(#[source] BoxError),
-    #[error("the node refused the call with status {0}")]
+    #[error("the node refused the RPC with status {0}")]
     Refused(u16),
     #[error("cannot encode or decode a message between nodes")]
     Codec(#[source] BoxError),

@@ -72,7 +72,7 @@ async fn create(
     // The other founding nodes may not have started yet.
     let failed = |error| tracing::info!(%error, "waiting for a quorum to create the cluster");
     let answers = RETRY.until_ok(|| consensus.propose_all(commands.clone()), failed).await;
-    match answers.into_iter().next().context("the log returned no answer to the proposal")? {
+    match answers.into_iter().next().context("the log returned no result for the proposal")? {
         Ok(_) => {
             tracing::info!(%cluster, "the cluster was created");
             Ok(())
@@ -115,8 +115,9 @@ impl RootKey {
             file.sync_all()?;
             sync_folder_of(&self.pending)
         };
-        write()
-            .with_context(|| format!("cannot write the root key to the folder of {}", self.file.display()))?;
+        write().with_context(|| {
+            format!("cannot write the root key to the directory of {}", self.file.display())
+        })?;
         Ok(key)
     }
 

@@ -212,8 +212,8 @@ fn parse_file<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
 
 /// The folder to which the paths in a configuration file are relative.
 fn folder_of(path: &Path) -> anyhow::Result<PathBuf> {
-    let path = std::path::absolute(path).context("cannot read the current folder")?;
-    Ok(path.parent().context("the configuration is a folder")?.to_owned())
+    let path = std::path::absolute(path).context("cannot read the current directory")?;
+    Ok(path.parent().context("the configuration is a directory")?.to_owned())
 }
 
 impl Config {
@@ -263,7 +263,7 @@ impl Config {
 
     pub(crate) fn validate(&self) -> anyhow::Result<()> {
         ensure!(self.node_id != Some(0), "`node_id` must be above 0");
-        ensure!(!self.data_dir.as_os_str().is_empty(), "`data_dir` must name a folder");
+        ensure!(!self.data_dir.as_os_str().is_empty(), "`data_dir` must name a directory");
         if let Some(join) = &self.join {
             ensure!(
                 self.bootstrap.is_none(),

@@ -33,7 +33,7 @@ pub(crate) async fn watch(disk: Disk, store: Store) {
         match &room {
             Err(full) if !was_full => tracing::warn!(
                 dir = %store.dir().display(),
-                "{full}. This node takes no packages and keeps no output of functions until there is more space"
+                "{full}. This node accepts no packages and stores no function output until there is more space"
             ),
             Ok(()) if was_full => tracing::info!("the disk has enough space again"),
             _ => {}

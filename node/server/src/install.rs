@@ -172,7 +172,7 @@ impl Install {
         if !program.starts_with("/usr") {
             for name in ["muster-node", "muster-adapter", "muster"] {
                 let content = fs::read(program.with_file_name(name))
-                    .with_context(|| format!("{name} must be beside this program"))?;
+                    .with_context(|| format!("{name} must be next to this binary"))?;
                 self.write(&format!("/usr/local/bin/{name}"), &content, 0o755)?;
             }
             program = "/usr/local/bin/muster-node".into();

@@ -144,7 +144,7 @@ async fn decide(consensus: &Consensus, lasts: Duration, join_request: JoinReques
     let enroll = Members::Enroll { token, hash, store, addresses };
     let node = match consensus.propose(Command::Members(enroll)).await {
         Ok(Ok(Reply::Enrolled { node })) => node,
-        Ok(Ok(other)) => return JoinResponse::Refused(format!("an unexpected answer: {other:?}")),
+        Ok(Ok(other)) => return JoinResponse::Refused(format!("an unexpected response: {other:?}")),
         Ok(Err(rejection)) => return JoinResponse::Refused(rejection.to_string()),
         Err(error) => return JoinResponse::NotNow(error.to_string()),
     };

@@ -104,7 +104,7 @@ impl PublicService {
         } else if routing == Routing::NoMatch {
             refuse(ApiError::NotFound("no route of this host name matches the path".into()))
         } else if (is_call || is_invocation) && is_dashboard {
-            refuse(ApiError::NotFound("functions do not answer under the host name of the dashboard".into()))
+            refuse(ApiError::NotFound("functions are not served under the host name of the dashboard".into()))
         } else if is_invocation && !is_call {
             gateway.handle(request, caller).await
         } else {

@@ -172,9 +172,12 @@ impl Services {
         let logs = Logs::new(node, consensus.clone(), peers.clone());
         let disk = Disk::new(&config.data_dir, config.disk.reserve());
         let files =
-            packages_dir.map(|dir| Files::open(dir, &disk)).transpose().context("cannot keep packages")?;
+            packages_dir.map(|dir| Files::open(dir, &disk)).transpose().context("cannot store packages")?;
         let packages = Packages::new(&config.packages, files, consensus.clone(), peers.clone());
-        let files = calls_dir.map(|dir| Files::open(dir, &disk)).transpose().context("cannot keep calls")?;
+        let files = calls_dir
+            .map(|dir| Files::open(dir, &disk))
+            .transpose()
+            .context("cannot store async invocations")?;
         let (keeping, calling) = (consensus.clone(), peers.clone());
         let calls = Calls::new(&config.callbacks, incarnation, keeping, Arc::clone(&gateway), calling, files);
         let function_calls = FunctionCalls::new(calls.clone(), config.calls_port(), tasks.clone());

@@ -162,7 +162,7 @@ impl Receiver {
         match status.as_u16() {
             200..300 => Ok(()),
             code => Err(Failure {
-                why: format!("it answered {status}: {:.200}", text.escape_ascii().to_string()),
+                why: format!("it returned {status}: {:.200}", text.escape_ascii().to_string()),
                 // The statuses after which OTLP allows another attempt, and the 500 of a Loki that restarts.
                 retry_after: matches!(code, 429 | 500 | 502..=504).then(|| asked.unwrap_or_default()),
             }),

@@ -321,8 +321,8 @@ async fn calls(
     let engine = engine(context, instance.engine)
         .ok_or("this host does not have the engine that the function needs")?;
     let url = context.environment.invoke_url(engine.as_ref()).await.map_err(|why| Failure {
-        reason: format!("its node cannot listen for its calls of other functions: {why}"),
-        observed: Some("its node cannot listen for its calls of other functions".to_owned()),
+        reason: format!("its node cannot listen for its invocations of other functions: {why}"),
+        observed: Some("its node cannot listen for its invocations of other functions".to_owned()),
     })?;
     let seed = context.consensus.with_state(|state| state.authority);
     let seed =
@@ -410,7 +410,7 @@ async fn propose(context: &Context, command: instances::Command) {
         Ok(Ok(_)) => {}
         Ok(Err(rejection)) => tracing::debug!(%rejection, "the cluster refused a report about an instance"),
         Err(error) => {
-            tracing::warn!(%error, "a report about an instance was not committed; it will be repeated")
+            tracing::warn!(%error, "a report about an instance was not committed; it will be retried")
         }
     }
 }

@@ -65,13 +65,11 @@ pub(super) async fn run(context: Arc<Context>) {
                 still_missed.insert(candidate.id, times);
                 continue;
             }
-            let reason = format!(
-                "it does not answer any more: {times} checks in a row failed: {}",
-                with_causes(&error)
-            );
+            let reason =
+                format!("it no longer responds: {times} checks in a row failed: {}", with_causes(&error));
             let Candidate { id, generation, engine, .. } = candidate;
             let context = Arc::clone(&context);
-            let failure = Failure { observed: Some("it does not answer any more".to_owned()), reason };
+            let failure = Failure { observed: Some("it no longer responds".to_owned()), reason };
             tokio::spawn(async move { actions::fail(&context, id, generation, engine, failure).await });
         }
         missed = still_missed;

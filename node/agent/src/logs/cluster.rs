@@ -224,5 +224,5 @@ fn complete(node: NodeId, records: BoxStream<'static, Result<Record, String>>) -
 }
 
 fn missing(why: &str) -> Record {
-    Record::message(None, format!("the node does not answer, so its output is missing: {why}"))
+    Record::message(None, format!("the node does not respond, so its output is missing: {why}"))
 }

@@ -120,7 +120,7 @@ impl Packages {
         let Some(files) = &self.files else { return };
         let present = match files.list() {
             Ok(present) => present,
-            Err(error) => return tracing::warn!(%error, "the folder of packages cannot be read"),
+            Err(error) => return tracing::warn!(%error, "the package directory cannot be read"),
         };
         unknown.retain(|package, _| present.contains(package) && !known.contains(package));
         for package in present.into_iter().filter(|package| !known.contains(package)) {

@@ -73,12 +73,12 @@ impl Replica {
                     addresses.record(node, committed, &address, response);
                     let round_trip =
                         self.peers.round_trips.all().remove(&node).unwrap_or_else(|| began.elapsed());
-                    return format!("Node {node} answers at {address} in {} ms", round_trip.as_millis());
+                    return format!("Node {node} responds at {address} in {} ms", round_trip.as_millis());
                 }
                 Err(error) => failed.push(format!("{address} ({})", explain(&error))),
             }
         }
-        format!("Node {node} does not answer at {}", failed.join(", nor at "))
+        format!("Node {node} does not respond at {}", failed.join(", nor at "))
     }
 
     /// Asks whether `node` is at `address`, and reports this node's `own` address.

@@ -36,7 +36,7 @@ type Request = AppendEntriesRequest<TypeConfig>;
 type AppendResult = Result<AppendEntriesResponse<NodeId>, RaftRpcError>;
 
 #[derive(Debug, thiserror::Error)]
-#[error("the follower has not answered the first entries yet")]
+#[error("the follower has not acknowledged the first entries yet")]
 struct NoAnswerYet;
 
 /// Sends entries to one follower, one batch at a time.

@@ -129,7 +129,7 @@ impl Controller {
             Some((leader, _)) if leader == self.0.consensus.node() => self.own_view(),
             Some((leader, member)) => {
                 self.call_leader(&VIEW, leader, &member.peer, &()).await.unwrap_or_else(|error| {
-                    tracing::debug!(%error, %leader, "the leader did not answer");
+                    tracing::debug!(%error, %leader, "the leader did not respond");
                     LeaderView::default()
                 })
             }
@@ -205,7 +205,7 @@ impl Controller {
                 let _elapsed = tokio::time::timeout(pause, self.0.urgent.notified()).await;
             }
             if !self.leads(term) {
-                tracing::info!(term, "this node is not the leader any more");
+                tracing::info!(term, "this node is no longer the leader");
                 return;
             }
             again = self.plan(&mut memory).await;

@@ -79,7 +79,7 @@ impl ProviderConfig {
         let url: http::Uri = self.issuer.parse().context("`issuer` is not a URL")?;
         ensure!(
             url.scheme_str() == Some("https") || is_on_this_host(&self.issuer),
-            "`issuer` must begin with `https://`: without TLS, an attacker could change its answers and sign in as anyone"
+            "`issuer` must begin with `https://`: without TLS, an attacker could change its responses and sign in as anyone"
         );
         ensure!(
             self.client_id.is_some() || !self.audiences.is_empty(),

@@ -212,7 +212,7 @@ impl Provider {
                 self.discover().await
             }
             false => Err(IdentityError::Unavailable(format!(
-                "the identity provider {} did not answer a moment ago",
+                "the identity provider {} did not respond a moment ago",
                 self.config.issuer
             ))),
         };
@@ -254,7 +254,7 @@ impl Provider {
         let mut text = Vec::new();
         while let Some(part) = response.chunk().await.map_err(broken)? {
             if text.len() + part.len() > ANSWER_MAX {
-                return Err(unavailable(&"its answer is too long"));
+                return Err(unavailable(&"its response is too long"));
             }
             text.extend_from_slice(&part);
         }

@@ -282,7 +282,7 @@ impl Secrets {
         while let Some(chunk) = opened.chunk().await.map_err(|error| with_causes(&error))? {
             text.extend_from_slice(&chunk);
             if text.len() > MESSAGE_MAX {
-                return Err("its answer is too long".to_owned());
+                return Err("its response is too long".to_owned());
             }
         }
         KEY.decode_response(text.into()).map_err(|error| with_causes(&error))
