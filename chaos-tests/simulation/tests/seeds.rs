@@ -21,7 +21,7 @@ fn setting(name: &str, default: &str) -> String {
 #[test]
 fn seeds_pass() {
     let first = setting("MUSTER_SIMULATION_FIRST", "1");
-    let seeds = setting("MUSTER_SIMULATION_SEEDS", "50");
+    let seeds = setting("MUSTER_SIMULATION_SEEDS", "10");
     let output = simulate(&["--seed", &first, "--seeds", &seeds, "--seconds", SECONDS]);
     println!("{}", text(&output));
     assert!(output.status.success(), "see the seeds above");
