@@ -1,4 +1,4 @@
-//! Behaviours whose other tests override a setting, with the default settings. `docs/internals/testing.md` lists the overrides.
+//! Behaviours whose other tests override a setting, with the default settings.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

@@ -144,7 +144,7 @@ impl Consensus {
                 snapshot_receiver: SnapshotReceiver::new(store.snapshots()),
                 arrivals: store.snapshots().arrivals(),
             };
-            tasks.spawn("election timer", replica.clone().run_election_timer());
+            tasks.spawn_detached("election timer", replica.clone().run_election_timer());
             let propose_timeout = Duration::from_millis(config.propose_timeout_ms);
             let read_timeout = Duration::from_millis(config.read_timeout_ms);
             let proposer = Proposer::spawn(replica.clone(), pending, propose_timeout, &tasks);

@@ -83,7 +83,7 @@ impl Proposer {
         let (queue, commands) = mpsc::channel(QUEUE_MAX);
         let version_check =
             VersionCheck { state: Arc::clone(&replica.state), versions: replica.versions.clone() };
-        tasks.spawn("proposer", ProposeTask { replica, pending, timeout }.run(commands));
+        tasks.spawn_detached("proposer", ProposeTask { replica, pending, timeout }.run(commands));
         Proposer { queue, version_check }
     }
 

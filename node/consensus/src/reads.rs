@@ -69,7 +69,10 @@ impl Reads {
     pub(crate) fn spawn(replica: Replica, timeout: Duration, tasks: &Tasks) -> Self {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let progress = Arc::new(Progress { confirmed: LastRead::new(), caught_up: LastRead::new() });
-        tasks.spawn("reads", ReadTask { replica, timeout, progress: Arc::clone(&progress) }.run(waiting));
+        tasks.spawn_detached(
+            "reads",
+            ReadTask { replica, timeout, progress: Arc::clone(&progress) }.run(waiting),
+        );
         Reads { queue, progress }
     }
 

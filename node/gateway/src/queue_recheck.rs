@@ -1,16 +1,12 @@
 //! Re-evaluates queued requests when the cluster state changes, and a few times per second for changes that only time
 //! causes.
 
-use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use muster_core::ClusterState;
-use muster_net::tasks::{Next, on_change};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::admission::admit::crash_loop;
 use crate::error::{ErrorKind, InvocationError};
@@ -33,20 +29,21 @@ impl Gateway {
     /// Fails queued requests that can no longer be served, and polls other nodes for slots for the others. Without it,
     /// requests stay queued until their deadlines. Ends when the gateway is dropped.
     pub fn recheck_queues(self: &Arc<Self>) -> impl Future<Output = ()> + Send + use<> {
-        let (gateway, dropped) = (Arc::downgrade(self), CancellationToken::new());
+        let (gateway, mut changes) = (Arc::downgrade(self), self.control.changes());
         let mut rechecks = Rechecks { tick: 0, next_tick: Instant::now(), no_quorum_since: None };
-        let ended = dropped.clone();
-        let rounds = on_change(self.control.changes(), move || {
-            match gateway.upgrade() {
-                Some(gateway) => rechecks.round(&gateway),
-                None => {
-                    dropped.cancel();
-                    return ready(Next::Change);
+        // Not `tasks::on_change`: the ticks must go on after consensus has stopped, to fail the requests that still wait.
+        async move {
+            loop {
+                changes.mark_unchanged();
+                match gateway.upgrade() {
+                    Some(gateway) => rechecks.round(&gateway),
+                    None => return,
+                }
+                if let Ok(Err(_closed)) = timeout_at(rechecks.next_tick, changes.changed()).await {
+                    sleep_until(rechecks.next_tick).await;
                 }
             }
-            ready(Next::ChangeOr(rechecks.next_tick.saturating_duration_since(Instant::now())))
-        });
-        ended.run_until_cancelled_owned(rounds).map(drop)
+        }
     }
 }
 

@@ -94,15 +94,18 @@ impl Agent {
     /// Runs until stopped. Instances keep running; the next start adopts them.
     #[inline(never)]
     pub fn run(mut self, tasks: &Tasks) -> BoxFuture<'static, ()> {
-        let context = || Arc::clone(&self.context);
-        report::spawn(context(), tasks);
-        tasks.spawn("log removal", log_gc::run(context()));
-        tasks.spawn("firewall", firewall::run(context()));
-        tasks.spawn("liveness probes", liveness::run(context()));
-        tasks.spawn("idle pauses", idle_pause::run(context()));
-        let stop = tasks.stop_token();
+        let (context, stop) = (Arc::clone(&self.context), tasks.stop_token());
+        // One task, so that none of the loops outlives the agent: a removed node then clears its host.
         Box::pin(async move {
-            stop.run_until_cancelled(self.reconcile()).await;
+            tokio::select! {
+                () = self.reconcile() => {}
+                () = report::run(Arc::clone(&context)) => {}
+                () = log_gc::run(Arc::clone(&context)) => {}
+                () = firewall::run(Arc::clone(&context)) => {}
+                () = liveness::run(Arc::clone(&context)) => {}
+                () = idle_pause::run(context) => {}
+                () = stop.cancelled() => {}
+            }
         })
     }
 

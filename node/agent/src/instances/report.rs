@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_core::functions::Source;
 use muster_core::ids::FunctionName;
 use muster_core::observation::NodeReport;
-use muster_net::tasks::{Tasks, repeat};
+use muster_net::tasks::repeat;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -20,15 +20,16 @@ const IMAGES_EVERY: Duration = Duration::from_secs(10);
 /// The most images in a report.
 const IMAGES_MAX: usize = 1_000;
 
-pub(super) fn spawn(context: Arc<Context>, tasks: &Tasks) {
+/// Never returns.
+pub(super) async fn run(context: Arc<Context>) {
     let (present, images) = watch::channel(BTreeSet::new());
-    // Separate tasks, because the leader considers a host down if its reports wait for a slow engine.
-    tasks.spawn("reports", send_reports(Arc::clone(&context), images));
+    // Separate loops, because the leader considers a host down if its reports wait for a slow engine.
+    let reports = send_reports(Arc::clone(&context), images);
     let update = async move || {
         present.send_replace(present_images(&context).await);
         IMAGES_EVERY
     };
-    tasks.spawn("image inventory", repeat(update));
+    tokio::join!(reports, repeat(update));
 }
 
 async fn send_reports(context: Arc<Context>, images: watch::Receiver<BTreeSet<String>>) {

@@ -22,7 +22,7 @@ const ASK_LIMIT: Duration = Duration::from_secs(1);
 /// Starts the check. The returned channel carries `true` once this node was removed.
 pub(crate) fn spawn(replica: Replica, reads: Reads, tasks: &Tasks) -> watch::Receiver<bool> {
     let (sender, removed) = watch::channel(false);
-    tasks.spawn("removal check", async move {
+    tasks.spawn_detached("removal check", async move {
         let mut applied_index = replica.applied_index.clone();
         loop {
             let is_removed = match timeout(ASK_EVERY, applied_index.changed()).await {

@@ -40,7 +40,8 @@ impl Gateway {
         });
     }
 
-    /// Serves a request under `/peer/gateway/` for a listener without a [`Router`]. The caller must be a member.
+    /// Serves a request under `/peer/gateway/` for a listener without a [`Router`]. `caller.node` must name a member.
+    /// [`register`](Self::register) is faster.
     pub fn handle_peer(
         self: &Arc<Self>,
         request: Request<Incoming>,

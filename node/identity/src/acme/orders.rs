@@ -43,6 +43,8 @@ impl Orders {
 
     /// Never returns.
     pub(super) async fn run(self) {
+        // A node that restarts as the leader first applies its log.
+        tokio::time::sleep(CHECK_EVERY).await;
         let next = Next::After(CHECK_EVERY);
         while_leader(self.consensus.clone(), next, async move || {
             // A new leader may not have applied the last certificates yet.
