@@ -97,13 +97,19 @@ impl Agent {
         let (context, stop) = (Arc::clone(&self.context), tasks.stop_token());
         // One task, so that none of the loops outlives the agent: a removed node then clears its host.
         Box::pin(async move {
+            // The reports never end. The others return if they are turned off.
+            let loops = async {
+                tokio::join!(
+                    report::run(Arc::clone(&context)),
+                    log_gc::run(Arc::clone(&context)),
+                    firewall::run(Arc::clone(&context)),
+                    liveness::run(Arc::clone(&context)),
+                    idle_pause::run(Arc::clone(&context))
+                )
+            };
             tokio::select! {
                 () = self.reconcile() => {}
-                () = report::run(Arc::clone(&context)) => {}
-                () = log_gc::run(Arc::clone(&context)) => {}
-                () = firewall::run(Arc::clone(&context)) => {}
-                () = liveness::run(Arc::clone(&context)) => {}
-                () = idle_pause::run(context) => {}
+                _ = loops => {}
                 () = stop.cancelled() => {}
             }
         })
