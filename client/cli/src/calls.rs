@@ -148,7 +148,8 @@ pub(super) async fn redrive(context: &Context, arguments: RedriveArguments) -> R
         // Fails if there is no such function.
         client.function(&target).await.doing(&doing)?;
     }
-    note(&format!("{count} dead letters of `{target}` will be retried"));
+    let letters = if count == 1 { "letter" } else { "letters" };
+    note(&format!("{count} dead {letters} of `{target}` will be retried"));
     Ok(())
 }
 

@@ -46,7 +46,9 @@ async fn form(dashboard: &Dashboard, extensions: Extensions, problem: Option<&st
             button { "Sign in" }
         }
         p.quiet {
-            "The browser keeps the key for 12 hours, or until you sign out. `muster keys create` makes one that you can remove."
+            "The browser keeps the key for 12 hours, or until you sign out. "
+            code { "muster keys create" }
+            " makes one that you can revoke."
         }
     };
     frame("Sign in", None, content)

@@ -78,8 +78,8 @@ impl Description {
         let (muster, dev) = (program(), command(&self.dir));
         let isolation = match self.engine.as_str() {
             "process" => {
-                "\nFunctions run as ordinary processes of this user: they are not isolated. `--engine docker` isolates \
-                 them.\n"
+                "\nFunctions run as ordinary processes of this user: they are not isolated. `--engine sandbox` or \
+                 `--engine docker` isolates them.\n"
             }
             "sandbox" => {
                 "\nFunctions run in sandboxes. `muster nodes` warns if this host cannot isolate them fully.\n"

@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-// Runs for each request. The body is on stdin, and what this prints is the answer.
+// Runs for each request. The body is on stdin, and what this prints is the response.
 func main() {
 	body, err := io.ReadAll(os.Stdin)
 	if err != nil {
