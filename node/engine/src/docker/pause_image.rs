@@ -135,6 +135,7 @@ mod tests {
     }
 
     /// `system_call` is its number on this machine: `pause`, or `ppoll` made by the emulator.
+    #[expect(clippy::unwrap_used, reason = "test code may panic")]
     fn check(architecture: &str, emulator: Option<&str>, system_call: &str) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(architecture);

@@ -1,5 +1,4 @@
 //! The admin API of one node, over an engine that runs nothing.
-#![expect(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

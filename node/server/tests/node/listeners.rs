@@ -1,5 +1,4 @@
 //! Which callers a node's two listeners accept. The node is real; the callers are made up.
-#![expect(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 use std::collections::BTreeSet;
 use std::io::Write;

@@ -1,4 +1,5 @@
 //! Nodes in this process, reached through their listeners.
+#![expect(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 mod admin_api;
 mod common;

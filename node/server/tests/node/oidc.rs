@@ -1,5 +1,4 @@
 //! Signing in through an identity provider, which this test is itself, with real keys and signatures.
-#![expect(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,6 +1,5 @@
 //! What each role may do, at a real node: every operation of the API has a row in [`TABLE`], and a new one without a row
 //! fails the test.
-#![expect(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 use std::path::Path;
 use std::time::Duration;
