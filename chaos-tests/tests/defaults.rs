@@ -207,8 +207,8 @@ async fn stuck_instances_and_clients_are_ended() {
         let status = status_without_body(&cluster, "POST /function/echo", 10).await;
         assert!(status.starts_with("HTTP/1.1 408"), "{status}");
     };
-    let a_drain_does_not_wait_forever = async {
-        let spec = FunctionSpec { timeout_ms: 600_000, ..functions::faulty("hang") };
+    let a_drain_waits_until_the_deadline = async {
+        let spec = FunctionSpec { timeout_ms: 68_000, ..functions::faulty("hang") };
         let instance = deploy(&cluster, "busy", spec.clone()).await;
         let replace = async {
             let busy = || async {
@@ -223,10 +223,10 @@ async fn stuck_instances_and_clients_are_ended() {
             assert!(began.elapsed() >= Duration::from_secs(60), "stopped after {:?}", began.elapsed());
         };
         let (response, ()) = tokio::join!(cluster.invoke(1, cluster.root_key(), "busy", ""), replace);
-        assert_eq!(response.unwrap().status, 502);
+        assert_eq!(response.unwrap().status, 504, "it is not cut off after the grace period");
     };
     tokio::join!(
-        a_drain_does_not_wait_forever,
+        a_drain_waits_until_the_deadline,
         probes_find_a_dead_server,
         sigkill_follows_sigterm,
         a_silent_client_gets_408

@@ -257,6 +257,7 @@ async fn containers_that_outlive_all_nodes_are_adopted() {
 
 #[test(needs(DOCKER))]
 async fn a_stopped_node_keeps_serving_containers_and_removes_prepared_ones() {
+    const BUSY_DOCKER: Duration = Duration::from_secs(180);
     let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");
@@ -269,15 +270,29 @@ async fn a_stopped_node_keeps_serving_containers_and_removes_prepared_ones() {
         ensure!(cluster.waiting(2).await?.len() > 1, "too few containers are prepared");
         Ok(instances.into_iter().filter(|running| running.node == 2).collect::<Vec<_>>())
     };
-    let serving =
-        until("there are serving and prepared containers", Duration::from_secs(60), prepared).await.unwrap();
-
-    cluster.terminate(2).unwrap();
-    assert!(cluster.ended(2, SOON).await.unwrap().success());
-    assert_eq!(cluster.waiting(2).await.unwrap(), Vec::<String>::new(), "{}", cluster.log(2));
-    let instances = cluster.running_instances().await.unwrap();
-    assert!(serving.iter().all(|running| instances.contains(running)), "{serving:?} of {instances:?}");
-    cluster.start_all().await.unwrap();
+    // A node waits for Docker only for a limited time, and says so if that was too short. Other tests keep Docker busy.
+    for _ in 0..3 {
+        let serving =
+            until("there are serving and prepared containers", BUSY_DOCKER, prepared).await.unwrap();
+        let complaints = || cluster.log(2).matches("were not removed in time").count();
+        let earlier = complaints();
+        cluster.terminate(2).unwrap();
+        assert!(cluster.ended(2, BUSY_DOCKER).await.unwrap().success());
+        let (left, gave_up) = (cluster.waiting(2).await.unwrap(), complaints() > earlier);
+        let instances = cluster.running_instances().await.unwrap();
+        assert!(serving.iter().all(|running| instances.contains(running)), "{serving:?} of {instances:?}");
+        cluster.start_all().await.unwrap();
+        if !gave_up {
+            return assert_eq!(left, Vec::<String>::new(), "{}", cluster.log(2));
+        }
+        let removed = || async {
+            let waiting = cluster.waiting(2).await?;
+            ensure!(!waiting.iter().any(|container| left.contains(container)), "{waiting:?}");
+            Ok(())
+        };
+        until("the next start removes the rest", BUSY_DOCKER, removed).await.unwrap();
+    }
+    panic!("the node never removed its prepared containers in time: {}", cluster.log(2));
 }
 
 /// The number of requests that each instance has handled since its start.

@@ -4,6 +4,7 @@
 
 pub(crate) mod guides;
 mod links;
+mod projects;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -44,7 +45,9 @@ fn shell(dir: &Path, line: &str) -> Command {
         ("GOPROXY", "off"),
         ("GOTOOLCHAIN", "local"),
         ("PIP_NO_INDEX", "1"),
+        ("UV_NO_INDEX", "1"),
         ("npm_config_offline", "true"),
+        ("npm_config_update_notifier", "false"),
     ]);
     command
 }

@@ -21,6 +21,8 @@ mod idle_pause;
 mod images;
 mod installed;
 mod invocations;
+mod jobs;
+mod lists;
 mod local_cluster;
 mod logs;
 mod membership;

@@ -210,8 +210,9 @@ async fn instances_are_charged_up_to_the_backup(cluster: &Cluster, taken_at: &st
     let query = UsageQuery { function: Some("kept".into()), ..UsageQuery::default() };
     let rows = cluster.client_at(1).usage(&query).await.unwrap();
     let charged: u64 = rows.iter().map(|row| row.instance_ms).sum();
-    // The new cluster's instance is running, and charged since its launch.
-    let running: Vec<&Instance> = instances.iter().filter(|i| i.ended_at.is_none()).collect();
+    // The new cluster's instance is charged since its launch, which may have been after the first listing.
+    let later = cluster.instances_ever("kept").await.unwrap();
+    let running: Vec<&Instance> = later.iter().filter(|i| i.ended_at.is_none()).collect();
     let least = u64::try_from(ran).unwrap();
     assert!(charged >= least, "{charged} of {least} ms");
     let slack: i64 = running.iter().map(|i| now_ms() - millis(&i.launched_at)).sum();

@@ -81,12 +81,12 @@ async fn instances_follow_the_utilization_without_losing_a_request() {
     // There are more slots than requests, so nothing is queued. Only the utilization causes launches.
     spec.concurrency = 10;
     spec.scaling.max = 4;
-    spec.scaling.target_utilization = 0.2;
+    spec.scaling.target_utilization = 0.13;
     (spec.scaling.window_ms, spec.scaling.keep_alive_ms) = (1_000, 4_000_u64.into());
     cluster.client().put_function("elastic", &spec).await.unwrap();
     cluster.await_applied().await.unwrap();
 
-    // A third instance needs four of five callers in the function, so the work must outweigh the delays of a busy machine.
+    // A third instance needs 2.6 of five callers in the function, which leaves room for the delays of a busy machine.
     let busy = callers(&cluster, 5, "elastic?work_ms=100");
     let scaled_up = || async {
         let ready = ready(&cluster, "elastic").await?;

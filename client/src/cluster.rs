@@ -23,6 +23,11 @@ impl Client {
         self.get(&["v1", "nodes"], &[]).await
     }
 
+    /// The architecture, Python and C library of the node that responds.
+    pub async fn platform(&self) -> Result<muster_api::Platform, Error> {
+        self.get(&["v1", "platform"], &[]).await
+    }
+
     /// Streams a backup of the whole state, the bodies of async invocations, and the packages unless `packages` is false. It
     /// is complete only if [`muster_archive::Decoder`] accepts its end. The node aborts it if a file is lost.
     ///

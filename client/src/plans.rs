@@ -3,14 +3,13 @@
 use muster_api::{AssignPlan, AssignedPlan, Correction, Margin, NamedPlan, Plan, Statement};
 use serde_json::Value;
 
-use crate::{Client, Error, lenient};
+use crate::{Client, Error, List, lenient};
+
+const DELETED: (&str, &str) = ("deleted", "true");
 
 impl Client {
     pub async fn plans(&self) -> Result<Vec<NamedPlan>, Error> {
-        let read = |json: &Value| -> serde_json::Result<Vec<NamedPlan>> {
-            lenient::read::<Vec<Value>>(json)?.iter().map(read_plan).collect()
-        };
-        self.get_response(&["v1", "plans"], &[]).await?.json_with(read)
+        self.whole(List::plans()).await
     }
 
     pub async fn plan(&self, name: &str) -> Result<NamedPlan, Error> {
@@ -51,6 +50,22 @@ impl Client {
         self.get(&["v1", "statements", account], &given).await
     }
 
+    /// What the deleted accounts with this name owe for a month.
+    pub async fn deleted_statement(&self, account: &str, period: Option<&str>) -> Result<Statement, Error> {
+        self.get(&["v1", "statements", account], &with_period(&[DELETED], period)).await
+    }
+
+    /// The same as CSV. `format`: `csv` or `focus`.
+    pub async fn deleted_statement_csv(
+        &self,
+        account: &str,
+        period: Option<&str>,
+        format: &str,
+    ) -> Result<String, Error> {
+        self.get_text(&["v1", "statements", account], &with_period(&[DELETED, ("format", format)], period))
+            .await
+    }
+
     /// Adds an amount to an account's statement of the current month. Returns the statement.
     pub async fn correct(&self, account: &str, correction: &Correction) -> Result<Statement, Error> {
         self.post(&["v1", "statements", account, "corrections"], correction).await
@@ -63,20 +78,20 @@ impl Client {
         period: Option<&str>,
         format: &str,
     ) -> Result<String, Error> {
-        let mut query = vec![("format", format)];
-        query.extend(period.map(|period| ("period", period)));
-        let text = self.get_text(&["v1", "statements", account], &query).await?;
-        Ok(text)
+        self.get_text(&["v1", "statements", account], &with_period(&[("format", format)], period)).await
     }
 
     /// What accounts are charged for a month, and what the hosts cost. `None`: the current month.
     pub async fn margin(&self, period: Option<&str>) -> Result<Margin, Error> {
-        let query: Vec<_> = period.map(|period| ("period", period)).into_iter().collect();
-        self.get(&["v1", "margin"], &query).await
+        self.get(&["v1", "margin"], &with_period(&[], period)).await
     }
 }
 
-fn read_plan(json: &Value) -> serde_json::Result<NamedPlan> {
+fn with_period<'a>(query: &[(&'a str, &'a str)], period: Option<&'a str>) -> Vec<(&'a str, &'a str)> {
+    query.iter().copied().chain(period.map(|period| ("period", period))).collect()
+}
+
+pub(crate) fn read_plan(json: &Value) -> serde_json::Result<NamedPlan> {
     let others: Option<Vec<Plan>> = lenient::read(&json["others"])?;
     Ok(NamedPlan {
         name: lenient::read(&json["name"])?,

@@ -66,7 +66,7 @@ fn cause<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e rustls::Error> {
 }
 
 fn read(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let text = std::fs::read(file).map_err(|error| refused(file, &error))?;
+    let text = muster_files::text::read_ascii(file).map_err(|error| refused(file, &error))?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let certificates = certificates.map_err(|_| refused(file, &"its certificates cannot be read"))?;
     match certificates.is_empty() {

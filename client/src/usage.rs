@@ -2,7 +2,7 @@
 
 use muster_api::{Grain, SetUsageWebhook, Usage, UsageWebhook};
 
-use crate::{Client, Error};
+use crate::{Client, Error, List};
 
 /// Filters and grouping. Every field is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,23 +18,7 @@ pub struct UsageQuery {
 
 impl Client {
     pub async fn usage(&self, query: &UsageQuery) -> Result<Vec<Usage>, Error> {
-        let by = query.by.map(|grain| match grain {
-            Grain::Hour => "hour",
-            Grain::Day => "day",
-            Grain::Month => "month",
-            Grain::Total => "total",
-        });
-        let given: Vec<(&str, &str)> = [
-            ("account", query.account.as_deref()),
-            ("function", query.function.as_deref()),
-            ("from", query.from.as_deref()),
-            ("to", query.to.as_deref()),
-            ("by", by),
-        ]
-        .into_iter()
-        .filter_map(|(name, value)| Some((name, value?)))
-        .collect();
-        self.get(&["v1", "usage"], &given).await
+        self.whole(List::usage(query)).await
     }
 
     /// Where usage is sent.

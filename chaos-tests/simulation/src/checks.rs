@@ -153,6 +153,12 @@ fn assemble(parts: impl IntoIterator<Item = Vec<u8>>) -> Option<Vec<u8>> {
     None
 }
 
+/// In place of the kind of payload: the entry has a later layout, and follows as a record of its own.
+const NESTED: u64 = 3;
+
+/// The format and the layout.
+const NESTED_HEADER_BYTES: usize = 3;
+
 /// The content of a log entry's record.
 #[derive(Debug, PartialEq, Eq)]
 struct StoredLogEntry<'a> {
@@ -172,9 +178,15 @@ impl StoredLogEntry<'_> {
         }
         let mut numbers = VarintReader(linked);
         let _link = numbers.next();
-        let bytes = numbers.0;
-        let leader = (numbers.next(), numbers.next());
-        Some(StoredLogEntry { leader, index: numbers.next(), bytes })
+        let mut bytes = numbers.0;
+        let (leader, index) = ((numbers.next(), numbers.next()), numbers.next());
+        if numbers.next() == NESTED {
+            let _length = numbers.next();
+            let mut nested = VarintReader(numbers.0.get(NESTED_HEADER_BYTES..)?);
+            let _link = nested.next();
+            bytes = nested.0;
+        }
+        Some(StoredLogEntry { leader, index, bytes })
     }
 }
 
@@ -246,6 +258,18 @@ mod tests {
             assert_eq!(StoredLogEntry::read(&other).map(|stored| stored.bytes), Some(entry));
         }
         assert_eq!(StoredLogEntry::read(&[9]), None);
+    }
+
+    #[test]
+    fn a_nested_entry_is_decoded_without_its_links() {
+        let entry = [5, 4, 152, 1, 42];
+        for link in [&[252, 165, 60, 89, 154][..], &[0]] {
+            let nested = [&[0x81, 3, 0], link, &entry].concat();
+            let length = u8::try_from(nested.len()).expect("short");
+            let record = [&[ENTRY_FORMAT], link, &[5, 4, 152, 3, length], &nested].concat();
+            let want = StoredLogEntry { leader: (5, 4), index: 152, bytes: &entry };
+            assert_eq!(StoredLogEntry::read(&record), Some(want));
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 use muster_api::{CatchUp, FunctionSpec, Overlap, Payer, Queue, Retry, Scaling, Schedule, UsageDurability};
 
 use super::execution_log::ExecutionLog;
+use super::job_log::JobLog;
 use crate::functions;
 
 /// Accounts whose keys and grants never change, so that their usage can be checked.
@@ -32,6 +33,10 @@ pub const DOOMED: &str = "doomed";
 pub const SCHEDULED: &str = "scheduled";
 pub const SCHEDULE: &str = "tick";
 pub const SCHEDULE_PERIOD_MS: i64 = 1_000;
+/// Gets long jobs with ordering keys.
+pub const LONG: &str = "long";
+/// Gets jobs that crash their instance, and healthy ones.
+pub const POISONED: &str = "poisoned";
 
 // Invoked only by faults.
 /// Invoked by many clients at once while it has no instances.
@@ -93,11 +98,11 @@ pub fn ruled(worker: u64) -> String {
     format!("ruled-{worker}")
 }
 
-/// The functions to deploy. They report their executions to `executions`.
+/// The functions to deploy. They report their executions to `executions` or `jobs`.
 ///
 /// # Errors
 /// If the recording function cannot be created.
-pub fn invoked(executions: &ExecutionLog) -> Result<Vec<(&'static str, FunctionSpec)>> {
+pub fn invoked(executions: &ExecutionLog, jobs: &JobLog) -> Result<Vec<(&'static str, FunctionSpec)>> {
     let recording = executions.function()?;
     let faulty = |mode| executions.faulty(mode);
     let scaled = |spec: &FunctionSpec, min, keep_alive_ms: u64, durability| {
@@ -119,6 +124,10 @@ pub fn invoked(executions: &ExecutionLog) -> Result<Vec<(&'static str, FunctionS
     let called = |attempts, durability| FunctionSpec {
         retry: Retry { attempts, min_wait_ms: 100, max_wait_ms: 1_000 },
         ..scaled(&faulty("echo"), 0, 5_000, durability)
+    };
+    let job = |attempts| FunctionSpec {
+        retry: called(attempts, Interval).retry,
+        ..scaled(&jobs.reporting(faulty("job")), 0, 5_000, Interval)
     };
     let tick = Schedule {
         name: SCHEDULE.into(),
@@ -150,6 +159,8 @@ pub fn invoked(executions: &ExecutionLog) -> Result<Vec<(&'static str, FunctionS
         (TRUNCATE, scaled(&faulty("truncate"), 0, 5_000, Interval)),
         (BACKGROUND, called(ATTEMPTS_MAX, Acknowledged)),
         (DOOMED, called(3, Interval)),
+        (LONG, job(ATTEMPTS_MAX)),
+        (POISONED, FunctionSpec { concurrency: 8, ..job(2) }),
         (SCHEDULED, FunctionSpec { schedules: vec![tick], ..called(ATTEMPTS_MAX, Acknowledged) }),
         (HERD, FunctionSpec { queue: Queue { max_waiting: HERD_WAITING_MAX }, ..herd }),
         (CROWD, scaled(&recording, 0, 2_000, Acknowledged)),
@@ -164,7 +175,9 @@ pub fn durability(function: &str) -> Option<UsageDurability> {
         ACKNOWLEDGED | COLD | IDEMPOTENT | FRAGILE | BACKGROUND | SCHEDULED | HERD | CROWD | HUNGRY
         | OUTLIVING => Some(UsageDurability::Acknowledged),
         REPLICATED => Some(UsageDurability::Replicated),
-        INTERVAL | CRASH | NONSENSE | TRUNCATE | DOOMED | NEVER_READY => Some(UsageDurability::Interval),
+        INTERVAL | CRASH | NONSENSE | TRUNCATE | DOOMED | LONG | POISONED | NEVER_READY => {
+            Some(UsageDurability::Interval)
+        }
         _ => None,
     }
 }

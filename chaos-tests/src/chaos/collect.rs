@@ -14,7 +14,7 @@ use super::execution_log::ExecutionLog;
 use super::op::{Mode, Op, Verdict};
 use super::plan::{Plan, Task};
 use super::workload::RunContext;
-use super::{background, catalog, faults, watch};
+use super::{background, catalog, faults, jobs, watch};
 use crate::wait::until;
 
 /// Between two attempts at a request.
@@ -127,6 +127,7 @@ pub async fn final_state(context: &RunContext, plan: &Plan, executions: &Executi
     final_state.remains = context.cluster.remains().await?;
     final_state.networks = context.cluster.networks()?;
     final_state.executions = Some(executions.executions()?);
+    final_state.jobs = jobs::collect(context);
     final_state.panics = panics(context, plan);
     final_state.ended = ended(context, plan).await;
     Ok(final_state)

@@ -22,6 +22,10 @@ impl Spans {
         Spans(merged)
     }
 
+    pub fn into_vec(self) -> Vec<(u64, u64)> {
+        self.0
+    }
+
     /// Whether any span overlaps with this one.
     pub fn touch(&self, from_us: u64, to_us: u64) -> bool {
         let first = self.0.partition_point(|(_, end)| *end < from_us);

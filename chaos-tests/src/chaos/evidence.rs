@@ -10,6 +10,7 @@ use super::disturbance::{self, Disturbances};
 use super::faults::Layer;
 use super::history::Entry;
 use super::instance_counts::InstanceCounts;
+use super::jobs::Job;
 use super::machine::Machine;
 use super::plan::{Plan, Role};
 
@@ -139,6 +140,8 @@ pub struct FinalState {
     /// All calls in the background.
     #[serde(default)]
     pub calls: Vec<Call>,
+    #[serde(default)]
+    pub jobs: Vec<Job>,
     pub usage: Vec<Usage>,
     pub instances: Vec<Instance>,
     /// How often each invocation was executed, by operation; `None` if the functions do not record it.

@@ -23,7 +23,7 @@ use super::recorder;
 use crate::functions;
 
 /// The environment variable of `faulty` in mode `record` with the collector's address.
-const COLLECTOR_VARIABLE: &str = "COLLECTOR";
+pub(super) const COLLECTOR_VARIABLE: &str = "COLLECTOR";
 
 /// Where executions are recorded.
 #[derive(Debug)]
@@ -55,8 +55,7 @@ impl ExecutionLog {
     /// If its socket cannot be created.
     pub fn for_sandboxes(shared: &Path) -> Result<Self> {
         let path = shared.join("collector");
-        let listener = UnixListener::bind(&path).context("cannot open the collector's socket")?;
-        std::fs::set_permissions(&path, Permissions::from_mode(0o666))?;
+        let listener = open_socket(&path)?;
         Ok(ExecutionLog::Collected {
             image: None,
             collector: Collector::with(listener, path.display().to_string()),
@@ -128,7 +127,8 @@ impl Collector {
 
     fn with(listener: impl Listener<Io: Send + Unpin, Addr: Send> + Send + 'static, address: String) -> Self {
         let counts = Arc::default();
-        let serving = tokio::spawn(serve(listener, Arc::clone(&counts)));
+        let shared = Arc::clone(&counts);
+        let serving = tokio::spawn(serve(listener, move |stream| take(stream, Arc::clone(&shared))));
         Collector { address, counts, _serving: AbortOnDropHandle::new(serving) }
     }
 
@@ -138,7 +138,7 @@ impl Collector {
 }
 
 /// This host's address in Docker's default network, which containers of all networks can reach.
-async fn bridge() -> Result<IpAddr> {
+pub(super) async fn bridge() -> Result<IpAddr> {
     let format = "{{(index .IPAM.Config 0).Subnet}}";
     let output = Command::new("docker")
         .args(["network", "inspect", "bridge", "--format", format])
@@ -161,16 +161,23 @@ async fn bridge() -> Result<IpAddr> {
     Ok(socket.local_addr().context("this host has no address in Docker's network")?.ip())
 }
 
-async fn serve(
-    mut listener: impl Listener<Io: Send + Unpin + 'static>,
-    counts: Arc<Mutex<BTreeMap<u64, u64>>>,
-) {
+/// A socket to which instances of any user can connect.
+pub(super) fn open_socket(path: &Path) -> Result<UnixListener> {
+    let listener = UnixListener::bind(path).context("cannot open the collector's socket")?;
+    std::fs::set_permissions(path, Permissions::from_mode(0o666))?;
+    Ok(listener)
+}
+
+pub(super) async fn serve<L: Listener, F>(mut listener: L, take: impl Fn(L::Io) -> F)
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => {
                 if let Ok((stream, _)) = accepted {
-                    connections.spawn(take(stream, Arc::clone(&counts)));
+                    connections.spawn(take(stream));
                 }
             }
             Some(_ended) = connections.join_next() => {}

@@ -25,6 +25,8 @@ pub mod figures;
 pub mod history;
 pub mod instance_counts;
 pub mod invariants;
+pub mod job_log;
+pub mod jobs;
 pub mod machine;
 pub mod nemesis;
 pub mod op;

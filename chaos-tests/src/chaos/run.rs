@@ -10,9 +10,10 @@ use muster_api::{Action, CreateKey, Role};
 
 use super::catalog::{self, ACCOUNTS};
 use super::evidence::{Bounds, Evidence, FinalState, LivenessCheck};
-use super::execute::Keys;
 use super::execution_log::ExecutionLog;
 use super::history::Recorder;
+use super::job_log::JobLog;
+use super::jobs::Jobs;
 use super::machine::Machine;
 use super::nemesis::{self, InjectedFaults};
 use super::plan::Plan;
@@ -29,6 +30,8 @@ const READ_TIMEOUT_MS: i64 = 3_000;
 /// Low, so that snapshots are created and installed even in a short run.
 const SNAPSHOT_AFTER_ENTRIES: i64 = 500;
 const KEEP_ENTRIES: i64 = 100;
+/// Shorter than the long jobs.
+const DRAIN_GRACE_MS: i64 = 200;
 
 /// Executes `plan` and leaves the history and the nodes' logs in `report_dir`.
 ///
@@ -49,7 +52,8 @@ pub async fn run(plan: Plan, bounds: Bounds, report_dir: &Path) -> Result<Eviden
         .set("raft.propose_timeout_ms", PROPOSE_TIMEOUT_MS)
         .set("raft.read_timeout_ms", READ_TIMEOUT_MS)
         .set("raft.snapshot_after_entries", SNAPSHOT_AFTER_ENTRIES)
-        .set("raft.keep_entries", KEEP_ENTRIES);
+        .set("raft.keep_entries", KEEP_ENTRIES)
+        .set("agent.drain_grace_ms", DRAIN_GRACE_MS);
     let shared = tempfile::tempdir().context("cannot make a folder for the collector")?;
     let mut settings = match plan.engine {
         Engine::Process => settings,
@@ -72,7 +76,11 @@ pub async fn run(plan: Plan, bounds: Bounds, report_dir: &Path) -> Result<Eviden
         Engine::Sandbox => ExecutionLog::for_sandboxes(shared.path())?,
         Engine::Process | Engine::Docker => ExecutionLog::take(cluster.dir(), image).await?,
     };
-    let outcome = on(&cluster, plan, bounds, report_dir, executions).await;
+    let jobs = match plan.engine {
+        Engine::Process | Engine::Sandbox => JobLog::in_folder(shared.path())?,
+        Engine::Docker => JobLog::for_containers().await?,
+    };
+    let outcome = on(&cluster, plan, bounds, report_dir, executions, jobs).await;
     let logs = cluster.numbers().into_iter().map(|node| (node, cluster.log(node)));
     for (node, log) in logs.chain(cluster.guest_numbers().into_iter().map(|n| (n, cluster.guest_log(n)))) {
         let path = report_dir.join(format!("node{node}.log"));
@@ -101,18 +109,18 @@ async fn on(
     bounds: Bounds,
     report_dir: &Path,
     executions: ExecutionLog,
+    jobs: JobLog,
 ) -> Result<Evidence> {
     let recorder = Arc::new(Recorder::create(&report_dir.join("history.jsonl"))?);
     let context = RunContext {
         cluster: Arc::clone(cluster),
         recorder,
         keys: Arc::default(),
+        jobs: Arc::new(Jobs::new(jobs)),
         bounds: bounds.clone(),
         engine: plan.engine,
     };
-    prepare(&context.cluster, &context.keys, &plan, &executions)
-        .await
-        .context("cannot prepare the cluster")?;
+    prepare(&context, &plan, &executions).await.context("cannot prepare the cluster")?;
     let hosts: Vec<muster_api::Node> = cluster.get(1, "/v1/nodes").await?;
     let version = hosts.first().map(|host| host.version.clone()).unwrap_or_default();
 
@@ -183,7 +191,8 @@ fn cut_short(
     ))
 }
 
-async fn prepare(cluster: &Cluster, keys: &Keys, plan: &Plan, executions: &ExecutionLog) -> Result<()> {
+async fn prepare(context: &RunContext, plan: &Plan, executions: &ExecutionLog) -> Result<()> {
+    let RunContext { cluster, keys, jobs, .. } = context;
     let root = cluster.client();
     let guests = (0..plan.workers).map(catalog::guest);
     let holders = (0..plan.workers).map(catalog::holder);
@@ -204,7 +213,7 @@ async fn prepare(cluster: &Cluster, keys: &Keys, plan: &Plan, executions: &Execu
         Ok(())
     };
     crate::wait::until("the new cluster has its newest version", DEPLOY_WITHIN, is_newest).await?;
-    for (name, spec) in catalog::invoked(executions)? {
+    for (name, spec) in catalog::invoked(executions, &jobs.log)? {
         root.put_function(name, &spec).await.with_context(|| format!("cannot deploy {name}"))?;
     }
     for worker in 0..plan.workers {

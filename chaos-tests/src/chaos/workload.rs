@@ -16,6 +16,7 @@ use super::evidence::{Bounds, Population, Sample};
 use super::execute::{Keys, execute};
 use super::history::Recorder;
 use super::instance_counts::{self, InstanceCounts};
+use super::jobs::{self, Jobs};
 use super::op::{Mode, Op, Outcome, Verdict};
 use super::plan::{Plan, Task};
 use super::{background, revocations, watch};
@@ -43,6 +44,7 @@ pub struct RunContext {
     pub cluster: Arc<Cluster>,
     pub recorder: Arc<Recorder>,
     pub keys: Arc<Keys>,
+    pub jobs: Arc<Jobs>,
     pub bounds: Bounds,
     pub engine: Engine,
 }
@@ -100,6 +102,10 @@ impl Workload {
         }
         tasks.spawn(watch::population(context.clone(), Arc::clone(&seen), stop.clone()));
         tasks.spawn(background::work(context.clone(), plan.clone(), stop.clone()));
+        for key in 0..jobs::KEYS {
+            tasks.spawn(jobs::ordered(context.clone(), plan.clone(), key, stop.clone()));
+        }
+        tasks.spawn(jobs::poison(context.clone(), plan.clone(), stop.clone()));
         tasks.spawn(revocations::work(context.clone(), plan.clone(), stop.clone()));
         tasks.spawn(redeploy(context.clone(), plan.clone(), stop.clone()));
         Ok(Workload { stop, tasks, seen })

@@ -31,6 +31,7 @@ pub const FAULT: &str = "fault";
 const CALM: Proof = Proof::Chaos { faults: "none", seconds: 12, seeds: &[1, 2, 3] };
 const KILLS: Proof = Proof::Chaos { faults: "kill", seconds: 25, seeds: &[1, 2, 3, 4] };
 const PAUSES: Proof = Proof::Chaos { faults: "pause", seconds: 25, seeds: &[1, 2, 3, 4] };
+const OPERATIONS: Proof = Proof::Chaos { faults: "deploy,drain", seconds: 20, seeds: &[1, 2, 3] };
 
 const fn tests(package: &'static str, filter: &'static str) -> Proof {
     Proof::Tests { package, filter }
@@ -91,6 +92,37 @@ pub const MUTANTS: &[Mutant] = &[
         name: "clock-runs-back",
         wrong: "a leader with a slow clock sets the replicated clock back",
         proof: tests("muster-core", "invariants_hold_after_every_entry"),
+        catchers: &[],
+    },
+    // Jobs and statements.
+    Mutant {
+        name: "drain-ignores-deadlines",
+        wrong: "a draining instance is stopped after the grace period, although its jobs have time left",
+        proof: OPERATIONS,
+        catchers: &["completion"],
+    },
+    Mutant {
+        name: "suspects-not-isolated",
+        wrong: "jobs are retried together with the one that crashed their instance",
+        proof: OPERATIONS,
+        catchers: &["completion"],
+    },
+    Mutant {
+        name: "abandoned-work-ignored",
+        wrong: "the next job with an ordering key begins while a cancelled one still runs",
+        proof: OPERATIONS,
+        catchers: &["exclusion"],
+    },
+    Mutant {
+        name: "last-minimum-counts",
+        wrong: "the minimum at the end of a month applies to all its days",
+        proof: tests("muster-core", "past::"),
+        catchers: &[],
+    },
+    Mutant {
+        name: "earlier-shares-change",
+        wrong: "a new caller takes over a part of a shared instance's earlier days",
+        proof: tests("muster-core", "past::no_later_command"),
         catchers: &[],
     },
     // Cluster versions.

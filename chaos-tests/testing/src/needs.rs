@@ -4,11 +4,16 @@ use std::collections::BTreeMap;
 use std::env;
 use std::process::{Command, Stdio};
 
+use libtest_mimic::Failed;
 use nix::unistd::{AccessFlags, access, geteuid};
 use parking_lot::Mutex;
 
 /// Lists the needs that the machine must meet.
 pub(crate) const REQUIRE: &str = "MUSTER_TEST_REQUIRE";
+
+/// The needs of all test targets, other than programs. A target sees only its own, and must tell the others from misspellings.
+const NAMES: [&str; 9] =
+    ["docker", "fuse", "huge-pages", "netns", "open-files", "pause-program", "root", "sandbox", "tun"];
 
 /// The tests run as root.
 pub const ROOT: Need =
@@ -48,7 +53,23 @@ impl Need {
     }
 
     pub(crate) fn is_required(&self) -> bool {
-        env::var(REQUIRE).is_ok_and(|names| names.split(',').any(|name| name.trim() == self.name))
+        required().iter().any(|name| name == self.name)
+    }
+}
+
+fn required() -> Vec<String> {
+    let names = env::var(REQUIRE).unwrap_or_default();
+    names.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+}
+
+/// Refuses a required name that is neither a need nor an installed program, because it would require nothing.
+pub(crate) fn check_required() -> Result<(), Failed> {
+    match required().iter().find(|name| !NAMES.contains(&name.as_str()) && !is_installed(name)) {
+        Some(name) => {
+            Err(format!("{REQUIRE} lists `{name}`: expected an installed program, or one of {NAMES:?}")
+                .into())
+        }
+        None => Ok(()),
     }
 }
 

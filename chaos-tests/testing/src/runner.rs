@@ -8,7 +8,7 @@ use std::{env, thread};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
-use crate::needs::REQUIRE;
+use crate::needs::{REQUIRE, check_required};
 use crate::{Test, sources};
 
 /// Followed by the name of a test, this makes a process run that test and nothing else.
@@ -35,6 +35,7 @@ pub fn run(source_dir: &'static str) -> ExitCode {
     tests.sort_by_key(|test| (!test.slow, test.name()));
     let mut trials: Vec<Trial> = tests.into_iter().map(|test| test.trial(&arguments)).collect();
     trials.push(Trial::test("all_tests_are_registered", move || sources::check(source_dir.as_ref())));
+    trials.push(Trial::test("all_required_needs_exist", check_required));
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 

@@ -55,6 +55,8 @@ fn each_outcome_is_reported() {
         ("samples::unmet", "sh", true, "needs absent: it is not installed", "... ok"),
         ("samples::unmet", "sh,absent", false, "MUSTER_TEST_REQUIRE lists it", "... ignored"),
         ("samples::unmet --ignored", "", false, "needs absent", "... ok"),
+        ("all_required_needs_exist", "sh, docker", true, "... ok", "FAILED"),
+        ("all_required_needs_exist", "sh,dokcer", false, "lists `dokcer`", "... ok"),
         ("samples::manual", "", true, "on request", "... ok"),
         ("samples::manual --exact --ignored", "", true, "samples::manual ... ok", "on request"),
         ("samples:: --list", "", true, "samples::unmet: test\nsamples::fails: test", "..."),

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Subcommand, ValueEnum};
+use muster_client::List;
 use muster_client::api::{Account, CreateKey, Grant, Role};
 
 use super::completion;
@@ -12,6 +13,7 @@ use super::failure::{ErrorContext, Failure};
 use super::grants::{self, ActionName, action_name};
 use super::human::moment;
 use super::output::{Table, note};
+use super::paging::Paging;
 use super::private::SecretFile;
 
 /// List and manage accounts
@@ -20,6 +22,8 @@ use super::private::SecretFile;
 pub(super) struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -43,7 +47,7 @@ enum RoleName {
 #[derive(Subcommand)]
 enum Command {
     /// List accounts
-    List,
+    List(Paging),
     /// Show an account with its keys and grants
     Show {
         /// The account's name
@@ -108,9 +112,9 @@ impl Arguments {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
-    match arguments.command.unwrap_or(Command::List) {
-        Command::List => {
-            let accounts = client.accounts().await.doing("list accounts")?;
+    match arguments.command.unwrap_or(Command::List(arguments.paging)) {
+        Command::List(paging) => {
+            let accounts = paging.read(client, List::accounts()).await.doing("list accounts")?;
             output.list(&accounts, "accounts", || table(&accounts))
         }
         Command::Show { name } => {

@@ -2,11 +2,13 @@
 
 use std::str::FromStr;
 
+use muster_client::List;
 use muster_client::api::{Alias, PutAlias};
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::{Table, note};
+use super::paging::Paging;
 
 const EXAMPLES: &str = "Examples:
   muster alias hello                      list the aliases
@@ -36,6 +38,8 @@ pub(super) struct Arguments {
     /// Delete the alias
     #[arg(long, requires = "alias", conflicts_with = "weights")]
     delete: bool,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 /// `VERSION=WEIGHT`, or only `VERSION`.
@@ -59,9 +63,9 @@ impl FromStr for VersionWeight {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
-    let Arguments { name, alias, weights, sticky, rollback_above, delete } = arguments;
+    let Arguments { name, alias, weights, sticky, rollback_above, delete, paging } = arguments;
     let Some(alias) = alias else {
-        let aliases = client.aliases(&name).await;
+        let aliases = paging.read(client, List::aliases(&name)).await;
         let aliases = aliases.doing(format_args!("list the aliases of function `{name}`"))?;
         return output.list(&aliases, &format!("aliases of function `{name}`"), || table(&aliases));
     };

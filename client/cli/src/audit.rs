@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use muster_client::List;
 use muster_client::api::AuditRecord;
 use sha2::{Digest, Sha256};
 
@@ -12,6 +13,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{moment, parse_time};
 use super::output::{Table, note};
+use super::paging::Paging;
 
 /// Show who changed functions, permissions, money and members
 ///
@@ -23,6 +25,8 @@ pub(super) struct Arguments {
     command: Option<Command>,
     #[command(flatten)]
     span: TimeRangeArguments,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 #[derive(clap::Args)]
@@ -56,7 +60,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     };
     match arguments.command {
         None => {
-            let records = read(arguments.span).await?;
+            let list = List::audit(arguments.span.from.as_deref(), arguments.span.to.as_deref());
+            let records = arguments.paging.read(&context.client, list).await.doing("read the audit log")?;
             context.output.list(&records, "changes", || table(&records))
         }
         Some(Command::Export { span }) => export(&read(span).await?),
@@ -97,7 +102,7 @@ fn export(records: &[AuditRecord]) -> Result<(), Failure> {
 
 fn load(file: &Path) -> Result<Vec<AuditRecord>, Failure> {
     let cannot = |why: String| Failure::failed(format!("cannot read {}: {why}", file.display()));
-    let text = std::fs::read_to_string(file).map_err(|error| cannot(error.to_string()))?;
+    let text = muster_files::text::read(file).map_err(|error| cannot(error.to_string()))?;
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let record = |(index, line): (usize, &str)| {
         serde_json::from_str(line)

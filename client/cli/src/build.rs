@@ -30,9 +30,15 @@ pub(super) struct Arguments {
 #[tokio::main(flavor = "current_thread")]
 pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Failure> {
     let dir = project::folder(&arguments.dir)?;
-    let Project { name, mut spec, files } = Project::build(&dir).await?;
+    let project = Project::build(&dir, None).await?;
+    project.warn();
+    let Project { name, mut spec, files, .. } = project;
     let Some((files, command)) = files.zip(spec.command.take()) else {
         return Err(Failure::Usage("the function has an `image` already: `muster up` deploys it".into()));
+    };
+    let command = match spec.protocol {
+        Protocol::Http | Protocol::H2c => muster_image::start::expand(&command, ([0; 4], spec.port).into()),
+        _ => command,
     };
     let image = arguments.tag.unwrap_or_else(|| format!("muster/{}:latest", name.to_lowercase()));
     let protocol = match spec.protocol {

@@ -14,6 +14,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{duration, moment, moment_or_none};
 use super::output::{Table, note};
+use super::paging::note_more;
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const ID_DIGITS: usize = 32;
@@ -35,6 +36,9 @@ pub(super) struct ListArguments {
     /// List at most this many, the newest first
     #[arg(long, value_name = "N", default_value_t = 100)]
     limit: usize,
+    /// Continue a list after the invocation with this id
+    #[arg(long, value_name = "ID")]
+    after: Option<String>,
 }
 
 /// Parses a state. The error lists the valid ones.
@@ -59,7 +63,7 @@ pub(super) struct ResultArguments {
 /// Retry dead letters, or another async invocation that has ended
 #[derive(clap::Args)]
 pub(super) struct RedriveArguments {
-    /// An invocation id, or a function name to retry all of its dead letters
+    /// An invocation id, or a function name to retry all of its dead letters, the oldest first
     #[arg(value_name = "ID|NAME")]
     target: String,
 }
@@ -77,8 +81,8 @@ pub(super) struct CancelArguments {
 pub(super) async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure> {
     let state = if arguments.dead { Some(CallState::Dead) } else { arguments.state };
     let mut found: Vec<InvocationStatus> = Vec::new();
-    while found.len() < arguments.limit {
-        let before = found.last().map(|last| last.id.as_str());
+    while found.len() <= arguments.limit {
+        let before = found.last().map(|last| last.id.as_str()).or(arguments.after.as_deref());
         let page = context.client.invocations(arguments.name.as_deref(), state, before).await;
         let page = page.doing("list invocations")?;
         if page.is_empty() {
@@ -86,7 +90,11 @@ pub(super) async fn list(context: &Context, arguments: ListArguments) -> Result<
         }
         found.extend(page);
     }
+    let has_more = found.len() > arguments.limit;
     found.truncate(arguments.limit);
+    if let Some(last) = found.last().filter(|_| has_more) {
+        note_more(&last.id);
+    }
     context.output.list(&found, "async invocations", || table(&found))
 }
 
@@ -133,24 +141,35 @@ pub(super) async fn redrive(context: &Context, arguments: RedriveArguments) -> R
         note(&format!("invocation `{target}` will be retried"));
         return Ok(());
     }
-    let (mut before, mut count) = (None, 0);
+    let mut dead: Vec<(String, String)> = Vec::new();
     loop {
-        let found = client.invocations(Some(&target), Some(CallState::Dead), before.as_deref()).await;
-        let found = found.doing(&doing)?;
-        let Some(last) = found.last() else { break };
-        before = Some(last.id.clone());
-        for call in &found {
-            client.redrive(&call.id).await.changing(&doing)?;
-            count += 1;
+        let before = dead.last().map(|(_, id)| id.as_str());
+        let found = client.invocations(Some(&target), Some(CallState::Dead), before).await.doing(&doing)?;
+        if found.is_empty() {
+            break;
         }
+        dead.extend(found.into_iter().map(|call| (call.accepted_at, call.id)));
     }
-    if count == 0 {
+    if dead.is_empty() {
         // Fails if there is no such function.
         client.function(&target).await.doing(&doing)?;
     }
-    let letters = if count == 1 { "letter" } else { "letters" };
-    note(&format!("{count} dead {letters} of `{target}` will be retried"));
-    Ok(())
+    // In the order of acceptance, which is that of invocations with an ordering key.
+    dead.sort_unstable();
+    let (mut count, mut refusal) = (0, None);
+    for (_, id) in &dead {
+        match client.redrive(id).await {
+            Ok(_) => count += 1,
+            Err(error) if error.status() == Some(409) => refusal = refusal.or(Some(error)),
+            Err(error) => return Err(error).changing(&doing),
+        }
+    }
+    if count > 0 || refusal.is_none() {
+        let letters = if count == 1 { "letter" } else { "letters" };
+        note(&format!("{count} dead {letters} of `{target}` will be retried"));
+    }
+    let refused = format!("redrive {} of the {} dead letters of `{target}`", dead.len() - count, dead.len());
+    refusal.map_or(Ok(()), |first| Err(first).doing(&refused))
 }
 
 pub(super) async fn cancel(context: &Context, arguments: CancelArguments) -> Result<(), Failure> {
@@ -219,8 +238,14 @@ fn table(calls: &[InvocationStatus]) -> Table {
             moment(&call.accepted_at),
             moment_or_none(call.next_attempt_at.as_ref()),
             duration(call.run_ms),
-            call.problem.clone().unwrap_or_default(),
+            problem(call),
         ]);
     }
     table
+}
+
+fn problem(call: &InvocationStatus) -> String {
+    let hosts: Vec<String> = call.stopping_on.iter().map(u64::to_string).collect();
+    let stopping = (!hosts.is_empty()).then(|| format!("it may still run on node {}", hosts.join(" or ")));
+    call.problem.iter().cloned().chain(stopping).collect::<Vec<_>>().join("; ")
 }

@@ -158,7 +158,7 @@ pub(super) fn read_key(file: &Path) -> Result<String, Failure> {
     if size > KEY_FILE_MAX {
         return Err(cannot(&"it is too long to hold a key"));
     }
-    let text = std::fs::read_to_string(file).map_err(|e| cannot(&e))?;
+    let text = muster_files::text::read(file).map_err(|e| cannot(&e))?;
     parse_key(&text, &shown.to_string())?;
     Ok(text.trim().to_owned())
 }

@@ -1,5 +1,6 @@
 //! `muster decisions`: the leader's recent scaling decisions.
 
+use muster_client::List;
 use muster_client::api::Decision;
 
 use super::completion;
@@ -7,6 +8,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::Table;
+use super::paging::Paging;
 
 /// List recent scaling decisions and their reasons
 #[derive(clap::Args)]
@@ -14,12 +16,14 @@ pub(super) struct Arguments {
     /// Only decisions about this function
     #[arg(value_name = "NAME", add = completion::functions())]
     name: Option<String>,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let name = arguments.name.as_deref();
     let about = name.map(|name| format!(" about function `{name}`")).unwrap_or_default();
-    let result = context.client.decisions(name).await;
+    let result = arguments.paging.read(&context.client, List::decisions(name)).await;
     let decisions = result.doing(format_args!("list decisions{about}"))?;
     context.output.list(&decisions, &format!("decisions{about}"), || table(&decisions))
 }

@@ -1,19 +1,25 @@
 //! `muster domains`: host names, their routes and their certificates.
 
+use muster_client::List;
 use muster_client::api::Domain;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment_or_none;
 use super::output::{Table, note};
+use super::paging::Paging;
 
 /// List host names with their routes and certificates
 #[derive(clap::Args)]
 #[command(after_help = "A function gets a host name with `[[routes]]` in its file.")]
-pub(super) struct Arguments {}
+pub(super) struct Arguments {
+    #[command(flatten)]
+    paging: Paging,
+}
 
-pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> {
-    let domains = context.client.domains().await.doing("list the host names")?;
+pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
+    let domains =
+        arguments.paging.read(&context.client, List::domains()).await.doing("list the host names")?;
     context.output.list(&domains, "host names", || table(&domains))?;
     for Domain { host, problem, next_order_at, .. } in &domains {
         if let Some(problem) = problem {

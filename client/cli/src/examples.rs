@@ -12,11 +12,18 @@ const EXAMPLES: &[(&str, &[&str])] = &[
             "docker save app:1 | muster deploy app.toml --image-archive -",
         ],
     ),
-    ("functions", &["muster functions", "muster functions hello -o yaml"]),
+    (
+        "functions",
+        &["muster functions", "muster functions hello -o yaml", "muster functions --limit 100 --after hello"],
+    ),
     ("delete", &["muster delete hello", "muster delete hello --force --yes"]),
     (
         "invoke",
-        &["muster invoke hello -d '{\"name\":\"Ada\"}'", "muster invoke hello --path '/items?page=2' -i"],
+        &[
+            "muster invoke hello -d '{\"name\":\"Ada\"}'",
+            "muster invoke hello --path '/items?page=2' -i",
+            "muster invoke report --async --delay 90s",
+        ],
     ),
     ("instances", &["muster instances hello", "muster instances --all"]),
     ("logs", &["muster logs hello --tail 20 -f", "muster logs hello --since 10m"]),

@@ -11,7 +11,7 @@ use muster_core::with_causes;
 use super::output::printable;
 use super::similar;
 
-const UNKNOWN_OUTCOME: &str = "the change may have been made: check before you retry the command";
+const UNKNOWN_OUTCOME: &str = "it may have taken effect: check before you retry the command";
 
 #[derive(Debug)]
 pub(super) enum Failure {

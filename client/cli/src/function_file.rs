@@ -23,6 +23,9 @@ pub(super) struct FunctionFile {
     /// The function's name: 1 to 64 of `A-Z`, `a-z`, `0-9`, `-` and `_`, case-sensitive. Only the file has this key;
     /// the HTTP API takes the name from the path.
     pub(super) name: String,
+    /// A shell command, such as `npm run build`, that runs in the function's directory after the dependencies are installed
+    /// and before the files are packed. Only the file has this key, and `muster deploy` ignores it.
+    pub(super) build: Option<String>,
     pub(super) spec: FunctionSpec,
     /// The file's path, for messages.
     shown: String,
@@ -91,12 +94,12 @@ pub(super) fn read_text(path: &Path) -> std::io::Result<String> {
     } else {
         Box::new(std::fs::File::open(path)?)
     };
-    let mut text = String::new();
-    source.take(FILE_MAX + 1).read_to_string(&mut text)?;
-    if u64::try_from(text.len()).is_ok_and(|length| length > FILE_MAX) {
+    let mut bytes = Vec::new();
+    source.take(FILE_MAX + 1).read_to_end(&mut bytes)?;
+    if u64::try_from(bytes.len()).is_ok_and(|length| length > FILE_MAX) {
         return Err(std::io::Error::other(format!("it is longer than {FILE_MAX} bytes")));
     }
-    Ok(text)
+    muster_files::text::decode(&bytes)
 }
 
 /// The caller appends the error text to "in FILE".
@@ -206,29 +209,34 @@ impl<'de> Visitor<'de> for FileVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<FunctionFile, A::Error> {
-        let mut name = None;
-        let spec =
-            FunctionSpec::deserialize(MapAccessDeserializer::new(WithoutName { map, name: &mut name }))?;
+        let (mut name, mut build) = (None, None);
+        let spec = FunctionSpec::deserialize(MapAccessDeserializer::new(OnlySpec {
+            map,
+            name: &mut name,
+            build: &mut build,
+        }))?;
         let name = name.ok_or_else(|| A::Error::missing_field("name"))?;
-        Ok(FunctionFile { name, spec, shown: String::new(), text: String::new() })
+        Ok(FunctionFile { name, build, spec, shown: String::new(), text: String::new() })
     }
 }
 
-/// Removes `name` from a map. The rest is a spec, which refuses unknown fields.
-struct WithoutName<'a, A> {
+/// Removes `name` and `build` from a map. The rest is a spec, which refuses unknown fields.
+struct OnlySpec<'a, A> {
     map: A,
     name: &'a mut Option<String>,
+    build: &'a mut Option<String>,
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for WithoutName<'_, A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for OnlySpec<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
         while let Some(key) = self.map.next_key::<String>()? {
-            if key != "name" {
-                return seed.deserialize(StringDeserializer::new(key)).map(Some);
+            match key.as_str() {
+                "name" => *self.name = Some(self.map.next_value()?),
+                "build" => *self.build = Some(self.map.next_value()?),
+                _ => return seed.deserialize(StringDeserializer::new(key)).map(Some),
             }
-            *self.name = Some(self.map.next_value()?);
         }
         Ok(None)
     }

@@ -1,5 +1,6 @@
 //! `muster functions`: list functions.
 
+use muster_client::List;
 use muster_client::api::{Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer};
 
 use super::completion;
@@ -7,6 +8,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{cores, duration, memory, moment, moment_or_none};
 use super::output::Table;
+use super::paging::Paging;
 
 /// The most characters of a source in the table.
 const SOURCE_WIDTH: usize = 40;
@@ -17,6 +19,8 @@ pub(super) struct Arguments {
     /// The function to show. Without it, all functions are listed
     #[arg(value_name = "NAME", add = completion::functions())]
     name: Option<String>,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
@@ -24,7 +28,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         let function = context.client.function(&name).await.doing(format_args!("show function `{name}`"))?;
         return context.output.show(&function, || details(&function));
     }
-    let functions = context.client.functions().await.doing("list functions")?;
+    let functions =
+        arguments.paging.read(&context.client, List::functions()).await.doing("list functions")?;
     context.output.list(&functions, "functions", || table(&functions))
 }
 

@@ -13,12 +13,19 @@ const DAYS_MAX: i64 = 99;
 
 /// Parses `500ms`, `10s`, `2m`, `1h 30m`, `30d` or `2w`. A number without a unit is seconds.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let rule = || "expected a duration such as 500ms, 10s, 2m, 12h or 30d".to_owned();
+    Some(parse_delay(text)?).filter(|duration| !duration.is_zero()).ok_or_else(|| DURATION_RULE.to_owned())
+}
+
+const DURATION_RULE: &str = "expected a duration such as 500ms, 10s, 2m, 12h or 30d";
+
+/// A duration that may be zero.
+pub(super) fn parse_delay(text: &str) -> Result<Duration, String> {
+    let rule = || DURATION_RULE.to_owned();
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let text = if is_number { format!("{text}s") } else { text.to_owned() };
     let span: Span = text.parse().map_err(|_| rule())?;
     let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| rule())?;
-    Duration::try_from(duration).ok().filter(|duration| !duration.is_zero()).ok_or_else(rule)
+    Duration::try_from(duration).map_err(|_| rule())
 }
 
 /// Parses RFC 3339, a date (midnight UTC), or a duration before now. Returns RFC 3339.

@@ -1,5 +1,6 @@
 //! `muster instances`: list instances.
 
+use muster_client::List;
 use muster_client::api::Instance;
 
 use super::completion;
@@ -7,6 +8,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{memory, moment};
 use super::output::Table;
+use super::paging::Paging;
 
 /// List instances and their utilization
 #[derive(clap::Args)]
@@ -17,15 +19,14 @@ pub(super) struct Arguments {
     /// Include instances that have ended
     #[arg(long, short)]
     all: bool,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let name = arguments.name.as_deref();
     let of = name.map(|name| format!(" of function `{name}`")).unwrap_or_default();
-    let listed = match arguments.all {
-        true => context.client.instances_with_ended(name).await,
-        false => context.client.instances(name).await,
-    };
+    let listed = arguments.paging.read(&context.client, List::instances(name, arguments.all)).await;
     let instances = listed.doing(format_args!("list instances{of}"))?;
     context.output.list(&instances, &format!("instances{of}"), || table(&instances))
 }

@@ -1,6 +1,7 @@
 //! `muster invoke`: invoke a function and print its response.
 
 use std::io::{self, Write};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -12,11 +13,14 @@ use tokio::io::AsyncReadExt;
 use super::completion;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
+use super::human::parse_delay;
 use super::output::note;
 
 /// How much of standard input is read before the request is sent. Shorter input is sent with its length and can
 /// fail over to another node. Longer input is streamed.
 const READ_AHEAD: usize = 1024 * 1024;
+/// The cluster version that has delays.
+const DELAYS_SINCE: u16 = 3;
 const CHUNK: usize = 64 * 1024;
 /// The largest file that can be read into memory.
 const FILE_MAX: u64 = 256 * 1024 * 1024;
@@ -45,12 +49,24 @@ pub(super) struct Arguments {
     /// Invoke the function asynchronously, and print the invocation's id
     #[arg(long = "async")]
     in_background: bool,
+    /// Start the async invocation after this time, such as 90s or 2h
+    #[arg(long, value_name = "DURATION", value_parser = parse_delay, requires = "in_background")]
+    delay: Option<Duration>,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { name, data, path, request: method, header, verbose, in_background } = arguments;
+    let Arguments { name, data, path, request: method, header, verbose, in_background, delay } = arguments;
     let method = method.unwrap_or(if data.is_some() { Method::POST } else { Method::GET });
     let mut headers: HeaderMap = header.into_iter().collect();
+    if let Some(delay) = delay {
+        // Nodes of earlier releases ignore the header, and would run the invocation at once.
+        if context.client.cluster().await.doing("read the cluster's version")?.version < DELAYS_SINCE {
+            return Err(Failure::failed("--delay needs cluster version 3: upgrade all nodes first"));
+        }
+        let value =
+            HeaderValue::try_from(format!("{}ms", delay.as_millis())).expect("digits are valid in a header");
+        headers.insert(muster_client::api::headers::DELAY, value);
+    }
     let body = match data.as_deref() {
         None => Body::empty(),
         Some("-") => standard_input(&mut headers).await?,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use muster_client::List;
 use muster_client::api::{CreateKey, Key};
 
 use super::completion;
@@ -10,6 +11,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{duration, moment, moment_or_none, parse_duration};
 use super::output::{Table, note};
+use super::paging::Paging;
 
 /// List, create, rotate and revoke API keys
 #[derive(clap::Args)]
@@ -25,6 +27,8 @@ enum Command {
         /// The account
         #[arg(add = completion::accounts())]
         account: String,
+        #[command(flatten)]
+        paging: Paging,
     },
     /// Create a key and print it. It cannot be shown again: `muster keys create alice > alice.key`
     Create {
@@ -64,9 +68,11 @@ enum Command {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
     match arguments.command {
-        Command::List { account } => {
-            let keys =
-                client.keys(&account).await.doing(format_args!("list the keys of account `{account}`"))?;
+        Command::List { account, paging } => {
+            let keys = paging
+                .read(client, List::keys(&account))
+                .await
+                .doing(format_args!("list the keys of account `{account}`"))?;
             output.list(&keys, &format!("keys of account `{account}`"), || table(&keys))
         }
         Command::Create { account, expires, name, signing } => {

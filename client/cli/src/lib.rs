@@ -45,6 +45,7 @@ mod oidc;
 mod output;
 mod owner;
 mod packages;
+mod paging;
 mod plans;
 mod private;
 mod project;

@@ -41,7 +41,7 @@ impl Logins {
         let cannot = |why: String| {
             Failure::Usage(format!("cannot read the saved logins in {}: {why}", file.display()))
         };
-        match fs::read_to_string(&file) {
+        match muster_files::text::read(&file) {
             Ok(text) => toml::from_str(&text).map_err(|error| cannot(error.message().to_owned())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Logins::default()),
             Err(error) => Err(cannot(error.to_string())),

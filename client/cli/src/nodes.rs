@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use muster_client::List;
 use muster_client::api::Node;
 
 use super::cluster::status::{ask, warnings};
@@ -10,26 +11,32 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{cores, memory, moment};
 use super::output::{Table, note};
+use super::paging::Paging;
 
-/// How long `--wait` waits, unless `--timeout` is given. Requests may take a minute to finish.
-const DRAINED_WITHIN: Duration = Duration::from_secs(120);
+/// How long `--wait` waits for instances that are not replaced, unless `--timeout` is given. Running work has no such limit.
+const MOVED_WITHIN: Duration = Duration::from_secs(120);
+/// After this time, `--wait` says what it waits for.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(10);
 /// Between two checks of a node that is being drained.
 const POLL: Duration = Duration::from_millis(500);
 
 /// List nodes with their capacity and reserved resources, or drain one
 #[derive(clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(super) struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Move a node's instances to other nodes and place no new ones there
+    /// Move a node's instances to other nodes, and give it no new instances or async invocations
     Drain {
         /// The id of the node
         id: u64,
-        /// Wait until no instance is left; if some remain, say why
+        /// Wait until its requests and async invocations have ended and no instance is left; if some cannot move, say why
         #[arg(long)]
         wait: bool,
     },
@@ -50,7 +57,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 cluster.iter().flat_map(warnings).for_each(|warning| note(&warning));
                 Ok(cluster)
             };
-            let (mut nodes, cluster) = tokio::try_join!(client.nodes(), status).doing("list nodes")?;
+            let (mut nodes, cluster) =
+                tokio::try_join!(arguments.paging.read(client, List::nodes()), status).doing("list nodes")?;
             // A status from before the quorum came back would be older than the list.
             let cluster = match cluster {
                 Some(cluster) if !cluster.has_quorum() => client.cluster().await.ok(),
@@ -84,17 +92,30 @@ pub(super) fn note_limitations(nodes: &[Node]) {
 }
 
 async fn wait_until_empty(context: &Context, id: u64) -> Result<(), Failure> {
-    let (began, within) = (Instant::now(), context.timeout.unwrap_or(DRAINED_WITHIN));
+    let (began, mut is_explained) = (Instant::now(), false);
     loop {
         let nodes = context.client.nodes().await.doing("list nodes")?;
-        let Some(node) = nodes.iter().find(|node| node.id == id && node.instances > 0) else {
+        let Some(node) =
+            nodes.iter().find(|node| node.id == id && node.instances + node.async_invocations > 0)
+        else {
             note(&format!("no instances are left on node {id}"));
             return Ok(());
         };
-        if began.elapsed() >= within {
-            let (left, waited) = (node.instances, within.as_secs());
-            let why = format!("node {id} still has {left} instances after {waited} s: {}", node.reason);
-            return Err(Failure::failed(why));
+        let left = match (node.instances, node.async_invocations) {
+            (instances, 0) => format!("{instances} instances"),
+            (instances, calls) => format!("{instances} instances and {calls} async invocations"),
+        };
+        let is_finishing = node.instances == node.draining_instances && node.condition == "draining";
+        let within = context.timeout.or((!is_finishing).then_some(MOVED_WITHIN));
+        if let Some(within) = within.filter(|within| began.elapsed() >= *within) {
+            let waited = within.as_secs();
+            return Err(Failure::failed(format!(
+                "node {id} still has {left} after {waited} s: {}",
+                node.reason
+            )));
+        }
+        if is_finishing && began.elapsed() >= EXPLAIN_AFTER && !std::mem::replace(&mut is_explained, true) {
+            note(&format!("waiting for {left} on node {id}: running work may take until its `timeout_ms`"));
         }
         tokio::time::sleep(POLL).await;
     }

@@ -154,9 +154,10 @@ impl Table {
         table.to_string().trim_start().to_owned()
     }
 
-    pub(super) fn row<const N: usize>(&mut self, cells: [String; N]) {
-        self.table
-            .add_row(cells.map(|cell| if cell.is_empty() { EMPTY.to_owned() } else { one_line(&cell) }));
+    pub(super) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+        self.table.add_row(
+            cells.into_iter().map(|cell| if cell.is_empty() { EMPTY.to_owned() } else { one_line(&cell) }),
+        );
     }
 
     /// A column is never so narrow that it breaks a word, unless the word is very long.

@@ -8,8 +8,8 @@ use std::path::Path;
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use futures_util::stream;
-use muster_client::Client;
 use muster_client::api::Package;
+use muster_client::{Client, List};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
@@ -17,6 +17,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{bytes, moment};
 use super::output::{Table, note};
+use super::paging::Paging;
 
 const PIECE_BYTES: usize = 128 << 10;
 const MANIFEST: &str = "manifest.json";
@@ -25,10 +26,13 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// List the stored packages: image archives and directories of code
 #[derive(clap::Args)]
-pub(super) struct Arguments {}
+pub(super) struct Arguments {
+    #[command(flatten)]
+    paging: Paging,
+}
 
-pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> {
-    let packages = context.client.packages().await.doing("list packages")?;
+pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
+    let packages = arguments.paging.read(&context.client, List::packages()).await.doing("list packages")?;
     context.output.list(&packages, "packages", || table(&packages))
 }
 

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use muster_client::List;
 use muster_client::api::{Model, NamedPlan, Plan};
 
 use super::context::Context;
@@ -10,6 +11,7 @@ use super::failure::{ErrorContext, Failure};
 use super::function_file::{mistake, read_text};
 use super::human::{moment_or_none, parse_time};
 use super::output::{Table, note};
+use super::paging::Paging;
 
 /// List and manage plans: the prices for usage
 #[derive(clap::Args)]
@@ -17,12 +19,14 @@ use super::output::{Table, note};
 pub(super) struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 #[derive(Subcommand)]
 enum Command {
     /// List plans
-    List,
+    List(Paging),
     /// Show a plan as a file for `muster plans set`
     Show {
         /// The plan
@@ -53,9 +57,9 @@ enum Command {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
-    match arguments.command.unwrap_or(Command::List) {
-        Command::List => {
-            let plans = client.plans().await.doing("list plans")?;
+    match arguments.command.unwrap_or(Command::List(arguments.paging)) {
+        Command::List(paging) => {
+            let plans = paging.read(client, List::plans()).await.doing("list plans")?;
             output.list(&plans, "plans", || table(&plans))
         }
         Command::Show { name } => {

@@ -1,14 +1,16 @@
 //! `muster schedule`: the schedules of functions.
 
 use clap::Subcommand;
+use muster_client::List;
 use muster_client::api::ScheduleStatus;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::{Table, note};
+use super::paging::Paging;
 
-/// Show, run, pause and resume the schedules of a function
+/// Show, run, pause and resume schedules
 #[derive(clap::Args)]
 #[command(after_help = "Schedules are created in the function's file, in `[[schedules]]`.")]
 pub(super) struct Arguments {
@@ -20,13 +22,15 @@ pub(super) struct Arguments {
 enum Action {
     /// List schedules with their next due time and last run
     List {
-        /// The function
+        /// Only the schedules of this function
         #[arg(value_name = "FUNCTION")]
-        function: String,
+        function: Option<String>,
+        #[command(flatten)]
+        paging: Paging,
     },
     /// Show the next due times and last runs of a schedule
     Show(ScheduleArguments),
-    /// Run a schedule now
+    /// Run a schedule now, or after its unfinished runs unless they may overlap
     Run(ScheduleArguments),
     /// Pause a schedule
     Pause(ScheduleArguments),
@@ -47,10 +51,11 @@ struct ScheduleArguments {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
     match arguments.action {
-        Action::List { function } => {
-            let found = client.schedules(&function).await;
-            let found = found.doing(format_args!("list the schedules of `{function}`"))?;
-            output.list(&found, &format!("schedules of `{function}`"), || table(&found))
+        Action::List { function, paging } => {
+            let of = function.as_ref().map(|function| format!(" of `{function}`")).unwrap_or_default();
+            let found = paging.read(client, List::schedules(function.as_deref())).await;
+            let found = found.doing(format_args!("list the schedules{of}"))?;
+            output.list(&found, &format!("schedules{of}"), || table(&found, function.is_none()))
         }
         Action::Show(ScheduleArguments { function, schedule }) => {
             let doing = format!("show the schedule `{schedule}` of `{function}`");
@@ -79,19 +84,22 @@ async fn pause(context: &Context, chosen: ScheduleArguments, pause: bool) -> Res
     Ok(())
 }
 
-fn table(schedules: &[ScheduleStatus]) -> Table {
-    let mut table = Table::new(&["SCHEDULE", "CRON", "TIME ZONE", "NEXT", "LAST", "RESULT"]);
+fn table(schedules: &[ScheduleStatus], with_function: bool) -> Table {
+    let headers = ["FUNCTION", "SCHEDULE", "CRON", "TIME ZONE", "NEXT", "LAST", "RESULT"];
+    let mut table = Table::new(&headers[usize::from(!with_function)..]);
     for schedule in schedules {
         let next = if schedule.paused { "paused".to_owned() } else { first(schedule.next.first()) };
         let last = schedule.runs.first();
-        table.row([
+        let cells = [
+            schedule.function.clone().unwrap_or_default(),
             schedule.name.clone(),
             schedule.cron.clone(),
             schedule.time_zone.clone(),
             next,
             first(last.map(|run| &run.due)),
             last.map(result).unwrap_or_default(),
-        ]);
+        ];
+        table.row(cells.into_iter().skip(usize::from(!with_function)));
     }
     table
 }

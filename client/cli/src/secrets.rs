@@ -3,12 +3,14 @@
 use std::io::{self, IsTerminal, Read};
 
 use clap::Subcommand;
+use muster_client::List;
 use muster_client::api::Secret;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::{Table, note};
+use super::paging::Paging;
 
 /// The cluster accepts 64 KiB. More is read so that the cluster can reject the value with its own message.
 const VALUE_MAX: u64 = 128 * 1024;
@@ -30,7 +32,7 @@ enum Command {
         name: String,
     },
     /// List your secrets. Their values are never shown
-    List,
+    List(Paging),
     /// Delete a secret
     Delete {
         /// The name of the secret
@@ -55,8 +57,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             note(&format!("secret `{name}` {}{users}", if is_new { "created" } else { "replaced" }));
             Ok(())
         }
-        Command::List => {
-            let secrets = client.secrets().await.doing(format_args!("list the secrets"))?;
+        Command::List(paging) => {
+            let secrets =
+                paging.read(client, List::secrets()).await.doing(format_args!("list the secrets"))?;
             output.list(&secrets, "secrets", || table(&secrets))
         }
         Command::Delete { name, force } => {
@@ -78,6 +81,13 @@ fn read() -> Result<Vec<u8>, Failure> {
     let mut value = Vec::new();
     let read = stdin.lock().take(VALUE_MAX).read_to_end(&mut value);
     read.map_err(|error| Failure::failed(format!("cannot read the value from standard input: {error}")))?;
+    if let Some(encoding) = muster_files::text::marked_encoding(&value) {
+        note(&format!("warning: the value is {encoding}, and the function gets exactly these bytes"));
+    } else if value.ends_with(b"\r\n") {
+        note(
+            "warning: the value ends with a Windows line end (CRLF), and the function gets exactly these bytes",
+        );
+    }
     Ok(value)
 }
 

@@ -17,6 +17,9 @@ pub(super) struct Arguments {
     /// Show what the account would pay with each plan
     #[arg(long, conflicts_with = "csv")]
     compare: bool,
+    /// Show what deleted accounts with this name owe, in place of the present one
+    #[arg(long, conflicts_with = "compare")]
+    deleted: bool,
     /// Print the lines as CSV: as they are, or in the columns of FOCUS 1.0, which tools for cloud costs read
     #[arg(long, value_enum, num_args = 0..=1, default_missing_value = "lines", value_name = "COLUMNS")]
     csv: Option<Columns>,
@@ -30,17 +33,24 @@ enum Columns {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
-    let Arguments { account, month, compare, csv } = arguments;
+    let Arguments { account, month, compare, deleted, csv } = arguments;
     let read = format!("read the statement of account `{account}`");
     if let Some(columns) = csv {
         let format = match columns {
             Columns::Lines => "csv",
             Columns::Focus => "focus",
         };
-        let text = client.statement_csv(&account, month.as_deref(), format).await.doing(&read)?;
-        return output.print(&text);
+        let text = match deleted {
+            true => client.deleted_statement_csv(&account, month.as_deref(), format).await,
+            false => client.statement_csv(&account, month.as_deref(), format).await,
+        };
+        return output.print(&text.doing(&read)?);
     }
-    let own = client.statement(&account, month.as_deref(), None).await.doing(&read)?;
+    let own = match deleted {
+        true => client.deleted_statement(&account, month.as_deref()).await,
+        false => client.statement(&account, month.as_deref(), None).await,
+    };
+    let own = own.doing(&read)?;
     if own.lines.is_empty() && output.is_for_people() {
         note(
             "nothing was charged. If a plan charges for the time of instances, their function's owner pays, unless the \
@@ -58,23 +68,30 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 }
 
 fn text(statement: &Statement) -> String {
-    let Statement { account, period, plan, currency, lines, total, closed } = statement;
+    let Statement { account, period, plan, currency, lines, total, total_rounded, closed } = statement;
+    let rounded =
+        total_rounded.as_ref().map(|rounded| format!("\nRounded: {rounded} {currency}")).unwrap_or_default();
     let state = if *closed { "final" } else { "can still change" };
     let mut table =
         Table::new(&["FUNCTION", "ITEM", ">QUANTITY", "UNIT", ">PRICE", &format!(">AMOUNT ({currency})")]);
     for line in lines {
         let late = line.used_in.as_ref().map(|month| format!(" of {month}")).unwrap_or_default();
         let reason = line.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let plan = line.plan.as_ref().map(|plan| format!(", plan {plan}")).unwrap_or_default();
+        let span = line.from.as_ref().zip(line.to.as_ref());
+        let span = span.map(|(from, to)| format!(", {from:.10} to {to:.10}")).unwrap_or_default();
         table.row([
             line.function.clone().unwrap_or_default(),
-            format!("{}{late}{reason}", line.item.replace('_', " ")),
+            format!("{}{late}{plan}{span}{reason}", line.item.replace('_', " ")),
             line.quantity.clone(),
             line.unit.clone(),
             line.price.clone(),
             line.amount.clone(),
         ]);
     }
-    format!("Account {account}, {period}, plan {plan} ({state})\n\n{table}\n\nTotal: {total} {currency}")
+    format!(
+        "Account {account}, {period}, plan {plan} ({state})\n\n{table}\n\nTotal: {total} {currency}{rounded}"
+    )
 }
 
 fn comparison(own: &Statement, all: &[Statement]) -> String {

@@ -12,6 +12,7 @@ use tokio::process::Command;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
+use super::function_file;
 use super::output::note;
 use super::packages::PackageFile;
 use super::project::{self, Project};
@@ -23,11 +24,11 @@ const WAIT_MARGIN: Duration = Duration::from_secs(30);
 /// Deploy the function in a directory, and wait until it is ready
 ///
 /// Installs the function's dependencies, compiles it if needed, and stores the directory as a package in the cluster. Files
-/// that `.musterignore` lists are left out.
+/// that `.musterignore` lists are left out. Without a `function.toml`, it recognizes common kinds of projects and writes one.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  muster up\n  muster up hello")]
 pub(super) struct Arguments {
-    /// Directory with a `function.toml`, as `muster new` creates it
+    /// The directory of the function or project
     #[arg(default_value = ".", value_name = "DIR")]
     dir: PathBuf,
 }
@@ -43,7 +44,16 @@ struct DeployedFunction {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let dir = project::folder(&arguments.dir)?;
-    let Project { name, mut spec, files } = Project::build(&dir).await?;
+    // Mistakes in the folder are reported without a cluster too.
+    function_file::read(&project::ensure_function_file(&dir)?, false)?;
+    let nodes = match context.client.platform().await {
+        // A node of an earlier release.
+        Err(error) if error.status() == Some(404) => None,
+        found => Some(found.doing("ask for the nodes' platform")?),
+    };
+    let project = Project::build(&dir, nodes).await?;
+    project.warn();
+    let Project { name, mut spec, files, .. } = project;
     let before = match context.client.function(&name).await {
         Err(error) if error.status() == Some(404) => None,
         found => Some(found.doing(format_args!("look up function `{name}`"))?.version),

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use muster_client::UsageQuery;
 use muster_client::api::{Grain, SetUsageWebhook, Usage, UsageWebhook};
+use muster_client::{List, UsageQuery};
 
 use super::completion;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{bytes, duration, memory_time, parse_duration, parse_time};
 use super::output::{Table, note};
+use super::paging::Paging;
 
 /// Show usage by account and function
 #[derive(clap::Args)]
@@ -33,6 +34,8 @@ pub(super) struct Arguments {
     /// End of the usage (exclusive), in the same form
     #[arg(long, value_parser = parse_time, value_name = "TIME")]
     to: Option<String>,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 #[derive(Subcommand)]
@@ -61,7 +64,7 @@ enum PeriodName {
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { command, account, function, by, from, to } = arguments;
+    let Arguments { command, account, function, by, from, to, paging } = arguments;
     if let Some(Command::Webhook { receiver, interval, remove }) = command {
         return webhook(context, receiver, interval, remove).await;
     }
@@ -78,7 +81,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         (Some(account), Some(function)) => format!(" of function `{function}` by account `{account}`"),
     };
     let query = UsageQuery { account, function, from, to, by: Some(grain) };
-    let usage = context.client.usage(&query).await.doing(format_args!("show usage{of}"))?;
+    let usage =
+        paging.read(&context.client, List::usage(&query)).await.doing(format_args!("show usage{of}"))?;
     context.output.list(&usage, &format!("usage{of}"), || table(&usage))
 }
 

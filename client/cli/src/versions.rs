@@ -1,5 +1,6 @@
 //! `muster versions`: the versions of a function.
 
+use muster_client::List;
 use muster_client::api::Version;
 
 use super::changes::{changes, program};
@@ -7,6 +8,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::output::Table;
+use super::paging::Paging;
 
 /// The digits of a digest in the table.
 const DIGITS: usize = 8;
@@ -20,11 +22,13 @@ pub(super) struct Arguments {
     /// The function
     #[arg(value_name = "NAME")]
     name: String,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let name = arguments.name;
-    let versions = context.client.versions(&name).await;
+    let versions = arguments.paging.read(&context.client, List::versions(&name)).await;
     let versions = versions.doing(format_args!("list the versions of function `{name}`"))?;
     context.output.list(&versions, &format!("versions of function `{name}`"), || table(&versions))
 }

@@ -99,7 +99,7 @@ pub fn merge(into: &mut Table, from: &Table) {
 
 /// Reads values for [`merge`] from a file.
 pub(crate) fn read(path: &Path) -> Result<Table, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let text = muster_files::text::read(path).map_err(|error| error.to_string())?;
     text.parse().map_err(|error: toml::de::Error| error.to_string())
 }
 

@@ -16,6 +16,7 @@ use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::paging::{Page, PageParams, Paged};
 use super::{grants, keys, plans};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
@@ -72,24 +73,20 @@ async fn create_account(
 #[utoipa::path(
     get,
     path = "/v1/accounts",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The accounts, by name.", body = [api::Account]))
 )]
 async fn list_accounts(
     State(app): State<App>,
     caller: Caller,
-    Params(params): Params<Read>,
-) -> Result<Json<Vec<api::Account>>, ApiError> {
+    Paged(params, paging): Paged<Read>,
+) -> Result<Page<api::Account>, ApiError> {
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let visible = published.state.accounts.iter().filter(|(name, _)| caller.must_be(name).is_ok());
-    Ok(Json(
-        visible
-            .map(|(name, found)| {
-                account(&published.state, plans::present(&app, &published.state), name, found)
-            })
-            .collect(),
-    ))
+    let now = plans::present(&app, &published.state);
+    let page = paging.by_name(visible, |(name, _)| name.as_str());
+    Ok(page.map(|(name, found)| account(&published.state, now, name, found)))
 }
 
 /// An account with its keys and grants.

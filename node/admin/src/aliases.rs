@@ -19,6 +19,7 @@ use utoipa_axum::routes;
 use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::functions::{forbidden, may_see, must_manage};
+use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(list_aliases)).routes(routes!(put_alias, get_alias, delete_alias))
@@ -59,20 +60,20 @@ async fn put_alias(
 #[utoipa::path(
     get,
     path = "/v1/functions/{name}/aliases",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The aliases, by name.", body = [api::Alias]), (status = 403), (status = 404))
 )]
 async fn list_aliases(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
-    Params(read): Params<Read>,
-) -> Result<Json<Vec<api::Alias>>, ApiError> {
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::Alias>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let aliases = aliases(&published.state, &caller, &name)?;
-    Ok(Json(aliases.iter().map(|(name, alias)| shown(name, alias)).collect()))
+    Ok(paging.by_name(aliases, |(name, _)| name.as_str()).map(|(name, alias)| shown(name, alias)))
 }
 
 /// An alias of a function.

@@ -1,5 +1,8 @@
 //! The audit log.
 
+use std::fmt;
+use std::str::FromStr;
+
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
@@ -16,7 +19,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
-use super::extract::{Caller, Consistency, Params};
+use super::extract::{Caller, Consistency};
+use super::paging::{PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(read_audit))
@@ -43,13 +47,13 @@ struct AuditParams {
 #[utoipa::path(
     get,
     path = "/v1/audit",
-    params(AuditParams),
+    params(AuditParams, PageParams),
     responses((status = 200, description = "The records, by time.", body = [api::AuditRecord]), (status = 403))
 )]
 async fn read_audit(
     State(app): State<App>,
     caller: Caller,
-    Params(params): Params<AuditParams>,
+    Paged(params, paging): Paged<AuditParams>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     caller.must_have(Right::ReadAudit)?;
@@ -63,20 +67,48 @@ async fn read_audit(
     let as_lines = headers.get(ACCEPT).is_some_and(|accepted| accepted == api::NDJSON);
     // Up to 100,000 records, which would block a thread of the async runtime for too long.
     let answering = tokio::task::spawn_blocking(move || {
-        let records = published.state.audit.list(from, to);
-        match as_lines {
-            true => lines(&records),
+        let page = paging.by_key(published.state.audit.list(from, to), Position::of)?;
+        let text = match as_lines {
+            true => lines(&page.items),
             false => {
-                let records: Vec<api::AuditRecord> = records.iter().map(record).collect();
+                let records: Vec<api::AuditRecord> = page.items.iter().map(record).collect();
                 serde_json::to_vec(&records).expect("records of texts and integers are valid JSON")
             }
-        }
+        };
+        Ok::<_, ApiError>((page.headers(), text))
     });
-    let text = answering.await.expect("reading the audit log does not panic");
+    let (link, text) = answering.await.expect("reading the audit log does not panic")?;
     let content_type = if as_lines { api::NDJSON } else { "application/json" };
     let mut response = Response::new(Body::from(text));
+    *response.headers_mut() = link;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     Ok(response)
+}
+
+/// Where a record is in the list: its time, its chain and its number.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Position([u64; 3]);
+
+impl Position {
+    fn of(listed: &AuditEntry) -> Self {
+        Position([listed.record.at.0, listed.chain as u64, listed.number])
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [time, chain, number] = self.0;
+        write!(f, "{time}-{chain}-{number}")
+    }
+}
+
+impl FromStr for Position {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let numbers: Vec<u64> = text.split('-').map(str::parse).collect::<Result<_, _>>().map_err(drop)?;
+        numbers.try_into().map(Position).map_err(drop)
+    }
 }
 
 fn lines(records: &[AuditEntry]) -> Vec<u8> {

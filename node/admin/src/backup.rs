@@ -96,7 +96,7 @@ async fn get_backup(
     }
     // Before the state is read, so that no file that it refers to is removed while the backup is written.
     let held =
-        [app.packages.files(), app.calls.contents.files()].map(|files| files.ok().map(Files::hold_all));
+        [app.packages.files().ok(), app.calls.contents.files().ok()].map(|files| files.map(Files::hold_all));
     let published = app.consensus.state();
     let Some(cluster) = published.state.cluster else {
         return Err(ApiError::NotFound("the cluster was not created yet".into()));

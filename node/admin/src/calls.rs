@@ -25,6 +25,7 @@ use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, Consistency, NoParams, Params, Path, Read};
+use super::paging::{Page, PageParams, Paged};
 
 const LISTED: usize = 100;
 const LISTED_MAX: usize = 1_000;
@@ -47,34 +48,32 @@ struct ListParams {
     function: Option<String>,
     /// Only invocations in this state.
     state: Option<api::CallState>,
-    /// The maximum number of invocations to return, up to 1000.
-    #[param(default = 100)]
-    limit: Option<usize>,
-    /// Only invocations that were accepted before the one with this id, for the next page.
+    /// The same as `after`.
     before: Option<String>,
     /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }
 
-/// Async invocations, the newest first.
+/// Async invocations, the newest first: 100, or up to 1000 with `limit`.
 ///
 /// An account sees its own invocations, and those of functions that it may manage. Callbacks are not listed: each is
 /// named by the invocation whose response it delivers.
 #[utoipa::path(
     get,
     path = "/v1/invocations",
-    params(ListParams),
+    params(ListParams, PageParams),
     responses((status = 200, description = "The invocations.", body = [api::InvocationStatus]))
 )]
 async fn list_invocations(
     State(app): State<App>,
     caller: Caller,
-    Params(params): Params<ListParams>,
-) -> Result<Json<Vec<api::InvocationStatus>>, ApiError> {
+    Paged(params, paging): Paged<ListParams>,
+) -> Result<Page<api::InvocationStatus>, ApiError> {
     let function = params.function.as_deref().map(FunctionName::new).transpose()?;
     let before = params.before.as_deref().map(str::parse::<CallId>).transpose()?;
-    let limit = params.limit.unwrap_or(LISTED).min(LISTED_MAX);
+    let before = before.into_iter().chain(paging.after()?).min();
+    let limit = paging.limit().unwrap_or(LISTED).min(LISTED_MAX);
     params.consistency.wait_for_state(&app).await?;
     let state = Arc::clone(&app.consensus.state().state);
     let list = move || {
@@ -84,11 +83,11 @@ async fn list_invocations(
             .filter(|(_, call)| function.as_ref().is_none_or(|function| call.function == *function))
             .filter(|(_, call)| params.state.is_none_or(|wanted| state_of(call) == wanted))
             .filter(|(_, call)| !call.is_callback() && state.may_see_call(&caller.account, call));
-        found.take(limit).map(|(id, call)| status(id, &call)).collect()
+        paging.first_up_to(limit, found, |(id, _)| *id).map(|(id, call)| status(&state, id, &call))
     };
     // Not on a thread that serves requests: there may be a million calls, and none that the caller looks for.
     let listed = tokio::task::spawn_blocking(list).await;
-    Ok(Json(listed.map_err(|panic| ApiError::Unavailable(panic.to_string()))?))
+    listed.map_err(|panic| ApiError::Unavailable(panic.to_string()))
 }
 
 /// An async invocation.
@@ -108,7 +107,7 @@ async fn get_invocation(
     // The status is returned even if the request cannot be read.
     let request = app.calls.read_request(&call, &caller.account).await.ok();
     let (method, path) = request.map(|(head, _)| (head.method, head.target)).unzip();
-    Ok(Json(api::InvocationStatus { method, path, ..status(id, &call) }))
+    Ok(Json(api::InvocationStatus { method, path, ..status(&app.consensus.cluster_state(), id, &call) }))
 }
 
 /// The body of the request, as the function gets it.
@@ -125,7 +124,7 @@ async fn get_request(
     Params(read): Params<Read>,
 ) -> Result<Response<Body>, ApiError> {
     let (_, call) = find(&app, &caller, &id, read).await?;
-    let (head, body) = app.calls.read_request(&call, &caller.account).await.map_err(ApiError::Unavailable)?;
+    let (head, body) = app.calls.read_request(&call, &caller.account).await?;
     let mut response = Response::new(Body::from(body));
     let kind = HeaderMap::from(&head.headers).remove(CONTENT_TYPE);
     let kind = kind.unwrap_or(HeaderValue::from_static("application/octet-stream"));
@@ -155,9 +154,9 @@ async fn get_result(
 ) -> Result<Response<Body>, ApiError> {
     let (id, call) = find(&app, &caller, &id, read).await?;
     if !call.phase.is_ended() {
-        return Ok(not_ended(Json(status(id, &call)).into_response()));
+        return Ok(not_ended(Json(status(&app.consensus.cluster_state(), id, &call)).into_response()));
     }
-    match app.calls.answer(&call, &caller.account).await.map_err(ApiError::Unavailable)? {
+    match app.calls.answer(&call, &caller.account).await? {
         Some(answer) => match answer.too_large() {
             Some(why) => Err(ApiError::NotFound(format!("the invocation {id} has no response: {why}"))),
             None => Ok(response(answer).map(Body::new)),
@@ -170,10 +169,12 @@ async fn get_result(
 }
 
 /// Redrives an invocation that has ended, with all its retries. Has no effect on one that has not ended.
+///
+/// Refused if it can never run, for example because its function was deleted.
 #[utoipa::path(
     post,
     path = "/v1/invocations/{id}/redrive",
-    responses((status = 202, description = "The invocation.", body = api::InvocationStatus), (status = 404))
+    responses((status = 202, description = "The invocation.", body = api::InvocationStatus), (status = 404), (status = 409))
 )]
 async fn redrive_invocation(
     State(app): State<App>,
@@ -181,10 +182,15 @@ async fn redrive_invocation(
     Path(id): Path<String>,
     _: Params<NoParams>,
 ) -> Result<(StatusCode, Json<api::InvocationStatus>), ApiError> {
-    let (id, _) = find(&app, &caller, &id, Read::default()).await?;
+    let (id, call) = find(&app, &caller, &id, Read::default()).await?;
+    if let Some(why) =
+        app.consensus.with_state(|state| state.never_runs(&call)).filter(|_| call.phase.is_ended())
+    {
+        return Err(ApiError::Conflict(format!("the invocation {id} can never run: {why}")));
+    }
     caller.change(&app, Any::Calls(Command::Redrive { call: id })).await?;
     let call = app.consensus.with_state(|state| state.calls.get(id)).ok_or_else(|| missing(id))?;
-    Ok((StatusCode::ACCEPTED, Json(status(id, &call))))
+    Ok((StatusCode::ACCEPTED, Json(status(&app.consensus.cluster_state(), id, &call))))
 }
 
 /// Cancels an invocation. If it is running, the function may still finish its work.
@@ -274,7 +280,8 @@ pub(super) fn state_of(call: &Call) -> api::CallState {
     }
 }
 
-pub(super) fn status(id: CallId, call: &Call) -> api::InvocationStatus {
+pub(super) fn status(state: &ClusterState, id: CallId, call: &Call) -> api::InvocationStatus {
+    let abandoned = state.calls.abandoned().get(id);
     let last = call.last.as_ref();
     api::InvocationStatus {
         id: id.to_string(),
@@ -302,6 +309,7 @@ pub(super) fn status(id: CallId, call: &Call) -> api::InvocationStatus {
         status: last.and_then(|last| last.status),
         problem: last.and_then(|last| last.problem.clone()),
         deliveries: call.follow_ups.iter().map(ToString::to_string).collect(),
+        stopping_on: abandoned.into_iter().flat_map(|attempt| &attempt.hosts).map(|host| host.0).collect(),
     }
 }
 

@@ -1,6 +1,5 @@
 //! What the leader decided about functions' instances, and why.
 
-use axum::Json;
 use axum::extract::State;
 use muster_api as api;
 use muster_core::accounts::{Action, Right};
@@ -14,9 +13,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
-use super::extract::{Caller, Consistency, Params};
+use super::extract::{Caller, Consistency};
 use super::functions::forbidden;
 use super::instances::is_of_present_function;
+use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(list_decisions))
@@ -39,14 +39,14 @@ struct ListParams {
 #[utoipa::path(
     get,
     path = "/v1/decisions",
-    params(ListParams),
+    params(ListParams, PageParams),
     responses((status = 200, description = "The decisions, the latest first.", body = [api::Decision]), (status = 403))
 )]
 async fn list_decisions(
     State(app): State<App>,
     caller: Caller,
-    Params(params): Params<ListParams>,
-) -> Result<Json<Vec<api::Decision>>, ApiError> {
+    Paged(params, paging): Paged<ListParams>,
+) -> Result<Page<api::Decision>, ApiError> {
     let name = params.function.as_deref().map(FunctionName::new).transpose()?;
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -56,15 +56,14 @@ async fn list_decisions(
     if let Some(name) = name.as_ref().filter(|name| !may_read(name)) {
         return Err(forbidden(&caller, Action::Manage, name));
     }
-    let decisions = state.instances.decisions().iter().rev();
+    let decisions = state.instances.decisions().numbered().rev();
     let shown = decisions
-        .filter(|(_, decision)| name.as_ref().is_none_or(|name| decision.function == *name))
-        .filter(|(_, decision)| may_read(&decision.function))
-        .filter(|(at, decision)| {
+        .filter(|(.., decision)| name.as_ref().is_none_or(|name| decision.function == *name))
+        .filter(|(.., decision)| may_read(&decision.function))
+        .filter(|(_, at, decision)| {
             caller.has(Right::ReadFunctions) || is_of_present_function(state, &decision.function, *at)
-        })
-        .map(|(at, found)| decision(at, found));
-    Ok(Json(shown.collect()))
+        });
+    Ok(paging.by_falling_number(shown, |(number, ..)| *number)?.map(|(_, at, found)| decision(at, found)))
 }
 
 fn decision(at: Timestamp, decision: &Decision) -> api::Decision {

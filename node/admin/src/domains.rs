@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use axum::Json;
 use axum::extract::State;
 use muster_api as api;
 use muster_core::accounts::Right;
@@ -12,9 +11,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
-use super::extract::{Caller, Params, Read};
+use super::extract::{Caller, Read};
 use super::functions::may_see;
 use super::functions::spec::route_to_api;
+use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(list_domains))
@@ -26,14 +26,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     get,
     path = "/v1/domains",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The host names, in order.", body = [api::Domain]))
 )]
 async fn list_domains(
     State(app): State<App>,
     caller: Caller,
-    Params(read): Params<Read>,
-) -> Result<Json<Vec<api::Domain>>, ApiError> {
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::Domain>, ApiError> {
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
@@ -46,7 +46,7 @@ async fn list_domains(
             hosts.entry(route.host).or_default().insert(route.path, name.to_string());
         }
     }
-    let domains = hosts.into_iter().map(|(host, routes)| {
+    let domains = paging.by_name(hosts, |(host, _)| host.as_str()).map(|(host, routes)| {
         let known = state.certificates.hosts.get(&host).cloned().unwrap_or_default();
         api::Domain {
             host,
@@ -59,5 +59,5 @@ async fn list_domains(
             problem: known.failure.map(|failure| failure.reason),
         }
     });
-    Ok(Json(domains.collect()))
+    Ok(domains)
 }

@@ -265,15 +265,18 @@ impl<T: DeserializeOwned> FromRequestParts<App> for Params<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _app: &App) -> Result<Self, ApiError> {
-        let uri = format!("/?{}", plain_query(parts.uri.query().unwrap_or_default()));
-        let uri = uri.parse().map_err(|_| ApiError::BadRequest("the query is invalid".into()))?;
-        let query = Query::<T>::try_from_uri(&uri);
-        query.map(|Query(params)| Params(params)).map_err(|error| {
-            let reported = error.body_text();
-            let problem = reported.strip_prefix("Failed to deserialize query string: ").unwrap_or(&reported);
-            ApiError::BadRequest(format!("the query is invalid: {problem}"))
-        })
+        parse_query(parts.uri.query().unwrap_or_default()).map(Params)
     }
+}
+
+pub(crate) fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, ApiError> {
+    let uri = format!("/?{}", plain_query(query));
+    let uri = uri.parse().map_err(|_| ApiError::BadRequest("the query is invalid".into()))?;
+    Query::<T>::try_from_uri(&uri).map(|Query(params)| params).map_err(|error| {
+        let reported = error.body_text();
+        let problem = reported.strip_prefix("Failed to deserialize query string: ").unwrap_or(&reported);
+        ApiError::BadRequest(format!("the query is invalid: {problem}"))
+    })
 }
 
 /// Parameters that are true or false. `?force` and `?force=1` are `?force=true`.

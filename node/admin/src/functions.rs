@@ -7,12 +7,14 @@ use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
 use muster_core::accounts::{Action, Right};
-use muster_core::functions::{Command, Function, PutOutcome};
+use muster_core::functions::{Command, Function, PutOutcome, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::instances::{DecidedAction, Phase};
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::units::Timestamp;
+use muster_core::version::Version;
 use muster_core::{ClusterState, Command as Any, Reply};
+use muster_jobs::CronSchedule;
 use muster_problem::ApiError;
 use muster_util::random;
 use muster_util::time::time;
@@ -22,6 +24,7 @@ use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::paging::{Page, PageParams, Paged};
 
 /// Shown in place of a failure's reason to callers who may not manage the function. The reason can quote its output.
 pub(super) const HIDDEN_REASON: &str = "only accounts that may manage the function can see the reason";
@@ -70,6 +73,7 @@ async fn put_function(
 ) -> Result<(StatusCode, Json<api::Function>), ApiError> {
     let name = FunctionName::new(&name)?;
     let spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
+    must_be_understood(&app, &spec)?;
     let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
     must_be_allowed(&app, &caller, &name, may_put).await?;
     // Before the image is looked up: that may take seconds and ask a registry.
@@ -105,6 +109,23 @@ async fn put_function(
     Ok((status, Json(function)))
 }
 
+/// Refuses a schedule that a leader of an earlier release would never run.
+fn must_be_understood(app: &App, spec: &Spec) -> Result<(), ApiError> {
+    let is_held = app.consensus.version() < Version::THIRD;
+    match spec
+        .background
+        .schedules
+        .iter()
+        .find(|schedule| is_held && !CronSchedule::is_standard(&schedule.rule))
+    {
+        Some(schedule) => Err(ApiError::Conflict(format!(
+            "`schedules.cron`: `{}` needs cluster version 3: upgrade all nodes first",
+            schedule.rule.cron
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// A function.
 ///
 /// For accounts that may invoke or manage the function, operators and auditors. Accounts that may not manage it see an empty `env`, no
@@ -135,22 +156,21 @@ async fn get_function(
 #[utoipa::path(
     get,
     path = "/v1/functions",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The functions, by name.", body = [api::Function]))
 )]
 async fn list_functions(
     State(app): State<App>,
     caller: Caller,
-    Params(read): Params<Read>,
-) -> Result<Json<Vec<api::Function>>, ApiError> {
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::Function>, ApiError> {
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
     let visible = state.functions.iter().filter(|(name, _)| may_see(state, &caller, name));
     let now = app.consensus.now();
-    let shown =
-        visible.map(|(name, found)| redacted(state, &caller, name, function(state, name, found, now)));
-    Ok(Json(shown.collect()))
+    let page = paging.by_name(visible, |(name, _)| name.as_str());
+    Ok(page.map(|(name, found)| redacted(state, &caller, name, function(state, name, found, now))))
 }
 
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]

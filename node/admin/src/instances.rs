@@ -1,6 +1,5 @@
 //! Instances of functions.
 
-use axum::Json;
 use axum::extract::State;
 use muster_api as api;
 use muster_controller::Load;
@@ -16,8 +15,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
-use super::extract::{Caller, Consistency, Params};
+use super::extract::{Caller, Consistency};
 use super::functions::{HIDDEN_REASON, forbidden, may_see};
+use super::paging::{Page, PageParams, Paged, unknown_position};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(list_instances))
@@ -41,14 +41,14 @@ struct ListParams {
 #[utoipa::path(
     get,
     path = "/v1/instances",
-    params(ListParams),
+    params(ListParams, PageParams),
     responses((status = 200, description = "The instances, by function and age.", body = [api::Instance]), (status = 403))
 )]
 async fn list_instances(
     State(app): State<App>,
     caller: Caller,
-    Params(params): Params<ListParams>,
-) -> Result<Json<Vec<api::Instance>>, ApiError> {
+    Paged(params, paging): Paged<ListParams>,
+) -> Result<Page<api::Instance>, ApiError> {
     let name = params.function.as_deref().map(FunctionName::new).transpose()?;
     params.consistency.wait_for_state(&app).await?;
     let loads = app.controller.loads().await;
@@ -68,15 +68,26 @@ async fn list_instances(
         })
         .collect();
     found.sort_by_key(|(_, i)| (i.function.clone(), i.generation));
-    let shown = found.iter().map(|(id, found)| {
-        let mut instance = instance(*id, found, loads.get(id));
+    // One that has ended since the previous page is still known.
+    let position = |id| {
+        state
+            .instances
+            .get(id)
+            .filter(|i| may_see(state, &caller, &i.function))
+            .ok_or_else(|| unknown_position(id))
+    };
+    let after = paging.after::<InstanceId>()?.map(position).transpose()?;
+    let after = after.map(|last| (&last.function, last.generation));
+    let later = found.into_iter().skip_while(|(_, i)| Some((&i.function, i.generation)) <= after);
+    let shown = paging.first_of(later, |(id, _)| *id).map(|(id, found)| {
+        let mut instance = instance(id, found, loads.get(&id));
         if !state.allows(&caller.account, Action::Manage, &found.function) {
             let hidden = instance.reason.map(|_| HIDDEN_REASON.to_owned());
             instance.reason = found.observed.clone().or(hidden);
         }
         instance
     });
-    Ok(Json(shown.collect()))
+    Ok(shown)
 }
 
 /// Whether something that happened at this time was about the function that has this name now. It may have been about a

@@ -62,7 +62,10 @@ pub(super) fn describe(paths: &mut Paths) {
 fn accepted() -> ResponseBuilder {
     let id = header(Type::String, "The id under `/v1/invocations`.");
     ResponseBuilder::new()
-        .description("The request is stored on a majority of the nodes, and is retried if it fails.")
+        .description(
+            "The request is stored on a majority of the nodes, and is retried if it fails. With the request header \
+             `Muster-Delay` (such as `90s`) or `Muster-Not-Before` (RFC 3339), it starts later.",
+        )
         .header("Muster-Invocation-Id", id)
 }
 

@@ -19,6 +19,7 @@ use utoipa_axum::routes;
 use super::accounts::read;
 use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::paging::{Page, PageParams, Paged};
 
 /// The longest lifetime of a key that expires. A key can also have no end.
 const KEY_LIFETIME_MAX: Millis = Millis::from_secs(10 * 366 * 24 * 3600);
@@ -147,19 +148,19 @@ async fn rotate_key(
 #[utoipa::path(
     get,
     path = "/v1/accounts/{name}/keys",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The keys, by id.", body = [api::Key]), (status = 403), (status = 404))
 )]
 async fn list_keys(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
-    Params(params): Params<Read>,
-) -> Result<Json<Vec<api::Key>>, ApiError> {
+    Paged(params, paging): Paged<Read>,
+) -> Result<Page<api::Key>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be(&name)?;
     params.consistency.wait_for_state(&app).await?;
-    Ok(Json(read(&app, &name, |_, account| keys(account))?))
+    Ok(paging.by_name(read(&app, &name, |_, account| keys(account))?, |key| key.id.as_str()))
 }
 
 /// Revokes an API key.

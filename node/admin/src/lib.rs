@@ -30,7 +30,9 @@ mod metrics;
 mod nodes;
 mod openapi;
 mod packages;
+mod paging;
 mod plans;
+mod platform;
 mod resume;
 mod schedules;
 mod secrets;
@@ -82,6 +84,7 @@ const ADMIN: &[Resource] = &[
     nodes::routes,
     packages::routes,
     plans::routes,
+    platform::routes,
     resume::routes,
     schedules::routes,
     secrets::routes,

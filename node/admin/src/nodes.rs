@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
@@ -18,6 +17,7 @@ use utoipa_axum::routes;
 use super::app::App;
 use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::blocked;
+use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(list_nodes)).routes(routes!(drain_node, undrain_node))
@@ -29,24 +29,24 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     get,
     path = "/v1/nodes",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The nodes, by id.", body = [api::Node]), (status = 403))
 )]
 async fn list_nodes(
     State(app): State<App>,
     caller: Caller,
-    Params(read): Params<Read>,
-) -> Result<Json<Vec<api::Node>>, ApiError> {
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::Node>, ApiError> {
     caller.must_have(Right::ReadNodes)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
-    Ok(Json(state.nodes.iter().map(|(id, found)| node(state, id, found)).collect()))
+    Ok(paging.by_key(state.nodes.iter(), |(id, _)| id.0)?.map(|(id, found)| node(state, id, found)))
 }
 
 /// Moves a node's instances to other nodes.
 ///
-/// For admins and operators. The node takes no new instances until it is undrained, also after a restart.
+/// For admins and operators. The node takes no new instances or async invocations until it is undrained, also after a restart.
 #[utoipa::path(
     put,
     path = "/v1/nodes/{id}/drain",
@@ -106,7 +106,8 @@ async fn set_condition(
 }
 
 fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
-    let instances = state.instances.on_node(id).count();
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let draining = state.instances.on_node(id).filter(|(_, instance)| !instance.phase.is_wanted());
     api::Node {
         id: id.0,
         address: node.profile.http.clone(),
@@ -121,7 +122,9 @@ fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
         capacity: resources(node.profile.capacity),
         cpu_overcommit: node.profile.cpu_overcommit,
         reserved: resources(node.reserved),
-        instances: u32::try_from(instances).unwrap_or(u32::MAX),
+        instances: count(state.instances.on_node(id).count()),
+        draining_instances: count(draining.count()),
+        async_invocations: count(state.background_calls_on(id)),
     }
 }
 

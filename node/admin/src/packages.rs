@@ -25,6 +25,7 @@ use utoipa_axum::routes;
 use super::app::App;
 use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::may_see;
+use super::paging::{Page, PageParams, Paged};
 
 /// How long an upload may take for each [`PROGRESS_BYTES`], so that a very slow client does not occupy a slot for
 /// hours.
@@ -83,17 +84,17 @@ async fn put_package(
     let check_room = |bytes| {
         app.consensus.with_state(|state| match owned {
             true => Ok(()),
-            false => state.packages.check_share(&owner, bytes, &state.limits_of(&owner)),
+            false => state.packages.check_share(&owner, bytes, &state.limits_of(&owner), state.version),
         })
     };
     check_room(announced.unwrap_or(0))?;
-    let files = packages.files().map_err(ApiError::Unavailable)?;
+    let files = packages.files().map_err(ApiError::unavailable)?;
     files.room_for(announced.unwrap_or(0))?;
     let (held, bytes) = receive(&app, &caller, package, request.into_body()).await?;
     let sizes = measure(files, package, bytes).await?;
     check_room(sizes.counted())?;
     // Before the upload is acknowledged, so that the loss of this node does not lose the package.
-    packages.copy_to_another(package, bytes).await.map_err(ApiError::Unavailable)?;
+    packages.copy_to_another(package, bytes).await.map_err(ApiError::unavailable)?;
     caller.change(&app, Any::Packages(Command::Store { package, sizes, owner })).await?;
     drop(held);
     tracing::info!(%package, bytes, account = %caller.account, "a package was stored");
@@ -140,14 +141,14 @@ async fn get_package(
 #[utoipa::path(
     get,
     path = "/v1/packages",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The packages, by digest.", body = [api::Package]), (status = 403))
 )]
 async fn list_packages(
     State(app): State<App>,
     caller: Caller,
-    Params(read): Params<Read>,
-) -> Result<Json<Vec<api::Package>>, ApiError> {
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::Package>, ApiError> {
     read.consistency.wait_for_state(&app).await?;
     if !caller.has(Right::ReadFunctions) {
         must_deploy(&app, &caller).await?;
@@ -158,7 +159,9 @@ async fn list_packages(
     let packages = state.packages.iter();
     let visible = packages
         .filter(|(_, package)| caller.has(Right::ReadFunctions) || package.owners.contains(&caller.account));
-    Ok(Json(visible.map(|(digest, known)| package(digest, known, functions.remove(&digest))).collect()))
+    Ok(paging
+        .by_key(visible, |(digest, _)| *digest)?
+        .map(|(digest, known)| package(digest, known, functions.remove(&digest))))
 }
 
 /// The visible functions that have a version made from each package.
@@ -230,7 +233,7 @@ async fn receive(
     package: PackageDigest,
     body: Body,
 ) -> Result<(FileGuard, u64), ApiError> {
-    let (files, bytes_max) = (app.packages.files().map_err(ApiError::Unavailable)?, app.packages.bytes_max);
+    let (files, bytes_max) = (app.packages.files().map_err(ApiError::unavailable)?, app.packages.bytes_max);
     let cannot_write = |error: io::Error| {
         tracing::warn!(%package, %error, "a package could not be written");
         match files.room_for(0) {

@@ -19,6 +19,7 @@ use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
@@ -31,21 +32,19 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     get,
     path = "/v1/plans",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The plans, by name.", body = [api::NamedPlan]))
 )]
 async fn list_plans(
     State(app): State<App>,
     _: Caller,
-    Params(params): Params<Read>,
-) -> Result<Json<Vec<api::NamedPlan>>, ApiError> {
+    Paged(params, paging): Paged<Read>,
+) -> Result<Page<api::NamedPlan>, ApiError> {
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let now = present(&app, &published.state);
-    let plans = published.state.plans.iter();
-    Ok(Json(
-        plans.map(|(name, plan)| api::NamedPlan { others: Vec::new(), ..named(name, plan, now) }).collect(),
-    ))
+    let page = paging.by_name(published.state.plans.iter(), |(name, _)| name.as_str());
+    Ok(page.map(|(name, plan)| api::NamedPlan { others: Vec::new(), ..named(name, plan, now) }))
 }
 
 /// A plan with its current, past and future prices.
@@ -120,7 +119,8 @@ async fn delete_plan(
 /// Assigns a plan to an account.
 ///
 /// For admins and the role `billing`. What the account used before keeps its price. Only an account that never had a
-/// plan other than `instance-time` may get one from the start of a month that is not closed.
+/// plan other than `instance-time` may get one from the start of a month that is not closed, and only
+/// if it was created today or has no costs since then.
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/plan",

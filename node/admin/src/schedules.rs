@@ -1,11 +1,14 @@
 //! Schedules of functions: next times, last runs, and running, pausing and resuming them.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
 use muster_core::accounts::Action;
-use muster_core::calls::{Command, Overlap, Run, Schedule, ScheduleCommand, ScheduleKey};
+use muster_core::calls::{Call, CallId, Command, Run, Schedule, ScheduleCommand, ScheduleKey};
 use muster_core::ids::FunctionName;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command as Any};
@@ -19,12 +22,14 @@ use super::app::App;
 use super::calls::{state_of, status};
 use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::forbidden;
+use super::paging::{Page, PageParams, Paged, unknown_position};
 
 const SHOWN: usize = 5;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
         .routes(routes!(list_schedules))
+        .routes(routes!(list_all_schedules))
         .routes(routes!(run_schedule))
         .routes(routes!(pause_schedule))
         .routes(routes!(resume_schedule))
@@ -36,27 +41,74 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     get,
     path = "/v1/functions/{name}/schedules",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The schedules.", body = [api::ScheduleStatus]), (status = 403), (status = 404))
 )]
 async fn list_schedules(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
-    Params(read): Params<Read>,
-) -> Result<Json<Vec<api::ScheduleStatus>>, ApiError> {
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::ScheduleStatus>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
     check_grant(state, &caller, &name)?;
     let function = state.functions.get(name.as_str()).ok_or_else(|| missing(&name, None))?;
-    let now = app.consensus.now();
-    let schedules = function.current().spec.background.schedules.iter();
-    Ok(Json(schedules.map(|schedule| shown(state, &name, schedule, now)).collect()))
+    let schedules = &function.current().spec.background.schedules;
+    // They are in the order of the spec.
+    let position = |after: String| {
+        schedules.iter().position(|known| known.name == after).ok_or_else(|| unknown_position(after))
+    };
+    let first = paging.after()?.map(position).transpose()?.map_or(0, |last| last + 1);
+    let page = paging.first_of(schedules[first..].iter(), |schedule| schedule.name.clone());
+    let runs = runs_of(state, page.items.iter().map(|schedule| (&name, *schedule)));
+    Ok(page.map(|schedule| shown(state, &runs, &name, schedule, app.consensus.now())))
 }
 
-/// Runs a schedule now. Its due times do not change.
+/// The schedules of all functions that the caller may manage.
+///
+/// `after` is `FUNCTION/SCHEDULE`.
+#[utoipa::path(
+    get,
+    path = "/v1/schedules",
+    params(Read, PageParams),
+    responses((status = 200, description = "The schedules, by function and name.", body = [api::ScheduleStatus]))
+)]
+async fn list_all_schedules(
+    State(app): State<App>,
+    caller: Caller,
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::ScheduleStatus>, ApiError> {
+    read.consistency.wait_for_state(&app).await?;
+    let (state, now, after) = (app.consensus.cluster_state(), app.consensus.now(), paging.after::<String>()?);
+    // Computing the due times of thousands would block a thread of the async runtime for too long.
+    let listing = tokio::task::spawn_blocking(move || {
+        let after = after
+            .as_deref()
+            .map(|after| after.split_once('/').ok_or_else(|| unknown_position(after)))
+            .transpose()?;
+        let managed =
+            state.functions.iter().filter(|(name, _)| state.allows(&caller.account, Action::Manage, name));
+        let all = managed.flat_map(|(name, function)| {
+            let mut own: Vec<&Schedule> = function.current().spec.background.schedules.iter().collect();
+            own.sort_by_key(|schedule| &schedule.name);
+            own.into_iter().map(move |schedule| (name, schedule))
+        });
+        let later =
+            all.skip_while(|(function, schedule)| Some((function.as_str(), schedule.name.as_str())) <= after);
+        let page = paging.first_of(later, |(function, schedule)| format!("{function}/{}", schedule.name));
+        let runs = runs_of(&state, page.items.iter().copied());
+        Ok(page.map(|(function, schedule)| api::ScheduleStatus {
+            function: Some(function.to_string()),
+            ..shown(&state, &runs, function, schedule, now)
+        }))
+    });
+    listing.await.expect("listing schedules does not panic")
+}
+
+/// Runs a schedule now, or after its unfinished runs unless `overlap` is `allow`. Its due times do not change.
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/schedules/{schedule}/run",
@@ -71,12 +123,11 @@ async fn run_schedule(
     let key = find(&app, &caller, &name, schedule).await?;
     let published = app.consensus.state();
     let schedule = published.state.schedule(&key).ok_or_else(|| missing(&key.function, Some(&key.name)))?;
-    let (now, in_order) = (app.consensus.now(), schedule.overlap == Overlap::Queue);
-    let draft = app.calls.scheduled(&published.state, &key, schedule, now, in_order);
+    let draft = app.calls.scheduled(&published.state, &key, schedule, app.consensus.now());
     let id = app.calls.accept(draft).await?;
     let call = app.consensus.with_state(|state| state.calls.get(id));
     let call = call.ok_or_else(|| ApiError::NotFound(format!("the invocation {id} was removed already")))?;
-    Ok((StatusCode::ACCEPTED, Json(status(id, &call))))
+    Ok((StatusCode::ACCEPTED, Json(status(&published.state, id, &call))))
 }
 
 /// Pauses a schedule. Runs that are due during the pause are skipped.
@@ -120,7 +171,8 @@ async fn change(
     caller.change(app, Any::Calls(Command::Schedule(command))).await?;
     let published = app.consensus.state();
     let schedule = published.state.schedule(key).ok_or_else(|| missing(&key.function, Some(&key.name)))?;
-    Ok(Json(shown(&published.state, &key.function, schedule, app.consensus.now())))
+    let runs = runs_of(&published.state, [(&key.function, schedule)].into_iter());
+    Ok(Json(shown(&published.state, &runs, &key.function, schedule, app.consensus.now())))
 }
 
 async fn find(app: &App, caller: &Caller, name: &str, schedule: String) -> Result<ScheduleKey, ApiError> {
@@ -148,8 +200,20 @@ fn missing(function: &FunctionName, schedule: Option<&str>) -> ApiError {
     })
 }
 
+/// The invocations of the last runs of these schedules.
+fn runs_of<'a>(
+    state: &ClusterState,
+    schedules: impl Iterator<Item = (&'a FunctionName, &'a Schedule)>,
+) -> BTreeMap<CallId, Arc<Call>> {
+    let known = schedules.filter_map(|(function, schedule)| {
+        state.calls.schedules.get(&ScheduleKey { function: function.clone(), name: schedule.name.clone() })
+    });
+    state.calls.get_all(&known.flat_map(|known| &known.runs).filter_map(|run| run.call).collect())
+}
+
 fn shown(
     state: &ClusterState,
+    runs: &BTreeMap<CallId, Arc<Call>>,
     function: &FunctionName,
     schedule: &Schedule,
     now: Timestamp,
@@ -159,18 +223,19 @@ fn shown(
     let paused = known.is_some_and(|known| known.is_paused);
     let times = CronSchedule::parse(&schedule.rule).ok().filter(|_| !paused);
     let run = |run: &Run| {
-        let call = run.call.and_then(|id| state.calls.get(id));
+        let call = run.call.and_then(|id| runs.get(&id));
         api::ScheduleRun {
             due: time(run.due),
             invocation: run.call.map(|id| id.to_string()),
-            state: call.as_ref().map(|call| state_of(call)),
+            state: call.map(|call| state_of(call)),
             status: call.and_then(|call| call.last.as_ref()?.status),
         }
     };
     api::ScheduleStatus {
+        function: None,
         name: schedule.name.clone(),
         cron: schedule.rule.cron.clone(),
-        time_zone: schedule.rule.time_zone.clone(),
+        time_zone: CronSchedule::time_zone_of(&schedule.rule).to_owned(),
         paused,
         next: times
             .map(|times| times.upcoming(now, SHOWN))

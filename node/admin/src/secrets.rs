@@ -19,6 +19,7 @@ use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, NoParams, Params, Path, Read, read_body};
+use super::paging::{Page, PageParams, Paged};
 
 /// How often a large value is sent again if the account sets another large one at the same time.
 const ATTEMPTS_MAX: usize = 5;
@@ -97,16 +98,16 @@ async fn put_secret(
 #[utoipa::path(
     get,
     path = "/v1/secrets",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The secrets, by name.", body = [api::Secret]))
 )]
 async fn list_secrets(
     State(app): State<App>,
     caller: Caller,
-    Params(read): Params<Read>,
-) -> Result<Json<Vec<api::Secret>>, ApiError> {
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::Secret>, ApiError> {
     read.consistency.wait_for_state(&app).await?;
-    Ok(Json(listed(&app.consensus.state().state, &caller.account)))
+    Ok(paging.by_name(listed(&app.consensus.state().state, &caller.account), |secret| secret.name.as_str()))
 }
 
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]

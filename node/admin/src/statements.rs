@@ -18,7 +18,7 @@ use muster_core::statement::{Line, Statement};
 use muster_core::{Command as Any, Rejection};
 use muster_problem::ApiError;
 use muster_util::random;
-use muster_util::time::{month, parse_past_month};
+use muster_util::time::{month, parse_past_month, time};
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -90,7 +90,7 @@ async fn get_statement(
     let published = app.consensus.state();
     let state = &published.state;
     let known = state.accounts.get(account.as_str());
-    if known.is_none() && state.ledger.billable().of(&account, period).next().is_none() {
+    if !state.has_statement(&account, period) {
         return Err(Rejection::NotFound { kind: ResourceKind::Account, name }.into());
     }
     let holder =
@@ -154,6 +154,9 @@ fn to_api(statement: &Statement) -> api::Statement {
         amount: line.amount.to_string(),
         used_in: (line.month != statement.month).then(|| month(line.month)),
         reason: line.reason.clone(),
+        plan: line.plan.as_ref().filter(|plan| **plan != statement.plan).map(ToString::to_string),
+        from: line.span.as_ref().map(|span| time(span.start)),
+        to: line.span.as_ref().map(|span| time(span.end)),
     };
     api::Statement {
         account: statement.account.to_string(),
@@ -162,6 +165,7 @@ fn to_api(statement: &Statement) -> api::Statement {
         currency: statement.currency.to_string(),
         lines: statement.lines.iter().map(line).collect(),
         total: statement.total.to_string(),
+        total_rounded: Some(statement.currency.rounded(statement.total)),
         closed: statement.closed,
     }
 }

@@ -1,18 +1,18 @@
 //! Usage: the ledger's rows summed by hour, day, month or in total.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
 
-use axum::body::Body;
 use axum::extract::State;
-use axum::response::Response;
-use http::{HeaderValue, header};
+use axum::response::{IntoResponse, Response};
 use muster_api as api;
 use muster_controller::usage_row;
 use muster_core::ClusterState;
 use muster_core::accounts::Right;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::ledger::{Granularity, Period, Selection, Sums, UnalignedBound};
-use muster_core::units::Timestamp;
+use muster_core::units::{Day, Hour, Month, Timestamp};
 use muster_problem::ApiError;
 use muster_util::time::{parse_time, time};
 use serde::Deserialize;
@@ -20,7 +20,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
-use super::extract::{Caller, Consistency, Params};
+use super::extract::{Caller, Consistency};
+use super::paging::{PageParams, Paged};
 
 /// The most rows in one answer. They are about 30 MB of JSON, which is in memory as a whole.
 const ROWS_MAX: usize = 100_000;
@@ -57,7 +58,7 @@ struct UsageParams {
 #[utoipa::path(
     get,
     path = "/v1/usage",
-    params(UsageParams),
+    params(UsageParams, PageParams),
     responses(
         (status = 200, description = "One row per account, function and period with usage.", body = [api::Usage]),
         (status = 403),
@@ -66,7 +67,7 @@ struct UsageParams {
 async fn get_usage(
     State(app): State<App>,
     caller: Caller,
-    Params(params): Params<UsageParams>,
+    Paged(params, paging): Paged<UsageParams>,
 ) -> Result<Response, ApiError> {
     let time = |field, text: &Option<String>| {
         text.as_deref().map(|text| parse_time(field, text)).transpose().map_err(ApiError::BadRequest)
@@ -95,42 +96,81 @@ async fn get_usage(
     let grain = grain(params.by);
     // Up to a million rows are read, which would block a thread of the async runtime for too long.
     let answering = tokio::task::spawn_blocking(move || {
-        let rows = select(&published.state, &selection, grain, ROWS_MAX)?;
-        Ok::<_, ApiError>(serde_json::to_vec(&rows).expect("rows of texts and integers are valid JSON"))
+        let limit = paging.limit().map(|limit| limit.min(ROWS_MAX));
+        let rows = select(&published.state, &selection, grain, paging.after()?.as_ref(), limit, ROWS_MAX)?;
+        let page = paging.first_up_to(limit.unwrap_or(ROWS_MAX), rows.into_iter(), |(key, _)| key.clone());
+        Ok(page
+            .map(|(Key(account, function, period), sums)| usage_row(&account, &function, period, &sums))
+            .into_response())
     });
-    let json = answering.await.expect("reading the ledger does not panic")?;
-    let mut response = Response::new(Body::from(json));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(response)
+    answering.await.expect("reading the ledger does not panic")
 }
 
-type Key = (AccountName, FunctionName, Option<Period>);
+/// Identifies a row.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key(AccountName, FunctionName, Option<Period>);
 
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (unit, number) = match self.2 {
+            Some(Period::Hour(hour)) => ("hour", hour.0),
+            Some(Period::Day(day)) => ("day", day.0),
+            Some(Period::Month(month)) => ("month", month.0),
+            None => ("total", 0),
+        };
+        write!(f, "{}/{}/{unit}/{number}", self.0, self.1)
+    }
+}
+
+impl FromStr for Key {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let [account, function, unit, number] = text.split('/').collect::<Vec<_>>()[..] else {
+            return Err(());
+        };
+        let number = number.parse().map_err(drop)?;
+        let period = match unit {
+            "hour" => Some(Period::Hour(Hour(number))),
+            "day" => Some(Period::Day(Day(number))),
+            "month" => Some(Period::Month(Month(number))),
+            "total" => None,
+            _ => return Err(()),
+        };
+        Ok(Key(account.parse().map_err(drop)?, function.parse().map_err(drop)?, period))
+    }
+}
+
+/// The rows after a key: all of them, or one more than `limit`.
 fn select(
     state: &ClusterState,
     selection: &Selection,
     grain: Granularity,
+    after: Option<&Key>,
+    limit: Option<usize>,
     rows_max: usize,
-) -> Result<Vec<api::Usage>, ApiError> {
+) -> Result<BTreeMap<Key, Sums>, ApiError> {
     if let Some(cut) = selection.unaligned_bound(state.ledger.rollups()) {
         return Err(ApiError::BadRequest(explain(&cut)));
     }
     let mut sums: BTreeMap<Key, Sums> = BTreeMap::new();
     state.read_usage(selection, |account, function, known, found| {
-        let key = (account.clone(), function.clone(), known.coarsened(grain));
-        sums.entry(key).or_default().add(found);
-        if sums.len() <= rows_max {
+        let key = Key(account.clone(), function.clone(), known.coarsened(grain));
+        if Some(&key) > after {
+            sums.entry(key).or_default().add(found);
+        }
+        if limit.is_some_and(|limit| sums.len() > limit + 1) {
+            sums.pop_last();
+        }
+        if limit.is_some() || sums.len() <= rows_max {
             return Ok(());
         }
         Err(ApiError::BadRequest(format!(
-            "the response has more than {rows_max} rows: select one `account` or `function`, a shorter range with \
+            "the response has more than {rows_max} rows: page it with `limit`, or select one `account` or `function`, a shorter range with \
              `from` and `to`, or longer periods with `by`"
         )))
     })?;
-    Ok(sums
-        .iter()
-        .map(|((account, function, period), sums)| usage_row(account, function, *period, sums))
-        .collect())
+    Ok(sums)
 }
 
 /// Why usage cannot be summed from or to this time.
@@ -159,7 +199,6 @@ fn grain(by: api::Grain) -> Granularity {
 mod tests {
     use muster_core::ids::{Incarnation, InstanceId, NodeId};
     use muster_core::ledger::{self, Usage, UsageRow};
-    use muster_core::units::{Day, Hour, Month};
     use muster_core::{Command, Entry, ProposalId};
 
     use super::*;
@@ -204,8 +243,12 @@ mod tests {
     fn rows(from: &str, to: &str, grain: Granularity) -> Result<Vec<(String, api::Grain, u64)>, String> {
         let time = |text: &str| parse_time("time", text).unwrap();
         let selection = Selection { account: None, function: None, from: time(from), to: time(to) };
-        let found = select(&state(), &selection, grain, 1_000).map_err(|error| error.to_string())?;
-        Ok(found.into_iter().map(|row| (row.from.unwrap_or_default(), row.period, row.invocations)).collect())
+        let found =
+            select(&state(), &selection, grain, None, None, 1_000).map_err(|error| error.to_string())?;
+        let found = found
+            .iter()
+            .map(|(Key(account, function, period), sums)| usage_row(account, function, *period, sums));
+        Ok(found.map(|row| (row.from.unwrap_or_default(), row.period, row.invocations)).collect())
     }
 
     #[test]
@@ -232,6 +275,30 @@ mod tests {
     }
 
     #[test]
+    fn pages_have_the_rows_of_the_whole_list() {
+        let (state, all) = (
+            state(),
+            Selection { account: None, function: None, from: Timestamp(0), to: Timestamp(u64::MAX) },
+        );
+        for grain in [Granularity::Hour, Granularity::Day, Granularity::Total] {
+            let mut paged: Vec<(Key, Sums)> = Vec::new();
+            loop {
+                let after: Option<Key> = paged.last().map(|(key, _)| key.to_string().parse().unwrap());
+                let rows = select(&state, &all, grain, after.as_ref(), Some(20), 20).unwrap();
+                if rows.is_empty() {
+                    break;
+                }
+                paged.extend(rows.into_iter().take(20));
+            }
+            assert_eq!(
+                paged,
+                Vec::from_iter(select(&state, &all, grain, None, None, 1_000).unwrap()),
+                "{grain:?}"
+            );
+        }
+    }
+
+    #[test]
     fn bounds_within_a_rolled_up_period_are_refused() {
         for (from, to, named) in [
             ("2026-11-19T12:00:00Z", "2026-12-01", "`from` lies within a day: usage before 2026-11-20"),
@@ -244,7 +311,7 @@ mod tests {
         }
         let selection =
             Selection { account: None, function: None, from: Timestamp(0), to: Timestamp(u64::MAX) };
-        let error = select(&state(), &selection, Granularity::Hour, 100).unwrap_err().to_string();
+        let error = select(&state(), &selection, Granularity::Hour, None, None, 100).unwrap_err().to_string();
         assert!(error.contains("more than 100 rows"), "{error}");
     }
 }

@@ -18,6 +18,7 @@ use utoipa_axum::routes;
 use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::functions::{find, must_manage, spec, was_public};
+use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(list_versions)).routes(routes!(roll_back))
@@ -29,15 +30,15 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     get,
     path = "/v1/functions/{name}/versions",
-    params(Read),
+    params(Read, PageParams),
     responses((status = 200, description = "The versions, the newest first.", body = [api::Version]), (status = 403), (status = 404))
 )]
 async fn list_versions(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
-    Params(read): Params<Read>,
-) -> Result<Json<Vec<api::Version>>, ApiError> {
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::Version>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -45,7 +46,9 @@ async fn list_versions(
     let function = function
         .ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
     must_manage(&app, &caller, &name).await?;
-    Ok(Json(function.versions().iter().rev().map(|found| version(function, found)).collect()))
+    Ok(paging
+        .by_falling_number(function.versions().iter().rev(), |found| found.number)?
+        .map(|found| version(function, found)))
 }
 
 /// Rolls a function back to an earlier version.

@@ -98,7 +98,8 @@ pub struct Agent {
     pub report_every_ms: u64,
     /// The longest interval between two comparisons of the running instances with the replicated state.
     pub reconcile_every_ms: u64,
-    /// How long a draining instance may take to finish its requests.
+    /// How long a draining instance may take to finish its requests, even if their deadlines are sooner. It always gets until
+    /// their deadlines.
     pub drain_grace_ms: u64,
     /// The time between SIGTERM and SIGKILL when an instance is stopped.
     pub stop_grace_ms: u64,

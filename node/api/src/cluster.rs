@@ -215,6 +215,16 @@ pub struct Node {
     pub reserved: Resources,
     /// The number of its live instances.
     pub instances: u32,
+    /// Those of them that only finish their requests. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub draining_instances: u32,
+    /// The async invocations whose responses it waits for, on any node's instances. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub async_invocations: u32,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 /// Memory and CPU.

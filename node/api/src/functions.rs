@@ -144,8 +144,8 @@ impl Default for FunctionSpec {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Background {
-    /// How many async invocations run at the same time, at least 1. If absent, as many as the instances can serve:
-    /// `scaling.max` times `concurrency`.
+    /// How many async invocations run at the same time, at least 1. If absent, `scaling.max` times `concurrency`.
+    /// Those on draining instances count too.
     pub concurrency: Option<u32>,
     /// How long after it was accepted an invocation may still begin an attempt, in milliseconds: 1,000 to 86,400,000.
     /// After that it becomes a dead letter. If absent, 24 hours.

@@ -38,6 +38,10 @@ pub struct InvocationStatus {
     pub problem: Option<String>,
     /// Invocations that deliver the response to a URL or another function.
     pub deliveries: Vec<String>,
+    /// The nodes on which its last attempt may still run, after a timeout, a cancellation or the loss of a node. Its retry
+    /// and the next invocation with its ordering key wait for them. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopping_on: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,7 +115,7 @@ pub struct Schedule {
     /// The schedule's name, unique within the function.
     pub name: String,
     /// A cron expression with five fields, or six with seconds first, or one of `@hourly`, `@daily`, `@weekly`,
-    /// `@monthly` and `@yearly`.
+    /// `@monthly` and `@yearly`, or an interval such as `@every 90m`. It may begin with `CRON_TZ=NAME`.
     pub cron: String,
     /// The IANA time zone of the expression, such as `Europe/Berlin`. A time that daylight saving skips is due right
     /// after the change, and a repeated time is due once. Expressions with `*` or a step in the hours or minutes follow
@@ -167,6 +171,9 @@ pub enum CatchUp {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScheduleStatus {
+    /// Only in the list of all schedules.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub function: Option<String>,
     pub name: String,
     pub cron: String,
     pub time_zone: String,

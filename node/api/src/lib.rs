@@ -14,6 +14,7 @@ mod logs;
 mod margin;
 mod packages;
 mod plans;
+mod platform;
 mod problem;
 mod secrets;
 mod sign_in;
@@ -31,6 +32,7 @@ pub use logs::*;
 pub use margin::*;
 pub use packages::*;
 pub use plans::*;
+pub use platform::*;
 pub use problem::*;
 pub use secrets::*;
 pub use sign_in::*;
@@ -58,6 +60,10 @@ pub mod headers {
     /// Sent by a function with the value of `MUSTER_CONNECTION_TOKEN`, to declare that its server reads and writes
     /// messages completely, so that connections to it can be reused. It is not passed to callers.
     pub const KEEP_ALIVE: &str = "muster-keep-alive";
+    /// Starts an async invocation after a duration, such as `90s`.
+    pub const DELAY: &str = "muster-delay";
+    /// Starts an async invocation at an RFC 3339 time.
+    pub const NOT_BEFORE: &str = "muster-not-before";
     /// In responses under `/v1`: the index of the last log entry that the responding node had applied.
     pub const APPLIED: &str = "muster-applied";
 }

@@ -15,6 +15,10 @@ pub struct Statement {
     pub lines: Vec<StatementLine>,
     /// The sum of the lines. Negative if credits exceed the charges.
     pub total: String,
+    /// The total for an invoice: rounded half away from zero to the currency's smallest unit, such as `12.50`. Nodes of
+    /// earlier releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total_rounded: Option<String>,
     /// Present and `true` once the month is closed, so that the statement cannot change any more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
@@ -40,6 +44,17 @@ pub struct StatementLine {
     /// The reason for a correction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The plan that charged it, if that is not the statement's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+    /// The start of a minimum that is due for only a part of the month.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(format = DateTime))]
+    pub from: Option<String>,
+    /// The end of such a minimum.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(format = DateTime))]
+    pub to: Option<String>,
 }
 
 /// A charge or credit on a statement.

@@ -42,7 +42,7 @@ pub const FORMAT: u8 = 1;
 pub const PAYLOAD_MAX: usize = 256 << 10;
 
 /// The most packages and bundles in one archive, whose names a reader keeps in memory.
-pub const PACKAGES_MAX: usize = 4096;
+pub const PACKAGES_MAX: usize = 103_072;
 
 /// What the error of `muster-node verify` says about a valid backup that lacks files. `muster` looks for it.
 pub const INCOMPLETE: &str = "is incomplete";

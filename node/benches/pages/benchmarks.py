@@ -80,6 +80,17 @@ def idle_memory(results: Json) -> Iterator[Row]:
     yield "Memory of an idle node (RSS)", f"{number(results['three nodes']['median_memory_bytes'] / 2**20, 2)} MiB", ""
 
 
+def size(results: Json) -> Iterator[Row]:
+    functions, invocations, schedules = (results[part] for part in ("functions", "invocations", "schedules"))
+    yield f"Deploying {functions['count']:,} functions, each with a package", f"{number(functions['seconds'], 2)} s", ""
+    idle = f"{number(functions['leader_mib'], 2)} MiB, {number(functions['leader_idle_cores'], 2)} cores"
+    yield "The idle leader with these", idle, ""
+    ended = f"Memory of each of {invocations['count']:,} ended async invocations"
+    yield ended, f"{number(invocations['bytes_each'], 2)} B", ""
+    due = f"Accepting the last of {schedules['count']:,} runs that are due together"
+    yield due, f"{number(schedules['median_seconds'], 2)} s", ""
+
+
 COSTS = Benchmark(
     "costs.py",
     "--functions 5000 --accounts 5000 --rows 20000 --seconds 1",
@@ -130,6 +141,14 @@ BENCHMARKS = (
     ),
     Benchmark("replacement.py --trials 1", "", (), replacement),
     Benchmark("density.py --instances 500", "--instances 20", ("sandbox",), density, "includes the kernel's memory."),
+    Benchmark(
+        "size.py",
+        "--functions 50 --invocations 500 --accounts 20 --schedules 40 --rounds 1",
+        (),
+        size,
+        """the invocations belong to 2,000 accounts, and their memory is the growth of a restarted node's RSS. A follower
+        is asked for the runs.""",
+    ),
     COSTS,
 )
 

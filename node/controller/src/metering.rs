@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use muster_consensus::Consensus;
 use muster_core::Command;
 use muster_core::functions::UsageDurability;
@@ -184,6 +184,21 @@ impl muster_gateway::Meter for Meter {
                 Some(self.wait_for(durability, &mut sums))
             }
         }
+    }
+
+    fn record_before_result(
+        &self,
+        row: UsageRow,
+        durability: UsageDurability,
+    ) -> Option<BoxFuture<'static, Result<(), MeterError>>> {
+        let required = self.record(row, durability);
+        let committed = self.wait_while_quorum(&mut self.0.sums.lock());
+        let waiting = async move {
+            // An error, such as a full disk, would make finished work run again. The usage stays in memory until it is written.
+            let _kept_for_later = committed.await;
+            OptionFuture::from(required).await.unwrap_or(Ok(()))
+        };
+        Some(waiting.boxed())
     }
 }
 

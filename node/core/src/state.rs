@@ -12,11 +12,13 @@
 //! A new aggregate also needs a variant of [`Command`] and a field of [`ClusterState`]. New fields of any stored type
 //! use [`Since`].
 
+mod abandoned;
 mod accounts;
 mod attempts;
 mod audit;
 mod calls;
 mod capacity;
+mod charges;
 mod command_versions;
 mod dispatch;
 mod functions;
@@ -64,6 +66,7 @@ use crate::rejection::Rejection;
 use crate::secrets::Secrets;
 use crate::units::Timestamp;
 use crate::version::{self, Version};
+pub use abandoned::SilentHost;
 pub use margin::{COST_LABEL, Margin, Row as MarginRow};
 pub use statements::AccountScope;
 
@@ -240,7 +243,12 @@ impl ClusterState {
             Command::Recover { cluster, founder } => self.recover(*cluster, *founder),
             Command::IdleHistogram(command) => self.idle_histogram_command(command),
             Command::Version(version::Command::Raise { to }) => {
+                let before = self.version;
                 self.version.raise(*to)?;
+                if before < Version::THIRD && self.version >= Version::THIRD {
+                    self.calls.pool_ended();
+                    self.plans.prorate_from(self.clock.month());
+                }
                 Ok(Reply::Done)
             }
             Command::Packages(command) => self.packages_command(command),

@@ -6,6 +6,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::ids::{AccountName, FunctionName, PlanName};
 use crate::ledger::{Correction, Quantities, Size};
@@ -53,6 +54,10 @@ pub struct Line {
     pub amount: Amount,
     /// Of a correction.
     pub reason: Option<String>,
+    /// The plan that first charged it. `None` for a correction.
+    pub plan: Option<PlanName>,
+    /// Of a minimum that is due for only a part of the month.
+    pub span: Option<Range<Timestamp>>,
 }
 
 /// What is charged.
@@ -116,6 +121,8 @@ impl Line {
             plan_price: Decimal::ZERO,
             amount: correction.amount,
             reason: Some(correction.reason.clone()),
+            plan: None,
+            span: None,
         }
     }
 
@@ -148,25 +155,60 @@ impl Line {
 
 /// The prices of one account in one month.
 pub(crate) struct Terms<'a> {
-    /// The prices in a price period.
-    pub(crate) prices: &'a dyn Fn(Timestamp) -> &'a Prices,
-    pub(crate) minimum: Decimal,
+    /// The plan and its prices in a price period.
+    pub(crate) prices: &'a dyn Fn(Timestamp) -> (PlanName, &'a Prices),
 }
 
-/// The units of each line. The key: whether the line has no function, the function, month of the usage, item and price.
-type Sums = BTreeMap<(bool, Option<FunctionName>, Month, Item, Decimal), u128>;
+/// A part of a month with one minimum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Minimum {
+    pub(crate) span: Range<Timestamp>,
+    /// For a whole month.
+    pub(crate) monthly: Decimal,
+    pub(crate) plan: PlanName,
+}
+
+/// The units and the plan of each line. The key: whether the line has no function, the function, month of the usage, item and price.
+type Sums = BTreeMap<(bool, Option<FunctionName>, Month, Item, Decimal), (u128, PlanName)>;
 
 impl Terms<'_> {
-    /// The lines of a statement and their sum.
-    pub(crate) fn charge(&self, rows: &Rows, month: Month) -> (Vec<Line>, Decimal) {
+    /// The lines of a statement. Each of the consecutive `minimums` applies to the usage of its own span, so that nothing
+    /// after a span changes what it costs.
+    pub(crate) fn charge_at_least(&self, rows: &Rows, month: Month, minimums: &[Minimum]) -> Vec<Line> {
+        let (mut lines, total) = self.charge(rows);
+        let mut before = Decimal::ZERO;
+        for (position, Minimum { span, monthly, plan }) in minimums.iter().enumerate() {
+            let until_end = || rows.iter().take_while(|((period, ..), _)| *period < span.end);
+            let until = match position + 1 == minimums.len() {
+                true => total,
+                false => self.charge(&until_end().map(|(key, used)| (key.clone(), *used)).collect()).1,
+            };
+            let (length, whole) = (span.end.since(span.start), month.length());
+            let due =
+                if length == whole { *monthly } else { amount(length.0.into(), *monthly, whole.0.into()) };
+            let missing = due.minus(until.minus(before));
+            if !missing.is_zero() {
+                let span = Some(span.clone()).filter(|_| length != whole);
+                lines.push(Line {
+                    span,
+                    ..line((true, None, month, Item::Minimum, missing), (1, plan.clone()))
+                });
+            }
+            before = until;
+        }
+        lines
+    }
+
+    /// The lines for usage, and their sum.
+    pub(crate) fn charge(&self, rows: &Rows) -> (Vec<Line>, Decimal) {
         let mut sums = Sums::new();
         let (mut invocations, mut mb_ms) = (0, 0);
         for ((period, function, size), used) in rows {
-            let prices = (self.prices)(*period);
+            let (plan, prices) = (self.prices)(*period);
             let mut add = |item, price: Decimal, units: u128| {
                 if units > 0 {
                     let key = (function.is_none(), function.clone(), period.month(), item, price);
-                    *sums.entry(key).or_default() += units;
+                    sums.entry(key).or_insert_with(|| (0, plan.clone())).0 += units;
                 }
             };
             let called = u128::from(used.invocations);
@@ -198,12 +240,7 @@ impl Terms<'_> {
                 );
             }
         }
-        let mut lines: Vec<Line> = sums.into_iter().map(|(key, units)| line(key, units)).collect();
-        let used: Decimal = lines.iter().map(Line::charge).sum();
-        let missing = self.minimum.minus(used);
-        if !missing.is_zero() {
-            lines.push(line((true, None, month, Item::Minimum, missing), 1));
-        }
+        let lines: Vec<Line> = sums.into_iter().map(|(key, units)| line(key, units)).collect();
         let total = lines.iter().map(Line::charge).sum();
         (lines, total)
     }
@@ -219,10 +256,20 @@ fn gib_months(byte_ms: u128, month: Month) -> u128 {
     byte_ms / unit * GIB_MONTH + byte_ms % unit * GIB_MONTH / unit
 }
 
-fn line(key: (bool, Option<FunctionName>, Month, Item, Decimal), units: u128) -> Line {
+fn line(key: (bool, Option<FunctionName>, Month, Item, Decimal), (units, plan): (u128, PlanName)) -> Line {
     let (_, function, month, item, plan_price) = key;
     let amount = amount(units, plan_price, item.priced_units());
-    Line { item, function, month, units, plan_price, amount: amount.into(), reason: None }
+    Line {
+        item,
+        function,
+        month,
+        units,
+        plan_price,
+        amount: amount.into(),
+        reason: None,
+        plan: Some(plan),
+        span: None,
+    }
 }
 
 /// `units` × `price` / `priced_units`, rounded half to even to 9 decimals.

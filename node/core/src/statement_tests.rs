@@ -48,8 +48,10 @@ fn free_allowances_tiers_sizes_and_the_minimum() {
         ((start, name("b"), Size::of(1024)), gib_seconds(20, 0)),
         ((start, name("b"), Size::of(2048)), gib_seconds(1, 1)),
     ]);
-    let terms = Terms { prices: &|_| &prices, minimum: prices.minimum };
-    let (lines, total) = terms.charge(&rows, month);
+    let plan = PlanName::new("team").unwrap();
+    let minimum = Minimum { span: start..month.next().start(), monthly: prices.minimum, plan: plan.clone() };
+    let lines = Terms { prices: &|_| (plan.clone(), &prices) }.charge_at_least(&rows, month, &[minimum]);
+    let total: Decimal = lines.iter().map(Line::charge).sum();
     let shown: Vec<String> = lines
         .iter()
         .map(|line| {

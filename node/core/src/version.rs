@@ -22,6 +22,8 @@ pub struct Version(pub u16);
 impl Version {
     /// The version of a new cluster.
     pub const FIRST: Version = Version(1);
+    /// Several commands follow other rules from this version on. Replicas of earlier releases know only the old ones.
+    pub const THIRD: Version = Version(3);
 
     #[must_use]
     pub fn next(self) -> Version {
@@ -49,7 +51,8 @@ pub struct Range {
 }
 
 /// The versions that this release supports. Version 2 adds `serve_without_quorum` and the pause after a restore.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(2) };
+/// Version 3 adds delays, abandoned attempts, more packages, and statements whose past is fixed.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(3) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

@@ -125,6 +125,10 @@ pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Mar
                 dt { "Accepted" } dd { (time(&call.accepted_at)) }
                 dt { "Attempts" } dd { (call.attempts) ", in total " (duration(call.run_ms)) }
                 @if let Some(next) = &call.next_attempt_at { dt { "Next attempt" } dd { (time(next)) } }
+                @if !call.stopping_on.is_empty() {
+                    dt { "May still run on" }
+                    dd { @for node in &call.stopping_on { "node " (node) " " } }
+                }
                 @if let Some(status) = call.status { dt { "Status" } dd { (status) } }
             }
             @if let Some(answer) = &answer { h2 { "Response" } pre { (answer) } }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::body::Body;
-use axum::extract::Path;
+use axum::extract::{Path, Query};
 use axum::response::Redirect;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request};
@@ -16,17 +16,22 @@ use crate::layout::{
     badge, bars, button, duration, hours_ago, live, number, page, percent, table, time, token_field,
 };
 use crate::overview::{UsageTotals, state};
+use crate::paging::Position;
 use crate::visitor::{VerifiedForm, Visitor, name};
 
 const DECISIONS_SHOWN: usize = 15;
 const VERSIONS_SHOWN: usize = 10;
 
-pub(crate) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Markup, Failure> {
+pub(crate) async fn show(
+    visitor: Visitor,
+    Path(function): Path<String>,
+    Query(position): Query<Position>,
+) -> Result<Markup, Failure> {
     let path = format!("/v1/functions/{}", name(&function)?);
     let function: Function = visitor.get(&path).await?;
     let name = &function.name;
     let query = format!("/v1/usage?by=hour&function={name}&from={}", hours_ago(24));
-    let usage: Vec<Usage> = visitor.get(&query).await?;
+    let usage: Vec<Usage> = visitor.get_all(&query).await?;
     let instances: Option<Vec<Instance>> =
         visitor.get_if_allowed(&format!("/v1/instances?function={name}")).await?;
     let decisions: Option<Vec<Decision>> =
@@ -34,6 +39,7 @@ pub(crate) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
     let versions: Option<Vec<Version>> = visitor.get_if_allowed(&format!("{path}/versions")).await?;
     let schedules: Option<Vec<ScheduleStatus>> = visitor.get_if_allowed(&format!("{path}/schedules")).await?;
     let (instances, decisions) = (instances.unwrap_or_default(), decisions.unwrap_or_default());
+    let shown = position.cut(&instances, |instance| &instance.id);
     let content = html! {
         h1 { (name) }
         (live("state", html! {
@@ -44,7 +50,8 @@ pub(crate) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
             (speed(&function, &usage, &instances))
         }))
         h2 { "Instances" }
-        (live("instances", instances_table(&instances)))
+        (live("instances", instances_table(&shown.items)))
+        (position.links(&format!("/ui/functions/{name}"), &shown))
         h2 { "Scaling" }
         (live("decisions", decisions_table(&decisions)))
         h2 #versions { "Versions" }
@@ -127,7 +134,7 @@ fn speed(function: &Function, usage: &[Usage], instances: &[Instance]) -> Markup
     }
 }
 
-fn instances_table(instances: &[Instance]) -> Markup {
+fn instances_table(instances: &[&Instance]) -> Markup {
     let row = |instance: &Instance| {
         html! {
             th scope="row" { code { (instance.id) } }
@@ -144,7 +151,7 @@ fn instances_table(instances: &[Instance]) -> Markup {
     table(
         "Instances",
         &columns,
-        instances.iter().map(row).collect(),
+        instances.iter().copied().map(row).collect(),
         "None is running. The next invocation starts one.",
     )
 }

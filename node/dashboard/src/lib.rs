@@ -7,7 +7,7 @@
 //! * `visitor` knows who sent a request, and asks the API.
 //! * `sign_in` sets and removes the cookie with the key.
 //! * `live` sends a page again when it changes, and the lines of a function's log.
-//! * `frame`, `layout` and `status` are what all pages share. The other modules have one kind of page each.
+//! * `frame`, `layout`, `paging` and `status` are what all pages share. The other modules have one kind of page each.
 
 mod accounts;
 mod calls;
@@ -19,6 +19,7 @@ mod layout;
 mod live;
 mod nodes;
 mod overview;
+mod paging;
 mod sign_in;
 mod state;
 mod status;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::Path;
+use axum::extract::{Path, Query};
 use axum::response::Redirect;
 use http::Method;
 use maud::{Markup, html};
@@ -10,13 +10,14 @@ use muster_api::{Cluster, Node};
 
 use crate::failure::Failure;
 use crate::layout::{badge, button, button_with_question, live, meter, number, page, table};
+use crate::paging::{Page, Position};
 use crate::status::tolerance;
 use crate::visitor::{VerifiedForm, Visitor};
 
-pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
-    let mut nodes: Vec<Node> = visitor.get("/v1/nodes").await?;
+pub(crate) async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Markup, Failure> {
+    let mut nodes: Page<Node> = position.read(&visitor, "/v1/nodes").await?;
     let cluster: Cluster = visitor.get("/v1/cluster").await?;
-    cluster.mark_silent(&mut nodes);
+    cluster.mark_silent(&mut nodes.items);
     let may_change = cluster.has_quorum() && visitor.manages_nodes().await?;
     let row = |node: &Node| {
         let (reserved, capacity) = (&node.reserved, &node.capacity);
@@ -49,7 +50,7 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
             }
         }
     };
-    let rows = nodes.iter().map(row).collect();
+    let rows = nodes.items.iter().map(row).collect();
     let columns = ["Node", "State", "Memory", "CPU", "Instances", "Address", "Release", "Actions"];
     let content = html! {
         h1 { "Nodes" }
@@ -57,7 +58,8 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
             p { (tolerance(&cluster)) }
             (table("Nodes", &columns, rows, "You may see no nodes."))
         }))
-        p.quiet { "A drained node gets no new instances, and its instances move to other nodes." }
+        (position.links("/ui/nodes", &nodes))
+        p.quiet { "A drained node gets no new instances or async invocations, and its instances move to other nodes." }
     };
     Ok(page(&visitor, "/ui/nodes", "Nodes", content).await)
 }

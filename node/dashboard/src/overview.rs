@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use axum::extract::Query;
 use maud::{Markup, html};
 use muster_api::{Cluster, Function, InvocationStatus, Usage};
 
 use crate::failure::Failure;
 use crate::layout::{DOT, badge, duration, hours_ago, live, number, page, percent, table};
+use crate::paging::{Page, Position};
 use crate::status::tolerance;
 use crate::visitor::Visitor;
 
@@ -35,9 +37,9 @@ impl UsageTotals {
     }
 }
 
-pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
-    let functions: Vec<Function> = visitor.get("/v1/functions").await?;
-    let usage: Vec<Usage> = visitor.get(&format!("/v1/usage?by=hour&from={}", hours_ago(24))).await?;
+pub(crate) async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Markup, Failure> {
+    let functions: Page<Function> = position.read(&visitor, "/v1/functions").await?;
+    let usage: Vec<Usage> = visitor.get_all(&format!("/v1/usage?by=total&from={}", hours_ago(24))).await?;
     let dead: Vec<InvocationStatus> = visitor.get("/v1/invocations?state=dead&limit=1000").await?;
     let cluster: Option<Cluster> = visitor.get_if_allowed("/v1/cluster").await?;
     let mut sums: BTreeMap<&str, UsageTotals> = BTreeMap::new();
@@ -47,7 +49,7 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
         all.add(row);
     }
     let of = |function: &Function| sums.get(function.name.as_str()).copied().unwrap_or_default();
-    let mut sorted: Vec<&Function> = functions.iter().collect();
+    let mut sorted: Vec<&Function> = functions.items.iter().collect();
     sorted.sort_by_key(|function| std::cmp::Reverse(of(function).calls));
     let rows = sorted.into_iter().map(|function| row(function, of(function))).collect();
     let columns = [
@@ -78,7 +80,8 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
             "Functions, and their invocations in the last 24 hours", &columns, rows,
             "There are none that you may see. `muster deploy` makes one.",
         )))
-        p.quiet { "Figures cover the last 24 hours, busiest function first. An invocation has failed if it got no response or a 5xx status." }
+        (position.links("/ui/", &functions))
+        p.quiet { "Figures cover the last 24 hours. Each page has its busiest function first. An invocation has failed if it got no response or a 5xx status." }
     };
     Ok(page(&visitor, "/ui/", "Functions", content).await)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::extract::Query;
+use jiff::civil::Date;
 use maud::{Markup, html};
 use muster_api::{Statement, Usage};
 use serde::Deserialize;
@@ -10,6 +11,7 @@ use serde::Deserialize;
 use crate::failure::Failure;
 use crate::layout::{bars, duration, hours_ago, meter, number, page, percent, table};
 use crate::overview::UsageTotals;
+use crate::paging::{BATCH, Page, ROWS, links};
 use crate::visitor::{Visitor, name};
 
 #[derive(Default, Deserialize)]
@@ -18,24 +20,27 @@ pub(crate) struct UsageFilter {
     /// A date. The present day if empty.
     day: String,
     account: String,
+    /// The number of rows before this page.
+    skip: usize,
 }
 
 pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) -> Result<Markup, Failure> {
     let date = |hours: i64| hours_ago(hours).get(..10).unwrap_or_default().to_owned();
     let (today, yesterday) = (date(0), date(24));
     let day = if filter.day.is_empty() { &today } else { name(&filter.day)? };
-    let usage: Vec<Usage> = visitor.get(&format!("/v1/usage?by=day&from={}", date(24 * 29))).await?;
+    let (from, to) = day_range(day)?;
+    let usage: Vec<Usage> = visitor.get_all(&format!("/v1/usage?by=total&from={from}&to={to}")).await?;
+    // Left out in a cluster with so much usage that reading it would take long.
+    let month: Page<Usage> =
+        visitor.get_page(&format!("/v1/usage?by=day&from={}", date(24 * 29)), BATCH, "").await?;
     let mut days: BTreeMap<String, u64> = (0..30).rev().map(|ago| (date(24 * ago), 0)).collect();
-    let mut users: Vec<&Usage> = Vec::new();
-    for row in &usage {
+    for row in &month.items {
         let of = row.from.as_deref().and_then(|from| from.get(..10)).unwrap_or_default();
         if let Some(busy) = days.get_mut(of) {
             *busy += row.busy_ms;
         }
-        if of == day {
-            users.push(row);
-        }
     }
+    let mut users: Vec<&Usage> = usage.iter().collect();
     users.sort_by_key(|row| std::cmp::Reverse(row.busy_ms));
     let total: u64 = users.iter().map(|row| row.busy_ms).sum();
     let row = |row: &&Usage| {
@@ -50,7 +55,9 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
     };
     let bar = |(day, busy): (&String, &u64)| (day.clone(), *busy, duration(*busy));
     let days: Vec<_> = days.iter().map(bar).collect();
-    let rows = users.iter().map(row).collect();
+    let rows = users.iter().skip(filter.skip).take(ROWS).map(row).collect();
+    let first = format!("/ui/usage?day={day}");
+    let next = Some(filter.skip.saturating_add(ROWS)).filter(|next| *next < users.len());
     let columns = ["Account", "Function", "Invocations", "Failed", "Busy time", "Instance time"];
     let account = account(&visitor, &filter.account).await?;
     let content = html! {
@@ -63,10 +70,11 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
             label { "Day" input type="date" name="day" value=(day); }
             button { "Show" }
         }
-        @if !users.is_empty() { (accounts_table(&users, total)) h2 { "By function" } }
+        @if !users.is_empty() { (accounts_table(&users, total, filter.skip)) h2 { "By function" } }
         (table("Usage by account and function, highest first", &columns, rows, "Nothing was used on this day."))
+        (links(filter.skip > 0, &first, next.map(|next| format!("{first}&skip={next}"))))
         p.quiet { "Invocations are charged to their callers. Instance time is charged to the payer, usually the function's owner." }
-        (bars("Total busy time in the last 30 days", &days))
+        @if month.next.is_none() { (bars("Total busy time in the last 30 days", &days)) }
         @if let Some(account) = account {
             h2 { "Statement of " (account) }
             (statement(&visitor.get(&format!("/v1/statements/{}", name(&account)?)).await?))
@@ -75,7 +83,13 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
     Ok(page(&visitor, "/ui/usage", "Usage", content).await)
 }
 
-fn accounts_table(usage: &[&Usage], total_ms: u64) -> Markup {
+/// A date and the next one.
+fn day_range(day: &str) -> Result<(Date, Date), Failure> {
+    let range = day.parse::<Date>().and_then(|date| Ok((date, date.tomorrow()?)));
+    range.map_err(|_| Failure::bad_request(format!("`{day}` is not a date like 2026-11-23")))
+}
+
+fn accounts_table(usage: &[&Usage], total_ms: u64, skip: usize) -> Markup {
     let mut sums: BTreeMap<&str, UsageTotals> = BTreeMap::new();
     for row in usage {
         sums.entry(&row.account).or_default().add(row);
@@ -92,7 +106,7 @@ fn accounts_table(usage: &[&Usage], total_ms: u64) -> Markup {
     table(
         "Usage by account, highest first",
         &["Account", "Invocations", "Busy time"],
-        sums.into_iter().map(row).collect(),
+        sums.into_iter().skip(skip).take(ROWS).map(row).collect(),
         "",
     )
 }
@@ -106,7 +120,7 @@ async fn account(visitor: &Visitor, chosen: &str) -> Result<Option<String>, Fail
 }
 
 fn statement(statement: &Statement) -> Markup {
-    let Statement { period, plan, currency, lines, total, closed, .. } = statement;
+    let Statement { period, plan, currency, lines, total, total_rounded, closed, .. } = statement;
     let row = |line: &muster_api::StatementLine| {
         html! {
             th scope="row" { (line.item.replace('_', " ")) }
@@ -120,6 +134,7 @@ fn statement(statement: &Statement) -> Markup {
     html! {
         p {
             (period) @if !closed { ", until now" } ", plan " (plan) ": " strong { (total) " " (currency) }
+            @if let Some(rounded) = total_rounded { ", rounded " (rounded) " " (currency) }
         }
         (table("Statement", &["Item", "Function", "Quantity", "Price", "Amount"], rows, "Nothing was charged."))
     }

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::failure::Failure;
+use crate::paging::{BATCH, Page, next_position};
 use crate::state::{Api, Dashboard};
 
 pub(crate) const KEY_COOKIE: &str = "muster_key";
@@ -58,7 +59,7 @@ impl Visitor {
 
     /// The account that the key belongs to.
     pub(crate) async fn find_account(&self) -> Result<Option<Account>, Failure> {
-        let accounts: Vec<Account> = self.get("/v1/accounts").await?;
+        let accounts: Vec<Account> = self.get_all("/v1/accounts").await?;
         Ok(accounts.into_iter().find(|account| account.keys.iter().any(|key| self.has_key(&key.id))))
     }
 
@@ -97,11 +98,43 @@ impl Visitor {
 
     /// Reads what this node knows, so that the dashboard also works without a majority.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        Ok(self.get_with_next(path, "").await?.0)
+    }
+
+    /// `after` is empty for the first page.
+    pub(crate) async fn get_page<T: DeserializeOwned>(
+        &self,
+        list: &str,
+        limit: usize,
+        after: &str,
+    ) -> Result<Page<T>, Failure> {
+        let (items, next) = self.get_with_next(list, &format!("&limit={limit}&after={after}")).await?;
+        Ok(Page { items, next })
+    }
+
+    /// A list that may be too long for one response.
+    pub(crate) async fn get_all<T: DeserializeOwned>(&self, list: &str) -> Result<Vec<T>, Failure> {
+        let (mut all, mut next) = (Vec::new(), Some(String::new()));
+        while let Some(after) = next {
+            let page = self.get_page(list, BATCH, &after).await?;
+            all.extend(page.items);
+            next = page.next;
+        }
+        Ok(all)
+    }
+
+    async fn get_with_next<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        page: &str,
+    ) -> Result<(T, Option<String>), Failure> {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let request = Request::get(format!("{path}{separator}consistency=local"))
+        let request = Request::get(format!("{path}{separator}consistency=local{page}"))
             .body(Body::empty())
             .map_err(Failure::bad_request)?;
-        serde_json::from_slice(&read(self.ask(request).await?).await?).map_err(Failure::unexpected)
+        let response = self.ask(request).await?;
+        let next = next_position(response.headers());
+        Ok((serde_json::from_slice(&read(response).await?).map_err(Failure::unexpected)?, next))
     }
 
     /// `None` if the person has no right to see it.

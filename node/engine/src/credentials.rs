@@ -19,9 +19,10 @@ const NOT_FOUND: &str = "credentials not found in native keychain";
 /// none. This can run a helper, so the caller must have checked that the registry may be used.
 pub(crate) async fn find(file: &Path, registry: &str) -> Result<Option<DockerCredentials>, String> {
     let named = |problem: String| format!("{}: {problem}", file.display());
-    let text = tokio::fs::read(file).await.map_err(|error| named(error.to_string()))?;
+    let text = tokio::fs::read(file).await.and_then(|bytes| muster_files::text::decode(&bytes));
+    let text = text.map_err(|error| named(error.to_string()))?;
     let server = registry.to_owned();
-    let finding = spawn_blocking(move || get_credential_from_reader(text.as_slice(), &server));
+    let finding = spawn_blocking(move || get_credential_from_reader(text.as_bytes(), &server));
     let found = match timeout(HELPER_DEADLINE, finding).await {
         Ok(found) => found.map_err(|panicked| named(panicked.to_string()))?,
         Err(_elapsed) => return Err(named("the credential helper takes too long".to_owned())),

@@ -127,6 +127,19 @@ impl fmt::Display for Exit {
 }
 
 impl Launch {
+    /// The variables that the image and [`environment`](Self::environment) override.
+    pub(crate) fn default_variables(&self) -> BTreeMap<String, String> {
+        muster_image::start::default_variables(self.spec.memory_mb, self.spec.cpu_millis)
+    }
+
+    /// The words of a command for an instance that listens at `address`.
+    pub(crate) fn expand(&self, command: &[String], address: SocketAddr) -> Vec<String> {
+        match self.spec.source.command().is_some() && self.spec.protocol.adapted().is_none() {
+            true => muster_image::start::expand(command, address),
+            false => command.to_vec(),
+        }
+    }
+
     /// The environment of the instance, with each engine. The variables that describe the instance replace those of the
     /// spec.
     pub(crate) fn environment(&self, port: u16) -> BTreeMap<String, String> {

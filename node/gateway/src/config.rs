@@ -46,8 +46,8 @@ pub struct Config {
     pub upstream_idle_ms: u64,
     /// The largest header section of a function's response: 8 KiB to 16 MiB. A larger one returns 502.
     pub upstream_head_max_bytes: usize,
-    /// How long an instance may still work on a request after its deadline. It is then drained and replaced, at the
-    /// next probe (`agent.probe_every_ms`). At most an hour.
+    /// How long an instance may still work on a request after its deadline. It is then drained and replaced. At
+    /// most an hour.
     pub overrun_max_ms: u64,
     /// How long no requests are sent to a node that could not be reached. At most a minute.
     pub avoid_ms: u64,

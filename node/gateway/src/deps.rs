@@ -103,6 +103,15 @@ pub trait Meter: Send + Sync + 'static {
         row: UsageRow,
         durability: UsageDurability,
     ) -> Option<BoxFuture<'static, Result<(), MeterError>>>;
+
+    /// Like [`record`](Self::record), for an invocation whose result is committed once its response has ended.
+    fn record_before_result(
+        &self,
+        row: UsageRow,
+        durability: UsageDurability,
+    ) -> Option<BoxFuture<'static, Result<(), MeterError>>> {
+        self.record(row, durability)
+    }
 }
 
 /// A usage record is not as durable as the function requires.

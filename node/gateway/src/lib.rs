@@ -13,7 +13,7 @@
 //! | `proxy` | one attempt on an instance of this node: streams the request and the response, and meters the usage |
 //! | `admission` | decides whether a request may run, and which function and version it invokes |
 //! | `queue` | this node's slots, and one queue for each *callee*: a function, or one version of it |
-//! | `instance` | one instance on this node, and the connections to it |
+//! | `instance` | one instance on this node, the connections to it, and the jobs that it runs |
 //! | `metrics` | metrics and traces |
 //! | `headers` | what functions and clients learn from the headers |
 //!
@@ -53,8 +53,9 @@ pub use error::Refusal;
 pub use gateway::Gateway;
 pub use headers::api_key::{BadCredentials, api_key, bearer_token, no_api_key};
 pub use headers::forwarded::Network;
+pub use instance::jobs::Job;
 pub use invocation::background::{AttemptResult, BackgroundAdmission, retry_after};
-pub use invocation::background_request::{BackgroundRequest, MaySend};
+pub use invocation::background_request::{BackgroundRequest, MaySend, Waiter};
 pub use invocation::simulation::{Reservation, SlotRefusal};
 pub use metrics::traces::{Trace, Tracer};
 pub use metrics::{MetricWriter, Metrics};

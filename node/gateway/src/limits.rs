@@ -4,6 +4,7 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
@@ -53,6 +54,8 @@ pub(crate) struct Limits {
     deadline: Instant,
     removal: Arc<Removal>,
     ignores_removal: bool,
+    /// Added to the deadline once the function has finished.
+    recording_time: Duration,
     /// Set when the attempt first has to wait.
     alarms: Option<Alarms>,
 }
@@ -67,7 +70,23 @@ impl Drop for Limits {
 
 impl Limits {
     pub(crate) fn new(deadline: Instant, removal: Arc<Removal>) -> Self {
-        Limits { deadline, removal, ignores_removal: false, alarms: None }
+        Limits { deadline, removal, ignores_removal: false, recording_time: Duration::ZERO, alarms: None }
+    }
+
+    /// Allows additional time for recording the usage, so that finished work does not count as timed out.
+    pub(crate) fn allow_recording(&mut self, time: Duration) {
+        self.recording_time = time;
+    }
+
+    /// The function has sent its whole response. Only its usage has yet to be recorded.
+    pub(crate) fn function_finished(&mut self) {
+        self.ignore_removal();
+        if !self.recording_time.is_zero() {
+            self.deadline += std::mem::take(&mut self.recording_time);
+            if let Some(alarms) = &mut self.alarms {
+                alarms.deadline.as_mut().reset(self.deadline);
+            }
+        }
     }
 
     /// Ignores the removal from now on.

@@ -9,6 +9,8 @@ use muster_core::ids::{AccountName, FunctionName};
 use muster_net::rpc::{Codec, Endpoint};
 use serde::{Deserialize, Serialize};
 
+use crate::instance::jobs::TimedJob;
+
 /// A long poll for slots. The response has no tokens if no slot became free in time.
 pub(crate) const REQUEST_SLOTS: Endpoint<SlotRequest, SlotTokens> =
     Endpoint::new("/peer/gateway/slots", MESSAGE_MAX_BYTES, Codec::json(), Codec::json());
@@ -59,6 +61,11 @@ pub(crate) struct Envelope {
     pub(crate) left_ms: u64,
     /// The version that the request names. `None`: the current one.
     pub(crate) version: Option<u64>,
+    /// Nodes of earlier releases neither send nor read this field and the next.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_result_kept: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) job: Option<TimedJob>,
 }
 
 /// Identifies a slot that a node has promised to another. Random, so that tokens cannot be guessed.

@@ -2,7 +2,7 @@
 //!
 //! [`tarball`] reads untrusted tar files within limits, and [`image_archive`] finds and checks the images in one.
 //! [`program_image`] builds an image from a package, the [`adapter`], and the interpreter and libraries that
-//! [`host_runtime`] collects.
+//! [`host_runtime`] collects. [`start`] has what a program gets at its start.
 //!
 //! **Invariant.** This crate starts no container and depends on no engine, async runtime or Linux-only crate.
 
@@ -10,6 +10,7 @@ pub mod adapter;
 pub mod host_runtime;
 pub mod image_archive;
 pub mod program_image;
+pub mod start;
 pub mod tarball;
 
 pub use image_archive::measure;

@@ -11,6 +11,7 @@ use tar::{Builder, EntryType, Header};
 
 use crate::adapter;
 use crate::host_runtime::{HostRuntime, LayerWriter};
+use crate::start;
 use crate::tarball::{self, PackageError};
 
 /// The folder with the package.
@@ -36,7 +37,11 @@ struct Layer {
 
 /// The command of a function's container. `None` if the function has an image with its own command.
 pub fn command(spec: &Spec) -> Option<Vec<String>> {
-    entrypoint(spec.source.command()?, spec.protocol.adapted())
+    let (command, protocol) = (spec.source.command()?, spec.protocol.adapted());
+    match protocol {
+        None => entrypoint(&start::expand(command, ([0; 4], spec.port).into()), None),
+        Some(_) => entrypoint(command, protocol),
+    }
 }
 
 fn entrypoint(command: &[String], protocol: Option<&str>) -> Option<Vec<String>> {

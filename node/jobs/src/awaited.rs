@@ -74,7 +74,7 @@ impl Calls {
                 return Ok(None);
             };
             if call.phase.is_ended() {
-                let answer = self.answer(&call, &call.account).await.map_err(ApiError::Unavailable)?;
+                let answer = self.answer(&call, &call.account).await?;
                 let why = match answer {
                     Some(answer) => match answer.too_large() {
                         Some(why) => why,

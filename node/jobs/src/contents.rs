@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::ContentError;
 use super::bundles::{self, Bundles};
 
 /// Stores a file on another node.
@@ -60,7 +61,7 @@ pub struct Contents {
 }
 
 /// A file that a majority of the nodes has. It is not removed before `FileGuard` is dropped.
-type StoredFile = Result<(PackageDigest, Arc<FileGuard>), String>;
+type StoredFile = Result<(PackageDigest, Arc<FileGuard>), ContentError>;
 
 impl Contents {
     pub fn new(consensus: Consensus, peers: PeerClient, files: Option<Files>) -> Self {
@@ -68,12 +69,12 @@ impl Contents {
         Contents { consensus, peers, files, bundles: Bundles::default(), spare_copies }
     }
 
-    pub fn files(&self) -> Result<&Files, String> {
-        self.files.as_ref().ok_or_else(|| "this node keeps no files".to_owned())
+    pub fn files(&self) -> Result<&Files, ContentError> {
+        self.files.as_ref().ok_or(ContentError::NoFiles)
     }
 
     /// Stores bytes until a call that needs them is committed. The file is not removed before `FileGuard` is dropped.
-    pub async fn keep(&self, bytes: Bytes) -> Result<(Content, Option<Arc<FileGuard>>), String> {
+    pub async fn keep(&self, bytes: Bytes) -> Result<(Content, Option<Arc<FileGuard>>), ContentError> {
         if self.consensus.with_state(|state| state.calls.has_inline_room(bytes.len())) {
             return Ok((Content::Inline(Arc::from(&bytes[..])), None));
         }
@@ -94,7 +95,7 @@ impl Contents {
     }
 
     /// Writes and syncs a file on this node.
-    async fn write(&self, bytes: Bytes) -> Result<(PackageDigest, FileGuard), String> {
+    async fn write(&self, bytes: Bytes) -> Result<(PackageDigest, FileGuard), ContentError> {
         let files = self.files()?.clone();
         let writing = tokio::task::spawn_blocking(move || {
             let digest = digest_of(&bytes);
@@ -102,15 +103,15 @@ impl Contents {
             if files.has(digest) {
                 return Ok((digest, held));
             }
-            let mut partial = files.begin(digest).map_err(|error| with_causes(&error))?;
-            partial.write(&bytes).map_err(|error| with_causes(&error))?;
-            partial.finish().map(|held| (digest, held)).map_err(|error| with_causes(&error))
+            let mut partial = files.begin(digest).map_err(ContentError::disk)?;
+            partial.write(&bytes).map_err(ContentError::disk)?;
+            partial.finish().map(|held| (digest, held)).map_err(ContentError::disk)
         });
-        writing.await.map_err(|panicked| panicked.to_string())?
+        writing.await.map_err(ContentError::disk)?
     }
 
     /// Sends a file to the other voters, so that any of them can recover the cluster. Returns once a majority has it.
-    async fn copy(&self, bytes: &Bytes) -> Result<(), String> {
+    async fn copy(&self, bytes: &Bytes) -> Result<(), ContentError> {
         let status = self.consensus.status();
         let voters = status.members.iter().filter(|(_, member)| member.voter);
         let mut others: Vec<_> = voters.map(|(id, member)| (*id, member.member.peer.clone())).collect();
@@ -148,7 +149,7 @@ impl Contents {
                 return Ok(());
             }
         }
-        Err(format!("no majority of the nodes could store the body: {problem}"))
+        Err(ContentError::NoMajority { last_problem: problem })
     }
 
     async fn call<Q, R>(
@@ -163,14 +164,10 @@ impl Contents {
     }
 
     /// The bytes of a content, if necessary from another node.
-    pub async fn read(&self, content: &Content) -> Result<Bytes, String> {
+    pub async fn read(&self, content: &Content) -> Result<Bytes, ContentError> {
         let (digest, offset, length) = match content {
             // A restore leaves this in place of a file that the backup lacks.
-            Content::Inline(bytes) if bytes.is_empty() => {
-                return Err(
-                    "the request was missing from the backup from which the cluster was restored".to_owned()
-                );
-            }
+            Content::Inline(bytes) if bytes.is_empty() => return Err(ContentError::LostInRestore),
             Content::Inline(bytes) => return Ok(Bytes::copy_from_slice(bytes)),
             Content::File { digest, offset, bytes } => (*digest, *offset, *bytes),
         };
@@ -183,11 +180,11 @@ impl Contents {
             true => file.slice(from..to),
             false => Bytes::copy_from_slice(&file[from..to]),
         });
-        part.ok_or_else(|| "the body is not in its file".to_owned())
+        part.ok_or(ContentError::NotInFile)
     }
 
     /// A whole file, if necessary from another node.
-    pub(crate) async fn read_file(&self, digest: PackageDigest) -> Result<Bytes, String> {
+    pub(crate) async fn read_file(&self, digest: PackageDigest) -> Result<Bytes, ContentError> {
         if let Some(bytes) = self.read_own(digest).await? {
             return Ok(bytes);
         }
@@ -208,7 +205,7 @@ impl Contents {
         &self,
         digest: PackageDigest,
         nodes: impl IntoIterator<Item = (NodeId, String)>,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, ContentError> {
         let mut problem = "no other node has it".to_owned();
         for (node, address) in nodes {
             match self.call(node, &address, &READ, &digest).await {
@@ -217,17 +214,17 @@ impl Contents {
                 Err(why) => problem = format!("node {node}: {why}"),
             }
         }
-        Err(format!("the body cannot be read: {problem}"))
+        Err(ContentError::NoCopy { last_problem: problem })
     }
 
     /// `None`: this node does not have the file, or its copy is damaged.
-    pub async fn read_own(&self, digest: PackageDigest) -> Result<Option<Bytes>, String> {
+    pub async fn read_own(&self, digest: PackageDigest) -> Result<Option<Bytes>, ContentError> {
         let files = self.files()?;
         let _held = files.hold(digest);
         match tokio::fs::read(files.path(digest)).await {
             Ok(bytes) => Ok(Some(Bytes::from(bytes)).filter(|bytes| digest_of(bytes) == digest)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(with_causes(&error)),
+            Err(error) => Err(ContentError::disk(error)),
         }
     }
 
@@ -242,7 +239,7 @@ impl Contents {
     }
 
     /// Fetches the files that calls need and this node lacks. Tries all of them, and returns the first problem.
-    pub async fn fetch_missing(&self) -> Result<(), String> {
+    pub async fn fetch_missing(&self) -> Result<(), ContentError> {
         let Some(files) = self.files.clone() else { return Ok(()) };
         let state = self.consensus.cluster_state();
         let listing = tokio::task::spawn_blocking(move || {
@@ -251,22 +248,22 @@ impl Contents {
                 state.calls.files().filter(|file| !present.contains(file)).collect::<Vec<_>>(),
             )
         });
-        let missing = listing.await.map_err(|panicked| panicked.to_string())?;
+        let missing = listing.await.map_err(ContentError::disk)?;
         let fetch = |digest| async move {
             // It may have arrived, or may no longer be needed.
             if self.files()?.has(digest) || !self.consensus.with_state(|state| state.calls.needs_file(digest))
             {
                 return Ok(());
             }
-            self.files()?.room_for(0).map_err(|full| full.to_string())?;
+            self.files()?.room_for(0).map_err(ContentError::disk)?;
             self.write(self.read_from(digest, self.other_nodes(false)).await?).await.map(drop)
         };
-        let fetches = stream::iter(missing.map_err(|error| with_causes(&error))?).map(fetch);
+        let fetches = stream::iter(missing.map_err(ContentError::disk)?).map(fetch);
         fetches
             .buffer_unordered(FETCHES_MAX)
             .fold(Ok(()), |all, one| std::future::ready(all.and(one)))
             .await?;
-        self.files()?.set_copied().map_err(|error| with_causes(&error))
+        self.files()?.set_copied().map_err(ContentError::disk)
     }
 
     /// Removes files that no call needs.

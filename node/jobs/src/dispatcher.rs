@@ -2,13 +2,20 @@
 //!
 //! It only proposes. The commands are checked again when they are applied, so two leaders at a time do no harm.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use muster_controller::Controller;
-use muster_core::calls::{BATCH_MAX, Command, NextStep, Outcome};
+use muster_core::calls::{BATCH_MAX, BrokenOff, Command, NextStep, Outcome};
+use muster_core::ids::NodeId;
+use muster_core::state::SilentHost;
 use muster_core::units::Timestamp;
+use muster_core::version::Version;
 use muster_core::{ClusterState, Command as Any};
+use muster_net::SendError;
 use muster_net::tasks::{Next, Retry, while_leader};
 use muster_storage::blobs::FileGuard;
 use muster_util::random;
@@ -41,6 +48,34 @@ impl Calls {
             self.commit(commands).await.unwrap_or(Next::ChangeOr(until_due(state.calls.next_due(), now)))
         })
         .await;
+    }
+
+    /// Reports abandoned attempts as stopped for hosts that are down and are not waited for. Never returns.
+    pub(crate) async fn give_up_silent_hosts(self) {
+        let idle = Next::Debounced { within: CHECK_EVERY, delay: RETRY.pause() };
+        while_leader(self.consensus.clone(), idle, async move || {
+            let (state, now) = (self.consensus.cluster_state(), self.consensus.now());
+            let silent: Vec<_> = state.silent_hosts(now).collect();
+            let doubtful = silent.iter().filter(|(.., verdict)| *verdict == SilentHost::GiveUpIfDead);
+            let doubtful: BTreeSet<NodeId> = doubtful.map(|(_, _, host, _)| *host).collect();
+            let dead = join_all(doubtful.into_iter().map(|host| self.if_dead(&state, host))).await;
+            let given_up = silent.iter().filter(|(_, _, host, verdict)| {
+                *verdict == SilentHost::GiveUp || dead.contains(&Some(*host))
+            });
+            let stopped =
+                given_up.map(|&(call, of, host, _)| Command::Stopped { call, attempt: of.attempt, host });
+            let commands: Vec<Command> = stopped.take(BATCH_MAX).collect();
+            self.commit(commands).await.unwrap_or(idle)
+        })
+        .await;
+    }
+
+    /// The node, if its host refuses connections to it: then its process has ended. Silence may be a partition.
+    async fn if_dead(&self, state: &ClusterState, node: NodeId) -> Option<NodeId> {
+        let peer = self.peers.peer(node, &state.nodes.get(node)?.profile.peer)?;
+        let error = peer.keep_warm().await.err()?;
+        matches!(error, SendError::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+            .then_some(node)
     }
 
     /// Proposes the commands of a round, and returns when the next round begins. `None` if there are no commands.
@@ -81,11 +116,13 @@ impl Calls {
                         outcome,
                         next,
                         follow_ups,
+                        broken_off: (call.is_job() && state.version >= Version::THIRD)
+                            .then(BrokenOff::default),
                     });
                     held.extend(kept);
                 }
                 Err(error) => {
-                    tracing::debug!(call = %id, error, "ending a lost async invocation is postponed")
+                    tracing::debug!(call = %id, %error, "ending a lost async invocation is postponed")
                 }
             }
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, HeaderName, Method};
 use muster_api::{PROBLEM_JSON, Problem};
-use muster_core::calls::{AttemptResult, Call, CallId, CallKind, DEPTH_MAX, NewCall, NextStep};
+use muster_core::calls::{AttemptResult, BrokenOff, Call, CallId, CallKind, DEPTH_MAX, NewCall, NextStep};
 use muster_core::functions::Destination;
 use muster_core::units::Millis;
 use muster_net::Body;
@@ -15,7 +15,7 @@ use muster_storage::blobs::FileGuard;
 use parking_lot::Mutex;
 
 use super::message::{AnswerHead, Headers, RequestHead, encode};
-use super::{CallResponse, Calls};
+use super::{CallResponse, Calls, ContentError};
 
 const CALL_ID: HeaderName = HeaderName::from_static("x-call-id");
 const FUNCTION_NAME: HeaderName = HeaderName::from_static("x-function-name");
@@ -32,6 +32,8 @@ pub(super) struct Attempt {
     /// Whether it is certain that the function did not receive the request.
     pub(super) not_started: bool,
     pub(super) retry_after: Option<Duration>,
+    /// Set if the function may have got a job, and has not responded completely.
+    pub(super) broken_off: Option<BrokenOff>,
     /// The body of the answer, if it is too large to be kept and a client waits for it. In a mutex, because the attempt is
     /// shared and a stream is not.
     pub(super) body: Mutex<Option<Body>>,
@@ -44,6 +46,7 @@ impl Attempt {
             problem: Some(problem),
             not_started: false,
             retry_after: None,
+            broken_off: None,
             body: Mutex::default(),
         }
     }
@@ -52,6 +55,7 @@ impl Attempt {
         AttemptResult {
             status: self.answer.as_ref().map(|answer| answer.head.status),
             not_started: self.not_started,
+            crashed: self.broken_off.is_some_and(|broken_off| broken_off.crashed.is_some()),
             retry_after: self.retry_after.map(|span| Millis(span.as_millis().try_into().unwrap_or(u64::MAX))),
         }
     }
@@ -67,7 +71,7 @@ impl Calls {
         request: Option<&(RequestHead, Bytes)>,
         attempt: &Attempt,
         next: NextStep,
-    ) -> Result<(Vec<NewCall>, Vec<Arc<FileGuard>>), String> {
+    ) -> Result<(Vec<NewCall>, Vec<Arc<FileGuard>>), ContentError> {
         let (mut new, mut held) = (Vec::new(), Vec::new());
         // The answer to a waiting client is delivered already.
         let is_delivery = matches!(call.kind, CallKind::Callback | CallKind::Awaited);
@@ -131,6 +135,7 @@ impl Calls {
                 worker: None,
                 depth: call.depth + 1,
                 order: None,
+                not_before: None,
             });
         }
         Ok((new, held))

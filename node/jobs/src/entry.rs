@@ -16,7 +16,7 @@ use muster_gateway::CorsRequest;
 use muster_net::Body;
 use muster_problem::ApiError;
 
-use crate::{BODY_MAX, CallResponse, Calls, Draft, IdempotentAnswer};
+use crate::{BODY_MAX, CallResponse, Calls, Draft, IdempotentAnswer, delay};
 
 const PREFIX: &str = "/async-function/";
 const SYNC_PREFIX: &str = "/function/";
@@ -35,6 +35,7 @@ const URL_MAX_BYTES: usize = 2_000;
 pub fn is_call<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     path.starts_with(PREFIX)
+        || path.starts_with(SYNC_PREFIX) && delay::is_requested(request.headers())
         || path.starts_with(SYNC_PREFIX)
             && request.headers().contains_key(IDEMPOTENCY_KEY)
             // Without an API key, the header is left to the function.
@@ -104,8 +105,13 @@ async fn call<B: HttpBody<Data = Bytes> + Unpin>(
         // A signature covers the body, not this header.
         return Err(ApiError::NoKey(muster_gateway::no_api_key(&head.headers)).into());
     }
+    let mut not_before = None;
     if is_async {
+        not_before = delay::not_before(&head.headers, calls.consensus.now()).map_err(ApiError::BadRequest)?;
         as_invocation(&mut head)?;
+    } else if delay::is_requested(&head.headers) {
+        let problem = "only an async invocation can start later: send the request to `/async-function/`";
+        return Err(ApiError::BadRequest(problem.to_owned()).into());
     }
     let admitted = calls.gateway.admit_later(head, remote, &id.to_string()).await;
     let admitted = admitted.map_err(Refusal::Gateway)?;
@@ -117,7 +123,7 @@ async fn call<B: HttpBody<Data = Bytes> + Unpin>(
     let (key, order) = (key.map(|key| digest(&key)), order.map(|key| digest(&key)));
     let kind = if is_async { CallKind::Request } else { CallKind::Awaited };
     let (account, function) = (request.account.clone(), request.callee.function.clone());
-    let draft = Draft { id, request, body, kind, key, order, callback };
+    let draft = Draft { id, request, body, kind, key, order, callback, not_before };
     if is_async {
         let id = calls.accept(draft).await?;
         return Ok(accepted(id));

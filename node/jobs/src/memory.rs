@@ -28,7 +28,7 @@ pub(super) const LONG_WAIT: Duration = Duration::from_secs(30);
 /// The account has too many large bodies in this node's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the account has too many large requests or responses in this node's memory")]
-pub(crate) struct NoMemory;
+pub struct NoMemory;
 
 /// Why a body could not be read.
 #[derive(Debug, thiserror::Error)]

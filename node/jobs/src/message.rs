@@ -5,6 +5,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::ContentError;
+
 const LENGTH_BYTES: usize = 4;
 
 /// The head of a request.
@@ -70,8 +72,8 @@ pub(crate) fn encode<H: Serialize>(head: &H, body: &[u8]) -> Bytes {
     all.freeze()
 }
 
-pub(crate) fn decode<H: DeserializeOwned>(bytes: &Bytes) -> Result<(H, Bytes), String> {
-    let damaged = || "the stored message is damaged".to_owned();
+pub(crate) fn decode<H: DeserializeOwned>(bytes: &Bytes) -> Result<(H, Bytes), ContentError> {
+    let damaged = || ContentError::Damaged;
     let length = bytes.first_chunk::<LENGTH_BYTES>().ok_or_else(damaged)?;
     let length = usize::try_from(u32::from_le_bytes(*length)).map_err(|_| damaged())?;
     let end = length.checked_add(LENGTH_BYTES).filter(|end| *end <= bytes.len()).ok_or_else(damaged)?;

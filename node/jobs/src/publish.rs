@@ -52,14 +52,16 @@ impl Calls {
                     body: event.data.clone(),
                     kind: CallKind::Event,
                     callback: None,
+                    not_before: None,
                 });
             }
         }
         // Many together, so that one log entry accepts them. But each receiver's copy of a large event needs memory.
         let largest = drafts.iter().map(|draft| draft.body.len()).max().unwrap_or_default();
         let together = (COPIES_MAX_BYTES / largest.max(1)).clamp(1, TOGETHER_MAX);
-        let accepting = stream::iter(drafts).map(|draft| self.accept(draft)).buffered(together);
-        accepting.try_collect().await
+        // Two steps, so that events are proposed in their order even if a later one is stored sooner.
+        let staged = stream::iter(drafts).map(|draft| self.stage(draft)).buffered(together);
+        staged.map_ok(|staged| self.commit_staged(staged)).try_buffered(together).try_collect().await
     }
 
     fn receivers(&self, account: &AccountName, event: &Event) -> Vec<FunctionName> {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, HeaderName, Method, Uri};
 use muster_core::calls::{
-    CallKind, CatchUp, Command, MISSED_AFTER, Overlap, Rule, Schedule, ScheduleCommand, ScheduleKey,
-    ScheduleState,
+    CallKind, CatchUp, Command, MISSED_AFTER, NewCall, Overlap, Rule, Schedule, ScheduleCommand, ScheduleKey,
 };
 use muster_core::units::Timestamp;
-use muster_core::{ClusterState, mutant};
+use muster_core::{ClusterState, Command as Any, mutant};
 use muster_gateway::BackgroundRequest;
 use muster_net::tasks::{Next, while_leader};
 use muster_storage::blobs::FileGuard;
@@ -24,111 +24,143 @@ use crate::dispatcher::{CHECK_EVERY, until_due};
 /// Each check reads all functions, so it is not made after each of many changes.
 const SCAN_PAUSE: Duration = Duration::from_millis(100);
 /// Runs that are proposed together.
-const BATCH_MAX: usize = 100;
+const BATCH_MAX: usize = 2_500;
+/// Parsed rules that are kept.
+const PARSED_MAX: usize = 10_000;
 /// The type of the events that functions get.
 const EVENT_TYPE: &str = "dev.muster.schedule.fired.v1";
 
-/// A schedule as it is in a function's spec, and in the state.
-type ScheduleEntry<'a> = (ScheduleKey, &'a Schedule, Option<&'a ScheduleState>);
+/// Parsed rules by pattern and time zone. `None`: only another release understands it.
+type Parsed = BTreeMap<(String, String), Option<CronSchedule>>;
+
+/// What the leader remembers between rounds.
+#[derive(Default)]
+struct Scheduler {
+    parsed: Parsed,
+    /// When the last round succeeded, and since when rounds have succeeded without a long gap.
+    working: Option<(Timestamp, Timestamp)>,
+}
+
+impl Scheduler {
+    /// Earlier due times were missed during an outage. A backlog of a leader that works is never missed, however late.
+    fn missed_before(&self, now: Timestamp) -> Timestamp {
+        Timestamp(self.working_since(now).0.saturating_sub(MISSED_AFTER.0))
+    }
+
+    fn working_since(&self, now: Timestamp) -> Timestamp {
+        self.working.filter(|(last, _)| now.since(*last) <= MISSED_AFTER).map_or(now, |(_, since)| since)
+    }
+
+    fn has_worked(&mut self, began: Timestamp, ended: Timestamp) {
+        self.working = Some((ended, self.working_since(began)));
+    }
+
+    /// The commands that are due, without their runs, and the schedule of each that needs a run.
+    fn due<'a>(
+        &mut self,
+        state: &'a ClusterState,
+        now: Timestamp,
+    ) -> Vec<(ScheduleCommand, Option<&'a Schedule>)> {
+        let ended = state.ended_schedules().take(BATCH_MAX);
+        let mut commands: Vec<_> =
+            ended.map(|key| (ScheduleCommand::Remove { key: key.clone() }, None)).collect();
+        let mut due = due_or_unplanned(state, now);
+        due.sort_by_key(|(.., due)| *due);
+        if self.parsed.len() > PARSED_MAX {
+            self.parsed.clear();
+        }
+        let missed_before = self.missed_before(now);
+        // Most schedules that are due together have the same rule.
+        let mut steps = BTreeMap::new();
+        for (key, schedule, due) in due {
+            if commands.len() >= BATCH_MAX {
+                break;
+            }
+            let Rule { cron, time_zone } = &schedule.rule;
+            let parsed = self.parsed.entry((cron.clone(), time_zone.clone())).or_insert_with(|| {
+                let warn = |error: &_| tracing::warn!(function = %key.function, schedule = key.name, %error, "a schedule never runs");
+                CronSchedule::parse(&schedule.rule).inspect_err(warn).ok()
+            });
+            let Some(times) = parsed else { continue };
+            let (next, runs) =
+                *steps.entry((cron, time_zone, schedule.catch_up as u8, due)).or_insert_with(|| match due {
+                    Some(due) => after(times, schedule.catch_up, due, missed_before, now),
+                    None => (times.next(now), false),
+                });
+            let command = match due {
+                Some(due) => ScheduleCommand::Fire { key, due, next, call: None },
+                None => ScheduleCommand::Plan { key, rule: schedule.rule.clone(), due: next },
+            };
+            commands.push((command, runs.then_some(schedule)));
+        }
+        commands
+    }
+}
 
 impl Calls {
     /// Never returns.
     pub(crate) async fn schedule(self) {
-        let mut parsed: BTreeMap<ScheduleKey, (Rule, CronSchedule)> = BTreeMap::new();
+        let mut scheduler = Scheduler::default();
         let idle = Next::Debounced { within: CHECK_EVERY, delay: SCAN_PAUSE };
         while_leader(self.consensus.clone(), idle, async move || {
             let (state, now) = (self.consensus.cluster_state(), self.consensus.now());
             if state.paused {
                 return idle;
             }
-            let known = all(&state);
-            parsed.retain(|key, _| state.schedule(key).is_some());
-            let (commands, _held) = self.due(&state, &known, &mut parsed, now).await;
-            let committed = self.commit(commands.into_iter().map(Command::Schedule).collect()).await;
-            let within = until_due(state.calls.schedules.next_due(), now);
-            committed.unwrap_or(Next::Debounced { within, delay: SCAN_PAUSE })
+            let due = scheduler.due(&state, now);
+            let with_runs: Vec<_> =
+                due.into_iter().map(|(command, schedule)| self.with_run(&state, command, schedule)).collect();
+            let (commands, _held): (Vec<_>, Vec<_>) = join_all(with_runs).await.into_iter().flatten().unzip();
+            let next = match commands.is_empty() {
+                true => Next::Debounced {
+                    within: until_due(state.calls.schedules.next_due(), now),
+                    delay: SCAN_PAUSE,
+                },
+                false => match self.consensus.propose_all(commands).await {
+                    Ok(results) if results.iter().all(Result::is_ok) => Next::Now,
+                    // The state has changed, or a limit is reached.
+                    Ok(_) => Next::After(SCAN_PAUSE),
+                    Err(_) => return Next::After(SCAN_PAUSE),
+                },
+            };
+            scheduler.has_worked(now, self.consensus.now());
+            next
         })
         .await;
     }
 
-    async fn due(
+    /// Stores the request of a run, and adds it to its command. `None`: it is tried again in the next round.
+    async fn with_run(
         &self,
         state: &ClusterState,
-        known: &[ScheduleEntry<'_>],
-        parsed: &mut BTreeMap<ScheduleKey, (Rule, CronSchedule)>,
-        now: Timestamp,
-    ) -> (Vec<ScheduleCommand>, Vec<Arc<FileGuard>>) {
-        let (mut commands, mut held) = (Vec::new(), Vec::new());
-        let ended = state.ended_schedules().take(BATCH_MAX);
-        commands.extend(ended.map(|key| ScheduleCommand::Remove { key: key.clone() }));
-        for (key, schedule, planned) in known {
-            if commands.len() >= BATCH_MAX {
-                break;
-            }
-            let planned = planned.filter(|planned| planned.rule == schedule.rule);
-            let due = planned.and_then(|planned| planned.due.filter(|due| !planned.is_paused && *due <= now));
-            if planned.is_some() && due.is_none() {
-                continue;
-            }
-            if parsed.get(key).is_none_or(|(rule, _)| *rule != schedule.rule) {
-                match CronSchedule::parse(&schedule.rule) {
-                    Ok(times) => drop(parsed.insert(key.clone(), (schedule.rule.clone(), times))),
-                    Err(error) => {
-                        // Another release has accepted it.
-                        tracing::warn!(function = %key.function, schedule = key.name, %error, "a schedule never runs");
-                        continue;
-                    }
-                }
-            }
-            let times = &parsed[key].1;
-            let Some(due) = due else {
-                let (rule, due) = (schedule.rule.clone(), times.next(now));
-                commands.push(ScheduleCommand::Plan { key: key.clone(), rule, due });
-                continue;
-            };
-            let (next, runs) = after(times, schedule.catch_up, due, now);
-            let call = match runs {
-                true => match self.run_of(state, key, schedule, due).await {
-                    Ok((call, kept)) => {
-                        held.extend(kept);
-                        Some(Box::new(call))
-                    }
-                    Err(error) => {
-                        tracing::warn!(function = %key.function, schedule = key.name, %error, "a scheduled run is postponed");
-                        continue;
-                    }
-                },
-                false => None,
-            };
-            commands.push(ScheduleCommand::Fire { key: key.clone(), due, next, call });
+        mut command: ScheduleCommand,
+        schedule: Option<&Schedule>,
+    ) -> Option<(Any, Option<Arc<FileGuard>>)> {
+        let mut held = None;
+        if let (ScheduleCommand::Fire { key, due, call, .. }, Some(schedule)) = (&mut command, schedule) {
+            let prepared = self.prepare(self.scheduled(state, key, schedule, *due)).await;
+            let warn = |error: &_| tracing::warn!(function = %key.function, schedule = key.name, %error, "a scheduled run is postponed");
+            let (run, kept) = prepared.inspect_err(warn).ok()?;
+            // The dispatcher spreads the runs over the nodes.
+            (*call, held) = (Some(Box::new(NewCall { worker: None, ..run })), kept);
         }
-        (commands, held)
+        Some((Any::Calls(Command::Schedule(command)), held))
     }
 
-    async fn run_of(
-        &self,
-        state: &ClusterState,
-        key: &ScheduleKey,
-        schedule: &Schedule,
-        due: Timestamp,
-    ) -> Result<(muster_core::calls::NewCall, Option<Arc<FileGuard>>), muster_problem::ApiError> {
-        let draft = self.scheduled(state, key, schedule, due, schedule.overlap != Overlap::Allow);
-        self.prepare(draft).await
-    }
-
-    /// A run of a schedule, which carries its due time. `in_order`: whether it begins after the other runs in order.
+    /// A run of a schedule, which carries its due time. Unless overlap is allowed, it begins after the other runs.
     pub fn scheduled(
         &self,
         state: &ClusterState,
         key: &ScheduleKey,
         schedule: &Schedule,
         due: Timestamp,
-        in_order: bool,
     ) -> Draft {
         let owner = state.functions.get(key.function.as_str()).map(|function| function.owner.clone());
         let owner = owner.expect("the schedule was found in the function's spec");
-        let order = in_order
-            .then(|| self.key_digest(&owner, &key.function, format!("\0schedule {}", key.name).as_bytes()));
+        let own_order =
+            || self.key_digest(&owner, &key.function, format!("\0schedule {}", key.name).as_bytes());
+        let order =
+            (schedule.overlap != Overlap::Allow).then(|| state.order_of_runs(key).unwrap_or_else(own_order));
         let time =
             i64::try_from(due.0).ok().and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
         let time = time.unwrap_or(jiff::Timestamp::MAX).to_string();
@@ -164,35 +196,38 @@ impl Calls {
             key: None,
             order,
             callback: None,
+            not_before: None,
         }
     }
 }
 
-/// All schedules of functions.
-fn all(state: &ClusterState) -> Vec<ScheduleEntry<'_>> {
-    let with_schedules = state
-        .functions
-        .iter()
-        .filter(|(_, function)| !function.current().spec.background.schedules.is_empty());
-    with_schedules
-        .flat_map(|(name, function)| {
-            function.current().spec.background.schedules.iter().map(move |schedule| {
-                let key = ScheduleKey { function: name.clone(), name: schedule.name.clone() };
-                let planned = state.calls.schedules.get(&key);
-                (key, schedule, planned)
-            })
-        })
-        .collect()
+/// The schedules that are due, with their due times, and those whose next time has to be computed.
+fn due_or_unplanned(
+    state: &ClusterState,
+    now: Timestamp,
+) -> Vec<(ScheduleKey, &Schedule, Option<Timestamp>)> {
+    let all = state.functions.iter().flat_map(|(name, function)| {
+        function.current().spec.background.schedules.iter().map(move |schedule| (name, schedule))
+    });
+    let due = all.filter_map(|(function, schedule)| {
+        let key = ScheduleKey { function: function.clone(), name: schedule.name.clone() };
+        let due = match state.calls.schedules.get(&key).filter(|planned| planned.rule == schedule.rule) {
+            Some(planned) => Some(planned.due.filter(|due| !planned.is_paused && *due <= now)?),
+            None => None,
+        };
+        Some((key, schedule, due))
+    });
+    due.collect()
 }
 
-/// The due time after `due`, and whether `due` has a run. Missed times are those that passed long before `now`.
+/// The due time after `due`, and whether `due` has a run.
 fn after(
     times: &CronSchedule,
     catch_up: CatchUp,
     due: Timestamp,
+    missed_before: Timestamp,
     now: Timestamp,
 ) -> (Option<Timestamp>, bool) {
-    let missed_before = Timestamp(now.0.saturating_sub(MISSED_AFTER.0));
     let just_before = Timestamp(missed_before.0.saturating_sub(1));
     match catch_up {
         _ if mutant!("late-times-skipped") => (times.next(now), true),
@@ -224,8 +259,27 @@ mod tests {
             ("*/10 * * * * *", CatchUp::All, 100, 110, true),
         ] {
             let times = CronSchedule::parse(&Rule { cron: cron.into(), time_zone: "UTC".into() }).unwrap();
-            let got = after(&times, catch_up, Timestamp(due_s * 1000), Timestamp(1_000_000));
+            let now = Timestamp(1_000_000);
+            let got = after(
+                &times,
+                catch_up,
+                Timestamp(due_s * 1000),
+                Scheduler::default().missed_before(now),
+                now,
+            );
             assert_eq!(got, (Some(Timestamp(next_s * 1000)), runs), "{catch_up:?} at {due_s} s");
         }
+    }
+
+    #[test]
+    fn only_an_outage_makes_times_missed() {
+        let (mut scheduler, at) = (Scheduler::default(), |seconds: u64| Timestamp(seconds * 1000));
+        // Rounds that take long.
+        for began in [1_000, 1_090, 1_180] {
+            assert_eq!(scheduler.missed_before(at(began)), at(940));
+            scheduler.has_worked(at(began), at(began + 90));
+        }
+        assert_eq!(scheduler.missed_before(at(1_330)), at(940));
+        assert_eq!(scheduler.missed_before(at(1_331)), at(1_271), "no round succeeded for a minute");
     }
 }

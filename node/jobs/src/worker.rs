@@ -7,17 +7,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Method, Response, Uri};
-use http_body_util::{BodyStream, StreamBody};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::Frame;
-use muster_api::InvocationState;
+use muster_api::{InvocationState, headers};
 use muster_core::Command as Any;
-use muster_core::calls::{Call, CallId, CallKind, Command, NextStep, Outcome, PROBLEM_MAX, Phase};
+use muster_core::calls::{BrokenOff, Call, CallId, CallKind, Command, NextStep, Outcome, PROBLEM_MAX, Phase};
 use muster_core::functions::Callee;
-use muster_core::ids::AccountName;
+use muster_core::ids::{AccountName, NodeId};
 use muster_core::units::Millis;
-use muster_gateway::{BackgroundRequest, retry_after};
-use muster_net::Body;
+use muster_core::version::Version;
+use muster_gateway::{AttemptResult, BackgroundRequest, Job, Waiter, retry_after};
 use muster_net::tasks::{Next, Retry, on_change};
+use muster_net::{Body, BoxError};
 use muster_util::random;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -27,7 +28,7 @@ use super::ending::Attempt;
 use super::memory::{Memory, ReadError};
 use super::message::{AnswerHead, Headers, RequestHead, decode, encode};
 use super::webhook::{post, signed};
-use super::{AnswerWithStream, BODY_MAX, CallResponse, Calls};
+use super::{AnswerWithStream, BODY_MAX, CallResponse, Calls, ContentError};
 
 /// The pause before the end of an attempt is proposed again.
 const RETRY: Retry = Retry::every(Duration::from_millis(200));
@@ -95,7 +96,7 @@ impl Calls {
             });
             let attempt = match &request {
                 Ok((head, body)) => self.attempt(id, call, head, body.clone()).await,
-                Err(problem) => Attempt::failed(problem.clone()),
+                Err(problem) => Attempt::failed(problem.to_string()),
             };
             let now = self.consensus.now();
             let after = self
@@ -120,19 +121,21 @@ impl Calls {
             match store_with_retries(store, || self.consensus.has_quorum(), limit).await {
                 Ok((content, file)) => (answer, held) = (Some(content), file),
                 Err(error) => {
-                    tracing::warn!(call = %id, error, "the response of an async invocation could not be kept")
+                    tracing::warn!(call = %id, %error, "the response of an async invocation could not be kept")
                 }
             }
         }
         // The answer must be delivered, so this is retried until it works or the node stops.
         let prepare = || self.follow_ups(id, call, request.as_ref(), &attempt, after);
         let failed =
-            |error: String| tracing::debug!(call = %id, error, "a callback could not be prepared yet");
+            |error: ContentError| tracing::debug!(call = %id, %error, "a callback could not be prepared yet");
         let (follow_ups, follow_up_files) = RETRY.until_ok(prepare, failed).await;
         let problem = attempt.problem.as_ref().map(|problem| problem.chars().take(PROBLEM_MAX).collect());
         let status = attempt.answer.as_ref().map(|answer| answer.head.status);
         let outcome = Outcome { at: now, status, problem, answer };
-        let command = Command::End { call: id, attempt: call.attempts, outcome, next: after, follow_ups };
+        let broken_off = attempt.broken_off.filter(|_| self.consensus.version() >= Version::THIRD);
+        let command =
+            Command::End { call: id, attempt: call.attempts, outcome, next: after, follow_ups, broken_off };
         let (consensus, kept) = (self.consensus.clone(), (held, follow_up_files));
         // In a task of its own, because this one is aborted when the end is applied, and the client must get the answer.
         let ending = tokio::spawn(async move {
@@ -181,24 +184,56 @@ impl Calls {
             headers,
             is_anonymous: head.is_anonymous,
         };
-        let may_send = (call.kind == CallKind::Awaited).then(|| {
+        let waiter = if call.is_job() {
+            Waiter::Nobody(Job { call: id, attempt: call.attempts, runs_alone: call.runs_alone })
+        } else {
             let (consensus, send) =
                 (self.consensus.clone(), Command::Send { call: id, attempt: call.attempts });
             let sending = async move { matches!(consensus.propose(Any::Calls(send)).await, Ok(Ok(_))) };
-            sending.boxed().shared()
-        });
-        let attempted = self.gateway.attempt(&id.to_string(), request, body, may_send).await;
-        let retry_after = attempted.retry_after();
-        let failure = attempted.failure;
-        match collect(attempted.response, &call.account, &self.answers).await {
-            Ok((answer, body)) => Attempt {
-                problem: failure.map(|_| problem_of(&answer)),
-                answer: Some(answer),
-                not_started: failure == Some(InvocationState::NotStarted),
-                retry_after,
-                body: Mutex::new(body.filter(|_| call.kind == CallKind::Awaited)),
+            Waiter::Client(sending.boxed().shared())
+        };
+        let attempted = self.gateway.attempt(&id.to_string(), request, body, waiter).await;
+        self.read_attempt(call, attempted).await
+    }
+
+    async fn read_attempt(&self, call: &Call, attempted: AttemptResult) -> Attempt {
+        let (retry_after, failure) = (attempted.retry_after(), attempted.failure);
+        let received = attempted.response.headers();
+        let header = |name| received.get(name).and_then(|value| value.to_str().ok());
+        let host = header(headers::NODE).and_then(|node| node.parse().ok()).map(NodeId);
+        let instance = header(headers::INSTANCE).and_then(|instance| instance.parse().ok());
+        let broken_off = |has_crashed: bool| {
+            call.is_job().then_some(BrokenOff { host, crashed: instance.filter(|_| has_crashed) })
+        };
+        let mut collected = collect(attempted.response, &call.account, &self.answers).await;
+        // A job has not ended before its response has, even if that is too large to be kept.
+        if let Ok((_, rest)) = &mut collected
+            && let Some(rest) = rest.take_if(|_| call.is_job())
+            && let Err(error) = discard(rest).await
+        {
+            collected = Err(error);
+        }
+        match collected {
+            Ok((answer, body)) => {
+                let not_started = failure == Some(InvocationState::NotStarted);
+                Attempt {
+                    problem: failure.map(|_| problem_of(&answer)),
+                    answer: Some(answer),
+                    not_started,
+                    retry_after,
+                    broken_off: broken_off(attempted.has_crashed)
+                        .filter(|_| failure.is_some() && !not_started),
+                    body: Mutex::new(body),
+                }
+            }
+            Err(ReadError::NoMemory(full)) => {
+                Attempt { broken_off: broken_off(false), ..Attempt::failed(full.to_string()) }
+            }
+            // Through another node, a timeout looks the same as a crash.
+            Err(ReadError::Body(error)) => Attempt {
+                broken_off: broken_off(true),
+                ..Attempt::failed(format!("the function's response is truncated: {error}"))
             },
-            Err(problem) => Attempt::failed(problem),
         }
     }
 
@@ -228,6 +263,7 @@ impl Calls {
             problem,
             not_started: false,
             retry_after,
+            broken_off: None,
             body: Mutex::default(),
         }
     }
@@ -244,14 +280,10 @@ async fn collect(
     response: Response<Body>,
     account: &AccountName,
     memory: &Memory,
-) -> Result<AnswerWithStream, String> {
+) -> Result<AnswerWithStream, ReadError<BoxError>> {
     let (head, mut body) = response.into_parts();
     let (status, headers) = (head.status.as_u16(), Headers::from(&head.headers));
-    let (read, is_cut) =
-        memory.read(Some(account), &mut body, BODY_MAX).await.map_err(|error| match error {
-            ReadError::NoMemory(full) => full.to_string(),
-            ReadError::Body(error) => format!("the function's response is truncated: {error}"),
-        })?;
+    let (read, is_cut) = memory.read(Some(account), &mut body, BODY_MAX).await?;
     let head = AnswerHead { status, headers, is_cut };
     if !is_cut {
         return Ok((CallResponse { head, body: read }, None));
@@ -261,15 +293,21 @@ async fn collect(
     Ok((CallResponse { head, body: Bytes::new() }, Some(body)))
 }
 
+/// Reads a body to its end without keeping it.
+async fn discard(mut body: Body) -> Result<(), ReadError<BoxError>> {
+    while body.frame().await.transpose().map_err(ReadError::Body)?.is_some() {}
+    Ok(())
+}
+
 /// Repeats `store` until it works, or the pauses add up to `limit`. Time without a quorum does not count, because the call
 /// cannot end then anyway.
 async fn store_with_retries<T, F>(
     store: impl Fn() -> F,
     has_quorum: impl Fn() -> bool,
     limit: Duration,
-) -> Result<T, String>
+) -> Result<T, ContentError>
 where
-    F: Future<Output = Result<T, String>>,
+    F: Future<Output = Result<T, ContentError>>,
 {
     let (mut retry, mut left) = (STORE_RETRY, limit);
     loop {
@@ -287,9 +325,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::BodyExt;
-    use muster_net::BoxError;
-
     use super::super::memory::SHORT_WAIT;
     use super::*;
 
@@ -316,7 +351,7 @@ mod tests {
         for (quorum_from_s, works_from_s, is_kept) in [(0, 30, true), (600, 630, true), (0, 90, false)] {
             let began = Instant::now();
             let has_passed = |seconds| began.elapsed() >= Duration::from_secs(seconds);
-            let store = || async { has_passed(works_from_s).then_some(()).ok_or_else(String::new) };
+            let store = || async { has_passed(works_from_s).then_some(()).ok_or(ContentError::NoFiles) };
             let stored = store_with_retries(store, || has_passed(quorum_from_s), STORE_LIMIT).await;
             assert_eq!(stored.is_ok(), is_kept, "storing works after {works_from_s} s");
         }

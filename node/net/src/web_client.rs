@@ -26,8 +26,8 @@ pub fn builder(ca_file: Option<&Path>) -> Result<reqwest::ClientBuilder, TrustEr
     let mut roots = RootCertStore::empty();
     match ca_file {
         Some(file) => {
-            let text =
-                std::fs::read(file).map_err(|source| TrustError::Read { file: file.into(), source })?;
+            let text = muster_files::text::read_ascii(file)
+                .map_err(|source| TrustError::Read { file: file.into(), source })?;
             for certificate in CertificateDer::pem_slice_iter(&text) {
                 roots.add(certificate?)?;
             }

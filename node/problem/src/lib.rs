@@ -85,6 +85,10 @@ impl From<InvalidId> for ApiError {
 const SHOWN_PATH_MAX: usize = 200;
 
 impl ApiError {
+    pub fn unavailable(reason: impl std::fmt::Display) -> Self {
+        ApiError::Unavailable(reason.to_string())
+    }
+
     pub fn no_such_path(uri: &Uri) -> Self {
         ApiError::NotFound(format!("there is no path `{}`", shown(uri)))
     }

@@ -58,6 +58,8 @@ pub struct Plan {
     pub links: BTreeMap<PathBuf, PathBuf>,
     /// Writable folders in memory, besides `/dev/shm`.
     pub volumes: Vec<PathBuf>,
+    /// The size of each of them in MiB. Absent from a node that was started before its program was upgraded.
+    pub volume_mb: Option<u32>,
     /// Paths at which files and folders of the host can be read, each with its path on the host.
     pub shared: BTreeMap<PathBuf, PathBuf>,
     pub host_name: String,

@@ -22,8 +22,8 @@ const ROOT: &str = "root";
 const BOTTOM: &str = "bottom";
 const EMPTY: &str = "empty";
 
-/// Their content counts as memory of the instance.
-const VOLUME: &str = "size=16m,nr_inodes=16k,mode=1777";
+/// For a plan that names no size.
+const VOLUME_MB: u32 = 16;
 const DEVICES: [&str; 5] = ["full", "null", "random", "urandom", "zero"];
 /// Entries of `/proc` that describe the host.
 const HIDDEN: [&str; 12] = [
@@ -71,8 +71,7 @@ pub(crate) fn prepare() -> anyhow::Result<()> {
     }
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     mount(Some("devpts"), "dev/pts", Some("devpts"), flags, Some("newinstance,ptmxmode=0666,max=16"))?;
-    symlink("pts/ptmx", "dev/ptmx")?;
-    Ok(volume(Path::new("dev/shm"))?)
+    Ok(symlink("pts/ptmx", "dev/ptmx")?)
 }
 
 /// Builds the root, and leaves the host's file system.
@@ -82,12 +81,16 @@ pub(crate) fn enter(plan: &Plan) -> anyhow::Result<()> {
         true => bind(Path::new(TOP), Path::new(ROOT))?,
         false => overlay(plan).context("cannot mount the image's layers")?,
     }
+    let size = plan.volume_mb.unwrap_or(VOLUME_MB);
+    volume(Path::new("dev/shm"), size, PLAIN | MsFlags::MS_NOEXEC).context("cannot mount /dev/shm")?;
     for folder in ["proc", "dev"].map(Path::new) {
         bind(folder, &below(ROOT, folder))?;
     }
     // A mount point that is in a volume has to be created again.
     for path in plan.volumes.iter().map(|path| below(ROOT, path)) {
-        mount_point(&path, true).and_then(|()| volume(&path)).context("cannot mount a volume")?;
+        mount_point(&path, true)
+            .and_then(|()| volume(&path, size, PLAIN))
+            .context("cannot mount a volume")?;
     }
     for (path, source) in &plan.shared {
         let target = below(ROOT, path);
@@ -151,8 +154,10 @@ fn mount_point(path: &Path, is_folder: bool) -> io::Result<()> {
     }
 }
 
-fn volume(path: &Path) -> io::Result<()> {
-    Ok(mount(Some("tmpfs"), path, Some("tmpfs"), PLAIN | MsFlags::MS_NOEXEC, Some(VOLUME))?)
+/// Its content counts as memory of the instance. An empty file takes about 1 KiB.
+fn volume(path: &Path, size_mb: u32, flags: MsFlags) -> io::Result<()> {
+    let options = format!("size={size_mb}m,nr_inodes={size_mb}k,mode=1777");
+    Ok(mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options.as_str()))?)
 }
 
 fn bind(source: &Path, target: &Path) -> io::Result<()> {

@@ -68,7 +68,9 @@ pub(crate) fn run(setup: &Setup, cgroups: Vec<File>, mut node: &UnixStream) -> a
     std::env::set_current_dir(folder)
         .with_context(|| format!("cannot enter the working directory {}", folder.display()))?;
     let Some((program, arguments)) = plan.command.split_first() else { exit(0) };
-    Err(Command::new(program).args(arguments).env_clear().envs(&plan.env).exec()).context(NoProgram)
+    let error = Command::new(program).args(arguments).env_clear().envs(&plan.env).exec();
+    let problem = muster_files::program::problem(program.as_ref()).filter(|_| program.contains('/'));
+    Err(problem.map_or(error, io::Error::other)).context(NoProgram)
 }
 
 /// The numbers for `USER[:GROUP]`.

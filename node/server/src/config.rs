@@ -205,7 +205,7 @@ pub(crate) fn data_dir_in(path: &Path) -> anyhow::Result<PathBuf> {
 }
 
 fn parse_file<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
-    let text = std::fs::read_to_string(path)
+    let text = muster_files::text::read(path)
         .with_context(|| format!("cannot read the configuration {}", path.display()))?;
     toml::from_str(&text).with_context(|| format!("{} is not a valid configuration", path.display()))
 }
@@ -400,7 +400,7 @@ impl Config {
     /// Reads the secret of the founding nodes, if `secret_file` is set.
     pub(crate) fn peer_secret(&self) -> anyhow::Result<Option<String>> {
         let Some(path) = &self.peer.secret_file else { return Ok(None) };
-        let text = std::fs::read_to_string(path)
+        let text = muster_files::text::read(path)
             .with_context(|| format!("cannot read `peer.secret_file` {}", path.display()))?;
         let secret = text.trim();
         if secret.len() < SECRET_MIN_CHARS || !secret.bytes().all(|b| b.is_ascii_graphic()) {

@@ -51,7 +51,7 @@ impl Copies {
             match self.fetch_missing().await {
                 Ok(()) => return,
                 Err(_) if attempt < JOIN_ATTEMPTS => sleep(RETRY.pause()).await,
-                Err(problem) => tracing::warn!(problem, "this node joins without a copy of everything"),
+                Err(problem) => tracing::warn!(%problem, "this node joins without a copy of everything"),
             }
         }
     }
@@ -78,20 +78,22 @@ impl Copies {
             }
             let fetched = self.fetch_missing().await;
             if let (Err(problem), true) = (&fetched, is_complete) {
-                tracing::warn!(problem, "this node does not have a copy of everything, and keeps trying");
+                tracing::warn!(%problem, "this node does not have a copy of everything, and keeps trying");
             }
             (last, is_complete) = (Some((holders, Instant::now())), fetched.is_ok());
         })
         .await;
     }
 
-    async fn fetch_missing(&self) -> Result<(), String> {
+    async fn fetch_missing(&self) -> anyhow::Result<()> {
         let (keys, packages, contents) = tokio::join!(
             self.secrets.fetch_missing(),
             self.packages.fetch_missing(),
             self.contents.fetch_missing()
         );
-        keys.and(packages).and(contents)
+        keys?;
+        packages?;
+        Ok(contents?)
     }
 
     /// The nodes that keep copies.

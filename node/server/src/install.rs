@@ -87,15 +87,15 @@ impl Install {
         ensure!(!is_this_host || geteuid().is_root(), "only root can install a node: use sudo");
         let credential = match given {
             Some(file) => {
-                fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?
+                muster_files::text::read(file).with_context(|| format!("cannot read {}", file.display()))?
             }
-            None => fs::read_to_string(self.path(SECRET))
+            None => muster_files::text::read(self.path(SECRET))
                 .unwrap_or_else(|_| data_encoding::HEXLOWER.encode(&random::bytes::<32>())),
         };
         ensure!(credential.trim().len() >= 32, "the secret or token must have at least 32 characters");
         for (path, text) in [(CONFIG, &config), (copy, &credential)] {
             let differs =
-                fs::read_to_string(self.path(path)).is_ok_and(|present| present.trim() != text.trim());
+                muster_files::text::read(self.path(path)).is_ok_and(|present| present.trim() != text.trim());
             ensure!(
                 self.force || !differs || path == TOKEN,
                 "{} exists with other content: `--force` replaces it",

@@ -207,7 +207,7 @@ async fn ask(
 fn read_token(file: Option<&Path>) -> anyhow::Result<Token> {
     let (text, from) = match file {
         Some(file) => {
-            let text = std::fs::read_to_string(file);
+            let text = muster_files::text::read(file);
             let from = format!("`join.token_file` {}", file.display());
             (text.with_context(|| format!("cannot read {from}"))?, from)
         }

@@ -148,14 +148,15 @@ fn file_versions(certificate_file: &Path, key_file: &Path) -> FileVersions {
 }
 
 fn read(certificate_file: &Path, key_file: &Path) -> Result<CertifiedKey, Error> {
-    let text = fs::read(certificate_file).map_err(Error::file("read", certificate_file))?;
+    let text =
+        muster_files::text::read_ascii(certificate_file).map_err(Error::file("read", certificate_file))?;
     let chain: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let bad = |path: &Path, what| Error::Pem { path: path.to_owned(), what };
     let chain = chain.map_err(|_| bad(certificate_file, "its certificates cannot be read"))?;
     if chain.is_empty() {
         return Err(bad(certificate_file, "it holds no certificate in PEM"));
     }
-    let text = fs::read(key_file).map_err(Error::file("read", key_file))?;
+    let text = muster_files::text::read_ascii(key_file).map_err(Error::file("read", key_file))?;
     let key = PrivateKeyDer::from_pem_slice(&text);
     let key = key.map_err(|_| bad(key_file, "it holds no private key in PEM"))?;
     CertifiedKey::from_der(chain, key, &crate::provider()).map_err(|error| match error {

@@ -28,3 +28,10 @@ pub(crate) fn with_source(mut command: Vec<String>) -> Vec<String> {
 pub(crate) fn has_builtin_handler(command: &[String]) -> bool {
     command.iter().any(|word| word == PYTHON || word == NODE)
 }
+
+/// Whether a command starts Node itself with the built-in handler. Node cannot redirect its own stdout, so the adapter gives the
+/// protocol a socket. A wrapper might close it.
+pub(crate) fn takes_socket(command: &[String]) -> bool {
+    matches!(command[0].rsplit('/').next(), Some("node" | "nodejs"))
+        && command.iter().any(|word| word == NODE)
+}

@@ -91,11 +91,14 @@ impl Settings {
     fn new(command: Vec<String>) -> Result<Settings, StartupFailure> {
         let concurrency = muster_runtime::number("MUSTER_CONCURRENCY", 1)?;
         let concurrency = usize::try_from(concurrency).unwrap_or(usize::MAX);
-        Ok(Settings {
+        let settings = Settings {
             command,
             timeout: muster_runtime::duration_ms("MUSTER_TIMEOUT_MS", 30_000)?,
             slots: Arc::new(Semaphore::new(concurrency.clamp(1, Semaphore::MAX_PERMITS))),
-        })
+        };
+        // With `stdio`, only the first request would notice.
+        process::check(&settings.command[0]).map_err(|error| settings.cannot_start(&error))?;
+        Ok(settings)
     }
 
     fn cannot_start(&self, error: &std::io::Error) -> StartupFailure {
@@ -108,8 +111,6 @@ impl Settings {
 
 async fn serve_stdio(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
     let settings = Settings::new(command)?;
-    // Otherwise a wrong name would only be noticed by the first request.
-    process::find(&settings.command[0]).map_err(|error| settings.cannot_start(&error))?;
     let settings = Arc::new(settings);
     serve(move |request| {
         let settings = Arc::clone(&settings);

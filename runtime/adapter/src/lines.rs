@@ -3,7 +3,8 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::process::Command;
+use std::os::fd::AsRawFd;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -11,8 +12,8 @@ use std::time::Duration;
 use http::StatusCode;
 use muster_runtime::{Failure, Request, Response, read_body};
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::process::{ChildStdin, ChildStdout};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -46,7 +47,12 @@ struct Program {
     input: mpsc::Sender<Vec<u8>>,
     waiting: Arc<PendingReplies>,
     end: Mutex<Option<JoinHandle<u8>>>,
+    /// Whether it may take any time to end, because the node limits it.
+    has_grace: Arc<AtomicBool>,
 }
+
+type Input = Box<dyn AsyncWrite + Send + Unpin>;
+type Output = Box<dyn AsyncRead + Send + Unpin>;
 
 /// The requests without an answer, by their ids. `None` once the program has ended.
 type PendingReplies = Mutex<Option<HashMap<u64, oneshot::Sender<Result<ProgramMessage, String>>>>>;
@@ -83,7 +89,11 @@ impl Lines {
     /// Ends the program. Call it when no request is in flight.
     pub(crate) async fn stop(&self) {
         let program = self.program.lock().take();
-        let end = program.and_then(|program| program.end.lock().take());
+        let end = program.and_then(|program| {
+            // A built-in handler runs the function's shutdown hooks.
+            program.has_grace.store(handlers::has_builtin_handler(&self.settings.command), Relaxed);
+            program.end.lock().take()
+        });
         if let Some(end) = end {
             let _status = end.await;
         }
@@ -154,24 +164,49 @@ impl Lines {
 impl Program {
     /// The receiver gets a message when the program says that it has loaded.
     fn start(settings: &Settings) -> io::Result<(Program, oneshot::Receiver<()>)> {
-        let mut command = Command::new(&settings.command[0]);
-        command.args(&settings.command[1..]);
-        let (process, stdin, stdout) = Process::start(command, Group::Adapter, None)?;
+        let (process, stdin, stdout) = spawn(&settings.command)?;
         let (input, lines) = mpsc::channel(UNREAD_MAX);
         let (loaded, loading) = oneshot::channel();
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
-        let end = tokio::spawn(supervise(process, write(stdin, lines), stdout, loaded, Arc::clone(&waiting)));
-        Ok((Program { input, waiting, end: Mutex::new(Some(end)) }, loading))
+        let has_grace = Arc::new(AtomicBool::new(false));
+        let writing = write(stdin, lines);
+        let end = tokio::spawn(supervise(
+            process,
+            writing,
+            stdout,
+            loaded,
+            Arc::clone(&waiting),
+            Arc::clone(&has_grace),
+        ));
+        Ok((Program { input, waiting, end: Mutex::new(Some(end)), has_grace }, loading))
     }
+}
+
+fn spawn(words: &[String]) -> io::Result<(Process, Input, Output)> {
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]);
+    if !handlers::takes_socket(words) {
+        let (process, stdin, stdout) = Process::start(command, Group::Adapter, None)?;
+        return Ok((process, Box::new(stdin), Box::new(stdout)));
+    }
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    ours.set_nonblocking(true)?;
+    let (output, input) = UnixStream::from_std(ours)?.into_split();
+    command
+        .env("MUSTER_PROTOCOL_FD", theirs.as_raw_fd().to_string())
+        .stdin(Stdio::null())
+        .stdout(io::stderr());
+    Ok((Process::spawn(command, Group::Adapter, Some(theirs.into()))?, Box::new(input), Box::new(output)))
 }
 
 /// Exchanges lines with a program until it has ended. Returns its exit status.
 async fn supervise(
     mut process: Process,
     writing: impl Future<Output = bool>,
-    stdout: ChildStdout,
+    stdout: Output,
     loaded: oneshot::Sender<()>,
     waiting: Arc<PendingReplies>,
+    has_grace: Arc<AtomicBool>,
 ) -> u8 {
     let is_asked_to_end = AtomicBool::new(false);
     let mut reading = std::pin::pin!(read(stdout, loaded, &waiting));
@@ -187,6 +222,9 @@ async fn supervise(
         } => {}
     }
     drop(waiting.lock().take());
+    if has_grace.load(Relaxed) {
+        process.ended().await;
+    }
     if timeout(END_DEADLINE, process.ended()).await.is_err() {
         process.terminate();
         let _ended = timeout(END_DEADLINE, process.ended()).await;
@@ -199,7 +237,7 @@ async fn supervise(
 }
 
 /// Writes requests until there will be no more. Returns `false` if the program has closed its stdin before.
-async fn write(mut stdin: ChildStdin, mut lines: mpsc::Receiver<Vec<u8>>) -> bool {
+async fn write(mut stdin: Input, mut lines: mpsc::Receiver<Vec<u8>>) -> bool {
     while let Some(line) = lines.recv().await {
         if stdin.write_all(&line).await.is_err() {
             return false;
@@ -209,7 +247,7 @@ async fn write(mut stdin: ChildStdin, mut lines: mpsc::Receiver<Vec<u8>>) -> boo
 }
 
 /// Reads answers until the program closes its stdout. Lines that are no answers go to the log.
-async fn read(stdout: ChildStdout, loaded: oneshot::Sender<()>, waiting: &PendingReplies) {
+async fn read(stdout: Output, loaded: oneshot::Sender<()>, waiting: &PendingReplies) {
     let (mut stdout, mut loaded) = (BufReader::new(stdout), Some(loaded));
     loop {
         let mut line = Vec::new();

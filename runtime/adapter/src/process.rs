@@ -1,10 +1,10 @@
 //! Processes that end with the adapter.
 
 use std::io::{self, PipeReader, PipeWriter, Read};
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -57,7 +57,7 @@ impl Process {
         inherited: Option<PipeWriter>,
     ) -> io::Result<(Process, ChildStdin, ChildStdout)> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = Process::spawn(command, group, inherited)?;
+        let mut process = Process::spawn(command, group, inherited.map(OwnedFd::from))?;
         let child = process.child.as_mut().expect("it has just started");
         let stdin = ChildStdin::from_std(child.stdin.take().expect("it is piped"))?;
         let stdout = ChildStdout::from_std(child.stdout.take().expect("it is piped"))?;
@@ -68,7 +68,7 @@ impl Process {
     pub(crate) fn spawn(
         mut command: Command,
         group: Group,
-        inherited: Option<PipeWriter>,
+        inherited: Option<OwnedFd>,
     ) -> io::Result<Process> {
         // Before the start, so that the end is not missed.
         let ends = signal(SignalKind::child())?;
@@ -160,9 +160,9 @@ fn kill_marked(mark: &str) {
     }
 }
 
-/// Makes the child end with the adapter, and lets it inherit the pipe.
+/// Makes the child end with the adapter, and lets it inherit a descriptor.
 #[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it makes three system calls")]
-fn prepare(command: &mut Command, inherited: Option<PipeWriter>) {
+fn prepare(command: &mut Command, inherited: Option<OwnedFd>) {
     let parent = Pid::this();
     let in_child = move || {
         set_pdeathsig(Signal::SIGKILL)?;
@@ -170,8 +170,8 @@ fn prepare(command: &mut Command, inherited: Option<PipeWriter>) {
         if getppid() != parent {
             return Err(Errno::ESRCH.into());
         }
-        if let Some(pipe) = &inherited {
-            fcntl(pipe, FcntlArg::F_SETFD(FdFlag::empty()))?;
+        if let Some(descriptor) = &inherited {
+            fcntl(descriptor, FcntlArg::F_SETFD(FdFlag::empty()))?;
         }
         Ok(())
     };
@@ -210,20 +210,18 @@ fn set_nonblocking(pipe: &PipeReader) -> io::Result<()> {
     Ok(())
 }
 
-/// The path of a program, which is looked up as the system does at its start.
-pub(crate) fn find(program: &str) -> io::Result<PathBuf> {
-    let is_program = |path: &Path| {
+/// Fails with the cause if a program, which is looked up as the system does at its start, cannot be executed.
+pub(crate) fn check(program: &str) -> io::Result<()> {
+    let is_program = |path: &PathBuf| {
         path.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
     };
-    if program.contains('/') {
-        let path = PathBuf::from(program);
-        let found = path.metadata()?;
-        return match found.is_file() && found.permissions().mode() & 0o111 != 0 {
-            true => Ok(path),
-            false => Err(io::Error::other("it is not an executable file")),
-        };
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut found = std::env::split_paths(&path).map(|folder| folder.join(program));
-    found.find(|path| is_program(path)).ok_or_else(|| io::Error::other("it is not in PATH"))
+    let path = match program.contains('/') {
+        true => PathBuf::from(program),
+        false => std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
+            .map(|folder| folder.join(program))
+            .find(is_program)
+            .ok_or_else(|| io::Error::other("it is not in PATH"))?,
+    };
+    path.metadata()?;
+    muster_files::program::problem(&path).map_or(Ok(()), |problem| Err(io::Error::other(problem)))
 }

@@ -7,12 +7,14 @@ pub(super) mod clock_drift;
 mod clock_jump;
 mod crowd;
 mod delay;
+mod deploy;
 mod disk_full;
 mod docker_fail;
 mod docker_hang;
 mod docker_impairment;
 mod docker_lost_replies;
 mod docker_slow;
+mod drain;
 mod flap;
 mod herd;
 mod info;
@@ -191,7 +193,9 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         Box::new(slow_clients::SlowClients),
         Box::new(vanishing_clients::VanishingClients),
         Box::new(never_ready::NeverReady),
+        Box::new(deploy::Deploy),
         // Members.
+        Box::new(drain::Drain),
         Box::new(membership::Membership::default()),
         // Disk.
         Box::new(disk_full::DiskFull),

@@ -3,7 +3,9 @@
 
 mod administration;
 mod calls;
+mod completion;
 mod durability;
+mod exclusion;
 mod executions;
 mod history;
 mod launches;
@@ -96,6 +98,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(usage::Usage),
         Box::new(executions::Executions),
         Box::new(calls::Calls),
+        Box::new(completion::Completion),
+        Box::new(exclusion::Exclusion),
         Box::new(schedules::Schedules),
         Box::new(revocation::Revocation),
         Box::new(administration::Administration),

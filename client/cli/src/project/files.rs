@@ -6,46 +6,36 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use ignore::{DirEntry, WalkBuilder};
 use tar::{Builder, EntryType, Header};
 
 use super::super::failure::Failure;
 use super::platform;
+use super::tools::Built;
+use super::walk::{self, IGNORE_FILE};
 
-/// The folder for build output. It is never packed itself.
-pub(in super::super) const BUILD_DIR: &str = ".muster";
-/// Lists what is not packed, as a `.gitignore` does.
-const IGNORE_FILE: &str = ".musterignore";
-
-/// The contents of a package: the files of a folder, and the output folders of build tools.
+/// The contents of a package: the files of a folder, and the output of build tools.
 #[derive(Debug)]
 pub(in super::super) struct Files {
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     /// Relative to `dir`, sorted.
-    own: Vec<PathBuf>,
-    /// By their names in the package.
-    made: Vec<(&'static str, PathBuf)>,
-    /// Keeps other commands from changing `made`.
-    _lock: Option<File>,
+    pub(super) own: Vec<PathBuf>,
+    pub(super) built: Built,
 }
 
 impl Files {
-    /// Lists a folder. Left out are the files in `.musterignore`, version control, caches and virtual environments of
-    /// Python, and folders whose name one of `made` has.
-    pub(super) fn list(
-        dir: &Path,
-        made: Vec<(&'static str, PathBuf)>,
-        lock: Option<File>,
-    ) -> Result<Files, Failure> {
-        let mut own = Vec::new();
-        for path in walk(dir, true)? {
-            if !made.iter().any(|(name, _)| path.starts_with(name)) {
-                own.push(path);
-            }
-        }
-        let files = Files { dir: dir.to_owned(), own, made, _lock: lock };
+    /// Lists the [`walk::sources`] of a folder, without those that the output of tools replaces.
+    pub(super) fn list(dir: &Path, built: Built) -> Result<Files, Failure> {
+        let mut own = walk::sources(dir, &Vec::from_iter(built.folders.keys().copied()))?;
+        own.retain(|path| !built.files.contains_key(path));
+        let files = Files { dir: dir.to_owned(), own, built };
         files.own.iter().try_for_each(|path| files.check_link(path))?;
         Ok(files)
+    }
+
+    /// Each file outside of the tools' folders: its path in the package, and on this machine.
+    fn single_files(&self) -> impl Iterator<Item = (&PathBuf, PathBuf)> {
+        let own = self.own.iter().map(|path| (path, self.dir.join(path)));
+        own.chain(self.built.files.iter().map(|(path, from)| (path, from.clone())))
     }
 
     /// Refuses a link that would lead nowhere on a node.
@@ -56,7 +46,7 @@ impl Files {
         let packed = found.as_deref().and_then(|found| found.strip_prefix(&self.dir).ok());
         let is_packed = |target: &Path| {
             self.own.iter().any(|file| file.starts_with(target))
-                || self.made.iter().any(|(name, _)| target.starts_with(name))
+                || self.built.folders.keys().any(|name| target.starts_with(name))
         };
         let why = match packed {
             _ if found.is_none() => "which does not exist",
@@ -74,11 +64,11 @@ impl Files {
     /// Writes the package as a compressed tar. The same files always give the same bytes.
     pub(in super::super) fn pack(&self, to: impl Write) -> Result<(), Failure> {
         let mut tar = Builder::new(GzEncoder::new(to, Compression::default()));
-        for path in &self.own {
-            append(&mut tar, path, &self.dir.join(path))?;
+        for (path, from) in self.single_files() {
+            append(&mut tar, path, &from)?;
         }
-        for (name, folder) in &self.made {
-            for path in walk(folder, false)? {
+        for (name, folder) in &self.built.folders {
+            for path in walk::files(folder, |_, _| true)? {
                 append(&mut tar, &Path::new(name).join(&path), &folder.join(&path))?;
             }
         }
@@ -89,15 +79,11 @@ impl Files {
     /// Copies the files to an empty folder. Folders that tools have made are linked, since they may be large.
     #[cfg(target_os = "linux")]
     pub(in super::super) fn copy(&self, to: &Path) -> io::Result<()> {
-        for path in &self.own {
-            let (from, to) = (self.dir.join(path), to.join(path));
-            fs::create_dir_all(to.parent().unwrap_or(&to))?;
-            match fs::symlink_metadata(&from)?.is_symlink() {
-                true => std::os::unix::fs::symlink(fs::read_link(&from)?, to)?,
-                false => fs::copy(&from, to).map(drop)?,
-            }
-        }
-        self.made.iter().try_for_each(|(name, folder)| std::os::unix::fs::symlink(folder, to.join(name)))
+        self.single_files().try_for_each(|(path, from)| platform::copy(&from, &to.join(path)))?;
+        self.built
+            .folders
+            .iter()
+            .try_for_each(|(name, folder)| std::os::unix::fs::symlink(folder, to.join(name)))
     }
 }
 
@@ -114,42 +100,7 @@ pub(in super::super) fn state(dir: &Path) -> State {
             (found.as_ref().map_or(0, |found| found.len()), found.and_then(|found| found.modified().ok()));
         (path, size, changed)
     };
-    walk(dir, true).unwrap_or_default().into_iter().map(stat).collect()
-}
-
-/// The files in a folder, relative to it and sorted. `filtered`: without those that do not belong into a package.
-pub(super) fn walk(dir: &Path, filtered: bool) -> Result<Vec<PathBuf>, Failure> {
-    let mut walk = WalkBuilder::new(dir);
-    walk.standard_filters(false).sort_by_file_name(Ord::cmp);
-    if filtered {
-        walk.add_custom_ignore_filename(IGNORE_FILE);
-    }
-    walk.filter_entry(move |entry| entry.depth() == 0 || !is_left_out(entry, filtered));
-    let mut files = Vec::new();
-    for entry in walk.build() {
-        let entry = entry.map_err(|why| Failure::failed(format!("cannot read {}: {why}", dir.display())))?;
-        if entry.file_type().is_some_and(|kind| !kind.is_dir())
-            && let Ok(path) = entry.path().strip_prefix(dir)
-        {
-            files.push(path.to_owned());
-        }
-    }
-    Ok(files)
-}
-
-fn is_left_out(entry: &DirEntry, filtered: bool) -> bool {
-    let name = entry.file_name();
-    let is_dir = entry.file_type().is_some_and(|kind| kind.is_dir());
-    // Emacs marks each unsaved file by a link that leads nowhere.
-    let is_lock = || entry.path_is_symlink() && name.as_encoded_bytes().starts_with(b".#");
-    let marks = |file: &str| entry.path().join(file).is_file();
-    // Caches are marked by a file (https://bford.info/cachedir), and so are Python's environments.
-    filtered
-        && (name == IGNORE_FILE
-            || is_lock()
-            || is_dir
-                // Python's bytecode depends on modification times, which a package does not keep.
-                && (name == "__pycache__" || name == ".git" || name == BUILD_DIR || marks("CACHEDIR.TAG") || marks("pyvenv.cfg")))
+    walk::sources(dir, &[]).unwrap_or_default().into_iter().map(stat).collect()
 }
 
 fn append(tar: &mut Builder<impl Write>, path: &Path, from: &Path) -> Result<(), Failure> {
@@ -197,7 +148,7 @@ mod tests {
             fs::write(path, text).unwrap();
         };
         for (path, text) in [
-            (".musterignore", "*.log\n/notes/\n!keep.log\n"),
+            (".musterignore", "\u{feff}*.log\r\n/notes/\r\n!keep.log\r\n"),
             (".git/HEAD", ""),
             (".gitignore", "data\n"),
             (".hidden", ""),
@@ -218,8 +169,9 @@ mod tests {
         fs::write(made.path().join("new"), "").unwrap();
         std::os::unix::fs::symlink("handler.py", dir.path().join("link")).unwrap();
         let list = || {
-            let made = vec![("packages", made.path().to_owned())];
-            Files::list(dir.path(), made, None).unwrap_or_else(|_| panic!("it cannot be listed"))
+            let mut built = Built::default();
+            built.folders.insert("packages", made.path().to_owned());
+            Files::list(dir.path(), built).unwrap_or_else(|_| panic!("it cannot be listed"))
         };
         let files = list();
         let package = packed(&files);
@@ -249,7 +201,7 @@ mod tests {
             ("../..", "outside of the directory"),
         ] {
             add_link("bad", target);
-            let Err(Failure::Usage(text)) = Files::list(dir.path(), Vec::new(), None) else {
+            let Err(Failure::Usage(text)) = Files::list(dir.path(), Built::default()) else {
                 panic!("{target}")
             };
             assert!(text.contains("/bad is a link to") && text.contains(why), "{text}");

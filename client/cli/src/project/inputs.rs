@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
 use super::super::failure::Failure;
-use super::files::walk;
+use super::walk;
 
 const PACKAGE: &str = "package.json";
 const LOCK: &str = "package-lock.json";
@@ -21,9 +21,9 @@ const DEPENDENCIES: [&str; 4] =
 /// Folders that building a local dependency creates in it.
 const BUILT: [&str; 4] = ["build", "dist", "node_modules", ".egg-info"];
 
-/// Changes whenever one of the files does, or one in the folders.
-pub(super) fn hash(inputs: &BTreeSet<PathBuf>) -> Result<Vec<u8>, Failure> {
-    let mut hash = Sha256::new();
+/// Changes whenever `settings` or one of the files does, or one in the folders.
+pub(super) fn hash(settings: &str, inputs: &BTreeSet<PathBuf>) -> Result<Vec<u8>, Failure> {
+    let mut hash = Sha256::new_with_prefix(Sha256::digest(settings));
     let mut add = |name: &Path, file: &Path| {
         let text =
             fs::read(file).map_err(|why| Failure::Usage(format!("cannot read {}: {why}", file.display())))?;
@@ -37,7 +37,7 @@ pub(super) fn hash(inputs: &BTreeSet<PathBuf>) -> Result<Vec<u8>, Failure> {
             add(Path::new(input.file_name().unwrap_or_default()), input)?;
             continue;
         }
-        for path in walk(input, true)? {
+        for path in walk::sources(input, &[])? {
             let is_built =
                 |part: &std::ffi::OsStr| BUILT.iter().any(|end| part.to_string_lossy().ends_with(end));
             if !path.iter().any(is_built) && input.join(&path).is_file() {
@@ -55,7 +55,7 @@ pub(super) fn of_python(dir: &Path) -> BTreeSet<PathBuf> {
     let mut unread = vec![dir.join("requirements.txt")];
     while let Some(file) = unread.pop() {
         // Folders and archives have no text.
-        let text = fs::read_to_string(&file).unwrap_or_default();
+        let text = muster_files::text::read(&file).unwrap_or_default();
         let folders = [file.parent().unwrap_or(dir), dir];
         for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
             for word in line.split([' ', '\t', '=', '[', ';']).filter(|word| !word.is_empty()) {
@@ -88,7 +88,7 @@ impl NpmInputs {
         let mut npm = NpmInputs::default();
         for name in [PACKAGE, LOCK, NPMRC] {
             let path = dir.join(name);
-            match fs::read(&path) {
+            match muster_files::text::read_ascii(&path) {
                 Ok(text) => npm.files.push((name, text)),
                 Err(why) if why.kind() == io::ErrorKind::NotFound => continue,
                 Err(why) => return Err(Failure::Usage(format!("cannot read {}: {why}", path.display()))),
@@ -184,9 +184,11 @@ mod tests {
         ] {
             write(path, text);
         }
-        let python = || hash(&of_python(&dir)).unwrap_or_else(|_| panic!("the files exist"));
+        let python = || hash("", &of_python(&dir)).unwrap_or_else(|_| panic!("the files exist"));
         let npm = || {
-            NpmInputs::read(&dir).and_then(|npm| hash(&npm.inputs)).unwrap_or_else(|_| panic!("they exist"))
+            NpmInputs::read(&dir)
+                .and_then(|npm| hash("", &npm.inputs))
+                .unwrap_or_else(|_| panic!("they exist"))
         };
         for (path, counts, counts_for_npm) in [
             ("f/requirements.txt", true, false),

@@ -1,37 +1,93 @@
-//! What differs when a package is made on macOS or Windows. Nodes run Linux, so the tools build for Linux on this
-//! machine's CPU architecture.
+//! What differs between this machine and the nodes, which run Linux.
 
 use std::env::consts::ARCH;
+use std::fs;
 use std::io::{self, Read, Seek};
+use std::path::Path;
 
-pub(super) const IS_LINUX: bool = cfg!(target_os = "linux");
-/// On Windows, `python3` only opens the app store.
-pub(super) const PYTHON: &str = if cfg!(windows) { "python" } else { "python3" };
-pub(super) const NPM: &str = if cfg!(windows) { "npm.cmd" } else { "npm" };
+use muster_client::api::Platform;
 
-/// Makes pip choose wheels for Linux. It cannot build source distributions for another system.
-pub(super) fn pip_options() -> Vec<String> {
-    match IS_LINUX {
-        true => Vec::new(),
-        false => vec![
-            format!("--platform=manylinux_2_28_{ARCH}"),
-            format!("--platform=manylinux2014_{ARCH}"),
-            "--only-binary=:all:".to_owned(),
-        ],
+const IS_LINUX: bool = cfg!(target_os = "linux");
+/// The minor version of glibc 2 that is assumed if the nodes name none.
+const GLIBC_DEFAULT: u32 = 28;
+
+/// The platform for which a package is built.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    pub(super) architecture: String,
+    /// Such as `3.11`. `None`: that of this machine.
+    pub(super) python: Option<String>,
+    /// The minor version of glibc 2.
+    pub(super) glibc: Option<u32>,
+}
+
+impl Target {
+    pub(super) fn new(nodes: Option<Platform>) -> Self {
+        let nodes =
+            nodes.unwrap_or_else(|| Platform { architecture: ARCH.to_owned(), ..Platform::default() });
+        Target {
+            architecture: nodes.architecture,
+            python: nodes.python,
+            glibc: nodes.glibc.as_deref().and_then(glibc_minor),
+        }
+    }
+
+    /// Whether this machine has the same system and architecture.
+    pub(super) fn is_native(&self) -> bool {
+        IS_LINUX && self.architecture == ARCH
+    }
+
+    pub(super) fn glibc_or_default(&self) -> u32 {
+        self.glibc.unwrap_or(GLIBC_DEFAULT)
+    }
+
+    /// The architecture in the words of a tool that has its own names for x86_64 and aarch64.
+    pub(super) fn architecture_as<'a>(&'a self, [x86_64, aarch64]: [&'a str; 2]) -> &'a str {
+        match self.architecture.as_str() {
+            "x86_64" => x86_64,
+            "aarch64" => aarch64,
+            other => other,
+        }
     }
 }
 
-/// The target and the flags for a static Rust binary. Rust brings its own linker and C library for the musl target.
-pub(super) fn rust_target(host: &str) -> (String, &'static str) {
-    match IS_LINUX {
-        true => (host.to_owned(), "-C target-feature=+crt-static"),
-        false => (format!("{ARCH}-unknown-linux-musl"), "-C target-feature=+crt-static -C linker=rust-lld"),
+pub(super) fn glibc_minor(version: &str) -> Option<u32> {
+    version.strip_prefix("2.")?.parse().ok()
+}
+
+/// The name of a package manager of Node, which is a script on Windows.
+pub(super) fn node_tool(name: &str) -> String {
+    if cfg!(windows) { format!("{name}.cmd") } else { name.to_owned() }
+}
+
+pub(super) fn is_installed(program: &str) -> bool {
+    let names = [program.to_owned(), format!("{program}{}", std::env::consts::EXE_SUFFIX)];
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|dir| names.iter().any(|name| dir.join(name).is_file()))
+}
+
+/// Copies a file, and creates its parents. A link stays a link where the system allows that.
+pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(to.parent().unwrap_or(to))?;
+    #[cfg(unix)]
+    if from.is_symlink() {
+        return std::os::unix::fs::symlink(fs::read_link(from)?, to);
     }
+    fs::copy(from, to).map(drop)
+}
+
+/// Writes a script that can be executed.
+pub(super) fn write_script(path: &Path, text: &[u8]) -> io::Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    fs::write(path, text)?;
+    #[cfg(unix)]
+    fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+    Ok(())
 }
 
 /// The Unix permissions of a file that was just opened.
 #[cfg(unix)]
-pub(super) fn mode(file: &mut std::fs::File) -> io::Result<u32> {
+pub(super) fn mode(file: &mut fs::File) -> io::Result<u32> {
     Ok(std::os::unix::fs::PermissionsExt::mode(&file.metadata()?.permissions()))
 }
 

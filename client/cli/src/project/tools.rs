@@ -1,182 +1,140 @@
-//! The tools of each language: they install a function's dependencies and compile it. What they make is in a folder of its
-//! own, so that they change nothing in the user's files.
+//! Runs the tools that install and compile. Their output is in a folder of its own, so that they change nothing in the user's
+//! files.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
-use serde::Deserialize;
+use tempfile::TempDir;
 use tokio::process::Command;
 
 use super::super::failure::Failure;
 use super::super::output::note;
-use super::files::BUILD_DIR;
-use super::inputs::{self, NpmInputs};
-use super::platform::{self, IS_LINUX};
+use super::walk::BUILD_DIR;
 
 /// Remembers for which input dependencies were installed.
 const STAMP: &str = "installed";
+const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
-/// Waits until no other command uses the build output. `None` if the function needs no tools.
-pub(super) async fn lock(dir: &Path) -> Result<Option<File>, Failure> {
-    let files = ["requirements.txt", "package.json", "Cargo.toml", "go.mod"];
-    if !files.iter().any(|name| dir.join(name).is_file()) {
-        return Ok(None);
-    }
-    let path = dir.join(BUILD_DIR).join("lock");
-    let cannot = |why| cannot_write(&path, &why);
-    let file =
-        std::fs::create_dir_all(dir.join(BUILD_DIR)).and_then(|()| File::create(&path)).map_err(cannot)?;
-    if file.try_lock().is_err() {
-        note("another command prepares this function: waiting for it");
-    }
-    let locking = tokio::task::spawn_blocking(move || file.lock().map(|()| file));
-    locking.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked))).map(Some).map_err(cannot)
+/// What the tools add to a package.
+#[derive(Debug, Default)]
+pub(super) struct Built {
+    /// By their names in the package.
+    pub(super) folders: BTreeMap<&'static str, PathBuf>,
+    /// By their paths in the package.
+    pub(super) files: BTreeMap<PathBuf, PathBuf>,
+    /// The folders in which dependencies have programs: one of `folders`, and a name in it.
+    pub(super) programs: Vec<(&'static str, &'static str)>,
+    /// Where the `build` command finds the installed Python packages.
+    pub(super) python_path: Option<PathBuf>,
+    /// Holds some of `files`.
+    pub(super) temporary: Option<TempDir>,
+    /// Keeps other commands from changing the output.
+    lock: Option<File>,
 }
 
-/// Runs the tools that a function needs. Returns the folders that they have made, by their names in the package.
-pub(super) async fn run(
-    dir: &Path,
-    env: &mut BTreeMap<String, String>,
-) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
-    let mut made = Vec::new();
-    let build = dir.join(BUILD_DIR);
-    let has = |name: &str| dir.join(name).is_file();
-    if has("requirements.txt") {
-        let to = build.join("python");
-        let mut pip = Command::new(platform::PYTHON);
-        pip.args([
-            "-m",
-            "pip",
-            "install",
-            "--disable-pip-version-check",
-            "--no-compile",
-            "--quiet",
-            "--target",
-        ]);
-        // Paths in the file are relative to the folder.
-        pip.env("PIP_ROOT_USER_ACTION", "ignore").current_dir(dir);
-        pip.arg(to.join("packages")).arg("--requirement").arg(dir.join("requirements.txt"));
-        pip.args(platform::pip_options());
-        let wanted = inputs::hash(&inputs::of_python(dir))?;
-        if !is_installed(&to, &wanted) {
-            begin(&to, "requirements.txt")?;
-            check(pip, "requirements.txt").await?;
-            compile_python(&to).await;
-            finish(&to, "packages", &wanted)?;
+impl Built {
+    /// Waits until no other command uses the folder for build output, and returns its path.
+    pub(super) async fn lock(&mut self, dir: &Path) -> Result<PathBuf, Failure> {
+        let build = dir.join(BUILD_DIR);
+        if self.lock.is_none() {
+            let path = build.join("lock");
+            let cannot = |why| cannot_write(&path, &why);
+            let file = fs::create_dir_all(&build).and_then(|()| File::create(&path)).map_err(cannot)?;
+            if file.try_lock().is_err() {
+                note("another command prepares this function: waiting for it");
+            }
+            let locking = tokio::task::spawn_blocking(move || file.lock().map(|()| file));
+            self.lock = Some(
+                locking.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked))).map_err(cannot)?,
+            );
         }
-        made.push(("packages", to.join("packages")));
-        env.entry("PYTHONPATH".to_owned()).or_insert_with(|| "packages".to_owned());
+        Ok(build)
     }
-    if has("package.json") {
-        let to = build.join("node");
-        let files = NpmInputs::read(dir)?;
-        let wanted = inputs::hash(&files.inputs)?;
-        if !is_installed(&to, &wanted) {
-            begin(&to, "package.json")?;
-            files.write(&to).map_err(|why| cannot_write(&to, &why))?;
-            let mut npm = Command::new(platform::NPM);
-            npm.arg(if files.has_lock && !files.has_local { "ci" } else { "install" });
-            // Otherwise local dependencies become links, which lead out of the package.
-            npm.args(files.has_local.then_some("--install-links"));
-            npm.args((!IS_LINUX).then_some("--os=linux"));
-            npm.args(["--omit=dev", "--no-audit", "--no-fund", "--loglevel=error"]).current_dir(&to);
-            check(npm, "package.json").await?;
-            finish(&to, "node_modules", &wanted)?;
+
+    /// Makes a command find the programs of dependencies, such as `gunicorn`. A script is run through its interpreter, because
+    /// a node provides the runtime of the command's first word.
+    pub(super) fn resolve_program(&self, dir: &Path, command: &mut Vec<String>) {
+        let Some(name) =
+            command.first().filter(|name| !name.contains('/') && !dir.join(name).is_file()).cloned()
+        else {
+            return;
+        };
+        let folders = self
+            .programs
+            .iter()
+            .map(|(folder, bin)| (format!("{folder}/{bin}"), self.folders[folder].join(bin)));
+        let folders: Vec<(String, PathBuf)> = folders.filter(|(_, here)| here.is_dir()).collect();
+        if let Some((packed, here)) = folders.iter().find(|(_, here)| here.join(&name).is_file()) {
+            let head = muster_files::program::head(&here.join(&name)).unwrap_or_default();
+            let runs_with =
+                |interpreter: &&str| head.starts_with(format!("#!/usr/bin/env {interpreter}").as_bytes());
+            let interpreter = ["python3", "node"].into_iter().find(runs_with).map(str::to_owned);
+            command.splice(..1, interpreter.into_iter().chain([format!("{packed}/{name}")]));
+        } else if matches!(name.as_str(), "sh" | "bash") && !folders.is_empty() {
+            let path: String = folders.iter().map(|(packed, _)| format!("$PWD/{packed}:")).collect();
+            let script = format!(r#"PATH="{path}$PATH" exec "$0" "$@""#);
+            command.splice(..0, ["sh".to_owned(), "-c".to_owned(), script]);
         }
-        made.push(("node_modules", to.join("node_modules")));
     }
-    if has("Cargo.toml") {
-        made.push(("bin", cargo(dir, &build).await?));
+}
+
+/// Runs the `build` command of a function file.
+pub(super) async fn run_build(dir: &Path, line: Option<&str>, built: &Built) -> Result<(), Failure> {
+    let Some(line) = line else { return Ok(()) };
+    note(&format!("building: {line}"));
+    let [shell, option] = if cfg!(windows) { ["cmd", "/C"] } else { ["sh", "-c"] };
+    let mut command = Command::new(shell);
+    command.args([option, line]).current_dir(dir);
+    let python_programs = built.python_path.iter().map(|packages| packages.join("bin"));
+    let programs = python_programs.chain([dir.join("node_modules/.bin")]).collect();
+    for (variable, first) in [("PATH", programs), ("PYTHONPATH", Vec::from_iter(built.python_path.clone()))] {
+        let rest = std::env::var_os(variable);
+        let all = first.into_iter().chain(rest.iter().flat_map(std::env::split_paths));
+        command.envs(std::env::join_paths(all).ok().map(|all| (variable, all)));
     }
-    if has("go.mod") {
-        let to = build.join("go");
-        prepare(&to).map_err(|why| cannot_write(&to, &why))?;
-        let mut go = Command::new("go");
-        go.args(["build", "-trimpath", "-o"]).arg(&to).arg(".").env("CGO_ENABLED", "0").current_dir(dir);
-        go.envs((!IS_LINUX).then_some(("GOOS", "linux")));
-        check(go, "go").await?;
-        made.push(("bin", to));
-    }
-    Ok(made)
+    check(command, "the `build` command").await
 }
 
 /// Whether the folder has the dependencies for these inputs.
-fn is_installed(to: &Path, wanted: &[u8]) -> bool {
-    std::fs::read(to.join(STAMP)).is_ok_and(|found| found == wanted)
+pub(super) fn is_current(to: &Path, wanted: &[u8]) -> bool {
+    fs::read(to.join(STAMP)).is_ok_and(|found| found == wanted)
 }
 
-/// Makes an empty folder for dependencies. `file`: lists them.
-fn begin(to: &Path, file: &str) -> Result<(), Failure> {
-    let removed = if to.exists() { std::fs::remove_dir_all(to) } else { Ok(()) };
-    removed.and_then(|()| prepare(to)).map_err(|why| cannot_write(to, &why))?;
-    note(&format!("installing the dependencies in {file}"));
-    Ok(())
+/// Makes an empty folder for dependencies.
+pub(super) fn begin(to: &Path) -> Result<(), Failure> {
+    let removed = if to.exists() { fs::remove_dir_all(to) } else { Ok(()) };
+    removed.and_then(|()| prepare(to)).map_err(|why| cannot_write(to, &why))
 }
 
-/// Remembers what was installed in the folder `name` in `to`.
-fn finish(to: &Path, name: &str, wanted: &[u8]) -> Result<(), Failure> {
-    // Without dependencies, the tools create no folder.
-    let write = || {
-        std::fs::create_dir_all(to.join(name))?;
-        std::fs::write(to.join(STAMP), wanted)
-    };
-    write().map_err(|why| cannot_write(to, &why))
+/// Remembers what was installed in `to`.
+pub(super) fn finish(to: &Path, wanted: &[u8]) -> Result<(), Failure> {
+    fs::write(to.join(STAMP), wanted).map_err(|why| cannot_write(to, &why))
 }
 
-/// Compiles the installed packages, because instances cannot write to their package and would compile them at each start. The
-/// compiled files are valid for any modification time of their source.
-async fn compile_python(to: &Path) {
-    let mut python = Command::new(platform::PYTHON);
-    python.args([
-        "-m",
-        "compileall",
-        "-qq",
-        "--invalidation-mode",
-        "unchecked-hash",
-        "-d",
-        "packages",
-        "packages",
-    ]);
-    // Some packages have files for other versions of Python, which cannot be compiled.
-    let _status = python.current_dir(to).stdin(Stdio::null()).stdout(io::stderr()).status().await;
-}
-
-/// Compiles a Rust program, statically, so that it runs on every node. Returns the folder that has it.
-async fn cargo(dir: &Path, build: &Path) -> Result<PathBuf, Failure> {
-    #[derive(Deserialize)]
-    struct Message {
-        executable: Option<PathBuf>,
+/// Says regularly that a program still runs.
+pub(super) async fn with_progress<T>(program: &str, work: impl Future<Output = T>) -> T {
+    let (began, mut work) = (Instant::now(), std::pin::pin!(work));
+    loop {
+        match tokio::time::timeout(PROGRESS_EVERY, &mut work).await {
+            Ok(done) => return done,
+            Err(_) => note(&format!("`{program}` has run for {} s", began.elapsed().as_secs())),
+        }
     }
-    let to = build.join("rust");
-    prepare(&to).map_err(|why| cannot_write(&to, &why))?;
-    let version = Command::new("rustc").arg("-vV").output().await.map_err(|why| cannot_run("rustc", &why))?;
-    let version = String::from_utf8_lossy(&version.stdout).into_owned();
-    let host = version.lines().find_map(|line| line.strip_prefix("host: ")).unwrap_or_default();
-    let (target, flags) = platform::rust_target(host);
-    let mut cargo = Command::new("cargo");
-    cargo.args([
-        "build",
-        "--release",
-        "--quiet",
-        "--message-format=json-render-diagnostics",
-        "--target",
-        &target,
-    ]);
-    cargo.env("RUSTFLAGS", flags).current_dir(dir);
-    let output = cargo.stdin(Stdio::null()).stderr(Stdio::inherit()).output().await;
-    let output = output.map_err(|why| cannot_run("cargo", &why))?;
-    if !output.status.success() {
-        return Err(Failure::failed("cargo could not compile the function"));
-    }
-    let messages = output.stdout.split(|byte| *byte == b'\n');
-    for program in messages.filter_map(|line| serde_json::from_slice::<Message>(line).ok()?.executable) {
-        let copy = to.join(program.file_name().unwrap_or_default());
-        std::fs::copy(&program, &copy).map_err(|why| cannot_write(&copy, &why))?;
-    }
-    Ok(to)
+}
+
+pub(super) fn read(path: &Path) -> Result<String, Failure> {
+    muster_files::text::read(path)
+        .map_err(|why| Failure::Usage(format!("cannot read {}: {why}", path.display())))
+}
+
+/// An empty table if there is no such file.
+pub(super) fn read_toml(path: &Path) -> Result<toml::Table, Failure> {
+    let text = if path.is_file() { read(path)? } else { String::new() };
+    text.parse().map_err(|why| Failure::Usage(format!("in {}: {why}", path.display())))
 }
 
 /// Builds a container image from the folder's `Dockerfile`.
@@ -189,31 +147,31 @@ pub(super) async fn build_image(dir: &Path, image: &str) -> Result<(), Failure> 
 
 /// Creates the output folder of a tool. Version control ignores the folder above it.
 pub(in super::super) fn prepare(to: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(to)?;
+    fs::create_dir_all(to)?;
     match to.parent() {
-        Some(build) => std::fs::write(build.join(".gitignore"), "*\n"),
+        Some(build) => fs::write(build.join(".gitignore"), "*\n"),
         None => Ok(()),
     }
 }
 
 /// Runs a tool. Everything that it prints goes to standard error.
-async fn check(mut command: Command, what: &str) -> Result<(), Failure> {
+pub(super) async fn check(mut command: Command, what: &str) -> Result<(), Failure> {
     let program = command.as_std().get_program().to_string_lossy().into_owned();
     command.stdin(Stdio::null()).stdout(io::stderr()).kill_on_drop(true);
-    let status = command.status().await.map_err(|why| cannot_run(&program, &why))?;
+    let status = with_progress(&program, command.status()).await.map_err(|why| cannot_run(&program, &why))?;
     match status.success() {
         true => Ok(()),
         false => Err(Failure::failed(format!("`{program}` failed for {what}: {status}"))),
     }
 }
 
-fn cannot_run(program: &str, why: &io::Error) -> Failure {
+pub(super) fn cannot_run(program: &str, why: &io::Error) -> Failure {
     Failure::failed(match why.kind() {
         io::ErrorKind::NotFound => format!("the function needs `{program}`, which is not installed here"),
         _ => format!("cannot run `{program}`: {why}"),
     })
 }
 
-fn cannot_write(path: &Path, why: &io::Error) -> Failure {
+pub(super) fn cannot_write(path: &Path, why: &io::Error) -> Failure {
     Failure::failed(format!("cannot write {}: {why}", path.display()))
 }

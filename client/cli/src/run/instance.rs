@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_client::api::{FunctionSpec, Protocol};
+use muster_image::start;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -47,8 +48,9 @@ impl Instance {
         let address = free.map_err(cannot)?;
         let mut command = command(project, folder.path(), address)?;
         let child = command.spawn().map_err(|why| {
-            let program = command.as_std().get_program().to_string_lossy().into_owned();
-            Failure::failed(format!("cannot start `{program}`: {why}"))
+            let program = Path::new(command.as_std().get_program());
+            let why = muster_files::program::problem(program).unwrap_or_else(|| why.to_string());
+            Failure::failed(format!("cannot start `{}`: {why}", program.display()))
         })?;
         let (wanted, unwanted) = oneshot::channel();
         let has_ended = Arc::new(AtomicBool::new(false));
@@ -91,13 +93,15 @@ fn command(project: &Project, folder: &Path, address: SocketAddr) -> Result<Comm
     let Project { name, spec, .. } = project;
     let mut command = match (&spec.command, &spec.image) {
         (Some(words), _) => {
+            let is_server = matches!(spec.protocol, Protocol::Http | Protocol::H2c);
+            let words = if is_server { start::expand(words, address) } else { words.clone() };
             let (program, arguments) = words.split_first().ok_or_else(|| {
                 Failure::Usage("in function.toml: field `command`: it must begin with an executable".into())
             })?;
             let packaged = folder.join(program);
             let program = if packaged.is_file() { packaged } else { program.into() };
             let mut command = behind_adapter(spec, &program)?;
-            command.args(arguments).env_clear();
+            command.args(arguments).envs(start::default_variables(spec.memory_mb, spec.cpu_millis));
             command
         }
         (None, image) => in_container(spec, image.as_deref().unwrap_or_default(), address.port()),
@@ -124,18 +128,24 @@ fn command(project: &Project, folder: &Path, address: SocketAddr) -> Result<Comm
 
 fn behind_adapter(spec: &FunctionSpec, program: &Path) -> Result<Command, Failure> {
     let protocol = match spec.protocol {
-        Protocol::Http | Protocol::H2c => return Ok(Command::new(program)),
+        Protocol::Http | Protocol::H2c => return Ok(without_variables(program)),
         Protocol::Stdio => "stdio",
         Protocol::Lines => "lines",
         Protocol::Lambda => "lambda",
     };
-    let mut command = Command::new(muster_local::find_program("muster-adapter")?);
+    let mut command = without_variables(&muster_local::find_program("muster-adapter")?);
     command
         .arg(protocol)
         .arg(program)
         .env("MUSTER_CONCURRENCY", spec.concurrency.to_string())
         .env("MUSTER_TIMEOUT_MS", spec.timeout_ms.to_string());
     Ok(command)
+}
+
+fn without_variables(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear();
+    command
 }
 
 /// Runs an image with the host's Docker Engine.

@@ -91,16 +91,26 @@ async fn serve(
     current: &CurrentInstance,
     running: mpsc::Sender<()>,
 ) -> Result<(), Failure> {
-    let state = project::state(dir);
-    let (name, first) = start(dir, running.clone()).await?;
+    project::ensure_function_file(dir)?;
+    let mut state = project::state(dir);
+    let (name, first) = start(dir, &mut state, running.clone()).await?;
     *current.lock() = Some(Arc::new(first));
     note(&format!("`{name}` runs at http://{}; Ctrl-C stops it", listener.local_addr()?));
     tokio::join!(proxy::serve(listener, current), reload(dir, state, current, running));
     Ok(())
 }
 
-async fn start(dir: &Path, running: mpsc::Sender<()>) -> Result<(String, Instance), Failure> {
-    let mut project = Project::build(dir).await?;
+/// Updates `state` after a `build` command, whose output must not cause the next start.
+async fn start(
+    dir: &Path,
+    state: &mut project::State,
+    running: mpsc::Sender<()>,
+) -> Result<(String, Instance), Failure> {
+    let project = Project::build(dir, None).await;
+    if project.as_ref().ok().is_none_or(|project| project.has_build) {
+        *state = project::state(dir);
+    }
+    let mut project = project?;
     secrets::provide(dir, &mut project.spec)?;
     let instance = Instance::start(&project, running).await?;
     Ok((project.name, instance))
@@ -124,7 +134,7 @@ async fn reload(dir: &Path, mut state: project::State, current: &CurrentInstance
             sleep(POLL_INTERVAL).await;
             now = project::state(dir);
         }
-        match start(dir, running.clone()).await {
+        match start(dir, &mut state, running.clone()).await {
             Ok((name, instance)) => {
                 let old = current.lock().replace(Arc::new(instance));
                 drop(old);

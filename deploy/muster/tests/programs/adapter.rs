@@ -1,9 +1,11 @@
 //! The adapter with real programs, over real connections.
 
+mod handlers;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
-use std::path::Path;
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::{self, sleep};
@@ -226,6 +228,17 @@ fn a_program_that_cannot_start_ends_the_adapter() {
     }
 }
 
+#[test]
+fn a_script_with_windows_line_ends_ends_the_adapter() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = dir.path().join("run.sh");
+    fs::write(&script, "#!/bin/sh\r\necho hello\r\n").unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    for protocol in ["stdio", "lines", "lambda"] {
+        assert_ends(protocol, &[script.to_str().unwrap()], 127, "run.sh`: it has Windows line ends (CRLF)");
+    }
+}
+
 #[test(needs(Need::program("python3")))]
 fn a_missing_handler_ends_the_adapter() {
     assert_ends("lines", &["python3", "-m", "muster_handler", "/no/handler.py"], 1, "/no/handler.py");
@@ -292,93 +305,4 @@ fn lines_replaces_a_program_that_hangs() {
     assert_eq!(adapter.post("hang").0, 504);
     assert_ne!(answer(), first);
     until("the program that hung has ended", || !runs(&first));
-}
-
-#[test(needs(Need::program("python3")))]
-fn python_handlers_are_plain_functions() {
-    let python = r#"
-import asyncio, os, threading, time
-print("loading")
-all_here = threading.Barrier(8)
-async def later(value):
-    await asyncio.sleep(0)
-    return value
-def handle(event, context):
-    print("called")
-    if event == "throw": raise ValueError("the secret reason")
-    if event == "async": return later("later")
-    if event == "nan": return float("nan")
-    if event == "status": return {"statusCode": 418, "headers": {"X-A": "b"}, "body": b"\xff"}
-    if event == "together": all_here.wait()
-    if event == "last":
-        print("the last one")
-        while not os.path.exists(os.environ["RELEASE"]): time.sleep(0.005)
-    return {"event": event, "path": context.path, "query": context.query, "account": context.account}
-"#;
-    check_handler("python3", "-m", "handler.py", python);
-}
-
-#[test(needs(Need::program("node")))]
-fn node_handlers_are_plain_functions() {
-    let node = r#"
-const fs = require("node:fs");
-console.log("loading");
-const here = [];
-exports.handle = async (event, context) => {
-  console.log("called");
-  if (event === "throw") throw new Error("the secret reason");
-  if (event === "async") return "later";
-  if (event === "nan") throw new Error("nan");
-  if (event === "status") return { statusCode: 418, headers: { "X-A": "b" }, body: Buffer.from([255]) };
-  if (event === "together") {
-    await new Promise((done) => {
-      if (here.push(done) === 8) here.forEach((done) => done());
-    });
-  }
-  if (event === "last") {
-    console.log("the last one");
-    while (!fs.existsSync(process.env.RELEASE)) await new Promise((done) => setTimeout(done, 5));
-  }
-  return { event, path: context.path, query: context.query, account: context.account };
-};
-"#;
-    check_handler("node", "-r", "handler.js", node);
-}
-
-fn check_handler(program: &str, option: &str, file: &str, text: &str) {
-    let temporary = tempfile::tempdir().unwrap();
-    let dir = temporary.path();
-    let release = dir.join("release");
-    fs::write(dir.join(file), text).unwrap();
-    let file: &Path = &dir.join(file);
-    let command = [program, option, "muster_handler", file.to_str().unwrap()];
-    let env = [("MUSTER_CONCURRENCY", "8"), ("RELEASE", release.to_str().unwrap())];
-    let mut adapter = Adapter::start("lines", &command, &env).ready();
-    adapter.logged("loading");
-    let (status, head, body) = adapter.ask("POST /p?a=1", "Muster-Account: ann\r\n", br#"{"x":[1]}"#);
-    assert!(status == 200 && head.contains("application/json"), "{program}: {head}");
-    let body = String::from_utf8(body).unwrap().replace(' ', "");
-    assert_eq!(body, r#"{"event":{"x":[1]},"path":"/p","query":{"a":"1"},"account":"ann"}"#, "{program}");
-    assert_eq!(adapter.post("async"), (200, "later".to_owned()), "{program}");
-    let (status, head, body) = adapter.ask("GET /", "", b"status");
-    assert!(status == 418 && head.contains("x-a: b") && body == [255], "{program}: {head}");
-    for body in ["throw", "nan"] {
-        let (status, answer) = adapter.post(body);
-        assert!(status == 500 && !answer.contains("secret"), "{program}: {answer}");
-    }
-    adapter.logged("the secret reason");
-
-    // With `concurrency`, requests run at the same time: each of these waits for the others.
-    let waiting: Vec<TcpStream> =
-        (0..8).map(|_| adapter.send("POST /", "Connection: close\r\n", b"together")).collect();
-    assert!(waiting.into_iter().all(|connection| read(connection).0 == 200), "{program}");
-
-    // The request in flight is finished.
-    let last = adapter.send("POST /", "Connection: close\r\n", b"last");
-    adapter.logged("the last one");
-    adapter.signal_end();
-    until("it takes no more requests", || TcpStream::connect(("127.0.0.1", adapter.port)).is_err());
-    fs::write(&release, "").unwrap();
-    assert_eq!(read(last).0, 200, "{program}");
-    assert!(adapter.child.wait().unwrap().success(), "{program}");
 }

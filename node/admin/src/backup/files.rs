@@ -9,7 +9,7 @@ use muster_agent::packages::Packages;
 use muster_archive::{PACKAGES_MAX, Package, Writer};
 use muster_core::ClusterState;
 use muster_core::ids::PackageDigest;
-use muster_jobs::Contents;
+use muster_jobs::{ContentError, Contents};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 
@@ -34,7 +34,7 @@ pub(super) fn add_packages(
                 io::copy(&mut file, writer)?;
             }
             Err(why) => {
-                tracing::warn!(package = %digest, why, "a package is missing in a backup");
+                tracing::warn!(package = %digest, %why, "a package is missing in a backup");
                 missing += 1;
             }
         }
@@ -59,7 +59,7 @@ pub(super) fn add_bodies(
                 Ok(file) => bundles.add(digest, file)?,
                 Err(why) => {
                     missing.push(digest);
-                    problem = why;
+                    problem = why.to_string();
                 }
             }
         }
@@ -72,7 +72,7 @@ pub(super) fn add_bodies(
 }
 
 /// Does not ask nodes that are down: each file would wait for them.
-async fn read(contents: &Contents, digest: PackageDigest) -> Result<Bytes, String> {
+async fn read(contents: &Contents, digest: PackageDigest) -> Result<Bytes, ContentError> {
     match contents.read_own(digest).await {
         Ok(Some(file)) => Ok(file),
         Ok(None) | Err(_) => contents.read_from(digest, contents.other_nodes(false)).await,
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_files_than_the_limit_of_packages_fit_an_archive() {
+    fn more_files_than_the_limit_of_bundles_fit_an_archive() {
         let metadata = Metadata {
             cluster: String::new(),
             index: 1,
@@ -133,7 +133,7 @@ mod tests {
             version: String::new(),
             counts: Counts::default(),
         };
-        let files: Vec<Bytes> = (0..3 * PACKAGES_MAX + 1).map(|number| number.to_string().into()).collect();
+        let files: Vec<Bytes> = (0..3 * BUNDLES_MAX + 1).map(|number| number.to_string().into()).collect();
         let mut archive = Vec::new();
         let mut writer = Writer::new(&mut archive, &metadata).unwrap();
         let mut bundles = Bundles::new(&mut writer, files.len());

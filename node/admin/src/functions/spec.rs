@@ -6,7 +6,7 @@ use muster_core::functions::{
     self, Destination, EventFilter, InvalidSpec, KeepAlive, Program, ScalingPolicy, Source, Spec,
 };
 use muster_core::ids::{InvalidId, PackageDigest};
-use muster_core::units::{Millis, Timestamp};
+use muster_core::units::Millis;
 use muster_jobs::CronSchedule;
 use serde_json::Value;
 
@@ -276,10 +276,7 @@ pub(crate) fn to_api(spec: &Spec) -> api::FunctionSpec {
 
 fn schedule_from_api(schedule: api::Schedule) -> Result<Schedule, InvalidSpec> {
     let rule = Rule { cron: schedule.cron, time_zone: schedule.time_zone };
-    if CronSchedule::parse(&rule)?.next(Timestamp(0)).is_none() {
-        let problem = format!("`{}` is never due: no date matches it", rule.cron);
-        return Err(InvalidSpec { field: "schedules.cron".into(), problem });
-    }
+    CronSchedule::check(&rule)?;
     let (body, is_json) = match schedule.body {
         None => (String::new(), false),
         Some(Value::String(text)) => (text, false),

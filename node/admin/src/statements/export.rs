@@ -2,6 +2,7 @@
 //! (<https://focus.finops.org>).
 
 use muster_core::statement::{Item, Line, Statement};
+use muster_core::units::Timestamp;
 use muster_util::time::{month, time};
 
 /// Who provides and invoices the service.
@@ -16,7 +17,7 @@ pub(super) fn csv(statement: &Statement) -> String {
             &[
                 statement.account.as_str(),
                 &month(line.month),
-                statement.plan.as_str(),
+                plan(statement, line),
                 &statement.currency.to_string(),
                 line.item.name(),
                 &function(line),
@@ -52,8 +53,8 @@ const COLUMNS: [(&str, Value); 48] = [
     ("BillingAccountId", |statement, _| statement.account.to_string()),
     ("BillingAccountName", |statement, _| statement.account.to_string()),
     ("BillingCurrency", |statement, _| statement.currency.to_string()),
-    ("BillingPeriodEnd", |statement, _| time(statement.month.next().start()).replace(".000", "")),
-    ("BillingPeriodStart", |statement, _| time(statement.month.start()).replace(".000", "")),
+    ("BillingPeriodEnd", |statement, _| to_second(statement.month.next().start())),
+    ("BillingPeriodStart", |statement, _| to_second(statement.month.start())),
     ("ChargeCategory", |_, line| category(line).to_owned()),
     // Usage of a month whose statement was final already.
     (
@@ -64,8 +65,12 @@ const COLUMNS: [(&str, Value); 48] = [
     ),
     ("ChargeDescription", |_, line| line.item.name().replace('_', " ")),
     ("ChargeFrequency", |_, line| frequency(line).to_owned()),
-    ("ChargePeriodEnd", |_, line| time(line.month.next().start()).replace(".000", "")),
-    ("ChargePeriodStart", |_, line| time(line.month.start()).replace(".000", "")),
+    ("ChargePeriodEnd", |_, line| {
+        to_second(line.span.as_ref().map_or(line.month.next().start(), |span| span.end))
+    }),
+    ("ChargePeriodStart", |_, line| {
+        to_second(line.span.as_ref().map_or(line.month.start(), |span| span.start))
+    }),
     ("CommitmentDiscountCategory", |_, _| String::new()),
     ("CommitmentDiscountId", |_, _| String::new()),
     ("CommitmentDiscountName", |_, _| String::new()),
@@ -92,7 +97,7 @@ const COLUMNS: [(&str, Value); 48] = [
     ("ServiceCategory", |_, line| if line.item == Item::Packages { "Storage" } else { "Compute" }.to_owned()),
     ("ServiceName", |_, _| "Muster Functions".to_owned()),
     ("SkuId", |_, line| line.item.name().to_owned()),
-    ("SkuPriceId", |statement, line| format!("{}/{}", statement.plan, line.item.name())),
+    ("SkuPriceId", |statement, line| format!("{}/{}", plan(statement, line), line.item.name())),
     ("SubAccountId", |_, _| String::new()),
     ("SubAccountName", |_, _| String::new()),
     ("Tags", |_, _| "{}".to_owned()),
@@ -102,6 +107,15 @@ const COLUMNS: [(&str, Value); 48] = [
     ("Publisher", |_, _| PROVIDER.to_owned()),
     ("ResourceID", |_, line| function(line)),
 ];
+
+fn plan<'a>(statement: &'a Statement, line: &'a Line) -> &'a str {
+    line.plan.as_ref().unwrap_or(&statement.plan).as_str()
+}
+
+/// FOCUS has no fractions of seconds.
+fn to_second(at: Timestamp) -> String {
+    time(Timestamp(at.0 - at.0 % 1000)).replace(".000", "")
+}
 
 fn category(line: &Line) -> &'static str {
     match line.item {
@@ -161,6 +175,8 @@ mod tests {
             plan_price: price.parse().unwrap(),
             amount: amount.parse().unwrap(),
             reason: None,
+            plan: None,
+            span: None,
         };
         let lines = vec![
             line(Item::Invocations, Some("resize"), december, 3, "20", "0.00006"),
@@ -196,6 +212,20 @@ alice,2026-12,team,EUR,minimum,,1,month,4.849922,4.849922
 alice,2026-12,team,EUR,correction,,1,correction,-2.5,-2.5
 ";
         assert_eq!(csv(&statement()), expected);
+    }
+
+    #[test]
+    fn a_line_has_its_own_plan_and_period() {
+        let mut statement = statement();
+        let start = statement.month.start();
+        statement.lines[5].plan = Some("earlier".parse().unwrap());
+        statement.lines[5].span = Some(start..Timestamp(start.0 + 86_400_123));
+        assert!(csv(&statement).contains("2026-12,earlier,EUR,minimum,"));
+        let focus = focus(&statement);
+        assert!(
+            focus.contains("Recurring,2026-12-02T00:00:00Z,2026-12-01T00:00:00Z,")
+                && focus.contains("earlier/minimum")
+        );
     }
 
     /// The `focus-validator` 1.0.0 of PyPI accepts this file as FOCUS 1.0. After a change, check it again: `focus-validator

@@ -15,7 +15,7 @@ use muster_core::{ClusterState, Command, mutant, with_causes};
 use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState};
 use muster_gateway::ReadyInstance;
 use muster_net::tasks::Retry;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
@@ -251,9 +251,9 @@ async fn launch(
     let (spec, born) = spec.zip(created_at).ok_or("the function or its version was deleted")?;
     let engine = engine(context, instance.engine)
         .ok_or("this host does not have the engine that the function needs")?;
-    let secrets = context.secrets.reveal(&instance.owner, &spec.secrets).await.map_err(|reason| {
+    let secrets = context.secrets.reveal(&instance.owner, &spec.secrets).await.map_err(|error| {
         let observed = Some("its node cannot read a secret that it needs".to_owned());
-        Failure { reason, observed }
+        Failure { reason: error.to_string(), observed }
     })?;
     let calls = calls(context, id, instance, &spec).await?;
     let by_admin = context.consensus.with_state(|state| {
@@ -347,14 +347,13 @@ async fn drain(context: &Context, id: InstanceId, instance: &Instance) -> Outcom
     report_stopped(context, id, instance.generation).await
 }
 
-/// Stops new requests to an instance and waits for those in flight, at most for the drain grace.
+/// Stops new requests to an instance and waits for those in flight, until their deadlines.
 async fn finish_in_flight(context: &Context, id: InstanceId) {
     let host = context.gateway.instances();
     host.drain(id);
-    let grace_ms = if mutant!("drain-does-not-wait") { 0 } else { context.settings.drain_grace_ms };
-    let grace = Duration::from_millis(grace_ms);
-    if timeout(grace, host.drained(id)).await.is_err() {
-        tracing::warn!(instance = %id, "requests were still in flight after the drain grace");
+    let grace = Duration::from_millis(context.settings.drain_grace_ms);
+    if !mutant!("drain-does-not-wait") && !host.drained_in_time(id, grace).await {
+        tracing::warn!(instance = %id, "requests were still in flight after their deadlines");
     }
 }
 
@@ -388,9 +387,14 @@ pub(super) async fn fail(
 
 async fn remove(context: &Context, id: InstanceId, kind: Option<EngineKind>, grace: Millis) {
     context.gateway.instances().remove(id);
-    let Some(engine) = kind.and_then(|kind| engine(context, kind)) else { return };
-    if let Err(error) = engine.stop(id, grace).await {
-        tracing::warn!(instance = %id, "an instance could not be removed yet: {}", error.reason());
+    let Some(engine) = kind.and_then(|kind| engine(context, kind)) else {
+        return context.gateway.instances().has_stopped(id);
+    };
+    match engine.stop(id, grace).await {
+        Ok(()) => context.gateway.instances().has_stopped(id),
+        Err(error) => {
+            tracing::warn!(instance = %id, "an instance could not be removed yet: {}", error.reason())
+        }
     }
 }
 

@@ -2,8 +2,6 @@
 //!
 //! A busy instance is not probed, because it may serve only one request at a time. The exception is an instance whose
 //! last requests all got no answer.
-//!
-//! Also replaces instances that work on a request long after its deadline.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,7 +11,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use muster_core::functions::EngineKind;
 use muster_core::ids::{Generation, InstanceId};
-use muster_core::instances::{Command, DrainReason, Phase};
 use muster_core::with_causes;
 use muster_net::tasks::every;
 
@@ -73,22 +70,8 @@ pub(super) async fn run(context: Arc<Context>) {
             tokio::spawn(async move { actions::fail(&context, id, generation, engine, failure).await });
         }
         missed = still_missed;
-        replace_overrun(&context);
     })
     .await;
-}
-
-/// Drains instances that still work on a request long after its deadline. Their other requests may finish.
-fn replace_overrun(context: &Context) {
-    let overrun = context.gateway.instances().overrun();
-    let ready: Vec<InstanceId> = context.consensus.with_state(|state| {
-        let is_ready = |id: &InstanceId| state.instances.get(*id).is_some_and(|i| i.phase == Phase::Ready);
-        overrun.into_iter().filter(is_ready).collect()
-    });
-    for instance in ready {
-        tracing::warn!(%instance, "an instance still works on a request long after its deadline; it is replaced");
-        actions::mark(context, Command::Drain { instance, reason: DrainReason::Overrun });
-    }
 }
 
 fn candidates(context: &Context) -> Vec<Candidate> {

@@ -5,6 +5,7 @@
 //! as tasks, one per instance at a time. After an action, its instance is left out of the comparison until the engine
 //! was listed again, because the older list does not show the action's effect.
 
+mod abandoned;
 mod actions;
 mod context;
 mod firewall;
@@ -31,6 +32,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use abandoned::AbandonedWork;
 pub use context::Context;
 use listing::{LIST_LIMIT, Listing, Listings};
 
@@ -54,6 +56,7 @@ pub struct Agent {
     busy: BTreeMap<InstanceId, PendingAction>,
     actions: JoinSet<(InstanceId, actions::Outcome)>,
     listings: Listings,
+    abandoned: AbandonedWork,
 }
 
 /// Why an instance is left out of the comparison. `engine` is the one that runs it, if known.
@@ -88,6 +91,7 @@ impl Agent {
             busy: BTreeMap::new(),
             actions: JoinSet::new(),
             listings: Listings::new(engines, LIST_LIMIT),
+            abandoned: AbandonedWork::default(),
         }
     }
 
@@ -118,6 +122,8 @@ impl Agent {
     async fn reconcile(&mut self) {
         // A replica that has not caught up does not know all instances, and the agent would stop those.
         self.context.consensus.catch_up(RETRY).await;
+        self.abandoned.started_at = self.context.consensus.with_state(|state| state.clock);
+        let gateway = Arc::clone(&self.context.gateway);
         let engine_changed = Arc::new(Notify::new());
         let mut forwarders = JoinSet::new();
         for engine in self.context.engines.values() {
@@ -142,6 +148,7 @@ impl Agent {
                     self.act();
                     compare_at = Instant::now() + COMPARE_PAUSE;
                 }
+                () = gateway.instances().job_stopped() => self.report_abandoned(),
                 () = engine_changed.notified() => self.listings.request(),
                 _ = interval.tick() => self.listings.request(),
                 Some(finished) = self.actions.join_next() => {
@@ -151,6 +158,7 @@ impl Agent {
                 listing = self.listings.next() => {
                     self.take(listing);
                     self.repeat_ready_marks();
+                    abandoned::replace_overrun(&self.context);
                     self.act();
                 }
             }
@@ -180,7 +188,12 @@ impl Agent {
         self.listed.retain(|_, (listed_by, _)| *listed_by != kind);
         self.listed.extend(running.into_iter().map(|running| (running.instance, (kind, running))));
         self.busy.retain(|_, busy| busy.outlasts(listing.number, kind));
-        self.listed_engines.insert(kind);
+        let running =
+            self.listed.iter().filter(|(_, (_, found))| !matches!(found.state, RunState::Exited(_)));
+        let is_first = self.listed_engines.insert(kind);
+        let is_inherited = |id, engine| is_first && engine == kind || self.abandoned.inherited.contains(id);
+        let inherited = running.filter(|(id, (engine, _))| is_inherited(*id, *engine)).map(|(id, _)| *id);
+        self.abandoned.inherited = inherited.collect();
         self.resume_unexpectedly_paused(kind);
     }
 
@@ -223,6 +236,13 @@ impl Agent {
             self.busy.insert(id, PendingAction::Acting { cancel: cancel.clone(), engine });
             let task = actions::run(Arc::clone(&self.context), action, listed, instance, cancel);
             self.actions.spawn(async move { (id, task.await) });
+        }
+        self.report_abandoned();
+    }
+
+    fn report_abandoned(&mut self) {
+        if self.listed_engines.len() == self.context.engines.len() {
+            self.abandoned.report(&self.context, &self.context.consensus.cluster_state());
         }
     }
 

@@ -58,7 +58,14 @@ fn report(context: &Context, images: &BTreeSet<String>) -> NodeReport {
 /// The images and packages of functions that this host already has.
 async fn present_images(context: &Context) -> BTreeSet<String> {
     let needed: BTreeMap<String, (FunctionName, u64, Source)> = context.consensus.with_state(|state| {
-        let versions = state.functions.iter().flat_map(|(name, function)| {
+        // Functions with instances first: their deployments depend on it, and there may be more than a report holds.
+        let live =
+            state.instances.functions().filter_map(|name| Some((name, state.functions.get(name.as_str())?)));
+        let idle = state
+            .functions
+            .iter()
+            .filter(|(name, _)| state.instances.of_function(name.as_str()).next().is_none());
+        let versions = live.chain(idle).flat_map(|(name, function)| {
             function.served_versions().map(move |version| (name, version.number, &version.spec.source))
         });
         let needs = versions.filter_map(|(name, version, source)| {

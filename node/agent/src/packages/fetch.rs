@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::time::{sleep, timeout};
 
-use super::{FileGuard, Files, Packages, PartialFile};
+use super::{FileGuard, PackageError, Packages, PartialFile};
 
 /// Reads a package from an offset.
 const READ: Endpoint<(PackageDigest, u64), Streamed> = endpoint("/peer/packages/1/read");
@@ -108,9 +108,9 @@ impl Packages {
         package: PackageDigest,
         bytes: u64,
         nodes: Vec<NodeId>,
-    ) -> Result<FileGuard, String> {
-        self.files()?.room_for(bytes).map_err(|full| full.to_string())?;
-        let mut partial = begin(self.files()?, package).await?;
+    ) -> Result<FileGuard, PackageError> {
+        self.files()?.room_for(bytes)?;
+        let mut partial = self.files()?.begin(package).map_err(PackageError::Write)?;
         let mut problem = "no other node has it".to_owned();
         for round in 0..ROUNDS {
             if round > 0 {
@@ -125,7 +125,7 @@ impl Packages {
                     continue;
                 }
                 let done = tokio::task::spawn_blocking(move || partial.finish()).await;
-                match done.map_err(|panicked| panicked.to_string())? {
+                match done? {
                     Ok(held) => {
                         tracing::info!(%package, bytes, from = %node, "a package was fetched");
                         return Ok(held);
@@ -134,12 +134,12 @@ impl Packages {
                         // The file is damaged on that node. Start again with the next one.
                         problem = format!("node {node}: {}", with_causes(&unfit));
                         tracing::warn!(%package, %node, problem, "a fetched package was damaged");
-                        partial = begin(self.files()?, package).await?;
+                        partial = self.files()?.begin(package).map_err(PackageError::Write)?;
                     }
                 }
             }
         }
-        Err(format!("the package {package} cannot be fetched: {problem}"))
+        Err(PackageError::NotFetched { package, last_problem: problem })
     }
 
     async fn fetch_from(
@@ -169,7 +169,7 @@ impl Packages {
         &self,
         package: PackageDigest,
         bytes: u64,
-    ) -> Result<Option<NodeId>, String> {
+    ) -> Result<Option<NodeId>, PackageError> {
         let others = self.consensus.with_state(|state| {
             let ready =
                 |node: &muster_core::nodes::Node| node.condition == muster_core::nodes::Condition::Ready;
@@ -186,7 +186,7 @@ impl Packages {
                 Err(why) => problem = format!("node {other}: {why}"),
             }
         }
-        Err(format!("no other node could copy the package: {problem}"))
+        Err(PackageError::NotCopied { last_problem: problem })
     }
 
     async fn copy_to(&self, other: NodeId, package: PackageDigest, bytes: u64) -> Result<(), String> {
@@ -207,19 +207,19 @@ impl Packages {
     }
 
     /// Answers another node that reads a package. `None`: this node does not have it.
-    async fn answer_read(&self, package: PackageDigest, offset: u64) -> Result<Option<Body>, String> {
+    async fn answer_read(&self, package: PackageDigest, offset: u64) -> Result<Option<Body>, PackageError> {
         let files = self.files()?;
         let held = files.hold(package);
         let permit = std::sync::Arc::clone(&self.readers).try_acquire_owned();
-        let permit = permit.map_err(|_| "too many nodes are reading packages from this node".to_owned())?;
+        let permit = permit.map_err(|_| PackageError::TooManyReaders)?;
         let Ok(metadata) = tokio::fs::metadata(files.path(package)).await else { return Ok(None) };
         // A reader checks what it gets, but one that only asks whether the file is here gets nothing.
         if offset >= metadata.len() && !files.has_intact(package).await {
             return Ok(None);
         }
         let opened = tokio::fs::File::open(files.path(package)).await;
-        let mut file = opened.map_err(|error| with_causes(&error))?;
-        file.seek(SeekFrom::Start(offset)).await.map_err(|error| with_causes(&error))?;
+        let mut file = opened.map_err(PackageError::Read)?;
+        file.seek(SeekFrom::Start(offset)).await.map_err(PackageError::Read)?;
         let chunks = stream::try_unfold((file, held, permit), |(mut file, held, permit)| async move {
             let mut chunk = vec![0; CHUNK_BYTES];
             let count = file.read(&mut chunk).await?;
@@ -230,9 +230,9 @@ impl Packages {
     }
 
     /// Fetches a package at the request of another node. The answer is dots while the fetch runs, then its result.
-    fn answer_copy(&self, caller: NodeId, package: PackageDigest, bytes: u64) -> Result<Body, String> {
+    fn answer_copy(&self, caller: NodeId, package: PackageDigest, bytes: u64) -> Result<Body, PackageError> {
         if bytes > self.bytes_max {
-            return Err(format!("this node accepts packages of at most {} bytes", self.bytes_max));
+            return Err(PackageError::TooLarge { bytes_max: self.bytes_max });
         }
         let packages = self.clone();
         let copying = tokio::spawn(async move {
@@ -249,17 +249,13 @@ impl Packages {
             let result: Result<Bytes, std::io::Error> = match timeout(DOT_EVERY, &mut copying).await {
                 Err(_elapsed) => return Some((Ok(Bytes::from_static(b".")), Some(copying))),
                 Ok(Ok(Ok(_held))) => Ok(Bytes::from_static(DONE)),
-                Ok(Ok(Err(why))) => Ok(Bytes::from(why)),
+                Ok(Ok(Err(why))) => Ok(Bytes::from(why.to_string())),
                 Ok(Err(panicked)) => Ok(Bytes::from(panicked.to_string())),
             };
             Some((result, None))
         });
         Ok(Body::from_chunks(progress))
     }
-}
-
-async fn begin(files: &Files, package: PackageDigest) -> Result<PartialFile, String> {
-    files.begin(package).map_err(|error| format!("the package cannot be written: {error}"))
 }
 
 /// Rotates the nodes by an amount that depends on this node and the package.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use muster_core::Command;
-use muster_core::functions::Source;
+use muster_core::functions::{Functions, Source};
 use muster_core::ids::PackageDigest;
 use muster_core::packages;
 use muster_core::units::Timestamp;
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{FETCHES_MAX, Packages};
 
-/// After a change of the state, more changes are awaited for this long.
+/// After a change of the state, more changes are awaited for this long, or for ten times as long as a check took.
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 /// How often missing packages are looked for without a change of the state. A node that has one may be back.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
@@ -24,6 +24,9 @@ const RETRY: Retry = Retry::doubling(Duration::from_secs(1), Duration::from_secs
 /// How long a file is kept whose package is not in the state. The package may be about to be committed.
 const KEEP_UNKNOWN: Duration = Duration::from_secs(600);
 const REMOVE_EVERY: Duration = Duration::from_secs(5);
+
+/// A package, and the name of the image in it.
+type SourceKey = (PackageDigest, Option<String>);
 
 impl Packages {
     /// Starts the tasks that fetch needed packages and remove unused ones.
@@ -37,29 +40,37 @@ impl Packages {
     /// Prepares the packages of functions before a launch needs them.
     async fn fetch_ahead(self) {
         let mut failed: BTreeMap<PackageDigest, (Instant, Retry)> = BTreeMap::new();
-        let mut taken = BTreeSet::new();
+        let (mut taken, mut checked) = (BTreeSet::new(), None);
         on_change(self.consensus.changes(), async move || {
-            let wanted = self.wanted();
-            taken.retain(|source| wanted.contains(source));
-            let digest = |source: &Source| source.package.expect("wanted sources have a package");
-            failed.retain(|package, _| wanted.iter().any(|source| digest(source) == *package));
+            // Most changes of the state leave the functions as they are, and there may be very many.
+            let functions = self.consensus.with_state(|state| state.functions.clone());
+            if failed.is_empty() && checked.as_ref().is_some_and(|checked| functions.is_clone_of(checked)) {
+                return Next::Debounced { within: CHECK_EVERY, delay: CHECK_PAUSE };
+            }
+            let began = Instant::now();
+            let wanted = self.wanted(&functions);
+            checked = self.engines.get().map(|_| functions);
+            taken.retain(|key| wanted.contains_key(key));
+            let digests: BTreeSet<PackageDigest> = wanted.keys().map(|(package, _)| *package).collect();
+            failed.retain(|package, _| digests.contains(package));
             let now = Instant::now();
-            let due = wanted.into_iter().filter(|source| {
-                !taken.contains(source) && failed.get(&digest(source)).is_none_or(|(at, _)| *at <= now)
+            let due = wanted.into_iter().filter(|(key, _)| {
+                !taken.contains(key) && failed.get(&key.0).is_none_or(|(at, _)| *at <= now)
             });
-            let due: Vec<Source> = due.collect();
+            let due: Vec<(SourceKey, Source)> = due.collect();
+            let pause = CHECK_PAUSE.max(began.elapsed() * 10);
             let packages = &self;
             let mut done = stream::iter(due)
-                .map(|source| async move {
-                    (packages.provide(&source).await.map_err(|unready| unready.why), source)
+                .map(|(key, source)| async move {
+                    (packages.provide(&source).await.map_err(|unready| unready.why), key)
                 })
                 .buffer_unordered(FETCHES_MAX);
-            while let Some((provided, source)) = done.next().await {
-                let package = digest(&source);
+            while let Some((provided, key)) = done.next().await {
+                let package = key.0;
                 match provided {
                     Ok(()) => {
                         failed.remove(&package);
-                        taken.insert(source);
+                        taken.insert(key);
                     }
                     Err(why) => {
                         let mut retry = failed.get(&package).map_or(RETRY, |(_, retry)| *retry);
@@ -68,27 +79,25 @@ impl Packages {
                     }
                 }
             }
-            sleep(CHECK_PAUSE).await;
+            sleep(pause).await;
             Next::ChangeOr(CHECK_EVERY)
         })
         .await;
     }
 
     /// The sources with a package that an engine of this host can run.
-    fn wanted(&self) -> Vec<Source> {
-        let Some(engines) = self.engines.get() else { return Vec::new() };
+    fn wanted(&self, functions: &Functions) -> BTreeMap<SourceKey, Source> {
         let mut wanted = BTreeMap::new();
-        self.consensus.with_state(|state| {
-            for version in state.functions.iter().flat_map(|(_, function)| function.served_versions()) {
-                let source = &version.spec.source;
-                if let Some(package) = source.package
-                    && source.engine_on(|kind| engines.contains_key(&kind)).is_some()
-                {
-                    wanted.insert((package, source.image().map(str::to_owned)), source.clone());
-                }
+        let Some(engines) = self.engines.get() else { return wanted };
+        for version in functions.iter().flat_map(|(_, function)| function.served_versions()) {
+            let source = &version.spec.source;
+            if let Some(package) = source.package
+                && source.engine_on(|kind| engines.contains_key(&kind)).is_some()
+            {
+                wanted.insert((package, source.image().map(str::to_owned)), source.clone());
             }
-        });
-        wanted.into_values().collect()
+        }
+        wanted
     }
 
     async fn remove_unused(self) {

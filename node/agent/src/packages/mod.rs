@@ -4,6 +4,7 @@
 //! node. A node fetches a missing file from others ([`fetch`]): ahead of need for functions in the state ([`keeper`]),
 //! or when a launch waits for it.
 
+mod error;
 mod fetch;
 mod keeper;
 
@@ -21,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+pub use self::error::PackageError;
 use crate::engines::Engines;
 use crate::images::ProvisionError;
 use muster_storage::blobs::{FileGuard, Files, PartialFile};
@@ -83,8 +85,8 @@ impl Packages {
         let _set_once = self.engines.set(engines);
     }
 
-    pub fn files(&self) -> Result<&Files, String> {
-        self.files.as_ref().ok_or_else(|| "this node keeps no packages".to_owned())
+    pub fn files(&self) -> Result<&Files, PackageError> {
+        self.files.as_ref().ok_or(PackageError::NoFiles)
     }
 
     /// The number of packages on this node's disk, and their bytes.
@@ -97,13 +99,13 @@ impl Packages {
     }
 
     /// Fetches the file of a package, unless this node has an intact copy.
-    pub async fn obtain(&self, package: PackageDigest) -> Result<FileGuard, String> {
+    pub async fn obtain(&self, package: PackageDigest) -> Result<FileGuard, PackageError> {
         let known = self.consensus.with_state(|state| state.packages.get(package).map(|p| p.sizes.bytes));
         self.obtain_sized(package, known).await
     }
 
     /// Fetches the packages that this node lacks, including unused ones. Tries all of them, and returns the first problem.
-    pub async fn fetch_missing(&self) -> Result<(), String> {
+    pub async fn fetch_missing(&self) -> Result<(), PackageError> {
         let Some(files) = &self.files else { return Ok(()) };
         let known: Vec<_> =
             self.consensus.with_state(|state| state.packages.iter().map(|(digest, _)| digest).collect());
@@ -119,7 +121,7 @@ impl Packages {
         &self,
         package: PackageDigest,
         bytes: Option<u64>,
-    ) -> Result<FileGuard, String> {
+    ) -> Result<FileGuard, PackageError> {
         let files = self.files()?;
         let lock = self.lock_of(package);
         let _alone = lock.lock().await;
@@ -128,7 +130,7 @@ impl Packages {
         if files.has_intact(package).await {
             return Ok(held);
         }
-        let bytes = bytes.ok_or_else(|| format!("the cluster has no package {package}"))?;
+        let bytes = bytes.ok_or(PackageError::Unknown(package))?;
         let _permit = self.fetches.acquire().await.expect("the semaphore is never closed");
         self.fetch(package, bytes, self.other_nodes(package)).await
     }
@@ -144,8 +146,8 @@ impl Packages {
         if engine.has_package(source).await.map_err(|error| later(error.reason()))? {
             return Ok(());
         }
-        let files = self.files().map_err(later)?;
-        let _held = self.obtain(package).await.map_err(later)?;
+        let files = self.files().map_err(|error| later(error.to_string()))?;
+        let _held = self.obtain(package).await.map_err(|error| later(error.to_string()))?;
         // A small file may unpack to gigabytes. The Docker engine itself checks the space for the copy that it needs.
         let bytes = self
             .consensus

@@ -16,7 +16,7 @@ pub const SPEC_BYTES_DEFAULT: u64 = 8 << 20;
 pub const INSTANCES_DEFAULT: u64 = 200;
 /// Bytes of an account's packages on a node's disk: 8 GiB.
 pub const PACKAGE_BYTES_DEFAULT: u64 = 8 << 30;
-/// Packages of one account. It also bounds small packages, since each is a row in the state and a file on nodes.
+/// Packages of one account, or two for each function that it may have. It also bounds small packages, since each is a row in the state and a file on nodes.
 pub const PACKAGES_PER_ACCOUNT_MAX: usize = 200;
 /// Ten changes a second: more than a deployment script makes, and far less than the log can process.
 pub const CHANGES_PER_MINUTE_DEFAULT: u64 = 600;

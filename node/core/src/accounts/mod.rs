@@ -152,6 +152,11 @@ pub struct Accounts {
 }
 
 impl Account {
+    /// The start of its first price period. Earlier ones belong to deleted accounts with the same name.
+    pub(crate) fn billed_from(&self) -> Timestamp {
+        self.usage_from.map_or(Timestamp(0), |_| Timestamp(self.created_at.0 + 1))
+    }
+
     /// Whether the admin role or a grant allows `action` to a function. Ownership is checked in `state/permissions.rs`.
     pub(crate) fn is_granted(&self, action: Action, function: &FunctionName) -> bool {
         if self.role == Role::Admin {

@@ -1,7 +1,7 @@
 //! Stores all calls. Long queues and long lists of ended calls are compressed in blocks, where a call takes a few dozen
 //! bytes of memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Call, CallId, NOT_YET, set};
+use crate::ids::AccountName;
 use crate::layout::{self, Since};
 use crate::units::Timestamp;
 use crate::version::Version;
@@ -19,6 +20,8 @@ pub(super) const BLOCK_LENGTH: usize = 256;
 pub(super) const NEXT_LENGTH: usize = 128;
 /// When a timeline has this many uncompressed calls, the last ones are packed into a block.
 pub(super) const PLAIN_MAX: usize = 512;
+/// The same for the timeline of all ended calls: its front, an unpacked block, a new block, and the newest calls.
+pub(super) const POOLED_PLAIN_MAX: usize = 2 * (NEXT_LENGTH + BLOCK_LENGTH);
 const COMPRESSION_LEVEL: i32 = 1;
 
 /// Blocks are ordered by their newest call, so a search for a new call skips old blocks.
@@ -29,7 +32,7 @@ pub(super) struct BlockId {
     number: u64,
 }
 
-/// Calls of one account that are in the same timeline.
+/// Calls that are in the same timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Block {
     /// The earliest time of its calls in the timeline.
@@ -45,6 +48,9 @@ struct Block {
     /// The layout of the compressed calls.
     #[serde(with = "Since::<2>")]
     layout: Version,
+    /// For ended calls, the [`account_mark`] of each account, sorted.
+    #[serde(with = "Since::<3>")]
+    accounts: Arc<[u32]>,
 }
 
 impl Block {
@@ -63,6 +69,7 @@ impl Block {
             size: plain.len(),
             compressed: compressed.into(),
             layout,
+            accounts: Arc::default(),
         }
     }
 
@@ -90,6 +97,14 @@ fn mark(id: CallId) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }
 
+/// The FNV-1a hash of the name.
+fn account_mark(account: &AccountName) -> u32 {
+    account
+        .as_str()
+        .bytes()
+        .fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}
+
 /// Calls with their ids.
 pub(super) type Calls = Vec<(CallId, Arc<Call>)>;
 /// Where a block is in a timeline.
@@ -114,6 +129,33 @@ impl Store {
 
     pub(super) fn get(&self, id: CallId) -> Option<Arc<Call>> {
         self.plain.get(&id).cloned().or_else(|| self.find(id).map(|(_, call)| call))
+    }
+
+    pub(super) fn get_all(&self, ids: &BTreeSet<CallId>) -> BTreeMap<CallId, Arc<Call>> {
+        let plain = ids.iter().filter_map(|id| Some((*id, Arc::clone(self.plain.get(id)?))));
+        let blocks = self
+            .blocks
+            .iter()
+            .filter(|(name, block)| ids.range(block.oldest..=name.newest).any(|id| block.may_have(*id)));
+        plain.chain(blocks.flat_map(|(_, block)| block.calls()).filter(|(id, _)| ids.contains(id))).collect()
+    }
+
+    /// Records which accounts have calls in a block.
+    pub(super) fn name_accounts<'a>(
+        &mut self,
+        name: BlockId,
+        accounts: impl IntoIterator<Item = &'a AccountName>,
+    ) {
+        let marks: BTreeSet<u32> = accounts.into_iter().map(account_mark).collect();
+        if let Some(block) = self.blocks.get_mut(&name) {
+            block.accounts = marks.into_iter().collect();
+        }
+    }
+
+    pub(super) fn may_have_account(&self, name: BlockId, account: &AccountName) -> bool {
+        self.blocks
+            .get(&name)
+            .is_some_and(|block| block.accounts.binary_search(&account_mark(account)).is_ok())
     }
 
     /// A call that is in no block. Those are the running ones, the next of each timeline, and those that cannot be packed.
@@ -166,8 +208,11 @@ impl Store {
     /// The memory that blocks take.
     #[cfg(test)]
     pub(super) fn packed_bytes(&self) -> usize {
-        let size =
-            |block: &Block| size_of::<(BlockId, Block)>() + 4 * block.marks.len() + block.compressed.len();
+        let size = |block: &Block| {
+            size_of::<(BlockId, Block)>()
+                + 4 * (block.marks.len() + block.accounts.len())
+                + block.compressed.len()
+        };
         self.blocks.values().map(size).sum()
     }
 
@@ -265,12 +310,27 @@ impl Timeline {
         }
     }
 
+    pub(super) fn blocks(&self) -> impl Iterator<Item = BlockPosition> {
+        self.blocks.iter().copied()
+    }
+
+    /// The first block, if it has calls that belong to the front.
+    fn next_unpacked(&self) -> Option<BlockMove> {
+        let (time, name) = self.blocks.get_min()?;
+        let last = self.plain.iter().nth(NEXT_LENGTH - 1);
+        last.is_none_or(|(last, _)| last > time).then_some(BlockMove::Unpack(*name))
+    }
+
+    /// Like [`Timeline::next_move`] for ended calls. The last ones stay uncompressed too, because their results are read next.
+    pub(super) fn next_pooled_move(&self) -> Option<BlockMove> {
+        let later = || self.plain.iter().rev().skip(NEXT_LENGTH).take(BLOCK_LENGTH).copied().collect();
+        self.next_unpacked()
+            .or_else(|| (self.plain.len() >= POOLED_PLAIN_MAX).then(|| BlockMove::Pack(later())))
+    }
+
     pub(super) fn next_move(&self) -> Option<BlockMove> {
-        if let Some((time, name)) = self.blocks.get_min() {
-            let last = self.plain.iter().nth(NEXT_LENGTH - 1);
-            if last.is_none_or(|(last, _)| last > time) {
-                return Some(BlockMove::Unpack(*name));
-            }
+        if let Some(unpack) = self.next_unpacked() {
+            return Some(unpack);
         }
         // Not at each length, because some calls cannot be packed and would be looked at again and again.
         let length = self.plain.len();

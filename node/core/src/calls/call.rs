@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CallId, KEEP_DEAD, KEEP_ENDED, KeyDigest};
+use super::{CallId, KEEP_DEAD, KEEP_ENDED, KeyDigest, LIFETIME};
 use crate::ids::{AccountName, FunctionName, Incarnation, NodeId, PackageDigest};
+use crate::layout::Since;
 use crate::units::{Millis, Timestamp};
 
 /// A request or an answer, as the nodes encode it.
@@ -73,6 +74,9 @@ pub struct NewCall {
     pub depth: u8,
     /// Calls with the same ordering key run one after the other.
     pub order: Option<KeyDigest>,
+    /// The earliest time of its first attempt.
+    #[serde(with = "Since::<3>")]
+    pub not_before: Option<Timestamp>,
 }
 
 /// One start of a node.
@@ -90,12 +94,12 @@ pub struct Order {
     pub(super) turn: u64,
 }
 
-/// The due time of a call that waits for the end of another one with the same ordering key.
+/// The due time of a call that waits for other work to end: a call with the same ordering key, or an abandoned attempt.
 pub const NOT_YET: Timestamp = Timestamp(u64::MAX);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Waits for its next attempt, which begins at `due` or later. [`NOT_YET`]: waits for another call.
+    /// Waits for its next attempt, which begins at `due` or later. [`NOT_YET`]: waits for other work.
     Waiting {
         due: Timestamp,
     },
@@ -155,10 +159,17 @@ pub struct Call {
     pub follow_ups: Vec<CallId>,
     /// When the call or its last attempt ended. Before that, the time of acceptance.
     pub ended_at: Timestamp,
+    /// When a call that is due at [`NOT_YET`] may begin at the earliest.
+    #[serde(with = "Since::<3>")]
+    pub not_before: Timestamp,
+    /// Whether it shares its instance with no other call, because an instance crashed during one of its attempts.
+    #[serde(with = "Since::<3>")]
+    pub runs_alone: bool,
 }
 
 impl Call {
-    pub(super) fn new(new: &NewCall, now: Timestamp, deadline: Timestamp) -> Self {
+    pub(super) fn new(new: &NewCall, now: Timestamp) -> Self {
+        let not_before = new.not_before.unwrap_or_default();
         Call {
             account: new.account.clone(),
             function: new.function.clone(),
@@ -169,7 +180,7 @@ impl Call {
             is_sent: false,
             order: new.order.map(|key| Box::new(Order { key, turn: 0 })),
             accepted_at: now,
-            deadline,
+            deadline: now.max(not_before) + LIFETIME,
             phase: Phase::Waiting { due: now },
             attempts: 0,
             attempts_before: 0,
@@ -178,7 +189,18 @@ impl Call {
             last: None,
             follow_ups: Vec::new(),
             ended_at: now,
+            not_before,
+            runs_alone: false,
         }
+    }
+
+    pub fn ordering_key(&self) -> Option<KeyDigest> {
+        self.order.as_ref().map(|order| order.key)
+    }
+
+    /// Whether it invokes a function while no client waits.
+    pub fn is_job(&self) -> bool {
+        !matches!(self.kind, CallKind::Awaited | CallKind::Callback)
     }
 
     pub fn is_callback(&self) -> bool {

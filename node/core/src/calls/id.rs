@@ -20,6 +20,16 @@ impl CallId {
     pub fn new(now: Timestamp, random: u128) -> Self {
         CallId(u128::from(now.0) << RANDOM_BITS | random >> (u128::BITS - RANDOM_BITS))
     }
+
+    /// A new id that is greater than this one if both have the same time. At least 64 of its bits are random.
+    #[must_use]
+    pub fn followed_by(self, now: Timestamp, random: u128) -> Self {
+        let new = CallId::new(now, random >> 1);
+        match new.0 >> RANDOM_BITS == self.0 >> RANDOM_BITS {
+            true => CallId(self.0 + 1 + (random >> 64)),
+            false => new,
+        }
+    }
 }
 
 impl fmt::Display for CallId {
@@ -60,6 +70,8 @@ mod tests {
     fn ids_are_ordered_by_time_and_parse() {
         let (early, late) = (CallId::new(Timestamp(1), u128::MAX), CallId::new(Timestamp(2), 0));
         assert!(early < late);
+        let same_time = late.followed_by(Timestamp(2), 0);
+        assert!(late < same_time && same_time < same_time.followed_by(Timestamp(2), u128::MAX));
         for id in [early, late] {
             assert_eq!(id.to_string().parse(), Ok(id));
         }

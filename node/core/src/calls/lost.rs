@@ -76,6 +76,7 @@ mod tests {
                 key: None,
                 worker: None,
                 depth: 0,
+                not_before: None,
                 order: (id < 4).then_some(KeyDigest(7)),
             };
             calls.accept(&new, 1, true, now).unwrap();

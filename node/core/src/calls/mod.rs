@@ -6,20 +6,25 @@
 //!
 //! Large requests and answers are files on the nodes' disks. The state has their digests.
 
+mod abandoned;
 mod blocks;
 mod call;
 mod id;
+mod index;
 mod lanes;
 mod lost;
+mod pool;
 mod retry;
 mod schedules;
 mod webhook_secret;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+pub use abandoned::{AbandonedAttempt, AbandonedAttempts, BrokenOff};
 pub use call::*;
 pub use id::*;
 pub use lanes::LaneKey;
@@ -27,10 +32,11 @@ pub use retry::*;
 pub use schedules::*;
 pub use webhook_secret::*;
 
-use blocks::{BLOCK_LENGTH, BlockId, BlockMove, Entry, Store, Timeline};
+use blocks::{Store, Timeline};
 use lanes::Lane;
 
 use crate::ids::{AccountName, NodeId, PackageDigest};
+use crate::layout::Since;
 use crate::mutant;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::{Millis, Timestamp};
@@ -53,6 +59,8 @@ pub const INLINE_MAX: usize = 2 * 1024;
 pub const INLINE_TOTAL_MAX: u64 = 64 << 20;
 /// How long a call may wait and be tried.
 pub const LIFETIME: Millis = Millis::from_secs(24 * 3600);
+/// How far in the future a call may begin.
+pub const DELAY_MAX: Millis = Millis::from_secs(366 * 24 * 3600);
 /// How long a call is kept after it succeeded or was cancelled.
 pub const KEEP_ENDED: Millis = Millis::from_secs(24 * 3600);
 /// How long a call is kept after its last attempt failed.
@@ -83,6 +91,9 @@ pub enum Command {
         next: NextStep,
         /// Calls that deliver the answer.
         follow_ups: Vec<NewCall>,
+        /// Set if the function may have got the request, and has not responded completely.
+        #[serde(with = "Since::<3>")]
+        broken_off: Option<BrokenOff>,
     },
     Cancel {
         call: CallId,
@@ -105,6 +116,12 @@ pub enum Command {
     Send {
         call: CallId,
         attempt: u32,
+    },
+    /// No instance on this host works on an [abandoned attempt](AbandonedAttempt) any more.
+    Stopped {
+        call: CallId,
+        attempt: u32,
+        host: NodeId,
     },
 }
 
@@ -131,7 +148,7 @@ struct Share {
     open: u32,
     /// Ended calls.
     kept: u32,
-    /// Ended calls by the time at which they are removed.
+    /// Ended calls by the time at which they are removed. Empty once they are [pooled](pool).
     ended: Timeline,
     /// The size of all requests and answers.
     bytes: u64,
@@ -173,11 +190,36 @@ pub struct Calls {
     inline_bytes: u64,
     pub webhook_secrets: SecretsByAccount,
     pub schedules: Schedules,
+    #[serde(with = "Since::<3>")]
+    abandoned: AbandonedAttempts,
+    /// Whether the ended calls of all accounts share their blocks.
+    #[serde(with = "Since::<3>")]
+    is_pooled: bool,
 }
 
 impl Calls {
     pub fn get(&self, id: CallId) -> Option<Arc<Call>> {
         self.all.get(id)
+    }
+
+    /// Those of these calls that exist. Faster than [`Calls::get`] for each.
+    pub fn get_all(&self, ids: &BTreeSet<CallId>) -> BTreeMap<CallId, Arc<Call>> {
+        self.all.get_all(ids)
+    }
+
+    /// A call, if it is running.
+    pub fn get_running(&self, id: CallId) -> Option<&Arc<Call>> {
+        self.all.plain(id).filter(|call| matches!(call.phase, Phase::Running { .. }))
+    }
+
+    /// A run of a schedule that has not ended. Such calls are in no block.
+    pub fn open_run(&self, id: CallId) -> Option<&Arc<Call>> {
+        self.all.plain(id).filter(|call| !call.phase.is_ended())
+    }
+
+    /// Whether any work with this ordering key has not ended.
+    pub(crate) fn is_key_busy(&self, key: KeyDigest) -> bool {
+        self.in_order(key).next().is_some() || self.abandoned.has_key(key)
     }
 
     /// The calls that were accepted before `before`, or all, the newest first.
@@ -267,14 +309,14 @@ impl Calls {
     }
 
     /// Lets a call wait, behind all unfinished ones with the same ordering key.
-    fn queue(&self, call: &mut Call, now: Timestamp) {
-        let mut due = now;
+    fn queue(&self, id: CallId, call: &mut Call, now: Timestamp) {
+        let mut is_held = self.abandoned.holds_back(id, call);
         if let Some(order) = &mut call.order {
             let last = self.in_order(order.key).next_back();
             order.turn = last.map_or(0, |(turn, _)| turn + 1);
-            due = if last.is_some() { NOT_YET } else { now };
+            is_held |= last.is_some();
         }
-        call.phase = Phase::Waiting { due };
+        call.phase = Phase::Waiting { due: if is_held { NOT_YET } else { now.max(call.not_before) } };
     }
 
     /// Checks whether another call has room. Ended calls make room for it.
@@ -315,6 +357,9 @@ impl Calls {
         {
             self.replace(oldest, None);
         }
+        if self.is_pooled && !is_admin {
+            self.evict_pooled(account, bytes);
+        }
         if self.len() >= CALLS_MAX
             && let Some((_, oldest)) = self.ended.first()
         {
@@ -336,13 +381,13 @@ impl Calls {
         if self.get(new.id).is_some() {
             return Ok(new.id);
         }
-        let mut call = Call::new(new, now, now + LIFETIME);
+        let mut call = Call::new(new, now);
         let lane = self.lanes.get(&lane_of(&call));
         let running = lane.map_or(0, |lane| lane.running);
         let has_due = lane.and_then(Lane::next_due).is_some_and(|due| due <= now);
         self.check_room(&lane_of(&call), &new.account, new.request.bytes(), is_admin)?;
         self.make_room(&new.account, new.request.bytes(), is_admin);
-        self.queue(&mut call, now);
+        self.queue(new.id, &mut call, now);
         let is_next = call.phase == Phase::Waiting { due: now } && !has_due && running < slots;
         if let Some(worker) = new.worker.filter(|_| is_next || new.kind == CallKind::Awaited) {
             call.begin(worker, now);
@@ -370,7 +415,7 @@ impl Calls {
         }
     }
 
-    fn running_attempt(&self, id: CallId, attempt: u32) -> Result<(Call, Timestamp), Rejection> {
+    pub(crate) fn running_attempt(&self, id: CallId, attempt: u32) -> Result<(Call, Timestamp), Rejection> {
         match self.all.plain(id).map(|call| (call, call.phase)) {
             Some((call, Phase::Running { since, .. })) if call.attempts == attempt => {
                 Ok((Call::clone(call), since))
@@ -413,11 +458,16 @@ impl Calls {
                 return Ok(());
             }
         };
+        if let Phase::Waiting { due } = call.phase
+            && self.abandoned.holds_back(id, &call)
+        {
+            (call.phase, call.not_before) = (Phase::Waiting { due: NOT_YET }, due);
+        }
         self.replace(id, Some(call));
         for new in follow_ups {
             // Not refused at a limit: the answer of an accepted call must be delivered.
             if self.get(new.id).is_none() {
-                self.replace(new.id, Some(Call::new(new, now, now + LIFETIME)));
+                self.replace(new.id, Some(Call::new(new, now)));
             }
         }
         Ok(())
@@ -465,8 +515,9 @@ impl Calls {
         }
         if call.phase.is_ended() {
             let (attempts_before, deadline) = (call.attempts, now + LIFETIME);
-            let mut call = Call { attempts_before, deadline, ..Arc::unwrap_or_clone(call) };
-            self.queue(&mut call, now);
+            let not_before = Timestamp::default();
+            let mut call = Call { attempts_before, deadline, not_before, ..Arc::unwrap_or_clone(call) };
+            self.queue(id, &mut call, now);
             self.replace(id, Some(call));
         }
         Ok(())
@@ -479,153 +530,21 @@ impl Calls {
         }
     }
 
-    /// Adds, changes or removes a call, and updates everything that is derived from it.
-    fn replace(&mut self, id: CallId, call: Option<Call>) {
-        self.take_out(id);
-        let before = self.all.remove(id);
-        if let Some(before) = &before {
-            self.index(id, before, false);
-        }
-        let call = call.map(Arc::new);
-        if let Some(call) = &call {
-            self.index(id, call, true);
-            self.all.insert(id, Arc::clone(call));
-        }
-        if let Some(call) = call.as_ref().or(before.as_ref()) {
-            self.tidy(&lane_of(call), &call.account);
-        }
-        // If a call with an ordering key has ended, the next one may begin.
-        let next = before.and_then(|before| self.in_order(before.order.as_ref()?.key).next());
-        if let Some(next) = next.and_then(|(_, id)| self.all.plain(id).map(|call| (id, Call::clone(call))))
-            && next.1.phase == (Phase::Waiting { due: NOT_YET })
-        {
-            let (id, next) = next;
-            self.replace(id, Some(Call { phase: Phase::Waiting { due: next.accepted_at }, ..next }));
+    /// Lets a call begin that waited for other work, if none is left.
+    fn wake(&mut self, id: CallId) {
+        let parked = |call: &&Arc<Call>| call.phase == Phase::Waiting { due: NOT_YET };
+        let Some(call) = self.all.plain(id).filter(parked) else { return };
+        let first = call.ordering_key().and_then(|key| self.in_order(key).next());
+        if first.is_none_or(|(_, first)| first == id) && !self.abandoned.holds_back(id, call) {
+            let phase = Phase::Waiting { due: call.accepted_at.max(call.not_before) };
+            self.replace(id, Some(Call { phase, ..Call::clone(call) }));
         }
     }
 
-    fn index(&mut self, id: CallId, call: &Call, add: bool) {
-        let step = |count: &mut u32| *count = if add { *count + 1 } else { *count - 1 };
-        let bytes = call.contents().map(Content::bytes).sum::<u64>();
-        let resize = |total: &mut u64| *total = if add { *total + bytes } else { *total - bytes };
-        let share = self.shares.entry(call.account.clone()).or_default();
-        resize(&mut share.bytes);
-        if call.phase.is_ended() {
-            step(&mut share.kept);
-            resize(&mut share.kept_bytes);
-            let is_dead = usize::from(call.is_dead_letter());
-            self.dead = if add { self.dead + is_dead } else { self.dead - is_dead };
-        } else {
-            step(&mut share.open);
-            if let Some(order) = &call.order {
-                set(&mut self.ordered, (order.key, order.turn, id), add);
-            }
-            let lane = self.lanes.entry(lane_of(call)).or_default();
-            step(&mut lane.open);
-            if let Phase::Running { on, .. } = call.phase {
-                set(&mut self.running, (on.node, id), add);
-                step(&mut lane.running);
-                step(&mut lane.accounts.entry(call.account.clone()).or_default().running);
-            } else {
-                self.waiting = if add { self.waiting + 1 } else { self.waiting - 1 };
-            }
-        }
-        if let Some(time) = call.next_change() {
-            self.place(call, time, Entry::Call(id), add);
-        }
-        if let Some(key) = call.key {
-            if add {
-                self.keys.insert(key, id);
-            } else {
-                self.keys.remove(&key);
-            }
-        }
-        for content in call.contents() {
-            match content {
-                Content::Inline(bytes) if add => self.inline_bytes += bytes.len() as u64,
-                Content::Inline(bytes) => self.inline_bytes -= bytes.len() as u64,
-                Content::File { digest, .. } => count(&mut self.files, digest, add),
-            }
-        }
-    }
-
-    /// Adds an entry to the timelines of a call, or removes it: for the call itself, or for a block of calls with the same
-    /// timelines.
-    fn place(&mut self, call: &Call, time: Timestamp, entry: Entry, add: bool) {
-        if call.phase.is_ended() {
-            self.ended.set(time, entry, add);
-            self.shares.entry(call.account.clone()).or_default().ended.set(time, entry, add);
-        } else {
-            let lane = self.lanes.entry(lane_of(call)).or_default();
-            lane.accounts.entry(call.account.clone()).or_default().waiting.set(time, entry, add);
-        }
-    }
-
-    /// Removes the queue and the share of an account if they are empty. Otherwise moves their later calls into blocks, and the
-    /// next ones out of them.
-    fn tidy(&mut self, key: &LaneKey, account: &AccountName) {
-        let queue = |calls: &Self| Some(calls.lanes.get(key)?.accounts.get(account)?.waiting.next_move());
-        while let Some(Some(next)) = queue(self)
-            && self.shift(next)
-        {}
-        let ended = |calls: &Self| Some(calls.shares.get(account)?.ended.next_move());
-        while let Some(Some(next)) = ended(self)
-            && self.shift(next)
-        {}
-        if let Some(lane) = self.lanes.get_mut(key) {
-            if lane.accounts.get(account).is_some_and(|queue| queue.running == 0 && queue.waiting.is_empty())
-            {
-                lane.accounts.remove(account);
-            }
-            if lane.open == 0 {
-                self.lanes.remove(key);
-            }
-        }
-        if self.shares.get(account).is_some_and(|share| share.open == 0 && share.kept == 0) {
-            self.shares.remove(account);
-        }
-    }
-
-    /// Moves calls into a block or out of it. Returns whether anything has changed.
-    fn shift(&mut self, next: BlockMove) -> bool {
-        match next {
-            BlockMove::Pack(entries) => self.pack(entries),
-            BlockMove::Unpack(block) => self.unpack(block),
-        }
-    }
-
-    fn pack(&mut self, mut entries: Vec<(Timestamp, CallId)>) -> bool {
-        let call = |calls: &Self, id| calls.all.plain(id).filter(|call| call.is_packable()).cloned();
-        entries.retain(|(_, id)| call(self, *id).is_some());
-        // A small block saves little.
-        if entries.len() < BLOCK_LENGTH / 2 {
-            return false;
-        }
-        let calls: Vec<_> = entries.iter().filter_map(|(_, id)| Some((*id, call(self, *id)?))).collect();
-        for ((time, id), (_, call)) in entries.iter().zip(&calls) {
-            self.place(call, *time, Entry::Call(*id), false);
-        }
-        let first = entries.iter().map(|(time, _)| *time).min().unwrap_or_default();
-        let block = self.all.pack(first, &calls);
-        self.place(&calls[0].1, first, Entry::Block(block), true);
-        true
-    }
-
-    fn unpack(&mut self, block: BlockId) -> bool {
-        let Some((first, calls)) = self.all.unpack(block) else { return false };
-        for (id, call) in &calls {
-            self.place(call, call.next_change().unwrap_or_default(), Entry::Call(*id), true);
-        }
-        self.place(&calls[0].1, first, Entry::Block(block), false);
-        true
-    }
-
-    /// Moves one call out of its block, if it is in one.
-    fn take_out(&mut self, id: CallId) {
-        let Some((call, emptied)) = self.all.take_out(id) else { return };
-        self.place(&call, call.next_change().unwrap_or_default(), Entry::Call(id), true);
-        if let Some((first, block)) = emptied {
-            self.place(&call, first, Entry::Block(block), false);
+    /// Wakes the call whose turn it is.
+    fn wake_first(&mut self, key: Option<KeyDigest>) {
+        if let Some((_, first)) = key.and_then(|key| self.in_order(key).next()) {
+            self.wake(first);
         }
     }
 }

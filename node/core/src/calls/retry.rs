@@ -64,6 +64,8 @@ pub struct AttemptResult {
     pub status: Option<u16>,
     /// Whether it is certain that the function did not receive the request.
     pub not_started: bool,
+    /// Whether the instance closed the connection or was removed before it had responded.
+    pub crashed: bool,
     /// The response's `Retry-After`.
     pub retry_after: Option<Millis>,
 }

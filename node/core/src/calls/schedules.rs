@@ -12,7 +12,7 @@ use crate::units::{Millis, Timestamp};
 const UNPLANNED: Rule = Rule { cron: String::new(), time_zone: String::new() };
 /// Schedules of one function.
 pub const SCHEDULES_PER_FUNCTION_MAX: usize = 20;
-/// A due time that passed longer ago was missed. A change of the leader takes only seconds, so it misses none.
+/// A due time that passed this long before the end of an outage was missed. A change of the leader takes only seconds, so it misses none.
 pub const MISSED_AFTER: Millis = Millis::from_secs(60);
 /// The number of runs that are kept for each schedule.
 const RUNS_MAX: usize = 10;

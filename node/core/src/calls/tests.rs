@@ -16,6 +16,7 @@ fn new(id: u128, function: &str) -> NewCall {
         key: None,
         worker: None,
         depth: 0,
+        not_before: None,
         order: None,
     }
 }
@@ -35,7 +36,7 @@ fn end(calls: &mut Calls, id: u128, attempt: u32, next: NextStep) -> bool {
 /// A queue of a million calls is in every node's memory.
 #[test]
 fn a_waiting_call_takes_little_memory() {
-    assert!(size_of::<Call>() <= 272, "{}", size_of::<Call>());
+    assert!(size_of::<Call>() <= 288, "{}", size_of::<Call>());
     let (mut calls, mut rng) = (Calls::default(), rng(1));
     for number in 0..10_000 {
         let now = Timestamp(1_766_000_000_000 + number / 5);
@@ -47,6 +48,51 @@ fn a_waiting_call_takes_little_memory() {
     assert!(calls.all.packed_bytes() < 60 * 10_000, "{}", calls.all.packed_bytes());
     assert!(calls.all.plain_len() < blocks::PLAIN_MAX);
     check_indexes(&calls);
+}
+
+/// Accepts a call that succeeds at once.
+fn run(calls: &mut Calls, number: u64, account: &str, random: u64) -> CallId {
+    let now = Timestamp(1_766_000_000_000 + number);
+    let id = CallId::new(now, u128::from(random) << 64);
+    let call = NewCall { account: account.parse().unwrap(), worker: Some(ONE), ..new(id.0, "f") };
+    calls.accept(&call, 1, false, now).unwrap();
+    calls.end(id, 1, &outcome(200), NextStep::Succeeded, &[], now).unwrap();
+    id
+}
+
+#[test]
+fn the_ended_calls_of_many_accounts_share_blocks_also_after_an_upgrade() {
+    let (mut calls, mut rng, mut known) = (Calls::default(), rng(1), Vec::new());
+    for number in 0..10_000 {
+        if number == 4_000 {
+            calls.pool_ended();
+        }
+        let account = if number % 4 == 0 { "busy".to_owned() } else { format!("account{}", rng() % 500) };
+        known.push(run(&mut calls, number, &account, rng()));
+    }
+    assert!(calls.all.plain_len() < blocks::POOLED_PLAIN_MAX, "{}", calls.all.plain_len());
+    assert!(calls.all.packed_bytes() < 80 * 10_000, "{}", calls.all.packed_bytes());
+    assert!(calls.newest(None).map(|(id, _)| id).eq(known.iter().rev().copied()));
+    check_indexes(&calls);
+    let later = Timestamp(1_766_000_004_999) + KEEP_ENDED;
+    while calls.has_expired(later) {
+        calls.forget(later);
+    }
+    assert!(calls.newest(None).map(|(id, _)| id).eq(known[5_000..].iter().rev().copied()));
+    check_indexes(&calls);
+}
+
+#[test]
+fn an_account_with_too_many_pooled_calls_loses_only_its_own_oldest() {
+    let (mut calls, mut rng, mut known) = (Calls::default(), rng(2), Vec::new());
+    calls.pool_ended();
+    for number in 0..3_000 {
+        known.push(run(&mut calls, number, if number % 3 == 0 { "alice" } else { "bob" }, rng()));
+    }
+    calls.shares[&"alice".parse::<AccountName>().unwrap()].kept = ENDED_PER_ACCOUNT_MAX;
+    run(&mut calls, 3_000, "alice", rng());
+    let lost = known.iter().enumerate().filter(|(_, id)| calls.get(**id).is_none()).map(|(number, _)| number);
+    assert!(lost.eq((0..=blocks::BLOCK_LENGTH).map(|turn| 3 * turn)));
 }
 
 /// A generator of numbers that look random.
@@ -66,6 +112,9 @@ fn long_queues_behave_like_short_ones() {
     for seed in 0..4 {
         let (mut calls, mut rng, mut known) = (Calls::default(), rng(seed), Vec::new());
         for step in 0..12_000u64 {
+            if step == [0, 7_000, u64::MAX, u64::MAX][seed as usize] {
+                calls.pool_ended();
+            }
             let now = Timestamp(1_000 + step);
             let any =
                 |known: &Vec<CallId>, number: u64| known.get(number as usize % known.len().max(1)).copied();
@@ -118,7 +167,7 @@ fn unpacked_startable(calls: &Calls, now: Timestamp, max: usize, step: u64) -> V
 
 /// The same calls without blocks.
 fn unpacked(calls: &Calls) -> Calls {
-    let mut plain = Calls::default();
+    let mut plain = Calls { is_pooled: calls.is_pooled, ..Calls::default() };
     for (id, call) in calls.newest(None) {
         plain.index(id, &call, true);
         plain.all.insert(id, call);

@@ -313,6 +313,11 @@ pub struct Functions {
 }
 
 impl Functions {
+    /// A quick check that nothing has changed since `earlier` was cloned.
+    pub fn is_clone_of(&self, earlier: &Functions) -> bool {
+        self.by_name.ptr_eq(&earlier.by_name)
+    }
+
     pub fn get(&self, name: &str) -> Option<&Arc<Function>> {
         self.by_name.get(name)
     }

@@ -71,6 +71,11 @@ impl Decisions {
         self.kept.values().map(|(at, decision)| (*at, decision))
     }
 
+    /// Like [`Decisions::iter`], with the number of each. Later decisions have greater numbers.
+    pub fn numbered(&self) -> impl DoubleEndedIterator<Item = (u64, Timestamp, &Decision)> {
+        self.kept.iter().map(|(number, (at, decision))| (*number, *at, decision))
+    }
+
     pub(crate) fn record(&mut self, decision: &Decision, owner: &AccountName, now: Timestamp) {
         if self.kept.values().any(|(_, kept)| kept.id == decision.id) {
             return;

@@ -220,6 +220,11 @@ impl Instances {
         ended.filter(move |i| i.function == callee.function && i.callee_version() == callee.version)
     }
 
+    /// The kept instances that ended at this time or later.
+    pub(crate) fn ended_since(&self, since: Timestamp) -> impl Iterator<Item = &Arc<Instance>> {
+        self.finished.range((since, Generation(0))..).filter_map(|(_, id)| self.by_id.get(id))
+    }
+
     /// The live instances that count towards an account's limits.
     pub fn totals(&self, account: &AccountName) -> InstanceTotals {
         self.totals.get(account).copied().unwrap_or_default()

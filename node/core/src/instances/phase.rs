@@ -99,6 +99,8 @@ pub enum DrainReason {
     Preempted,
     /// It still worked on a request long after the request's deadline.
     Overrun,
+    /// It may still run an abandoned attempt from before its node restarted.
+    Unsupervised,
 }
 
 impl fmt::Display for DrainReason {
@@ -113,6 +115,9 @@ impl fmt::Display for DrainReason {
             DrainReason::NotExpected => "no request is expected soon",
             DrainReason::Preempted => "stopped to make room for another instance",
             DrainReason::Overrun => "it still worked on a request long after the request's deadline",
+            DrainReason::Unsupervised => {
+                "it may still run an async invocation from before its node restarted"
+            }
         })
     }
 }

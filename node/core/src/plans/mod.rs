@@ -3,8 +3,10 @@
 //! **Invariant.** A change has an effect only on usage that is recorded after it. Plans that an account has had, and
 //! all their earlier prices, are kept for ever, so every statement can be computed again.
 
+mod currency;
 mod decimal;
 mod prices;
+mod tenures;
 mod timeline;
 
 use std::sync::Arc;
@@ -12,12 +14,17 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+pub use currency::Currency;
 pub use decimal::{Amount, Decimal, InvalidDecimal, digits};
 pub use prices::{MemorySize, Model, Prices, STEPS_MAX, Tier, TieredPrice};
+pub(crate) use tenures::Tenure;
 pub use timeline::Timeline;
+
+use tenures::Proration;
 
 use crate::billing;
 use crate::ids::{AccountName, PlanName};
+use crate::layout::Since;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::{Month, Timestamp};
 
@@ -37,30 +44,6 @@ pub enum Command {
     Assign { account: AccountName, plan: PlanName, from: Option<Timestamp> },
 }
 
-/// The code of a currency, such as `EUR`.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Currency([u8; 3]);
-
-impl Currency {
-    /// `None` unless the text has three capital letters.
-    pub fn new(text: &str) -> Option<Self> {
-        let code: [u8; 3] = text.as_bytes().try_into().ok()?;
-        code.iter().all(u8::is_ascii_uppercase).then_some(Currency(code))
-    }
-}
-
-impl std::fmt::Display for Currency {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.iter().try_for_each(|letter| write!(f, "{}", char::from(*letter)))
-    }
-}
-
-impl std::fmt::Debug for Currency {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        std::fmt::Display::fmt(self, f)
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub currency: Currency,
@@ -76,6 +59,8 @@ pub struct Plans {
     /// Accounts that have had another plan than [`DEFAULT_PLAN`]. Kept when an account is deleted.
     #[serde(deserialize_with = "crate::maps::map")]
     assigned: OrdMap<AccountName, Arc<Timeline<PlanName>>>,
+    #[serde(with = "Since::<3>")]
+    proration: Proration,
 }
 
 impl Default for Plans {
@@ -99,14 +84,18 @@ impl Default for Plans {
             ..instance_time.clone()
         };
         let plan = |prices, used| {
-            let currency = Currency(*b"EUR");
+            let currency = Currency::EURO;
             Arc::new(Plan { currency, prices: Timeline::new(Timestamp(0), prices), used })
         };
         let by_name = [
             (default_plan(), plan(instance_time, true)),
             (name("per-invocation"), plan(per_invocation, false)),
         ];
-        Plans { by_name: by_name.into_iter().collect(), assigned: OrdMap::new() }
+        Plans {
+            by_name: by_name.into_iter().collect(),
+            assigned: OrdMap::new(),
+            proration: Proration::default(),
+        }
     }
 }
 
@@ -228,24 +217,30 @@ impl Plans {
         Ok(())
     }
 
-    /// `open`: the first month whose statements are not closed.
+    /// `open`: the first month whose statements are not closed. `earliest`: a backdated plan begins then at the earliest.
     pub(crate) fn assign(
         &mut self,
         account: &AccountName,
         name: &PlanName,
         from: Option<Timestamp>,
         open: Month,
+        earliest: Timestamp,
         now: Timestamp,
     ) -> Result<(), Rejection> {
         let plan = self.by_name.get(name).ok_or_else(|| Rejection::missing(ResourceKind::Plan, name))?;
         let known = self.assigned.get(account);
-        let first = known.is_none_or(|known| known.iter().all(|(_, plan)| plan.as_str() == DEFAULT_PLAN));
+        let is_own =
+            |(from, plan): &(Timestamp, PlanName)| *from >= earliest && plan.as_str() != DEFAULT_PLAN;
+        let first = known.is_none_or(|known| !known.iter().any(is_own));
         let begins = from.unwrap_or(timeline::after(now));
         let month = begins.month();
-        let (present, known) = self.of(account, begins);
+        let (present, known) = self.of(account, begins.max(earliest));
         let mut begins = begins;
         if begins <= now {
-            let is_last = self.assigned.get(account).is_none_or(|known| known.next_change(begins).is_none());
+            let is_last = self
+                .assigned
+                .get(account)
+                .is_none_or(|known| known.next_change(begins.max(earliest)).is_none());
             if present == *name && is_last {
                 return Ok(());
             }
@@ -271,7 +266,11 @@ impl Plans {
             let what = format!("changes of the plan of `{account}`");
             return Err(Rejection::Limit { what, max: CHANGES_MAX as u64 });
         }
-        Arc::make_mut(assigned).set(begins, name.clone());
+        match Timestamp(0) < earliest && begins <= earliest {
+            // The usage of a deleted account with this name keeps a price period of its own.
+            true => Arc::make_mut(assigned).restart(earliest, name.clone()),
+            false => Arc::make_mut(assigned).set(begins, name.clone()),
+        }
         if let Some(plan) = self.by_name.get_mut(name).filter(|plan| !plan.used) {
             Arc::make_mut(plan).used = true;
         }

@@ -32,7 +32,7 @@ impl World {
     }
 
     fn assign(&mut self, of: &str, plan: &str, from: Option<Timestamp>) -> Result<(), Rejection> {
-        self.plans.assign(&account(of), &name(plan), from, NOVEMBER, self.now)
+        self.plans.assign(&account(of), &name(plan), from, NOVEMBER, Timestamp(0), self.now)
     }
 
     /// The price of a million calls.

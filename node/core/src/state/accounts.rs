@@ -5,6 +5,7 @@ use crate::accounts::{Command, Key, ROOT, Right};
 use crate::ids::AccountName;
 use crate::rejection::Rejection;
 use crate::units::Hour;
+use crate::version::Version;
 
 impl ClusterState {
     pub(super) fn accounts_command(&mut self, command: &Command) -> CommandResult {
@@ -35,7 +36,11 @@ impl ClusterState {
                          another account first"
                     )));
                 }
+                let from = self.accounts.get(name.as_str()).map(|account| account.billed_from());
                 self.accounts.delete(name, self.clock)?;
+                if let Some(from) = from.filter(|_| self.version >= Version::THIRD) {
+                    self.plans.end_tenure(name, from, self.clock);
+                }
                 self.charge_deleted(name);
                 self.packages.disown(name);
                 self.secrets.delete_all(name);
@@ -86,7 +91,9 @@ impl ClusterState {
 
     /// When the usage of a new account begins, if there is usage of an earlier one with the same name.
     fn usage_from(&self, name: &AccountName) -> Option<Hour> {
-        let used = self.ledger.has_account(name) || self.accounts.was_deleted(name);
+        let used = self.ledger.has_account(name)
+            || self.accounts.was_deleted(name)
+            || self.plans.deleted_at(name).is_some();
         used.then(|| Hour::not_before(self.clock))
     }
 

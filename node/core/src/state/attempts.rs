@@ -5,7 +5,8 @@ use crate::calls::{
     AttemptResult, CALLBACK_RETRY, Call, CallKind, NextStep, REFUSED_WAIT_MAX, Retry, Verdict,
     callback_verdict, function_verdict,
 };
-use crate::units::{Millis, Timestamp};
+use crate::units::Timestamp;
+use crate::version::Version;
 
 impl ClusterState {
     /// `random` spreads the retries of invocations that failed together.
@@ -30,14 +31,21 @@ impl ClusterState {
             Some(Verdict::GiveUp) => return NextStep::Dead,
             Some(Verdict::TryAgain) | None => {}
         }
-        self.after_failure(call, result.retry_after, now, random)
+        self.after_failure(call, Some(result), now, random)
     }
 
-    /// The next attempt, unless all are used up.
+    /// Whether another call may have crashed the instance on which this one ran.
+    fn may_have_had_company(&self, call: &Call) -> bool {
+        let function = self.functions.get(call.function.as_str());
+        let is_shared = function.is_some_and(|function| function.current().spec.concurrency > 1);
+        is_shared && !call.runs_alone && self.version >= Version::THIRD
+    }
+
+    /// The next attempt, unless all are used up. Without a result, the attempt was lost with its node.
     pub fn after_failure(
         &self,
         call: &Call,
-        retry_after: Option<Millis>,
+        result: Option<AttemptResult>,
         now: Timestamp,
         random: u64,
     ) -> NextStep {
@@ -50,8 +58,12 @@ impl ClusterState {
                 function.map_or_else(Retry::default, |function| function.current().spec.background.retry)
             }
         };
-        let due = now + retry.wait(call.tries(), random, retry_after);
-        if call.tries() < retry.attempts && due < self.call_deadline(call) {
+        let due = now + retry.wait(call.tries(), random, result.and_then(|result| result.retry_after));
+        // A call that may be retried at all gets one attempt on its own.
+        let is_owed = result.is_some_and(|result| result.crashed)
+            && retry.attempts > 1
+            && self.may_have_had_company(call);
+        if (call.tries() < retry.attempts || is_owed) && due < self.call_deadline(call) {
             NextStep::Retry { due }
         } else {
             NextStep::Dead
@@ -65,6 +77,7 @@ mod tests {
 
     use super::*;
     use crate::calls::{Content, Phase};
+    use crate::units::Millis;
 
     fn call(kind: CallKind, attempts: u32) -> Call {
         Call {
@@ -86,6 +99,8 @@ mod tests {
             last: None,
             follow_ups: Vec::new(),
             ended_at: Timestamp(0),
+            not_before: Timestamp(0),
+            runs_alone: false,
         }
     }
 
@@ -106,8 +121,10 @@ mod tests {
             (Awaited, 1, Some(500), false, 0, Dead),
             (Awaited, 1, Some(503), true, 0, Remove),
         ] {
-            let (call, result) =
-                (call(kind, attempts), AttemptResult { status, not_started, retry_after: None });
+            let (call, result) = (
+                call(kind, attempts),
+                AttemptResult { status, not_started, crashed: false, retry_after: None },
+            );
             let next = ClusterState::default().after_attempt(&call, result, Timestamp(now), 0);
             assert_eq!(next, want, "{:?}, attempt {attempts}, {result:?}, at {now}", call.kind);
         }

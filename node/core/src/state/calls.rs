@@ -3,14 +3,16 @@
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::Action;
 use crate::calls::{
-    CALLBACKS_RUNNING_MAX, Call, CallId, CallKind, Command, LIFETIME, LaneKey, Run, ScheduleCommand,
-    ScheduleKey,
+    AbandonedAttempts, BrokenOff, CALLBACKS_RUNNING_MAX, Call, CallId, CallKind, Command, LIFETIME, LaneKey,
+    NewCall, Run, ScheduleCommand, ScheduleKey,
 };
 use crate::functions::Functions;
-use crate::ids::{AccountName, FunctionName};
+use crate::ids::{AccountName, FunctionName, NodeId};
 use crate::instances;
+use crate::nodes::Condition;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::Timestamp;
+use crate::version::Version;
 
 impl ClusterState {
     pub(super) fn calls_command(&mut self, command: &Command) -> CommandResult {
@@ -19,7 +21,7 @@ impl ClusterState {
                 if self.functions.get(new.function.as_str()).is_none() {
                     return Err(Rejection::missing(ResourceKind::Function, &new.function));
                 }
-                let slots = slots(&self.functions, self.paused, &new.function.clone().into());
+                let slots = self.slots_at_once(new);
                 let is_admin = self.accounts.is_admin(&new.account);
                 let call = self.calls.accept(new, slots, is_admin, self.clock)?;
                 if let CallKind::Schedule { name, due } = &new.kind {
@@ -36,12 +38,23 @@ impl ClusterState {
                 if !is_present {
                     return Err(Rejection::Stale(format!("node {} has restarted or left", to.node)));
                 }
-                self.calls.assign(*to, calls, |lane| slots(&self.functions, self.paused, lane), self.clock);
+                if self.takes_calls(to.node) {
+                    let abandoned = self.calls.abandoned().clone();
+                    let slots = |lane: &LaneKey| slots(&self.functions, self.paused, &abandoned, lane);
+                    self.calls.assign(*to, calls, slots, self.clock);
+                }
             }
-            Command::End { call, attempt, outcome, next, follow_ups } => {
+            Command::End { call, attempt, outcome, next, follow_ups, broken_off } => {
+                if let Some(broken_off) = broken_off {
+                    self.calls.running_attempt(*call, *attempt)?;
+                    self.abandon(*call, *broken_off);
+                }
                 self.calls.end(*call, *attempt, outcome, *next, follow_ups, self.clock)?;
             }
-            Command::Cancel { call } => self.calls.cancel(*call, self.clock)?,
+            Command::Cancel { call } => {
+                self.abandon(*call, BrokenOff::default());
+                self.calls.cancel(*call, self.clock)?;
+            }
             Command::Redrive { call } => self.calls.redrive(*call, self.clock)?,
             Command::Forget => self.calls.forget(self.clock),
             Command::SetWebhookSecret { account, secret, replace } => {
@@ -52,8 +65,43 @@ impl ClusterState {
             }
             Command::Schedule(command) => return self.schedule_command(command),
             Command::Send { call, attempt } => self.calls.send(*call, *attempt)?,
+            Command::Stopped { call, attempt, host } => self.calls.stopped(*call, *attempt, *host),
         }
         Ok(Reply::Done)
+    }
+
+    /// The slots within which a new call begins at once on the node that it names.
+    pub(super) fn slots_at_once(&self, new: &NewCall) -> u32 {
+        match new.worker.is_some_and(|worker| self.takes_calls(worker.node)) {
+            true => slots(&self.functions, self.paused, self.calls.abandoned(), &new.function.clone().into()),
+            false => 0,
+        }
+    }
+
+    /// A node that is drained or down gets no new calls.
+    fn takes_calls(&self, node: NodeId) -> bool {
+        self.version < Version::THIRD
+            || self.nodes.get(node).is_some_and(|node| node.condition == Condition::Ready)
+    }
+
+    /// The number of calls that a node runs and for which no client waits.
+    pub fn background_calls_on(&self, node: NodeId) -> usize {
+        self.calls.running_on(node).filter(|(_, call)| call.kind != CallKind::Awaited).count()
+    }
+
+    /// Why a call could never succeed if it were redriven.
+    pub fn never_runs(&self, call: &Call) -> Option<String> {
+        if self.accounts.get(call.account.as_str()).is_none() {
+            Some(format!("its account `{}` was deleted", call.account))
+        } else if self.functions.get(call.function.as_str()).is_none() && !call.is_callback() {
+            Some(format!("its function `{}` was deleted", call.function))
+        } else if !self.has_original_function_and_account(call) {
+            Some(
+                "its function or its account was deleted, and the name belongs to another one now".to_owned(),
+            )
+        } else {
+            (call.request.bytes() == 0).then(|| "its request was lost in a restore".to_owned())
+        }
     }
 
     /// Checks whether another call of an account to a function would be accepted.
@@ -79,7 +127,8 @@ impl ClusterState {
 
     /// The waiting calls that may begin now, at most `max`.
     pub fn startable_calls(&self, now: Timestamp, max: usize) -> Vec<CallId> {
-        self.calls.startable(now, max, |lane| slots(&self.functions, self.paused, lane))
+        self.calls
+            .startable(now, max, |lane| slots(&self.functions, self.paused, self.calls.abandoned(), lane))
     }
 
     /// The limit on an account's running calls of a function, if it is reached. `None` if there is room for another
@@ -101,13 +150,16 @@ impl ClusterState {
         match status {
             429 => true,
             503 => self.never_fits(spec).is_none(),
-            // Without a ready instance, the function itself does not start in time.
-            504 => {
-                let mut instances = self.instances.of_function(function.as_str());
-                instances.any(|(_, instance)| instance.phase == instances::Phase::Ready)
-            }
+            502 | 504 => self.does_start(function),
             _ => false,
         }
+    }
+
+    /// Whether a function has a ready instance, or its last one was ready. Otherwise it does not start, or not in time.
+    fn does_start(&self, function: &FunctionName) -> bool {
+        let mut live = self.instances.of_function(function.as_str());
+        let last = || self.instances.ended(&function.clone().into()).next().map(|last| last.ready_at);
+        live.any(|(_, instance)| instance.phase == instances::Phase::Ready) || last().flatten().is_some()
     }
 
     /// Whether an account may read, cancel and repeat a call: its own calls, and those of functions that it manages.
@@ -144,7 +196,7 @@ impl ClusterState {
 
 /// How many calls of a lane may run at the same time: as many as the function's instances can serve, unless its
 /// spec allows fewer. None while the cluster is paused.
-pub(super) fn slots(functions: &Functions, is_paused: bool, lane: &LaneKey) -> u32 {
+fn slots(functions: &Functions, is_paused: bool, abandoned: &AbandonedAttempts, lane: &LaneKey) -> u32 {
     if is_paused {
         return 0;
     }
@@ -154,6 +206,8 @@ pub(super) fn slots(functions: &Functions, is_paused: bool, lane: &LaneKey) -> u
     // The calls of a deleted function are started too, because this is how they end.
     functions.get(lane.function.as_str()).map_or(CALLBACKS_RUNNING_MAX, |function| {
         let spec = &function.current().spec;
-        spec.scaling.max.saturating_mul(spec.concurrency).min(spec.background.concurrency.unwrap_or(u32::MAX))
+        let allowed = spec.background.concurrency.unwrap_or(u32::MAX);
+        let allowed = allowed.saturating_sub(abandoned.count_of(&lane.function));
+        spec.scaling.max.saturating_mul(spec.concurrency).min(allowed)
     })
 }

@@ -3,6 +3,7 @@
 //! read it.
 
 use super::Command;
+use crate::instances::DrainReason;
 use crate::version::{self, Version};
 use crate::{
     accounts, calls, certificates, functions, idle_histogram, instances, layout, ledger, members, nodes,
@@ -48,6 +49,9 @@ impl Command {
                 | nodes::Command::Claim { .. }
                 | nodes::Command::EndPreviousRun { .. },
             ) => Version(1),
+            Command::Instances(instances::Command::Drain { reason: DrainReason::Unsupervised, .. }) => {
+                Version(3)
+            }
             Command::Instances(
                 instances::Command::Place { .. }
                 | instances::Command::MarkStarting { .. }
@@ -105,6 +109,7 @@ impl Command {
                 | certificates::Command::Forget { .. },
             ) => Version(1),
             Command::SetPaused { .. } => Version(2),
+            Command::Calls(calls::Command::Stopped { .. }) => Version(3),
             Command::By { command, .. } => command.variant_version(),
             // Members that support version `to` may still run the previous one when this command is written.
             Command::Version(version::Command::Raise { to }) => to.previous(),

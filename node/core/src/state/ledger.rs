@@ -35,6 +35,7 @@ impl ClusterState {
         for row in rows {
             self.ledger.add_usage(row);
             self.bill_usage(row);
+            self.fix_earlier_shares(row.instance);
             let first = CallerActivity { time: Millis::ZERO, since: self.clock };
             // The cost of an instance that has ended is split already: this time counts as usage only.
             let _ended = self.instances.update(row.instance, None, |instance| {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::charges::Shares;
 use super::{AccountScope, ClusterState};
 use crate::accounts::ROOT;
 use crate::billing;
@@ -64,12 +65,14 @@ impl ClusterState {
         let (mut charged, mut others) = (BTreeMap::new(), Vec::new());
         let mut used: BTreeMap<FunctionName, BTreeMap<AccountName, Quantities>> = BTreeMap::new();
         for account in self.billed_accounts(month) {
-            let rows = self.billable_rows(&account, month, AccountScope::All, now);
+            let rows = self.billable_rows(&account, month, Shares::Exact, now);
             for ((_, function, _), quantities) in &rows {
                 let Some(function) = function else { continue };
                 used.entry(function.clone()).or_default().entry(account.clone()).or_default().add(quantities);
             }
-            let statement = self.statement_of(&rows, &account, month, None, now).expect("no plan is named");
+            let statement = self
+                .statement_of(&rows, &account, month, None, AccountScope::All, now)
+                .expect("no plan is named");
             if statement.currency != currency {
                 others.push(account);
                 continue;

@@ -24,7 +24,7 @@ impl ClusterState {
                     return Err(Rejection::missing(ResourceKind::Account, owner));
                 }
                 let limits = self.limits_of(owner);
-                self.packages.store(*package, *sizes, owner, &limits, self.clock)?;
+                self.packages.store(*package, *sizes, owner, &limits, self.version, self.clock)?;
             }
             Command::Forget { packages } => self.packages.forget(packages),
         }

@@ -292,6 +292,7 @@ fn later_accounts_and_functions_get_no_calls_of_earlier_ones() {
             key: None,
             worker: None,
             depth: 0,
+            not_before: None,
             order: None,
         };
         world.ok(Command::Calls(calls::Command::Accept(call)));

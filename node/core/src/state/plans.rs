@@ -1,8 +1,12 @@
 //! Applies the commands of [`plans`](crate::plans).
 
-use super::{ClusterState, CommandResult, Reply};
+use super::charges::Shares;
+use super::{AccountScope, ClusterState, CommandResult, Reply};
+use crate::ids::{AccountName, PlanName};
 use crate::plans::Command;
 use crate::rejection::{Rejection, ResourceKind};
+use crate::units::{Month, Timestamp};
+use crate::version::Version;
 
 impl ClusterState {
     pub(super) fn plans_command(&mut self, command: &Command) -> CommandResult {
@@ -12,13 +16,48 @@ impl ClusterState {
             }
             Command::Delete { name } => self.plans.delete(name)?,
             Command::Assign { account, plan, from } => {
-                if self.accounts.get(account.as_str()).is_none() {
-                    return Err(Rejection::missing(ResourceKind::Account, account));
-                }
-                let open = self.ledger.billable.open();
-                self.plans.assign(account, plan, *from, open, self.clock)?;
+                self.assign_plan(account, plan, *from)?;
             }
         }
         Ok(Reply::Done)
+    }
+
+    fn assign_plan(
+        &mut self,
+        name: &AccountName,
+        plan: &PlanName,
+        from: Option<Timestamp>,
+    ) -> Result<(), Rejection> {
+        let account = self.accounts.get(name.as_str());
+        let account = account.ok_or_else(|| Rejection::missing(ResourceKind::Account, name))?;
+        let (open, now) = (self.ledger.billable.open(), self.clock);
+        if self.version < Version::THIRD {
+            return self.plans.assign(name, plan, from, open, Timestamp(0), now);
+        }
+        let mut changed = self.plans.clone();
+        changed.assign(name, plan, from, open, account.billed_from(), now)?;
+        let is_backdated = changed.of(name, now).0 != self.plans.of(name, now).0;
+        let asked = from.filter(|from| *from <= now);
+        // Only the usage of the account's first day is priced again, and only on request.
+        let is_first_day = asked.is_some() && account.created_at.hour().day() == now.hour().day();
+        if is_backdated && !is_first_day && self.has_costs_since(name, asked.unwrap_or(now).month()) {
+            let why = if asked.is_some() { "" } else { " and a statement has one currency," };
+            return Err(Rejection::Conflict(format!(
+                "`from`: the account `{name}` has usage at the prices of its present plan,{why} so the plan `{plan}` \
+                 cannot apply to this month: choose the start of the next one"
+            )));
+        }
+        self.plans = changed;
+        Ok(())
+    }
+
+    /// Whether the present account with this name has usage or a minimum in a month or a later one.
+    fn has_costs_since(&self, account: &AccountName, first: Month) -> bool {
+        (first.0..=self.clock.month().0).map(Month).any(|month| {
+            let rows = self.billable_rows(account, month, Shares::Estimated, self.clock);
+            let statement = self.statement_of(&rows, account, month, None, AccountScope::Present, self.clock);
+            rows.keys().any(|(period, ..)| self.is_in_scope(account, AccountScope::Present, *period))
+                || statement.is_some_and(|statement| !statement.total.is_zero())
+        })
     }
 }

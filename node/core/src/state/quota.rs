@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::charges::Shares;
 use super::{AccountScope, ClusterState};
 use crate::accounts::{Action, AtEnd, Budget};
 use crate::functions::{Function, Payer};
@@ -115,13 +116,17 @@ impl ClusterState {
         };
         let now = now.max(self.clock);
         let month = now.month();
-        let mut rows = self.billable_rows(account, month, AccountScope::Present, now);
+        let mut rows = self.billable_rows(account, month, Shares::Estimated, now);
+        rows.retain(|(period, ..), _| self.is_in_scope(account, AccountScope::Present, *period));
         let mut sums = Quantities::default();
         rows.values().for_each(|quantities| sums.add(quantities));
         // Without the plan's minimum, which is due in any case.
-        let prices = |period| self.plans.of(account, period).1.prices.at(period);
-        let terms = Terms { prices: &prices, minimum: Decimal::ZERO };
-        let (_, spent) = terms.charge(&rows, month);
+        let prices = |period| {
+            let (name, plan) = self.plans.of(account, period);
+            (name, plan.prices.at(period))
+        };
+        let terms = Terms { prices: &prices };
+        let (_, spent) = terms.charge(&rows);
         let mut per_call = Some(Decimal::ZERO);
         let known =
             sums.busy_mb_ms.checked_div(sums.invocations).or_else(|| self.busy_per_call(account, month));
@@ -135,7 +140,7 @@ impl ClusterState {
             let last =
                 rows.range((period, None, Default::default())..).next_back().map(|(key, _)| key.clone());
             rows.entry(last.unwrap_or((period, None, Default::default()))).or_default().add(&more);
-            let (_, with_more) = terms.charge(&rows, month);
+            let (_, with_more) = terms.charge(&rows);
             let price = with_more.minus(spent).trillionths() / u128::from(SAMPLE);
             per_call = Some(Decimal::from_trillionths(price));
         }

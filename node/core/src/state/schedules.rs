@@ -1,15 +1,22 @@
 //! Applies the commands of schedules.
 
 use super::{ClusterState, CommandResult, Reply};
-use crate::calls::{MISSED_AFTER, Overlap, Run, Schedule, ScheduleCommand, ScheduleKey};
+use crate::calls::{KeyDigest, MISSED_AFTER, Overlap, Run, Schedule, ScheduleCommand, ScheduleKey};
 use crate::mutant;
 use crate::rejection::Rejection;
+use crate::version::Version;
 
 impl ClusterState {
     /// The schedule as the function's spec has it now.
     pub fn schedule(&self, key: &ScheduleKey) -> Option<&Schedule> {
         let function = self.functions.get(key.function.as_str())?;
         function.current().spec.background.schedule(&key.name)
+    }
+
+    /// The ordering key of a schedule's runs that have not ended. New runs share it, even if the function has another owner.
+    pub fn order_of_runs(&self, key: &ScheduleKey) -> Option<KeyDigest> {
+        let runs = self.calls.schedules.get(key)?.runs.iter().rev().filter_map(|run| run.call);
+        runs.filter_map(|id| self.calls.open_run(id)).find_map(|call| call.ordering_key())
     }
 
     /// The schedules that their functions do not have any more, and that still have to be ended.
@@ -41,13 +48,16 @@ impl ClusterState {
                     return Err(stale(key));
                 }
                 let last = known.runs.iter().rev().find_map(|run| run.call);
-                let last = last.filter(|id| self.calls.get(*id).is_some_and(|call| !call.phase.is_ended()));
+                // After many skipped times, the run that causes them is no longer among the last runs.
+                let order =
+                    call.as_ref().and_then(|call| call.order).filter(|_| self.version >= Version::THIRD);
+                let is_busy = last.is_some_and(|id| self.calls.open_run(id).is_some())
+                    || order.is_some_and(|key| self.calls.is_key_busy(key));
                 // Missed times are caught up one after the other.
                 let is_missed = *due + MISSED_AFTER < self.clock;
-                let is_skipped = schedule.overlap == Overlap::Skip && !is_missed && last.is_some();
+                let is_skipped = schedule.overlap == Overlap::Skip && !is_missed && is_busy;
                 let started = call.as_ref().filter(|_| !is_skipped).map(|call| {
-                    let slots =
-                        super::calls::slots(&self.functions, self.paused, &call.function.clone().into());
+                    let slots = self.slots_at_once(call);
                     self.calls.accept(call, slots, true, self.clock)
                 });
                 let run = Run { due: *due, call: started.transpose()? };

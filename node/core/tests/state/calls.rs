@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use muster_core::calls::{
-    CallId, CallKind, Command, Content, KeyDigest, NOT_YET, NewCall, NextStep, Outcome, Phase, Worker,
+    BrokenOff, CallId, CallKind, Command, Content, KeyDigest, NOT_YET, NewCall, NextStep, Outcome, Phase,
+    Worker,
 };
 use muster_core::ids::{AccountName, FunctionName, NodeId};
-use muster_core::units::Timestamp;
+use muster_core::units::{Millis, Timestamp};
+use muster_core::version::Version;
 use muster_core::{ClusterState, Command as Any, CommandResult, Reply};
 
 /// What a step does with a call.
@@ -18,6 +20,7 @@ pub(crate) enum CallAction {
     Cancel,
     Redrive,
     Forget,
+    Stopped,
 }
 
 pub(crate) fn command(
@@ -31,6 +34,7 @@ pub(crate) fn command(
     let incarnation = state.nodes.get(node).map(|node| node.incarnation).unwrap_or_default();
     let worker = Worker { node, incarnation };
     let call = CallId(id.into());
+    let is_third = state.version >= Version::THIRD;
     Any::Calls(match act {
         CallAction::Accept => Command::Accept(NewCall {
             id: call,
@@ -41,6 +45,7 @@ pub(crate) fn command(
             key: id.is_multiple_of(3).then_some(KeyDigest(u128::from(id % 9))),
             worker: id.is_multiple_of(2).then_some(worker),
             depth: 0,
+            not_before: (is_third && id.is_multiple_of(7)).then(|| state.clock + Millis(500)),
             order: ordering_key(call),
         }),
         CallAction::Assign => Command::Assign { to: worker, calls: state.startable_calls(state.clock, 5) },
@@ -52,11 +57,18 @@ pub(crate) fn command(
             };
             let outcome = Outcome { at: state.clock, status: Some(200), problem: None, answer: None };
             let attempt = state.calls.get(call).map_or(1, |call| call.attempts);
-            Command::End { call, attempt, outcome, next, follow_ups: Vec::new() }
+            let crashed = state.instances.live().next().map(|(id, _)| id).filter(|_| id.is_multiple_of(3));
+            let broken_off = Some(BrokenOff { host: Some(node), crashed })
+                .filter(|_| is_third && next != NextStep::Succeeded && state.clock.0.is_multiple_of(2));
+            Command::End { call, attempt, outcome, next, follow_ups: Vec::new(), broken_off }
         }
         CallAction::Cancel => Command::Cancel { call },
         CallAction::Redrive => Command::Redrive { call },
-        CallAction::Forget => Command::Forget,
+        CallAction::Stopped if is_third => {
+            let attempt = state.calls.abandoned().get(call).map_or(1, |known| known.attempt);
+            Command::Stopped { call, attempt, host: node }
+        }
+        CallAction::Forget | CallAction::Stopped => Command::Forget,
     })
 }
 
@@ -115,6 +127,10 @@ impl OpenCalls {
             }
         }
         assert_eq!(state.calls.running().count(), running);
+        for (id, abandoned) in state.calls.abandoned().iter() {
+            assert!(state.calls.get_running(id).is_none(), "{id} runs twice");
+            assert!(abandoned.order.is_none_or(|key| next.insert(key)), "a call does not wait for {id}");
+        }
         assert!(held.is_subset(&next), "calls wait for none");
     }
 }

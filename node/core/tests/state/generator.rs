@@ -137,7 +137,7 @@ pub(crate) type Draft = (i64, Vec<Step>);
 
 #[cfg(feature = "mutants")]
 #[expect(clippy::disallowed_methods, reason = "the test run selects the deliberate bug by this variable")]
-fn choose_mutant() {
+pub(crate) fn choose_mutant() {
     muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
 }
 
@@ -151,12 +151,17 @@ pub(crate) fn drafts() -> impl Strategy<Value = Vec<Draft>> {
         // Days and months, so that usage is rolled up.
         1 => 0..3_000_000_000_i64,
     ];
-    proptest::collection::vec((clock, proptest::collection::vec(step(), 1..6)), 10..70).prop_map(
-        |mut drafts| {
-            drafts.insert(0, (1_000_000, prologue()));
-            drafts
-        },
-    )
+    let drafts = proptest::collection::vec((clock, proptest::collection::vec(step(), 1..6)), 10..70);
+    (drafts, any::<bool>()).prop_map(|(mut drafts, is_new)| {
+        drafts.insert(0, (1_000_000, prologue()));
+        drafts[0].1.extend(upgrade().filter(|_| is_new));
+        drafts
+    })
+}
+
+/// Raises the cluster version to the newest.
+pub(crate) fn upgrade() -> impl Iterator<Item = Step> {
+    (2..=version::SUPPORTED.newest.0).map(Step::Version)
 }
 
 /// The first entry: some accounts, nodes and functions.
@@ -200,7 +205,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..2_u64).prop_map(Step::Bootstrap),
         1 => (0..3_u64).prop_map(Step::Recover),
         1 => (0..2_u8).prop_map(Step::SetAuthority),
-        2 => (0..4_u16).prop_map(Step::Version),
+        2 => (0..5_u16).prop_map(Step::Version),
         4 => account.clone().prop_map(Step::CreateAccount),
         1 => account.clone().prop_map(Step::DeleteAccount),
         2 => (account.clone(), 0..6_u64).prop_map(|(a, k)| Step::CreateKey(a, k)),
@@ -263,6 +268,7 @@ fn act() -> impl Strategy<Value = CallAction> {
         1 => Just(CallAction::Cancel),
         1 => Just(CallAction::Redrive),
         1 => Just(CallAction::Forget),
+        2 => Just(CallAction::Stopped),
     ]
 }
 
@@ -551,9 +557,23 @@ fn plan(index: u8) -> PlanName {
     PlanName::new(["instance-time", "per-invocation", "p2", "p3", "p4"][usize::from(index)]).unwrap()
 }
 
+/// From this choice of prices on, nothing is charged.
+pub(crate) const FREE: u8 = 4;
+
 /// Few different ones, so that some changes change nothing.
-fn prices(choice: u8) -> Prices {
+pub(crate) fn prices(choice: u8) -> Prices {
     let price = |text: &str| text.parse().unwrap();
+    if choice >= FREE {
+        return Prices {
+            model: if choice == FREE { Model::InstanceTime } else { Model::PerInvocation },
+            gib_second: TieredPrice::default(),
+            million_invocations: TieredPrice::default(),
+            burst_startup_gib_second: price("0"),
+            package_gib_month: price("0"),
+            memory_sizes: Vec::new(),
+            minimum: price("0"),
+        };
+    }
     let calls = TieredPrice {
         free: u64::from(choice),
         price: price("1000000.5"),

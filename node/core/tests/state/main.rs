@@ -5,9 +5,12 @@ mod calls;
 mod export;
 mod formats;
 mod generator;
+mod jobs;
 mod oracle;
+mod past;
 mod rollup;
 mod statements;
+mod world;
 
 use muster_core::{Applied, ClusterState, CommandResult, Entry};
 use proptest::prelude::*;

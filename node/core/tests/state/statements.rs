@@ -3,25 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::accounts::{self, Role};
-use muster_core::functions::{self, EngineKind, Payer, Program, Spec};
-use muster_core::ids::{
-    AccountName, ChangeId, FunctionName, Generation, Incarnation, InstanceId, NodeId, PlanName, StoreId,
-};
-use muster_core::instances::{self, DrainReason, LaunchCause, Trigger};
+use muster_core::functions::{self, Program, Spec};
+use muster_core::ids::{AccountName, ChangeId, FunctionName, Incarnation, InstanceId, NodeId, PlanName};
+use muster_core::instances::{self, LaunchCause, Trigger};
 use muster_core::ledger::{self, Usage, UsageRow};
-use muster_core::nodes::{self, Profile, Resources};
+use muster_core::nodes;
 use muster_core::plans::{self, Amount, Currency, Decimal, MemorySize, Model, Prices, TieredPrice};
 use muster_core::quota::Subject;
-use muster_core::state::{AccountScope, COST_LABEL};
-use muster_core::statement::{Item, Statement};
+use muster_core::state::AccountScope;
+use muster_core::statement::{Item, Line, Statement};
 use muster_core::units::{Month, Timestamp};
-use muster_core::{Applied, ClusterState, Command, Entry, ProposalId, Reply};
+use muster_core::{ClusterState, Command};
 use proptest::prelude::*;
 
 use super::generator::{self, Draft, Step, drafts, money};
+use super::world::{LAUNCH, World, account, example};
 
 /// All statements: of each account for each month with usage.
-fn statements(state: &ClusterState) -> BTreeMap<(AccountName, Month), Statement> {
+pub(crate) fn statements(state: &ClusterState) -> BTreeMap<(AccountName, Month), Statement> {
     let now = state.clock.month();
     let rows = state.ledger.billable().rows().keys().map(|key| (key.0.clone(), key.1));
     let running = state.instances.live().flat_map(|(_, instance)| {
@@ -94,103 +93,12 @@ proptest! {
             }
             for (key, statement) in before {
                 let after = after.remove(&key).unwrap();
-                prop_assert_eq!(&after.lines, &statement.lines, "{:?} changed the past", change);
+                // The minimum includes the rest of the month.
+                let used = |lines: Vec<Line>| lines.into_iter().filter(|line| line.item != Item::Minimum).collect::<Vec<_>>();
+                prop_assert_eq!(used(after.lines), used(statement.lines), "{:?} changed the past", change);
             }
         }
     }
-}
-
-struct World {
-    state: ClusterState,
-    sequence: u64,
-}
-
-impl World {
-    fn apply(&mut self, at: u64, command: Command) -> Reply {
-        self.sequence += 1;
-        let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: self.sequence };
-        match self.state.apply(&Entry { at: Timestamp(at), proposal, commands: [command].into() }) {
-            Applied::Results(mut results) => results.pop().unwrap().unwrap(),
-            Applied::Repeated => panic!("a new entry"),
-        }
-    }
-}
-
-fn account(name: &str) -> AccountName {
-    AccountName::new(name).unwrap()
-}
-
-/// 2026-11-25T08:59:59Z.
-const LAUNCH: u64 = 1_795_597_199_000;
-
-/// The example of `docs/operations/billing.md`: Alice waits with three requests and Bob with one.
-fn example() -> World {
-    let mut world = World { state: ClusterState::default(), sequence: 0 };
-    let at = LAUNCH - 1000;
-    for name in ["alice", "bob", "owner"] {
-        world.apply(
-            at,
-            Command::Accounts(accounts::Command::Create { name: account(name), role: Role::User }),
-        );
-    }
-    let (node, incarnation) = (NodeId(1), Incarnation(1));
-    world.apply(at, Command::Nodes(nodes::Command::Claim { node, store: StoreId(1) }));
-    let profile = Profile {
-        http: String::new(),
-        peer: String::new(),
-        capacity: Resources { memory_mb: 4096, cpu_millis: 8000 },
-        cpu_overcommit: 1,
-        engines: BTreeSet::from([EngineKind::Process]),
-        labels: BTreeMap::from([(COST_LABEL.to_owned(), "36".to_owned())]),
-        version: String::new(),
-    };
-    world.apply(at, Command::Nodes(nodes::Command::Register { node, incarnation, profile }));
-    let name = FunctionName::new("f").unwrap();
-    let spec = Spec {
-        memory_mb: 128,
-        payer: Payer::Callers,
-        ..Spec::new(Program::Command(vec!["f".into()]).into())
-    };
-    world.apply(
-        at,
-        Command::Functions(functions::Command::Put {
-            name: name.clone(),
-            spec,
-            owner: account("owner"),
-            change: ChangeId(1),
-            image: None,
-            restart: false,
-            if_version: None,
-        }),
-    );
-    let instance = InstanceId(1);
-    let cause =
-        LaunchCause { trigger: Trigger::Queued, accounts: vec![(account("alice"), 3), (account("bob"), 1)] };
-    let (function, version) = (name.clone(), 1);
-    let place = instances::Command::Place { instance, function, version, by_version: false, node, cause };
-    let placed = world.apply(LAUNCH, Command::Instances(place));
-    let Reply::Placed { generation } = placed else { panic!("{placed:?}") };
-    world.apply(LAUNCH + 1500, Command::Instances(instances::Command::MarkReady { instance, generation }));
-    let row = |name: &str, invocations, busy_ms| UsageRow {
-        account: account(name),
-        function: FunctionName::new("f").unwrap(),
-        instance,
-        hour: Timestamp(LAUNCH + 1600).hour(),
-        usage: Usage { invocations, busy_ms, memory_mb_ms: busy_ms * 128, ..Usage::default() },
-    };
-    let rows = vec![row("alice", 3, 30), row("bob", 1, 10)];
-    world.apply(
-        LAUNCH + 1600,
-        Command::Ledger(ledger::Command::RecordUsage { node, incarnation, batch: 1, rows }),
-    );
-    end(&mut world, instance, generation);
-    world
-}
-
-fn end(world: &mut World, instance: InstanceId, generation: Generation) {
-    let reason = DrainReason::Idle;
-    world.apply(LAUNCH + 3000, Command::Instances(instances::Command::Drain { instance, reason }));
-    world.apply(LAUNCH + 3000, Command::Instances(instances::Command::MarkStopped { instance, generation }));
 }
 
 /// The rows of the table under "An example statement": plan, account, item, quantity, price, amount.

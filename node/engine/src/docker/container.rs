@@ -18,7 +18,7 @@ use bollard::models::{
 use muster_core::functions::Spec;
 use muster_core::ids::{ClusterId, FunctionName, Generation, InstanceId, NodeId};
 use muster_core::units::Timestamp;
-use muster_image::program_image;
+use muster_image::{program_image, start};
 
 use super::api::docker_status;
 use super::inherited::InheritedSettings;
@@ -52,11 +52,6 @@ const JOINED: &str = "container:";
 const USER: &str = "65534:65534";
 /// Processes and threads in one container. It limits fork bombs.
 const PIDS_MAX: i64 = 512;
-/// Options of `/tmp` and of each volume that the image declares. Their content counts as memory of the instance. An
-/// empty file takes about 1 KiB, so the limit of inodes fits the size.
-const TMPFS: &str = "size=16m,nr_inodes=16k,mode=1777";
-/// The size of `/dev/shm`, which also counts as memory of the instance.
-const SHARED_MEMORY_BYTES: i64 = 16 << 20;
 /// The signal that asks a container to stop. An image could name one that a program cannot handle.
 const STOP_SIGNAL: &str = "SIGTERM";
 /// The size of each of the two files in which Docker keeps a container's output. Same as in `logs::Limits`.
@@ -192,13 +187,15 @@ pub(super) fn body(
         NetworkSource::New(id) => id.clone(),
         NetworkSource::Joined(Namespace { holder, .. }) => format!("{JOINED}{holder}"),
     };
-    let mut env = launch.environment(launch.spec.port);
-    if !inherited.has_user && !inherited.has_home {
+    let mut env = launch.default_variables();
+    env.retain(|name, _| !inherited.variables.contains(name));
+    env.extend(launch.environment(launch.spec.port));
+    if !inherited.has_user && !inherited.variables.contains("HOME") {
         // Otherwise Docker uses the home folder of the image's user. The default user rarely has one.
         env.entry("HOME".to_owned()).or_insert_with(|| "/tmp".to_owned());
     }
     let mut host_config = host_config(Some(&launch.spec), network, has_init);
-    let volumes = inherited.volumes.iter().map(|path| (path.clone(), TMPFS.to_owned()));
+    let volumes = inherited.volumes.iter().map(|path| (path.clone(), tmpfs_options(launch.spec.memory_mb)));
     let tmpfs = host_config.tmpfs.get_or_insert_default();
     tmpfs.extend(volumes);
     if let Some(folder) = secrets {
@@ -231,7 +228,10 @@ pub(super) fn add_adapter(
     let mounts = container.host_config.get_or_insert_default().mounts.get_or_insert_default();
     mounts.extend(adapter.files().map(|(inside, file)| read_only_mount(file, &inside)));
     let (image, mut words) = (image.config.clone().unwrap_or_default(), adapter.command(protocol));
-    words.extend(container.entrypoint.take().or(image.entrypoint).unwrap_or_default());
+    // `[""]` resets the entry point of a base image.
+    words.extend(
+        container.entrypoint.take().or(image.entrypoint).filter(|words| words != &[""]).unwrap_or_default(),
+    );
     words.extend(container.cmd.take().or(image.cmd).unwrap_or_default());
     container.entrypoint = Some(words);
 }
@@ -491,8 +491,8 @@ fn host_config(spec: Option<&Spec>, network: String, has_init: bool) -> HostConf
         cap_drop: Some(vec!["ALL".into()]),
         security_opt: Some(vec!["no-new-privileges".into()]),
         readonly_rootfs: Some(true),
-        tmpfs: Some(HashMap::from([("/tmp".to_owned(), TMPFS.to_owned())])),
-        shm_size: Some(SHARED_MEMORY_BYTES),
+        tmpfs: Some(HashMap::from([("/tmp".to_owned(), tmpfs_options(memory_mb))])),
+        shm_size: Some(i64::from(start::volume_mb(memory_mb)) << 20),
         log_config: Some(HostConfigLogConfig {
             typ: Some("json-file".into()),
             config: Some(log_options.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
@@ -509,6 +509,12 @@ fn host_config(spec: Option<&Spec>, network: String, has_init: bool) -> HostConf
         }),
         ..HostConfig::default()
     }
+}
+
+/// For `/tmp` and each volume that the image declares. An empty file takes about 1 KiB, so the limit of inodes fits the size.
+fn tmpfs_options(memory_mb: u32) -> String {
+    let size = start::volume_mb(memory_mb);
+    format!("exec,size={size}m,nr_inodes={size}k,mode=1777")
 }
 
 /// An inspected container's own address. `None` if it does not run.

@@ -29,8 +29,8 @@ const RESERVED: [&str; 3] = ["/proc", "/sys", "/dev"];
 pub(super) struct InheritedSettings {
     /// Whether the image names a user to run as.
     pub has_user: bool,
-    /// Whether the image sets the variable `HOME`.
-    pub has_home: bool,
+    /// The names of the environment variables that the image sets.
+    pub variables: BTreeSet<String>,
     pub labels: BTreeSet<String>,
     /// Folders that the program may write to: absolute paths without a trailing slash.
     pub volumes: BTreeSet<String>,
@@ -68,10 +68,11 @@ fn check(mut config: ImageConfig) -> Result<InheritedSettings, String> {
     if bytes > SETTINGS_BYTES_MAX {
         return Err(format!("its settings have {bytes} bytes, and at most {SETTINGS_BYTES_MAX} are allowed"));
     }
-    let has_home = config.env.iter().flatten().any(|variable| variable.starts_with("HOME="));
+    let variables = config.env.iter().flatten().filter_map(|variable| variable.split_once('='));
+    let variables = variables.map(|(name, _)| name.to_owned()).collect();
     let volumes = declared.iter().map(|path| volume(path)).collect::<Result<_, _>>()?;
     let has_user = config.user.is_some_and(|user| !user.is_empty());
-    Ok(InheritedSettings { has_user, has_home, labels, volumes })
+    Ok(InheritedSettings { has_user, variables, labels, volumes })
 }
 
 /// The path of a volume in Docker's form. Docker only replaces a volume by a file system in memory if both have the

@@ -188,8 +188,13 @@ impl Pool {
     /// Stops preparing namespaces, and removes those that no instance uses.
     pub(super) async fn retire(&self) {
         self.state.lock().retired = true;
-        // If a namespace is being made, the task that makes it removes it.
-        let _made = self.making.lock().await;
+        // If a namespace is being made, the task that makes it removes it. That takes longest, so the rest does not wait.
+        let _made = tokio::join!(self.making.lock(), self.release_ready());
+        // Launches may have given some back meanwhile.
+        self.release_ready().await;
+    }
+
+    async fn release_ready(&self) {
         let ready = std::mem::take(&mut self.state.lock().ready);
         join_all(ready.iter().map(|namespace| self.release(&namespace.holder))).await;
     }

@@ -71,7 +71,7 @@ fn launch(table: &Arc<Table>, launch: &Launch) -> Result<SocketAddr, EngineError
     if table.children.lock().len() >= PROCESSES_MAX {
         return Err(EngineError::Limit { what: "processes", max: PROCESSES_MAX });
     }
-    let Some((program, arguments)) = words.split_first() else {
+    let Some(program) = words.first() else {
         return Err(EngineError::Unexpected {
             operation: "spawn the process",
             problem: "the command is empty".into(),
@@ -84,7 +84,7 @@ fn launch(table: &Arc<Table>, launch: &Launch) -> Result<SocketAddr, EngineError
         return Err(EngineError::NoSuchPackage { package: package.to_string() });
     }
     let secrets = table.secrets.write(launch.instance, &launch.secrets)?;
-    let child = spawn(table, launch, (package.as_deref(), secrets.as_deref()), program, arguments);
+    let child = spawn(table, launch, (package.as_deref(), secrets.as_deref()), words);
     let child = child.map_err(|error| {
         table.secrets.remove(launch.instance);
         explain(program, error)
@@ -112,10 +112,11 @@ fn spawn(
     table: &Arc<Table>,
     launch: &Launch,
     (package, secrets): (Option<&Path>, Option<&Path>),
-    program: &str,
-    arguments: &[String],
+    words: &[String],
 ) -> io::Result<Arc<Child>> {
     let addr = free_address(table)?;
+    let words = launch.expand(words, addr);
+    let (program, arguments) = (words[0].as_str(), &words[1..]);
     let folder = std::path::absolute(table.folder(launch.instance))?;
     std::fs::create_dir_all(&folder)?;
     let (output, stdout) = io::pipe()?;
@@ -128,12 +129,14 @@ fn spawn(
     let packaged = package.map(|folder| folder.join(program));
     let packaged = packaged.filter(|path| program.contains('/') || path.exists());
     let adapter = table.adapter.get_or_init(adapter::default_path);
-    let mut command = adapter::command(adapter, &launch.spec, packaged.unwrap_or_else(|| absolute(program)))?;
+    let path = packaged.unwrap_or_else(|| absolute(program));
+    let mut command = adapter::command(adapter, &launch.spec, path.clone())?;
     command
         .args(arguments)
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into()))
         .env("HOME", &folder)
+        .envs(launch.default_variables())
         .envs(launch.environment(addr.port()))
         .envs(secrets.map(|folder| (secrets::VARIABLE, folder)))
         // Only the node on this host may connect. Connections from elsewhere would bypass the API keys.
@@ -144,7 +147,12 @@ fn spawn(
         .stdout(stdout)
         .process_group(0);
     prepare_child(&mut command);
-    let spawned = spawn_once_written(&mut command);
+    let spawned = spawn_once_written(&mut command).map_err(|error| {
+        match muster_files::program::problem(&path).filter(|_| path.is_absolute()) {
+            Some(problem) => io::Error::new(io::ErrorKind::NotFound, problem),
+            None => error,
+        }
+    });
     if spawned.is_err() {
         // Return the first error.
         let _ = std::fs::remove_dir_all(&folder);

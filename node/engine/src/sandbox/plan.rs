@@ -25,7 +25,7 @@ use crate::instance::Launch;
 use crate::secrets;
 
 /// The host paths that host programs can read in a sandbox. Most of `/etc` is left out, because it has credentials.
-const SYSTEM: [&str; 18] = [
+const SYSTEM: [&str; 19] = [
     "/usr",
     "/bin",
     "/sbin",
@@ -39,12 +39,15 @@ const SYSTEM: [&str; 18] = [
     "/etc/localtime",
     "/etc/mime.types",
     "/etc/pki/ca-trust",
+    "/etc/pki/java",
     "/etc/pki/tls/certs",
     "/etc/protocols",
     "/etc/services",
     "/etc/ssl/certs",
     "/etc/ssl/openssl.cnf",
 ];
+/// How the names of the folders in `/etc` begin in which distributions keep files of language runtimes.
+const RUNTIMES: [&str; 5] = ["java", "mono", "perl", "php", "python3"];
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const NOBODY: &str = "65534:65534";
 /// Libraries count the processors there.
@@ -70,10 +73,23 @@ pub(super) fn empty() -> Plan {
     }
 }
 
+/// Such as `/etc/java-17-openjdk`, but not `/etc/phpmyadmin`.
+fn runtime_folders() -> impl Iterator<Item = PathBuf> {
+    let is_runtime = |name: &str| {
+        let mut rests = RUNTIMES.iter().filter_map(|runtime| name.strip_prefix(runtime));
+        rests.any(|rest| {
+            rest.is_empty()
+                || rest.trim_start_matches(['-', '.']).starts_with(|first: char| first.is_ascii_digit())
+        })
+    };
+    let entries = fs::read_dir("/etc").into_iter().flatten().flatten();
+    entries.filter(move |entry| entry.file_name().to_str().is_some_and(is_runtime)).map(|entry| entry.path())
+}
+
 impl Planner {
     pub(super) fn new(settings: &SandboxSettings) -> Self {
-        let visible =
-            SYSTEM.iter().map(PathBuf::from).chain(settings.host_paths.clone()).filter(|path| path.exists());
+        let system = SYSTEM.iter().map(PathBuf::from).chain(runtime_folders());
+        let visible = system.chain(settings.host_paths.clone()).filter(|path| path.exists());
         let adapter_path = settings.adapter.clone();
         Planner {
             visible: visible.collect(),
@@ -198,8 +214,10 @@ fn of_image(image: &Image, spec: &Spec) -> Result<Plan, EngineError> {
     // As with Docker, another entry point does not get the image's arguments. With Lambda it does.
     let keeps_args = own.entrypoint.is_none() || spec.protocol.adapted().is_some();
     let args = own.args.or(settings.cmd.filter(|_| keeps_args));
+    // `[""]` resets the entry point of a base image.
+    let entrypoint = own.entrypoint.or(settings.entrypoint).filter(|words| words != &[""]);
     let mut plan = Plan {
-        command: own.entrypoint.or(settings.entrypoint).into_iter().chain(args).flatten().collect(),
+        command: entrypoint.into_iter().chain(args).flatten().collect(),
         user: given(settings.user).unwrap_or_else(|| NOBODY.into()),
         working_dir: given(own.working_dir.or(settings.working_dir)).unwrap_or_else(|| "/".into()).into(),
         ..empty()
@@ -228,7 +246,17 @@ fn with_volumes(mut plan: Plan, volumes: impl Iterator<Item = String>) -> Plan {
 /// Adds what belongs to the instance and its sandbox.
 pub(super) fn complete(plan: &mut Plan, launch: &Launch, address: SocketAddr, cgroups: &Cgroups) {
     let (ip, name) = (address.ip(), launch.instance.to_string());
+    for (name, value) in launch.default_variables() {
+        plan.env.entry(name).or_insert(value);
+    }
+    // The JVM ignores all cgroups if it misses one that it knows, such as `cpuset`.
+    let (memory, cores) = (launch.spec.memory_mb, launch.spec.cpu_millis.div_ceil(1000).max(1));
+    let limits = format!("-XX:MaxRAM={memory}m -XX:MaxRAMPercentage=75 -XX:ActiveProcessorCount={cores}");
+    plan.env.entry("JAVA_TOOL_OPTIONS".into()).or_insert(limits);
     plan.env.extend(launch.environment(address.port()));
+    let bind = if ip.is_loopback() { ip } else { [0; 4].into() };
+    plan.command = launch.expand(&plan.command, (bind, address.port()).into());
+    plan.volume_mb = Some(muster_image::start::volume_mb(launch.spec.memory_mb));
     let name_servers = if ip.is_loopback() {
         // Connections from elsewhere would bypass the API keys.
         plan.env.insert("MUSTER_BIND_ADDRESS".into(), ip.to_string());

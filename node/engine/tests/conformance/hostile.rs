@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
-use crate::bench::{Bench, Leftovers, NO_GRACE, NODE, client, get, random, until};
+use crate::bench::{Bench, DEADLINE, Leftovers, NO_GRACE, NODE, client, get, random, until};
 use crate::docker::{inspect, pause_containers, prepared, settled};
 use crate::image::{Image, native, tar_of};
 use crate::needs::PAUSE;
@@ -231,9 +231,9 @@ async fn output_is_slowed_down() {
         (written().await - before < 50_000).then_some(())
     })
     .await;
-    // The limit does not delay the stop.
+    // The limit does not block the stop, which may copy the output for 20 s.
     let stop = bench.engine.stop(launch.instance, NO_GRACE);
-    tokio::time::timeout(Duration::from_secs(20), stop).await.expect("it stops soon").unwrap();
+    tokio::time::timeout(DEADLINE, stop).await.expect("it stops").unwrap();
 }
 
 #[test(needs(DOCKER, PAUSE))]

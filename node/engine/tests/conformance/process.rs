@@ -67,17 +67,24 @@ async fn instances_have_their_own_limits_environment_and_folder() {
         names,
         [
             "BEHAVIOUR",
+            "GOMAXPROCS",
+            "GOMEMLIMIT",
             "HOME",
             "K_CONFIGURATION",
             "K_REVISION",
             "K_SERVICE",
+            "LANG",
             "MUSTER_BIND_ADDRESS",
             "MUSTER_CONNECTION_TOKEN",
             "MUSTER_FUNCTION",
             "MUSTER_INSTANCE",
             "MUSTER_VERSION",
+            "OMP_NUM_THREADS",
             "PATH",
-            "PORT"
+            "PORT",
+            "PYTHONUNBUFFERED",
+            "PYTHON_CPU_COUNT",
+            "RAYON_NUM_THREADS",
         ]
     );
 

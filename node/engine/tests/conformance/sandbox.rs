@@ -89,6 +89,17 @@ async fn serve(bench: &Bench, launch: &Launch) -> SocketAddr {
     address
 }
 
+#[test(needs(SANDBOX))]
+async fn an_image_may_reset_its_entry_point_and_override_default_variables() {
+    let bench = Bench::sandbox().await;
+    let launch = load(&bench, &[], |image| {
+        image["config"]["Entrypoint"] = json!([""]);
+        image["config"]["Env"] = json!(["LANG=de_DE.UTF-8"]);
+    });
+    let env = get(serve(&bench, &launch.await.unwrap()).await, "/env").await;
+    assert!(env.contains("LANG=de_DE.UTF-8") && env.contains("OMP_NUM_THREADS=1"), "{env}");
+}
+
 #[test(needs(SANDBOX, Need::program("perl")))]
 async fn a_function_has_no_privileges_and_sees_nothing_of_its_host() {
     let bench = Bench::sandbox().await;

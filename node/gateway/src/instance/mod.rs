@@ -6,9 +6,13 @@
 
 pub(crate) mod connections;
 pub(crate) mod h2c;
+pub(crate) mod jobs;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::{
+    AtomicBool, AtomicU32, AtomicU64,
+    Ordering::{Relaxed, SeqCst},
+};
 use std::time::Duration;
 
 use muster_core::authority::ConnectionToken;
@@ -19,6 +23,7 @@ use tokio::time::Instant;
 use crate::deps::InstancePauser;
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
+use crate::instance::jobs::Company;
 use crate::limits::Removal;
 use crate::metrics::Metrics;
 
@@ -49,8 +54,11 @@ pub(crate) struct Instance {
     pub(crate) last_failed: AtomicBool,
     /// How long a request may run after its deadline.
     pub(crate) overrun_max: Duration,
-    /// Whether a request has run longer.
+    /// Whether a request has run longer, or a job may still run unobserved.
     pub(crate) has_overrun: AtomicBool,
+    /// The latest deadline of its requests, in whole seconds after `ready_at`, rounded up.
+    pub(crate) last_deadline_s: AtomicU64,
+    pub(crate) company: Company,
     pub(crate) pause: PauseState,
 }
 
@@ -70,6 +78,18 @@ impl PauseState {
 impl Instance {
     pub(crate) fn is_same_as(&self, other: &Instance) -> bool {
         self.generation == other.generation && self.connections.address() == other.connections.address()
+    }
+
+    pub(crate) fn note_deadline(&self, deadline: Instant) {
+        let seconds = deadline.saturating_duration_since(self.ready_at).as_secs() + 1;
+        // Most requests only read it.
+        if self.last_deadline_s.load(Relaxed) < seconds {
+            self.last_deadline_s.fetch_max(seconds, Relaxed);
+        }
+    }
+
+    pub(crate) fn last_deadline(&self) -> Instant {
+        self.ready_at + Duration::from_secs(self.last_deadline_s.load(Relaxed))
     }
 
     pub(crate) fn may_be_paused(&self) -> bool {

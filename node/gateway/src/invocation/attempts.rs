@@ -7,6 +7,7 @@ use muster_api::InvocationState;
 use muster_core::mutant;
 use tokio::time::Instant;
 
+use super::background_request::Waiter;
 use super::permits::RequestPermits;
 use super::routing::Route;
 use super::{Invocation, Origin};
@@ -39,9 +40,13 @@ impl Invocation<'_> {
         let mut queued_at = None;
         let mut may_guess = self.request.payload.is_replayable();
         let mut runs = 0;
+        let (mut elsewhere, mut may_move) = (None, self.job().is_some());
         loop {
-            let route = self.route(&mut queued_at, &mut may_guess).await?;
-            if let Origin::Background { may_send: Some(may_send), .. } = &self.caller.origin
+            let route = match elsewhere.take() {
+                Some(node) => Route::Node(node),
+                None => self.route(&mut queued_at, &mut may_guess).await?,
+            };
+            if let Origin::Background { waiter: Waiter::Client(may_send), .. } = &self.caller.origin
                 && !may_send.clone().await
             {
                 let detail = "no leader has recorded that the function gets the request; retry it";
@@ -52,8 +57,9 @@ impl Invocation<'_> {
                 let detail = "the slot was withdrawn while the request was being forwarded; retry it";
                 return Err(InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(SOON_S));
             };
-            let may_retry =
-                self.spec.idempotent && self.request.payload.is_replayable() && runs + 1 < RUNS_MAX;
+            // A job has retries of its own, which wait until the earlier work has stopped.
+            let is_repeatable = self.spec.idempotent && self.job().is_none();
+            let may_retry = is_repeatable && self.request.payload.is_replayable() && runs + 1 < RUNS_MAX;
             held.set_charged(true);
             let error = match self.attempt(route, queued_at, may_retry, body).await {
                 Ok(response) => return Ok(response),
@@ -70,7 +76,11 @@ impl Invocation<'_> {
                 }
             };
             held.set_charged(runs > 0);
-            if error.kind != ErrorKind::Broken || !is_safe {
+            // Another job has the instance to itself.
+            if error.kind == ErrorKind::NoCapacity && is_safe && std::mem::take(&mut may_move) {
+                elsewhere = self.guess_node();
+            }
+            if error.kind != ErrorKind::Broken && elsewhere.is_none() || !is_safe {
                 return Err(error);
             }
             self.gateway.metrics.retries.fetch_add(1, Relaxed);
@@ -85,17 +95,19 @@ impl Invocation<'_> {
         may_retry: bool,
         body: RequestBody,
     ) -> Result<Response<ResponseBody>, InvocationError> {
-        let Gateway { config, instances, remote, metrics, .. } = &**self.gateway;
+        let Gateway { remote, metrics, .. } = &**self.gateway;
         if let Some(recording) = &self.recording {
             recording.sent();
         }
+        let job = self.job();
         let attempt = Attempt {
             invocation: self.id,
             billing: self.billing(may_retry),
             queued_at,
-            deadline: self.deadline,
+            deadline: job.map_or(self.deadline, |job| Instant::now() + job.limit),
             client: self.caller.connection().cloned(),
             version: self.callee.version,
+            job,
         };
         let message = Message {
             method: self.request.method.clone(),
@@ -108,7 +120,7 @@ impl Invocation<'_> {
         };
         let (node, token) = match route {
             Route::Slot(Slot::Local(slot)) => {
-                return forward(config.node, instances, slot, attempt, message).await;
+                return forward(self.gateway, slot, attempt, message).await;
             }
             Route::Slot(Slot::Remote(slot)) => {
                 let (node, token) = slot.into_token();

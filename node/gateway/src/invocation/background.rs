@@ -13,7 +13,7 @@ use muster_api::InvocationState;
 use muster_net::{Body, ClientConnection};
 use tokio::time::{Instant, sleep};
 
-use super::background_request::{BackgroundRequest, MaySend};
+use super::background_request::{BackgroundRequest, Waiter};
 use super::payload::Payload;
 use super::permits::{RequestPermits, not_reserved, too_many_connections};
 use super::stages::headers_for_function;
@@ -23,7 +23,7 @@ use crate::admission::anonymous::{Permit, UnverifiedMemory};
 use crate::admission::fresh::admit_fresh;
 use crate::admission::lease::Needs;
 use crate::admission::webhook::SignatureCheck;
-use crate::error::InvocationError;
+use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
 use crate::headers::forwarded::client_address;
 use crate::proxy::response_body::ResponseBody;
@@ -32,6 +32,8 @@ use crate::queue::pool::Pool;
 
 /// How long a background call yields to clients that wait for the same function.
 const YIELD_MAX: Duration = Duration::from_secs(10);
+/// How long a job waits for a slot in addition to the start of an instance. Then it is postponed.
+const QUEUED_MAX: Duration = Duration::from_secs(60);
 const YIELD_PAUSE: Duration = Duration::from_millis(20);
 
 /// A request that may run later, once [`Gateway::verify`] has seen its body.
@@ -56,6 +58,8 @@ pub struct AttemptResult {
     pub response: Response<Body>,
     /// Set if the function did not answer: whether it may have received the request.
     pub failure: Option<InvocationState>,
+    /// Whether the instance got the request, and then closed the connection or was removed.
+    pub has_crashed: bool,
 }
 
 impl AttemptResult {
@@ -145,34 +149,34 @@ impl Gateway {
         error.into_response(invocation)
     }
 
-    /// Invokes a function on behalf of an account, if the account still has the right to. Without `may_send`, callers
-    /// who wait for the function go first.
+    /// Invokes a function on behalf of an account, if the account still has the right to.
     pub async fn attempt(
         self: &Arc<Self>,
         invocation: &str,
         request: BackgroundRequest,
         body: Bytes,
-        may_send: Option<MaySend>,
+        waiter: Waiter,
     ) -> AttemptResult {
         let pool = self.instances.pool(&request.callee);
-        if may_send.is_none() {
+        if matches!(waiter, Waiter::Nobody(_)) {
             let_callers_go_first(&pool).await;
         }
         let mut timer = InvocationTimer::start(&self.metrics);
         pool.function_counts().started();
         timer.pool = Some(pool);
-        match invoke_in_background(self, invocation, request, body, may_send, &mut timer).await {
+        match invoke_in_background(self, invocation, request, body, waiter, &mut timer).await {
             Ok((response, held)) => {
                 self.metrics.answered();
                 timer.answered(&response);
                 let response = response.map(|body| held.until_end_of(body.with_timer(timer)));
-                AttemptResult { response, failure: None }
+                AttemptResult { response, failure: None, has_crashed: false }
             }
             Err(error) => {
                 self.metrics.failed(error.kind);
                 timer.failed(error.kind);
                 let failure = Some(error.state);
-                AttemptResult { response: error.into_response(invocation), failure }
+                let has_crashed = error.kind == ErrorKind::Broken && error.state == InvocationState::Started;
+                AttemptResult { response: error.into_response(invocation), failure, has_crashed }
             }
         }
     }
@@ -189,7 +193,7 @@ async fn invoke_in_background(
     id: &str,
     request: BackgroundRequest,
     body: Bytes,
-    may_send: Option<MaySend>,
+    waiter: Waiter,
     timer: &mut InvocationTimer,
 ) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
     gateway.renew_lease(Needs::Quorum).await?;
@@ -214,11 +218,15 @@ async fn invoke_in_background(
     if let Some(reserving) = gateway.control.reserve(&account, &callee.function) {
         held.limited = Some(reserving.await.map_err(|why| not_reserved(why, is_anonymous))?);
     }
-    let caller = Caller { account, origin: Origin::Background { is_anonymous, may_send } };
+    let caller = Caller { account, origin: Origin::Background { is_anonymous, waiter } };
     let request =
         FunctionRequest { headers, payload: Payload::Whole(body), ..FunctionRequest::new(method, target) };
     let mut invocation = Invocation::new(gateway, id, caller, callee, spec, request, timer.arrived);
     invocation.recording = timer.recording.clone();
+    if let Some(job) = invocation.job() {
+        invocation.deadline =
+            timer.arrived + invocation.spec.startup_timeout.to_duration() + job.limit.min(QUEUED_MAX);
+    }
     let served = invocation.serve(&mut held).await.map_err(|error| {
         let may_read = error.reason.is_some()
             && manages(&state, Some(&invocation.caller.account), &invocation.callee.function);

@@ -7,6 +7,8 @@ use http::{HeaderMap, Method, Uri};
 use muster_core::functions::Callee;
 use muster_core::ids::AccountName;
 
+use crate::instance::jobs::Job;
+
 /// A request to a function, without its body.
 #[derive(Clone, Debug)]
 pub struct BackgroundRequest {
@@ -21,6 +23,15 @@ pub struct BackgroundRequest {
     pub headers: HeaderMap,
     /// Whether the request had no key, but a signature. The function does not learn an account then.
     pub is_anonymous: bool,
+}
+
+/// Who waits for the response.
+#[derive(Clone, Debug)]
+pub enum Waiter {
+    /// Nobody. Callers who wait for the function go first, and the time limit begins when the function gets the request.
+    Nobody(Job),
+    /// A client with an idempotency key.
+    Client(MaySend),
 }
 
 /// Resolves to whether the request may be sent to the function. First polled when the request has a slot.

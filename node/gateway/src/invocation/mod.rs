@@ -24,10 +24,11 @@ use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
 use tokio::time::Instant;
 
-use self::background_request::MaySend;
+use self::background_request::Waiter;
 use self::payload::Payload;
 use crate::admission::admit::PermissionCheck;
 use crate::gateway::Gateway;
+use crate::instance::jobs::TimedJob;
 use crate::metrics::traces::TraceRecorder;
 use crate::proxy::metering::Billing;
 use crate::proxy::tunnel::Upgrade;
@@ -41,6 +42,7 @@ struct Invocation<'a> {
     callee: Callee,
     spec: Arc<Spec>,
     pool: Arc<Pool>,
+    /// For a job, the end of its wait for a slot.
     deadline: Instant,
     request: FunctionRequest,
     /// Set if the invocation is traced.
@@ -58,7 +60,7 @@ enum Origin {
     /// A client waits for the response. Its key must permit the invocation, unless the function is public.
     Client { key: Option<String>, checked: PermissionCheck, connection: Option<Arc<ClientConnection>> },
     /// No client waits. The account itself must have the right to invoke the function.
-    Background { is_anonymous: bool, may_send: Option<MaySend> },
+    Background { is_anonymous: bool, waiter: Waiter },
 }
 
 /// The request that each attempt sends to the function.
@@ -97,6 +99,16 @@ impl<'a> Invocation<'a> {
             function: self.callee.function.clone(),
             durability: self.spec.usage_durability,
             may_retry,
+            is_result_kept: self.caller.is_background(),
+        }
+    }
+
+    fn job(&self) -> Option<TimedJob> {
+        match self.caller.origin {
+            Origin::Background { waiter: Waiter::Nobody(job), .. } => {
+                Some(TimedJob { job, limit: self.spec.time_limit().to_duration() })
+            }
+            _ => None,
         }
     }
 }

@@ -129,7 +129,7 @@ impl Invocation<'_> {
     }
 
     /// A reachable node with ready instances, chosen round-robin.
-    fn guess_node(&self) -> Option<NodeId> {
+    pub(super) fn guess_node(&self) -> Option<NodeId> {
         let own = self.gateway.config.node;
         let nodes = nodes_with_instances(&self.gateway.control.state(), &self.callee, own);
         let is_reachable = |node: &NodeId| self.gateway.remote.avoided_until(*node).is_none();

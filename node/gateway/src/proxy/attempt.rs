@@ -7,6 +7,7 @@ use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
 use tokio::time::Instant;
 
+use crate::instance::jobs::TimedJob;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::RequestBody;
 use crate::proxy::tunnel::Upgrade;
@@ -21,6 +22,7 @@ pub(crate) struct Attempt<'a> {
     pub(crate) client: Option<Arc<ClientConnection>>,
     /// The version that the request names. `None`: the current one.
     pub(crate) version: Option<u64>,
+    pub(crate) job: Option<TimedJob>,
 }
 
 /// The request for the function.

@@ -10,12 +10,14 @@ use std::time::Duration;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
-use muster_core::ids::{AccountName, NodeId};
+use muster_core::ids::AccountName;
 use muster_core::with_causes;
 use muster_http1::Upload;
 use muster_net::BoxError;
+use tokio::time::Instant;
 
 use crate::error::{ErrorKind, InvocationError, Location};
+use crate::gateway::Gateway;
 use crate::headers::header_value::printable;
 use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders};
 use crate::instance::Instance;
@@ -25,6 +27,7 @@ use crate::proxy::attempt::{Attempt, Message};
 use crate::proxy::h2c_response::H2cResponse;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::instance_call::{InstanceCall, InstanceResponse};
+use crate::proxy::job::{RECORDING_TIME, begin_job};
 use crate::proxy::metering::{AttemptMeter, Outcome};
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::response_body::ResponseBody;
@@ -37,17 +40,28 @@ pub(crate) const AVOID_FOR: Duration = Duration::from_millis(100);
 
 /// Sends the request to the slot's instance. The slot is free when the function has finished.
 pub(crate) async fn forward(
-    node: NodeId,
-    instances: &Instances,
+    gateway: &Gateway,
     slot: SlotGuard,
-    attempt: Attempt<'_>,
+    mut attempt: Attempt<'_>,
     mut message: Message<'_>,
 ) -> Result<Response<ResponseBody>, InvocationError> {
+    let (node, instances) = (gateway.config.node, &gateway.instances);
     let instance = Arc::clone(&slot.instance);
     let was_queued_for_it = attempt.queued_at.is_some_and(|since| since < instance.ready_at);
     let cold_start = was_queued_for_it && !instance.adopted;
     let location = Location { node, instance: instance.id, version: instance.version, cold_start };
+    let mut job = None;
+    if let Some(timed) = attempt.job {
+        job = Some(Box::pin(begin_job(gateway, &instance, timed)).await?);
+        attempt.deadline = Instant::now() + timed.limit;
+    }
+    instance.note_deadline(attempt.deadline);
     let mut limits = Limits::new(attempt.deadline, Arc::clone(&instance.removal));
+    if job.is_some() {
+        limits.allow_recording(RECORDING_TIME);
+        // The other node reads at once, and may have to wait beyond the deadline.
+        attempt.client = None;
+    }
     // Before metering starts, so that callers are not billed for it.
     if instance.may_be_paused() {
         Box::pin(resume(instances, &slot, &mut limits)).await.map_err(|error| error.at(location))?;
@@ -57,7 +71,8 @@ pub(crate) async fn forward(
     let upgrade = message.upgrade.take();
     let billing = attempt.billing;
     let caller = billing.caller().cloned();
-    let meter = AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body);
+    let mut meter = AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body);
+    meter.job = job;
     // The server may leave a body unread, and the next anonymous request may come from another caller.
     let is_last = !message.body.is_end_stream() || caller.is_none();
     let request = InstanceRequest {
@@ -207,9 +222,8 @@ impl InstanceRequest<'_> {
             };
             let mut exchange = connection.send(&request, body, call, self.head_max_bytes);
             let mut sent = limits.apply(&mut exchange).await;
-            if matches!(sent, Err(Interruption::Removed)) && exchange.is_complete() {
-                // The function has answered. Only its usage has yet to be recorded.
-                limits.ignore_removal();
+            if sent.is_err() && exchange.is_complete() {
+                limits.function_finished();
                 sent = limits.apply(&mut exchange).await;
             }
             let mut error = match sent {
@@ -262,7 +276,7 @@ impl InstanceRequest<'_> {
                 meter.is_error = head.status.is_server_error();
                 let mut body = H2cResponse::new(body, meter);
                 if body.has_finished() {
-                    limits.ignore_removal();
+                    limits.function_finished();
                 }
                 return match limits.apply(body.finish_if_empty()).await {
                     Ok(Ok(())) => Ok(Response::from_parts(head, body)),
@@ -272,10 +286,13 @@ impl InstanceRequest<'_> {
             }
             Ok(Err(error)) => Failure::BrokenH2c { was_sent: error.was_sent, error: error.source },
             Err(Interruption::Deadline) => Failure::Deadline { was_sent: meter.sent },
-            Err(Interruption::Removed) => Failure::BrokenH2c {
-                was_sent: meter.sent,
-                error: "the function's instance was removed".into(),
-            },
+            Err(Interruption::Removed) => {
+                meter.may_go_on();
+                Failure::BrokenH2c {
+                    was_sent: meter.sent,
+                    error: "the function's instance was removed".into(),
+                }
+            }
         };
         if let Failure::BrokenH2c { was_sent, .. } = error {
             meter.sent = was_sent;
@@ -311,7 +328,12 @@ impl Failure {
             }
             Failure::Unrecorded(source) => (true, ErrorKind::Unrecorded, with_causes(&*source)),
             Failure::Removed(error) => {
-                let was_sent = error.is_some_and(|mut error| end_metering(&mut error, ErrorKind::Broken));
+                let was_sent = error.is_some_and(|mut error| {
+                    if let Some(meter) = error.finish.as_mut().and_then(|call| call.meter.as_mut()) {
+                        meter.may_go_on();
+                    }
+                    end_metering(&mut error, ErrorKind::Broken)
+                });
                 (was_sent, ErrorKind::Broken, "the function's instance was removed".to_owned())
             }
             Failure::Broken(mut error) => {

@@ -65,9 +65,11 @@ impl InstanceCall {
             return;
         }
         let instance = Arc::clone(&self.instance);
-        let until = match meter.has_response {
-            true => Instant::now() + UNWANTED_MAX,
-            false => self.deadline + instance.overrun_max,
+        // The end of a job's response is the only sign that it has stopped.
+        let (until, max_bytes) = match (meter.has_response, meter.job.is_some()) {
+            (true, false) => (Instant::now() + UNWANTED_MAX, UNWANTED_MAX_BYTES),
+            (false, false) => (self.deadline + instance.overrun_max, UNWANTED_MAX_BYTES),
+            (_, true) => (self.deadline + instance.overrun_max, u64::MAX),
         };
         runtime.spawn(async move {
             let finishing = async {
@@ -75,12 +77,15 @@ impl InstanceCall {
                 if !unfinished.is_request_complete() || instance.ends_with_connection {
                     unfinished.end_request().await.map_err(muster_http1::Error::Write)?;
                 }
-                unfinished.wait(UNWANTED_MAX_BYTES).await.map(drop)
+                unfinished.wait(max_bytes).await.map(drop)
             };
             let ended = tokio::select! {
                 ended = timeout_at(until, finishing) => ended.is_ok(),
-                () = instance.removal.token.cancelled() => true,
+                () = instance.removal.token.cancelled() => false,
             };
+            if !ended {
+                meter.may_go_on();
+            }
             if !ended && !meter.has_response {
                 instance.has_overrun.store(true, Relaxed);
             }

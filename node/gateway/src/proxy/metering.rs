@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::deps::{BoxFuture, Meter, MeterError};
 use crate::error::ErrorKind;
+use crate::instance::jobs::RunningJob;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::queue::pool::SlotGuard;
 
@@ -36,6 +37,8 @@ pub(crate) struct Billing {
     pub(crate) durability: UsageDurability,
     /// The entry node tries again if the connection to the instance breaks.
     pub(crate) may_retry: bool,
+    /// The result will be committed, which must not happen before the usage is.
+    pub(crate) is_result_kept: bool,
 }
 
 impl Billing {
@@ -64,6 +67,8 @@ pub(crate) struct AttemptMeter {
     pub(crate) has_response: bool,
     /// Whether the response has a status of 500 or higher.
     pub(crate) is_error: bool,
+    /// Set for an attempt of an async invocation.
+    pub(crate) job: Option<Box<RunningJob>>,
 }
 
 impl AttemptMeter {
@@ -88,6 +93,14 @@ impl AttemptMeter {
             sent: false,
             has_response: false,
             is_error: false,
+            job: None,
+        }
+    }
+
+    /// The attempt will end without a sign that the function has stopped working on it.
+    pub(crate) fn may_go_on(&mut self) {
+        if let Some(job) = &mut self.job {
+            job.may_go_on = true;
         }
     }
 
@@ -108,12 +121,18 @@ impl AttemptMeter {
     /// Frees the slot and records the usage. If a future is returned, the end of the response must wait for it.
     pub(crate) fn end(&mut self, outcome: Outcome) -> Option<UsageWrite> {
         let mut slot = self.slot.take()?;
+        if let Some(mut job) = self.job.take() {
+            job.may_go_on &= self.sent;
+        }
         if !self.sent {
             return None;
         }
         slot.mark_served();
         let row = self.row(&slot, outcome);
-        let recording = self.meter.record(row, self.billing.durability);
+        let recording = match self.billing.is_result_kept {
+            true => self.meter.record_before_result(row, self.billing.durability),
+            false => self.meter.record(row, self.billing.durability),
+        };
         // Dropped after the usage is recorded: when an instance is drained, the meter has all of its usage.
         drop(slot);
         recording
@@ -167,6 +186,7 @@ impl AttemptMeter {
 impl Drop for AttemptMeter {
     /// The client closed the connection, or the attempt was aborted.
     fn drop(&mut self) {
+        self.may_go_on();
         self.end_in_background(if self.has_response { Outcome::Answered } else { Outcome::Failed });
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod forward;
 pub(crate) mod h2c_response;
 pub(crate) mod incoming;
 pub(crate) mod instance_call;
+pub(crate) mod job;
 pub(crate) mod metering;
 pub(crate) mod request_body;
 pub(crate) mod response_body;

@@ -135,7 +135,7 @@ impl HttpBody for ResponseBody {
             Poll::Pending => {
                 // The slot is free then, so the instance may be removed while the usage is recorded.
                 if incoming.has_finished() {
-                    limits.ignore_removal();
+                    limits.function_finished();
                 }
                 match limits.poll(context) {
                     Poll::Ready(interruption) => this.fail(interruption.into(), context),

@@ -2,22 +2,25 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_core::authority::ConnectionToken;
+use muster_core::calls::CallId;
 use muster_core::functions::{Callee, Protocol};
 use muster_core::ids::{Generation, InstanceId};
+use muster_core::mutant;
 use muster_core::observation::InstanceLoad;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::config::Config;
 use crate::deps::{InstancePauser, Meter};
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
+use crate::instance::jobs::{Company, Jobs};
 use crate::instance::{Instance, PauseState};
 use crate::metrics::Metrics;
 use crate::metrics::functions::FunctionMetrics;
@@ -51,6 +54,7 @@ pub struct Instances {
     pub(crate) meter: Arc<dyn Meter>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) promised: PromisedSlots,
+    pub(crate) jobs: Arc<Jobs>,
     pools: RwLock<HashMap<Callee, Arc<Pool>>>,
     instances: Mutex<HashMap<InstanceId, Entry>>,
     pauser: OnceLock<Arc<dyn InstancePauser>>,
@@ -69,6 +73,7 @@ impl Instances {
             meter,
             metrics,
             promised: PromisedSlots::default(),
+            jobs: Arc::default(),
             pools: RwLock::default(),
             instances: Mutex::default(),
             pauser: OnceLock::new(),
@@ -98,6 +103,8 @@ impl Instances {
             last_failed: AtomicBool::new(false),
             overrun_max: Duration::from_millis(self.config.overrun_max_ms),
             has_overrun: AtomicBool::new(false),
+            last_deadline_s: AtomicU64::new(0),
+            company: Company::default(),
             id_text: ready.instance.to_string(),
             pause: PauseState::new(ready.maybe_paused),
         });
@@ -136,6 +143,37 @@ impl Instances {
             }
             idle.await;
         }
+    }
+
+    /// Like [`drained`](Self::drained), but gives up once `grace` and the deadlines of all requests have passed. Returns
+    /// whether no slot is taken.
+    pub async fn drained_in_time(&self, id: InstanceId, grace: Duration) -> bool {
+        let Some(Entry { instance, .. }) = self.get(id) else { return true };
+        let least = Instant::now() + grace;
+        let limit =
+            || if mutant!("drain-ignores-deadlines") { least } else { least.max(instance.last_deadline()) };
+        // A slot that was granted earlier may still get a request with a later deadline.
+        while timeout_at(limit(), self.drained(id)).await.is_err() {
+            if limit() <= Instant::now() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Whether an instance on this node may still work on an attempt of an async invocation.
+    pub fn runs_job(&self, call: CallId) -> bool {
+        self.jobs.runs(call)
+    }
+
+    /// Resolves after [`runs_job`](Self::runs_job) may have become false. For one waiter.
+    pub async fn job_stopped(&self) {
+        self.jobs.stopped.notified().await;
+    }
+
+    /// To be called when nothing of a removed instance runs any more.
+    pub fn has_stopped(&self, id: InstanceId) {
+        self.jobs.end_all_of(id);
     }
 
     /// Drains all instances and waits until no slot is taken, including slots that were promised to other nodes. To be

@@ -30,6 +30,7 @@ use crate::messages::{
 use crate::metrics::Metrics;
 use crate::proxy::attempt::{Attempt, Message};
 use crate::proxy::incoming::Incoming;
+use crate::proxy::job::RECORDING_TIME;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::StreamedBody;
 use crate::proxy::response_body::ResponseBody;
@@ -132,7 +133,7 @@ impl RemoteGateways {
         ]);
         let request = Request { lines, added: added.present(), ..Request::new(&method, &target, headers) };
         metrics.forwarded.fetch_add(1, Relaxed);
-        let deadline = sleep_until(attempt.deadline + EXTRA_TIME);
+        let deadline = sleep_until(give_up_at(&attempt));
         let began = Instant::now();
         let lost = async {
             peer.lost().cancelled().await;
@@ -171,8 +172,7 @@ impl RemoteGateways {
                 if let Some(body) = &streamed {
                     body.answer_began();
                 }
-                let mut limits =
-                    Limits::new(attempt.deadline + EXTRA_TIME, Removal::new(peer.lost().clone()));
+                let mut limits = Limits::new(give_up_at(&attempt), Removal::new(peer.lost().clone()));
                 // A node that answers although it counts as lost was restarted before the request arrived.
                 if peer.lost().is_cancelled() {
                     limits.ignore_removal();
@@ -185,7 +185,7 @@ impl RemoteGateways {
                 Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, attempt.client)))
             }
             Some(b"failed") => {
-                let left = attempt.deadline.saturating_duration_since(Instant::now()) + EXTRA_TIME;
+                let left = give_up_at(&attempt).saturating_duration_since(Instant::now()).max(EXTRA_TIME);
                 let text = timeout(left, read_message(incoming)).await.ok().and_then(Result::ok);
                 let error = text.and_then(|text| serde_json::from_slice(&text).ok());
                 Err(error.unwrap_or_else(|| {
@@ -244,9 +244,16 @@ struct ForwardedAttempt<'a> {
     upgrade: Option<Upgrade>,
 }
 
+/// The other node enforces the deadline itself. For a job, it also decides when the time begins.
+fn give_up_at(attempt: &Attempt<'_>) -> Instant {
+    let for_job = attempt.job.map(|job| job.longest().saturating_sub(job.limit) + RECORDING_TIME);
+    attempt.deadline + for_job.unwrap_or_default() + EXTRA_TIME
+}
+
 fn envelope(attempt: &Attempt<'_>) -> Envelope {
     let left = attempt.deadline.saturating_duration_since(Instant::now());
-    let Billing { account, is_anonymous, function, durability, may_retry } = attempt.billing.clone();
+    let Billing { account, is_anonymous, function, durability, may_retry, is_result_kept } =
+        attempt.billing.clone();
     Envelope {
         invocation: attempt.invocation.to_string(),
         account,
@@ -257,6 +264,8 @@ fn envelope(attempt: &Attempt<'_>) -> Envelope {
         waited_us: attempt.queued_at.map(|since| as_us(since.elapsed())),
         left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
         version: attempt.version,
+        is_result_kept,
+        job: attempt.job,
     }
 }
 

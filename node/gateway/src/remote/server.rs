@@ -112,7 +112,7 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
         accepts_trailers,
         upgrade,
     };
-    match forward(gateway.config.node, &gateway.instances, slot, attempt, message).await {
+    match forward(&gateway, slot, attempt, message).await {
         Ok(response) => with_result(response.map(Body::stream), "answer"),
         Err(error) => {
             if let Some(rest) = streamed.as_deref().and_then(StreamedBody::take_unread) {
@@ -134,16 +134,17 @@ fn take_slot(gateway: &Gateway, token: &str, envelope: &Envelope) -> Option<Slot
 
 fn attempt(envelope: &Envelope, client: Option<Arc<ClientConnection>>) -> Attempt<'_> {
     let now = Instant::now();
-    let Envelope { is_anonymous, durability, may_retry, .. } = *envelope;
+    let Envelope { is_anonymous, durability, may_retry, is_result_kept, .. } = *envelope;
     let (account, function) = (envelope.account.clone(), envelope.function.clone());
     let waited = envelope.waited_us.map(Duration::from_micros);
     Attempt {
         invocation: &envelope.invocation,
-        billing: Billing { account, is_anonymous, function, durability, may_retry },
+        billing: Billing { account, is_anonymous, function, durability, may_retry, is_result_kept },
         queued_at: waited.map(|waited| now.checked_sub(waited).unwrap_or(now)),
         deadline: now + Duration::from_millis(envelope.left_ms),
         client,
         version: envelope.version,
+        job: envelope.job,
     }
 }
 

@@ -276,7 +276,7 @@ impl Provider {
 }
 
 fn read_secret(file: &Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(file);
+    let text = muster_files::text::read(file);
     let text = text.with_context(|| format!("cannot read `client_secret_file` {}", file.display()))?;
     Ok(text.trim().to_owned())
 }

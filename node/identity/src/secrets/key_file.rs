@@ -12,7 +12,7 @@ use super::sealing::SealingKey;
 
 /// Reads the keys. Empty if there is no such file.
 pub(super) fn read(path: &Path) -> anyhow::Result<Vec<SealingKey>> {
-    let text = match fs::read_to_string(path) {
+    let text = match muster_files::text::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         text => text.with_context(|| format!("cannot read `secrets.key_file` {}", path.display()))?,
     };

@@ -68,6 +68,25 @@ struct Inner {
 #[error("this node has no key for secrets yet, and could not get one from another node: try again")]
 pub struct NoKey;
 
+/// Why a secret cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretError {
+    #[error("the account `{account}` has no secret `{name}`: set it with `muster secret set {name}`")]
+    Unset { account: AccountName, name: SecretName },
+    #[error(
+        "the secret `{name}` cannot be decrypted, because no node has its key {key}: add the key from an old \
+         `secrets.key_file` to this node's, or set the secret again"
+    )]
+    KeyLost { name: SecretName, key: SealingKeyId },
+    #[error("the secret `{0}` is damaged: set it again")]
+    Damaged(SecretName),
+}
+
+/// Secrets are encrypted with a key that no reachable node has.
+#[derive(Debug, thiserror::Error)]
+#[error("no node has the key {0} for secrets in its `secrets.key_file`")]
+pub struct KeyLost(SealingKeyId);
+
 /// The purpose of a value that the nodes encrypt for themselves. It cannot be decrypted for another purpose.
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose<'a> {
@@ -145,12 +164,12 @@ impl Secrets {
     }
 
     /// Fetches and saves the keys of all secrets. There are several if secrets were set after a restore without the old key.
-    pub async fn fetch_missing(&self) -> Result<(), String> {
+    pub async fn fetch_missing(&self) -> Result<(), KeyLost> {
         let (used, count) = (self.0.consensus.cluster_state().secrets.keys(), self.0.keys.lock().len());
         let mut result = Ok(());
         for id in used {
             if self.key(Some(id)).await.is_none() {
-                result = Err(format!("no node has the key {id} for secrets in its `secrets.key_file`"));
+                result = Err(KeyLost(id));
             }
         }
         self.current().await;
@@ -200,29 +219,21 @@ impl Secrets {
         })
     }
 
-    /// The present values of an account's secrets. An error says what is wrong, for people.
+    /// The present values of an account's secrets.
     pub async fn reveal(
         &self,
         account: &AccountName,
         names: &BTreeSet<SecretName>,
-    ) -> Result<SecretValues, String> {
+    ) -> Result<SecretValues, SecretError> {
         let mut values = SecretValues::new();
         for name in names {
             let secret = self.0.consensus.with_state(|state| state.secrets.get(account, name).cloned());
-            let secret = secret.ok_or_else(|| {
-                format!(
-                    "the account `{account}` has no secret `{name}`: set it with `muster secret set {name}`"
-                )
-            })?;
-            let key = self.key(Some(secret.key)).await.ok_or_else(|| {
-                format!(
-                    "the secret `{name}` cannot be decrypted, because no node has its key {}: add the key from an old \
-                     `secrets.key_file` to this node's, or set the secret again",
-                    secret.key
-                )
-            })?;
+            let secret =
+                secret.ok_or_else(|| SecretError::Unset { account: account.clone(), name: name.clone() })?;
+            let key = self.key(Some(secret.key)).await;
+            let key = key.ok_or_else(|| SecretError::KeyLost { name: name.clone(), key: secret.key })?;
             let value = key.open(account, name, &secret.value.0);
-            let value = value.ok_or_else(|| format!("the secret `{name}` is damaged: set it again"))?;
+            let value = value.ok_or_else(|| SecretError::Damaged(name.clone()))?;
             values.insert(name.clone(), SecretValue::new(value));
         }
         Ok(values)

@@ -1,13 +1,28 @@
 // Calls `handle(event, context)` of a file for each request. See docs/guides/functions.md.
 const path = require("node:path");
 const { pathToFileURL } = require("node:url");
+const { inspect } = require("node:util");
 
-// What the function prints goes to the log: stdout belongs to the protocol.
-const write = process.stdout.write.bind(process.stdout);
+// The protocol has a socket of its own, except behind a program that starts Node. What the function prints goes to the log.
+const descriptor = process.env.MUSTER_PROTOCOL_FD;
+delete process.env.MUSTER_PROTOCOL_FD;
+const socket = descriptor && new (require("node:net").Socket)({ fd: Number(descriptor), readable: true, writable: true });
+const output = socket || process.stdout;
+const write = output.write.bind(output);
 const send = (message) => write(JSON.stringify(message) + "\n");
-process.stdout.write = process.stderr.write.bind(process.stderr);
-// The adapter closes stdin when all requests are done.
-process.on("SIGTERM", () => {});
+if (!socket) process.stdout.write = process.stderr.write.bind(process.stderr);
+
+// The adapter closes its side when all requests are done.
+let isSignalled = false;
+process.on("SIGTERM", () => (isSignalled = true));
+let hasHooks = false;
+process.on("newListener", (event) => (hasHooks ||= event === "SIGTERM"));
+
+// With shutdown hooks, the process ends when they are done, or when the node's grace period is over.
+function shutDown() {
+  if (!hasHooks) process.exit();
+  if (!isSignalled) process.emit("SIGTERM", "SIGTERM");
+}
 
 // JSON as a value, other text as a string, anything else as a Buffer. No body is an empty object.
 function eventOf(request, body) {
@@ -51,23 +66,24 @@ async function main() {
   if (typeof handle !== "function") throw new Error(`${file} exports no function \`handle\``);
   send({ ready: true });
   let pieces = [];
-  for await (const piece of process.stdin) {
+  for await (const piece of socket || process.stdin) {
     let start = 0;
     for (let end; (end = piece.indexOf(10, start)) >= 0; start = end + 1) {
       const line = Buffer.concat([...pieces, piece.subarray(start, end)]);
       pieces = [];
       const request = JSON.parse(line);
-      answer(handle, request).then(
-        (message) => send({ id: request.id, ...message }),
-        (error) => send({ id: request.id, error: String(error?.stack ?? error) }),
-      );
+      answer(handle, request)
+        .then((message) => send({ id: request.id, ...message }))
+        .catch((error) => send({ id: request.id, error: inspect(error) }));
     }
     pieces.push(piece.subarray(start));
   }
-  process.exit();
+  shutDown();
 }
 
 main().catch((error) => {
   console.error(error);
+  // A failed launch shows the last lines of the output.
+  if (error instanceof Error) console.error(`${error.name}: ${error.message.split("\n")[0]}`);
   process.exit(1);
 });

@@ -11,7 +11,28 @@ os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
 sys.stdout = sys.stderr
 
 # The adapter closes stdin when all requests are done.
-signal.signal(signal.SIGTERM, lambda *_: None)
+postpone = lambda *_: None
+signal.signal(signal.SIGTERM, postpone)
+shutdown_hook = signal.SIG_DFL
+forking = threading.local()
+
+
+def before_fork():
+    # Python drops the signals that a child gets before it has restored its handlers.
+    forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+
+def after_fork():
+    signal.pthread_sigmask(signal.SIG_SETMASK, forking.mask)
+
+
+def in_child():
+    if signal.getsignal(signal.SIGTERM) is postpone:
+        signal.signal(signal.SIGTERM, shutdown_hook)
+    after_fork()
+
+
+os.register_at_fork(before=before_fork, after_in_parent=after_fork, after_in_child=in_child)
 
 file = sys.argv[1]
 sys.argv = sys.argv[1:]
@@ -22,6 +43,13 @@ module = sys.modules[name] = importlib.util.module_from_spec(spec)
 spec.loader.exec_module(module)
 handle = module.handle
 lock = threading.Lock()
+# The function's own handler runs after the last request.
+if signal.getsignal(signal.SIGTERM) is not postpone:
+    shutdown_hook = signal.signal(signal.SIGTERM, postpone) or signal.SIG_DFL
+parallel = int(os.environ.get("MUSTER_CONCURRENCY", "1")) > 1
+CO_COROUTINE = 0x80
+is_async = bool(getattr(getattr(handle, "__code__", None), "co_flags", 0) & CO_COROUTINE)
+loop = None
 
 
 def send(message):
@@ -59,9 +87,7 @@ def answer(request):
     )
     result = handle(event_of(body), context)
     if hasattr(result, "__await__"):
-        import asyncio
-
-        result = asyncio.run(wait(result))
+        result = complete(result)
     message = {}
     if isinstance(result, dict) and "statusCode" in result:
         message = {"status": result["statusCode"], "headers": result.get("headers") or {}}
@@ -73,8 +99,43 @@ def answer(request):
     return message
 
 
-async def wait(result):
-    return await result
+def event_loop():
+    """The one loop of this instance. asyncio is imported only for functions that need it."""
+    global loop
+    import asyncio, warnings
+
+    with lock:
+        if loop is None:
+            try:
+                # The function may have bound its clients to this loop while it was loaded.
+                with warnings.catch_warnings():
+                    warnings.simplefilter("ignore")
+                    loop = asyncio.get_event_loop()
+            except RuntimeError:
+                pass
+            if loop is None or loop.is_closed():
+                loop = asyncio.new_event_loop()
+            if parallel and not is_async:
+                threading.Thread(target=loop.run_forever, daemon=True).start()
+    return loop
+
+
+def complete(awaitable):
+    import asyncio
+
+    async def wait():
+        try:
+            return await awaitable, None
+        except BaseException as error:  # SystemExit would stop the loop
+            return None, error
+
+    if is_async or parallel:
+        result, error = asyncio.run_coroutine_threadsafe(wait(), event_loop()).result()
+    else:
+        result, error = event_loop().run_until_complete(wait())
+    if error is not None:
+        raise error
+    return result
 
 
 def serve(line):
@@ -91,10 +152,27 @@ def serve(line):
         send({"id": request["id"], "error": text.rstrip()})
 
 
-send({"ready": True})
-parallel = int(os.environ.get("MUSTER_CONCURRENCY", "1")) > 1
-for line in requests:
-    if parallel:
-        threading.Thread(target=serve, args=(line,), daemon=True).start()
-    else:
-        serve(line)
+def serve_all():
+    send({"ready": True})
+    for line in requests:
+        if parallel:
+            threading.Thread(target=serve, args=(line,), daemon=True).start()
+        else:
+            serve(line)
+
+
+def feed_loop():
+    try:
+        serve_all()
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+
+
+if is_async:
+    # In the thread that loaded the function, and also between requests.
+    event_loop().call_soon(threading.Thread(target=feed_loop, daemon=True).start)
+    loop.run_forever()
+else:
+    serve_all()
+if callable(shutdown_hook):
+    shutdown_hook(signal.SIGTERM, None)

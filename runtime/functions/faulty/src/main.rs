@@ -14,10 +14,12 @@
 //! | `truncate` | declares 1000 bytes, sends 7 and closes |
 //! | `reach` | reads its secrets, invokes other functions and connects to other hosts, by its path; see [`reach`](reach::reach) |
 //! | `record` | reports each execution to `COLLECTOR`; see [`record`] |
+//! | `job` | reports to `COLLECTOR` while it works; see [`job`] |
 //!
 //! `LOAD_MS` (default 0) delays the start. `WORK_MS` (default 0) delays each response of `echo`.
 
 mod echo;
+mod job;
 mod raw;
 mod reach;
 mod record;
@@ -55,9 +57,10 @@ async fn main() -> anyhow::Result<ExitCode> {
         "truncate" => raw::serve(server.address(), raw::TRUNCATED).await?,
         "reach" => server.serve(reach::reach).await?,
         "record" => server.grace(HANG_GRACE).serve(record::handler()?).await?,
+        "job" => server.grace(HANG_GRACE).serve(job::answer).await?,
         other => bail!(
             "MODE is `{other}`; expected echo, crash, never-ready, exit-mid-request, nonsense, hang, \
-             slow-stream, big, hello, truncate, reach or record"
+             slow-stream, big, hello, truncate, reach, record or job"
         ),
     }
     Ok(ExitCode::SUCCESS)

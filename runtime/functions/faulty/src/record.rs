@@ -12,7 +12,7 @@ use tokio::net::{TcpStream, UnixStream};
 use crate::{MID_REQUEST_STATUS, query_number, query_text};
 
 /// The collector's `host:port`, or the path of its Unix socket.
-const COLLECTOR_VARIABLE: &str = "COLLECTOR";
+pub(crate) const COLLECTOR_VARIABLE: &str = "COLLECTOR";
 const WORK_MS_MAX: u64 = 3_600_000;
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// `exhaust` allocates memory in pieces of this size.

@@ -218,6 +218,27 @@ fn bench_uses_unicode_only_in_a_utf8_locale() {
 }
 
 #[test]
+fn redrive_goes_oldest_first_and_reports_what_is_refused() {
+    let dead = |id: &str, second: u8| {
+        json!({"id": id, "function": "alpha", "account": "alice", "state": "dead", "cause": "async", "attempts": 3,
+            "run_ms": 1, "accepted_at": format!("2020-01-02T03:04:0{second}.000Z"), "deliveries": []})
+    };
+    let node = FakeNode::new(move |seen, earlier| match (seen.method.as_str(), earlier) {
+        ("GET", 0) => Reply::json(200, &json!([dead("a", 3), dead("c", 2)])),
+        ("GET", 1) => Reply::json(200, &json!([dead("b", 1)])),
+        ("GET", _) => Reply::json(200, &json!([])),
+        _ if seen.target.contains("/c/") => Reply::problem(409, "Conflict", "its function was deleted"),
+        _ => Reply::json(202, &dead("a", 3)),
+    });
+    let ran = run(&node, "redrive alpha");
+    assert_eq!(node.lines()[3..], ["b", "c", "a"].map(|id| format!("POST /v1/invocations/{id}/redrive")));
+    assert_eq!(ran.status, 1, "{}", ran.stderr);
+    for part in ["2 dead letters of `alpha` will be retried", "1 of the 3", "its function was deleted"] {
+        assert!(ran.stderr.contains(part), "{}", ran.stderr);
+    }
+}
+
+#[test]
 fn redrive_fails_for_an_unknown_function() {
     let node = node();
     let known = run(&node, "redrive alpha");

@@ -189,7 +189,7 @@ fn a_lost_response_to_a_change_is_reported_as_uncertain() {
     for (line, doubt) in [("accounts create bob", true), ("invoke alpha -d x", true), ("accounts", false)] {
         let ran = run(&breaking, line);
         assert_eq!(
-            (ran.status, ran.stderr.contains("may have been made")),
+            (ran.status, ran.stderr.contains("may have taken effect")),
             (1, doubt),
             "{line}: {}",
             ran.stderr

@@ -194,6 +194,7 @@ fn tables_and_requests_by_command() {
              instance-time      2  EUR       the account's plan\n\
              team             0.5  EUR       -\n",
         ),
+        ("statement alice --deleted", "GET /v1/statements/alice?deleted=true", "*"),
         ("statement alice --csv focus", "GET /v1/statements/alice?format=focus", "BilledCost\n2\n"),
         (
             "decisions alpha",

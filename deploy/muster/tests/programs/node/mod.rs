@@ -122,8 +122,9 @@ async fn metrics_are_valid_and_count_each_function() {
     let request = muster_client::Request::new(http::Method::GET, muster_client::Body::empty());
     let error = client.invoke("late", request).await.unwrap_err();
     assert_eq!(error.status(), Some(504), "{error}");
-    let spec =
-        serde_json::json!({ "command": ["sleep", "60"], "timeout_ms": 100, "retry": { "attempts": 1 } });
+    let spec = serde_json::json!({
+        "command": ["sleep", "60"], "timeout_ms": 100, "startup_timeout_ms": 1000, "retry": { "attempts": 1 }
+    });
     client.put_function("background", &serde_json::from_value(spec).unwrap()).await.unwrap();
     let request = muster_client::Request::new(http::Method::GET, muster_client::Body::empty());
     let call = client.invoke_async("background", request).await.unwrap();
@@ -147,7 +148,6 @@ async fn metrics_are_valid_and_count_each_function() {
         ("muster_function_requests_waiting", &[late], Some(0.0)),
         ("muster_function_cold_starts_total", &[late], Some(0.0)),
         ("muster_function_cold_starts_total", &[("function", "(other)")], Some(0.0)),
-        ("muster_invocations_total", &[("outcome", "deadline")], Some(2.0)),
         ("muster_functions", &[], Some(2.0)),
         ("muster_calls_waiting", &[], Some(0.0)),
         ("muster_calls_running", &[], Some(0.0)),
@@ -158,4 +158,8 @@ async fn metrics_are_valid_and_count_each_function() {
     ] {
         assert_eq!(value(name, labels), want, "{name} {labels:?}");
     }
+    // The async attempt ends with its deadline or with the failed launch, whichever comes first.
+    let outcomes = samples.iter().filter(|((name, _), _)| name == "muster_invocations_total");
+    assert_eq!(outcomes.map(|(_, count)| count).sum::<f64>(), 2.0);
+    assert!(value("muster_invocations_total", &[("outcome", "deadline")]) >= Some(1.0));
 }

@@ -32,10 +32,10 @@ impl<'a> Page<'a> {
     }
 
     /// Adds a top-level key from a field of another struct.
-    pub(super) fn add_required_key(&mut self, owner: &str, key: &str) {
+    pub(super) fn add_key(&mut self, owner: &str, key: &str, default: &str) {
         let (file, owner) = self.sources.structs(owner).pop().expect("the struct exists");
         let field = owner.fields.iter().find(|field| name_of(field) == key).expect("the field exists");
-        self.extra_rows.push(self.row(key, field, file, "required".to_owned()));
+        self.extra_rows.push(self.row(key, field, file, default.to_owned()));
     }
 
     /// `required` is a file with every table and only the required keys.

@@ -53,7 +53,8 @@ fn the_cli_page_is_current() {
 fn the_function_toml_page_is_current() {
     let sources = Sources::below(&["node/api/src", "client/cli/src"]);
     let mut page = Page::new(&sources);
-    page.add_required_key("FunctionFile", "name");
+    page.add_key("FunctionFile", "name", "required");
+    page.add_key("FunctionFile", "build", "unset");
     check("function-toml.md", &page.render::<FunctionSpec>(FUNCTION_TABLES));
     for mut example in examples("function-toml.md") {
         assert!(example.remove("name").is_some(), "an example has no `name`");

@@ -37,12 +37,14 @@ pub(super) struct Member {
 }
 
 impl State {
-    /// Takes a slot of the least loaded instance, and of one whose last request failed only if no other is free. Among
-    /// equals the first is chosen, so that the others stay idle and can be stopped.
+    /// Takes a slot of the least loaded instance, and of one whose last request failed or that a job has claimed only
+    /// if no other is free. Among equals the first is chosen, so that the others stay idle and can be stopped.
     pub(super) fn take_free(&mut self) -> Option<Arc<Instance>> {
         let now = Instant::now();
         let free = self.members.iter_mut().filter(|member| member.has_free_slot(now));
-        let has_failed = |member: &Member| member.instance.last_failed.load(Relaxed);
+        let has_failed = |member: &Member| {
+            member.instance.last_failed.load(Relaxed) || member.instance.company.is_claimed()
+        };
         let chosen = free.min_by(|a, b| {
             let a_load = u64::from(a.in_flight) * u64::from(b.instance.concurrency);
             let b_load = u64::from(b.in_flight) * u64::from(a.instance.concurrency);
@@ -91,8 +93,11 @@ impl Member {
     }
 
     /// Adds the slot time since the last call. Called before each change of `in_flight`, so that `busy` is exact.
+    /// A job that runs alone counts for all slots, so that other jobs get another instance.
     pub(super) fn count(&mut self, now: Instant) {
-        self.busy += now.duration_since(self.counted_at) * self.in_flight;
+        let slots =
+            if self.instance.company.is_claimed() { self.instance.concurrency } else { self.in_flight };
+        self.busy += now.duration_since(self.counted_at) * slots;
         self.counted_at = now;
     }
 }

@@ -1,0 +1,44 @@
+//! `drain`: a node is drained for a while. Its instances and jobs move to the others, and no job may be cut short.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use async_trait::async_trait;
+
+use super::{Fault, FaultInfo, Layer, Target};
+use crate::Cluster;
+use crate::wait::until;
+
+/// If other faults prevent it for this long, nothing is tested.
+const BEGINS_WITHIN: Duration = Duration::from_secs(45);
+/// Longer than any other fault.
+const ENDS_WITHIN: Duration = Duration::from_secs(120);
+
+const INFO: FaultInfo = FaultInfo::new("drain", Layer::Members, (1_000, 6_000)).sparing_a_majority();
+
+pub(super) struct Drain;
+
+#[async_trait]
+impl Fault for Drain {
+    fn info(&self) -> &FaultInfo {
+        &INFO
+    }
+
+    async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>> {
+        let (client, mut drained) = (cluster.client(), Vec::new());
+        for node in &target.nodes {
+            let drain = || async { Ok(client.drain_node(*node).await.map(|()| *node)?) };
+            drained.extend(until("a node is drained", BEGINS_WITHIN, drain).await.ok());
+        }
+        Ok(drained)
+    }
+
+    async fn heal(&self, cluster: &Cluster, target: &Target) -> Result<()> {
+        let client = cluster.client();
+        for node in &target.nodes {
+            until("a node is undrained", ENDS_WITHIN, || async { Ok(client.undrain_node(*node).await?) })
+                .await?;
+        }
+        Ok(())
+    }
+}

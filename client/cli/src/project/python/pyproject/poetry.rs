@@ -1,0 +1,83 @@
+//! Translates Poetry's own syntax for dependencies into that of PEP 508.
+
+use toml::Value;
+
+use super::{list, text};
+
+/// `None` for a dependency that only an extra needs.
+pub(super) fn requirement(name: &str, value: &Value) -> Option<String> {
+    if value.get("optional").and_then(Value::as_bool) == Some(true) {
+        return None;
+    }
+    let mut line = name.to_owned();
+    let extras: Vec<&str> = list(value, "extras").filter_map(Value::as_str).collect();
+    if !extras.is_empty() {
+        line += &format!("[{}]", extras.join(","));
+    }
+    let versions = specifiers(value.as_str().or(text(value, "version")).unwrap_or("*"));
+    line +=
+        &Vec::from_iter(versions.iter().map(|(operator, version)| format!("{operator}{version}"))).join(",");
+    let python = specifiers(text(value, "python").unwrap_or("*"));
+    let markers =
+        python.iter().map(|(operator, version)| format!("python_full_version {operator} '{version}'"));
+    let platform = text(value, "platform").map(|platform| format!("sys_platform == '{platform}'"));
+    let markers: Vec<String> =
+        markers.chain(platform).chain(text(value, "markers").map(|own| format!("({own})"))).collect();
+    Some(if markers.is_empty() { line } else { format!("{line} ; {}", markers.join(" and ")) })
+}
+
+/// Operators with their versions. PEP 508 has no alternatives (`||`), so only a lock file limits these.
+fn specifiers(constraint: &str) -> Vec<(&str, String)> {
+    let (mut found, mut rest) = (Vec::new(), if constraint.contains('|') { "" } else { constraint });
+    while let Some(start) = rest.find(|letter: char| letter.is_ascii_digit()) {
+        let operator = rest[..start].trim_matches([' ', ',', '*']);
+        let version;
+        (version, rest) = rest[start..].split_once([' ', ',']).unwrap_or((&rest[start..], ""));
+        let number =
+            |part: &str| part.split(|letter: char| !letter.is_ascii_digit()).next()?.parse::<u64>().ok();
+        let mut numbers: Vec<u64> = version.split('.').map_while(number).collect();
+        let raised = match operator {
+            "^" => numbers.iter().position(|number| *number != 0).unwrap_or(usize::MAX),
+            "~" => 1,
+            _ => {
+                found.push((if matches!(operator, "" | "=") { "==" } else { operator }, version.to_owned()));
+                continue;
+            }
+        };
+        numbers.truncate(raised.saturating_add(1));
+        if let Some(last) = numbers.last_mut() {
+            *last = last.saturating_add(1);
+        }
+        found.extend([
+            (">=", version.to_owned()),
+            ("<", Vec::from_iter(numbers.iter().map(u64::to_string)).join(".")),
+        ]);
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn constraints_mean_what_poetrys_manual_says() {
+        for (given, translated) in [
+            ("'^1.2.3'", "a>=1.2.3,<2"),
+            ("'^0.2.3'", "a>=0.2.3,<0.3"),
+            ("'^0.0.3'", "a>=0.0.3,<0.0.4"),
+            ("'^0.0'", "a>=0.0,<0.1"),
+            ("'~1.2.3'", "a>=1.2.3,<1.3"),
+            ("'~1'", "a>=1,<2"),
+            ("'~=1.2'", "a~=1.2"),
+            ("'*'", "a"),
+            ("'1.2.*'", "a==1.2.*"),
+            ("'>= 1.2, < 1.5'", "a>=1.2,<1.5"),
+            ("{ version = '1', extras = ['b'], python = '<3.11' }", "a[b]==1 ; python_full_version < '3.11'"),
+            ("{ path = '../a' }", "a"),
+        ] {
+            let file: toml::Table = format!("a = {given}").parse().unwrap();
+            assert_eq!(requirement("a", &file["a"]).unwrap(), translated);
+        }
+    }
+}

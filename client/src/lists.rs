@@ -1,0 +1,163 @@
+//! Reads the lists of the API page by page.
+
+use http::HeaderMap;
+use http::header::LINK;
+use muster_api as api;
+use reqwest::Url;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::{Client, Error, UsageQuery, lenient, plans};
+
+/// A list with its filters. [`Client::page`] reads a part of it.
+#[derive(Clone, Debug)]
+pub struct List<T> {
+    segments: Vec<String>,
+    query: Vec<(&'static str, String)>,
+    read: fn(&Value) -> serde_json::Result<Vec<T>>,
+}
+
+/// A part of a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page<T> {
+    pub items: Vec<T>,
+    /// The value of `after` for the next page. `None` on the last one.
+    pub next: Option<String>,
+}
+
+fn list<T: DeserializeOwned>(segments: &[&str], query: &[(&'static str, Option<&str>)]) -> List<T> {
+    List {
+        segments: segments.iter().map(|&segment| segment.to_owned()).collect(),
+        query: query.iter().filter_map(|&(name, value)| Some((name, value?.to_owned()))).collect(),
+        read: lenient::read,
+    }
+}
+
+impl List<()> {
+    pub fn accounts() -> List<api::Account> {
+        list(&["accounts"], &[])
+    }
+
+    pub fn aliases(function: &str) -> List<api::Alias> {
+        list(&["functions", function, "aliases"], &[])
+    }
+
+    /// `from` (inclusive) and `to` (exclusive) are RFC 3339.
+    pub fn audit(from: Option<&str>, to: Option<&str>) -> List<api::AuditRecord> {
+        list(&["audit"], &[("from", from), ("to", to)])
+    }
+
+    pub fn decisions(function: Option<&str>) -> List<api::Decision> {
+        list(&["decisions"], &[("function", function)])
+    }
+
+    pub fn domains() -> List<api::Domain> {
+        list(&["domains"], &[])
+    }
+
+    pub fn functions() -> List<api::Function> {
+        list(&["functions"], &[])
+    }
+
+    pub fn instances(function: Option<&str>, with_ended: bool) -> List<api::Instance> {
+        list(&["instances"], &[("function", function), ("all", with_ended.then_some("true"))])
+    }
+
+    /// A page has 100 invocations, or up to 1,000 with a limit.
+    pub fn invocations(function: Option<&str>, state: Option<api::CallState>) -> List<api::InvocationStatus> {
+        let state = state.map(|state| state.to_string());
+        list(&["invocations"], &[("function", function), ("state", state.as_deref())])
+    }
+
+    pub fn keys(account: &str) -> List<api::Key> {
+        list(&["accounts", account, "keys"], &[])
+    }
+
+    pub fn nodes() -> List<api::Node> {
+        list(&["nodes"], &[])
+    }
+
+    pub fn packages() -> List<api::Package> {
+        list(&["packages"], &[])
+    }
+
+    pub fn plans() -> List<api::NamedPlan> {
+        let read = |json: &Value| lenient::read::<Vec<Value>>(json)?.iter().map(plans::read_plan).collect();
+        List { read, ..list(&["plans"], &[]) }
+    }
+
+    /// Those of one function, or of all that the caller may manage.
+    pub fn schedules(function: Option<&str>) -> List<api::ScheduleStatus> {
+        match function {
+            Some(function) => list(&["functions", function, "schedules"], &[]),
+            None => list(&["schedules"], &[]),
+        }
+    }
+
+    pub fn secrets() -> List<api::Secret> {
+        list(&["secrets"], &[])
+    }
+
+    pub fn usage(query: &UsageQuery) -> List<api::Usage> {
+        let UsageQuery { account, function, from, to, by } = query;
+        let by = by.map(|grain| match grain {
+            api::Grain::Hour => "hour",
+            api::Grain::Day => "day",
+            api::Grain::Month => "month",
+            api::Grain::Total => "total",
+        });
+        let (account, function, from, to) =
+            (account.as_deref(), function.as_deref(), from.as_deref(), to.as_deref());
+        list(
+            &["usage"],
+            &[("account", account), ("function", function), ("from", from), ("to", to), ("by", by)],
+        )
+    }
+
+    pub fn versions(function: &str) -> List<api::Version> {
+        list(&["functions", function, "versions"], &[])
+    }
+}
+
+impl Client {
+    /// At most `limit` items of a list, beginning after the position `after`, which [`Page::next`] gives.
+    ///
+    /// ```no_run
+    /// # async fn example(client: muster_client::Client) -> Result<(), muster_client::Error> {
+    /// let first = client.page(&muster_client::List::functions(), Some(100), None).await?;
+    /// let second = client.page(&muster_client::List::functions(), Some(100), first.next.as_deref()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn page<T: Serialize>(
+        &self,
+        list: &List<T>,
+        limit: Option<usize>,
+        after: Option<&str>,
+    ) -> Result<Page<T>, Error> {
+        let segments: Vec<&str> =
+            ["v1"].into_iter().chain(list.segments.iter().map(String::as_str)).collect();
+        let limit = limit.map(|limit| limit.to_string());
+        let mut query: Vec<(&str, &str)> =
+            list.query.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        query.extend(limit.as_deref().map(|limit| ("limit", limit)));
+        query.extend(after.map(|after| ("after", after)));
+        let response = self.get_response(&segments, &query).await?;
+        let next = next_position(&response.headers);
+        Ok(Page { items: response.json_with(list.read)?, next })
+    }
+
+    /// A list in one request.
+    pub(crate) async fn whole<T: Serialize>(&self, list: List<T>) -> Result<Vec<T>, Error> {
+        Ok(self.page(&list, None, None).await?.items)
+    }
+}
+
+fn next_position(headers: &HeaderMap) -> Option<String> {
+    let mut links = headers.get_all(LINK).iter().filter_map(|link| link.to_str().ok());
+    let target = links.find_map(|link| link.strip_prefix('<')?.strip_suffix(">; rel=\"next\""))?;
+    let url = Url::parse("http://node/").and_then(|base| base.join(target)).ok()?;
+    url.query_pairs().find(|(name, _)| name == "after").map(|(_, position)| position.into_owned())
+}

@@ -1,0 +1,255 @@
+//! Records what statements are computed from: the usage of invocations, the time of instances and packages, and closed months.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::ClusterState;
+use crate::billing;
+use crate::functions::Payer;
+use crate::ids::{AccountName, InstanceId};
+use crate::instances::Instance;
+use crate::ledger::{CHARGED_MAX, Charge, Quantities, Size, StoredPackages, UsageRow};
+use crate::mutant;
+use crate::rejection::Rejection;
+use crate::statement::Rows;
+use crate::units::{Month, Timestamp};
+use crate::version::Version;
+
+/// How the shares of callers in running instances are computed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shares {
+    /// Hour by hour, as when the instance ends.
+    Exact,
+    /// In one step, which may differ by some milliseconds.
+    Estimated,
+}
+
+impl ClusterState {
+    /// The rows of a statement, with the time of running instances and of stored packages until now.
+    pub(super) fn billable_rows(
+        &self,
+        account: &AccountName,
+        month: Month,
+        shares: Shares,
+        now: Timestamp,
+    ) -> Rows {
+        let now = now.max(self.clock);
+        let billable = &self.ledger.billable;
+        let mut rows = Rows::new();
+        for ((_, _, period, function, size), quantities) in billable.of(account, month) {
+            rows.insert((*period, function.clone(), *size), *quantities);
+        }
+        if month < billable.open() {
+            return rows;
+        }
+        let mut add = |period: Timestamp, function, size, quantities: Quantities| {
+            if billable.month_of(period) == month {
+                rows.entry((period, function, size)).or_default().add(&quantities);
+            }
+        };
+        for (_, instance) in self.instances.live() {
+            let memory_mb = instance.resources.memory_mb;
+            let mut add = |(period, quantities): (Timestamp, Quantities)| {
+                if quantities.instance_mb_ms > 0 {
+                    add(period, Some(instance.function.clone()), Size::of(memory_mb), quantities);
+                }
+            };
+            if shares == Shares::Exact
+                && instance.payer == Payer::Callers
+                && instance.busy_by.contains_key(account)
+            {
+                let own =
+                    billing::charges(instance, now).into_iter().filter(|charge| charge.account == *account);
+                own.flat_map(|charge| self.charge_by_price(instance, &charge, now)).for_each(add);
+            } else if let millis @ 1.. = billing::share(instance, account, now) {
+                let from = billing::priced_from(instance, account);
+                self.time_by_price(account, from, now, millis, memory_mb).for_each(&mut add);
+            }
+        }
+        if let Some(stored) = billable.stored().get(account) {
+            for (period, quantities) in self.stored_by_price(account, *stored, now) {
+                add(period, None, Size::default(), quantities);
+            }
+        }
+        rows
+    }
+
+    /// Splits `millis` of an instance's time, which an account pays for the time from `from` to `to`, by price period.
+    fn time_by_price(
+        &self,
+        account: &AccountName,
+        from: Timestamp,
+        to: Timestamp,
+        millis: u64,
+        memory_mb: u64,
+    ) -> impl Iterator<Item = (Timestamp, Quantities)> + use<> {
+        // An hour before the first call is charged at the prices of the first call.
+        let to = to.max(Timestamp(from.0 + 1));
+        self.plans.split(account, from, to, millis).map(move |(period, millis)| {
+            (period, Quantities { instance_mb_ms: millis * memory_mb, ..Quantities::default() })
+        })
+    }
+
+    fn stored_by_price(
+        &self,
+        account: &AccountName,
+        stored: StoredPackages,
+        until: Timestamp,
+    ) -> impl Iterator<Item = (Timestamp, Quantities)> + use<> {
+        let StoredPackages { bytes, since } = stored;
+        self.plans.split(account, since, until, until.since(since).0).map(move |(period, millis)| {
+            let package_byte_ms = u128::from(bytes) * u128::from(millis);
+            (period, Quantities { package_byte_ms, ..Quantities::default() })
+        })
+    }
+
+    /// Adds an instance's time until `until` to the ledger.
+    pub(super) fn charge(&mut self, instance: &Instance, until: Timestamp) {
+        let (function, size) = (&instance.function, Size::of(instance.resources.memory_mb));
+        for charge in billing::charges(instance, until) {
+            for (period, quantities) in self.charge_by_price(instance, &charge, until) {
+                self.ledger.billable.add(&charge.account, period, Some(function), size, &quantities);
+            }
+            self.ledger.add_charge(function, charge);
+        }
+    }
+
+    fn charge_by_price(
+        &self,
+        instance: &Instance,
+        charge: &Charge,
+        until: Timestamp,
+    ) -> impl Iterator<Item = (Timestamp, Quantities)> + use<> {
+        let from = charge.hour.start().max(billing::priced_from(instance, &charge.account));
+        let to = charge.hour.next().start().min(until);
+        self.time_by_price(&charge.account, from, to, charge.time.millis, instance.resources.memory_mb)
+    }
+
+    /// Charges an instance that its callers share until the start of today, before a new call changes their shares.
+    pub(super) fn fix_earlier_shares(&mut self, id: InstanceId) {
+        let today = self.clock.hour().day().start();
+        let is_open = |instance: &&Arc<Instance>| {
+            instance.payer == Payer::Callers && !instance.phase.is_ended() && instance.charged_from() < today
+        };
+        if let Some(instance) = self.instances.get(id).filter(is_open).cloned()
+            && self.version >= Version::THIRD
+            && !mutant!("earlier-shares-change")
+        {
+            self.charge(&instance, today);
+            self.instances
+                .update(id, None, |instance| instance.charged_until = Some(today))
+                .expect("it is live");
+        }
+    }
+
+    /// Charges the start-up of an instance that has ended, if it was launched for a burst.
+    pub(super) fn charge_burst(&mut self, ended: &Instance, now: Timestamp) {
+        let memory_mb = ended.resources.memory_mb;
+        for charge in billing::burst_charges(ended, now) {
+            let burst_mb_ms = charge.time.burst_startup_millis * memory_mb;
+            let quantities = Quantities { burst_mb_ms, ..Quantities::default() };
+            let period = self.plans.price_period(&charge.account, now);
+            let (function, size) = (Some(&ended.function), Size::of(memory_mb));
+            self.ledger.billable.add(&charge.account, period, function, size, &quantities);
+            self.ledger.add_charge(&ended.function, charge);
+        }
+    }
+
+    /// The price is that of the moment when the usage is recorded, or of the end of its hour if it arrives later.
+    pub(super) fn bill_usage(&mut self, row: &UsageRow) {
+        let (first, end) = (row.hour.start(), row.hour.next().start());
+        let at = self.clock.clamp(first, Timestamp(end.0 - 1));
+        let period = self.plans.price_period(&row.account, at);
+        let usage = &row.usage;
+        // All invocations of a row ran on one instance.
+        let memory_mb = usage.memory_mb_ms.checked_div(usage.busy_ms).unwrap_or_default();
+        let quantities = Quantities {
+            invocations: usage.invocations,
+            busy_mb_ms: usage.memory_mb_ms,
+            ..Quantities::default()
+        };
+        self.ledger.billable.add(&row.account, period, Some(&row.function), Size::of(memory_mb), &quantities);
+    }
+
+    /// Charges for packages until now where an account's packages have changed.
+    pub(super) fn charge_packages(&mut self) {
+        let stored = self.ledger.billable.stored();
+        let has_changed = |account: &&AccountName| {
+            stored.get(*account).map_or(0, |stored| stored.bytes) != self.packages.owned_bytes(account)
+        };
+        let changed: BTreeSet<AccountName> =
+            stored.keys().chain(self.packages.owners()).filter(has_changed).cloned().collect();
+        for account in changed {
+            self.charge_stored(&account, self.clock);
+            let stored = StoredPackages { bytes: self.packages.owned_bytes(&account), since: self.clock };
+            self.ledger.billable.set_stored(&account, stored);
+        }
+    }
+
+    /// Charges an account for its packages until `until`.
+    fn charge_stored(&mut self, account: &AccountName, until: Timestamp) {
+        let Some(stored) = self.ledger.billable.stored().get(account).copied() else { return };
+        for (period, quantities) in self.stored_by_price(account, stored, until) {
+            self.ledger.billable.add(account, period, None, Size::default(), &quantities);
+        }
+        let since = stored.since.max(until);
+        self.ledger.billable.set_stored(account, StoredPackages { since, ..stored });
+    }
+
+    /// Charges an account that is deleted for its part of running instances. Otherwise a later account with the same name
+    /// would pay it.
+    pub(super) fn charge_deleted(&mut self, account: &AccountName) {
+        let called = self.instances.live().filter(|(_, instance)| instance.busy_by.contains_key(account));
+        let called: Vec<InstanceId> = called.map(|(id, _)| id).collect();
+        for id in called {
+            let instance = self.instances.get(id).cloned().expect("it is live");
+            self.charge(&instance, self.clock);
+            let until = self.clock;
+            let charged = self.instances.update(id, None, |instance| {
+                instance.charged_until = Some(until);
+                instance.busy_by.remove(account);
+            });
+            charged.expect("it is live");
+        }
+    }
+
+    pub(super) fn charge_instances(
+        &mut self,
+        instances: &[InstanceId],
+        until: Timestamp,
+    ) -> Result<(), Rejection> {
+        if instances.len() > CHARGED_MAX {
+            return Err(Rejection::Limit { what: "instances in one charge".into(), max: CHARGED_MAX as u64 });
+        }
+        check_ended(until, self.clock)?;
+        for id in instances {
+            let Some(instance) = self.instances.get(*id).cloned() else { continue };
+            if !instance.phase.is_ended() && instance.charged_from() < until {
+                self.charge(&instance, until);
+                self.instances.update(*id, None, |instance| instance.charged_until = Some(until))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn close_months(&mut self, open: Month) -> Result<(), Rejection> {
+        check_ended(open.start(), self.clock)?;
+        if self.instances.live().any(|(_, instance)| instance.charged_from() < open.start()) {
+            return Err(Rejection::Stale("instances are not charged until the end of the month".into()));
+        }
+        if open > self.ledger.billable.open() {
+            let accounts: Vec<AccountName> = self.ledger.billable.stored().keys().cloned().collect();
+            accounts.iter().for_each(|account| self.charge_stored(account, open.start()));
+            self.ledger.billable.close(open);
+        }
+        Ok(())
+    }
+}
+
+/// Refuses to close months that have not ended.
+fn check_ended(until: Timestamp, now: Timestamp) -> Result<(), Rejection> {
+    match until <= now && until == until.month().start() {
+        true => Ok(()),
+        false => Err(Rejection::Stale("no month ended at this time".into())),
+    }
+}

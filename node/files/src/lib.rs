@@ -1,0 +1,6 @@
+//! Files that users bring: [`text`] in the encodings of their editors, and a [`program`] that may not run.
+//!
+//! **Invariant.** This crate has no dependencies, so the CLI, the node, the sandbox and the adapter can all use it.
+
+pub mod program;
+pub mod text;

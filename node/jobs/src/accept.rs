@@ -1,0 +1,183 @@
+//! Makes a request durable on a majority of the nodes, once for each idempotency key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, Uri};
+use muster_core::calls::{CallId, CallKind, Command, KeyDigest, NewCall};
+use muster_core::units::Timestamp;
+use muster_core::{ClusterState, Command as Any, Rejection, Reply, mutant};
+use muster_gateway::BackgroundRequest;
+use muster_problem::ApiError;
+use muster_storage::blobs::FileGuard;
+use tokio::time::timeout;
+
+use crate::Calls;
+use crate::message::{Headers, RequestHead, encode};
+
+/// How long a call waits for the registration of a node that has just started.
+const REGISTRATION_LIMIT: Duration = Duration::from_secs(5);
+
+/// A call that is to be accepted.
+#[derive(Clone, Debug)]
+pub struct Draft {
+    pub id: CallId,
+    pub request: BackgroundRequest,
+    pub body: Bytes,
+    pub kind: CallKind,
+    pub key: Option<KeyDigest>,
+    /// Calls with the same ordering key run one after the other.
+    pub(crate) order: Option<KeyDigest>,
+    /// Where the answer is sent.
+    pub(crate) callback: Option<String>,
+    pub(crate) not_before: Option<Timestamp>,
+}
+
+/// What must be equal in requests with the same idempotency key.
+type Sent = (Method, Uri, Bytes);
+
+/// A call whose request is stored.
+pub(crate) enum Staged {
+    /// The first call with the same idempotency key.
+    Known(CallId),
+    New {
+        call: Box<NewCall>,
+        sent: Option<Box<Sent>>,
+        held: Option<Arc<FileGuard>>,
+    },
+}
+
+impl Calls {
+    /// Returns once the call is durable on a majority of the nodes, with its id, or with the id of the first call that has
+    /// the same idempotency key.
+    pub async fn accept(&self, draft: Draft) -> Result<CallId, ApiError> {
+        self.commit_staged(self.stage(draft).await?).await
+    }
+
+    pub(crate) async fn stage(&self, draft: Draft) -> Result<Staged, ApiError> {
+        self.registered().await?;
+        // Before the request is stored, so that refused ones do not fill the disks.
+        let (account, function) = (&draft.request.account, &draft.request.callee.function);
+        let first = self.consensus.with_state(|state| {
+            let first = draft.key.and_then(|key| state.calls.with_key(key));
+            if first.is_none() {
+                state.check_call_room(account, function, draft.body.len())?;
+            }
+            Ok(first)
+        });
+        let first = first.map_err(refused)?;
+        let sent = matches!(draft.kind, CallKind::Request | CallKind::Awaited).then(|| {
+            Box::new((draft.request.method.clone(), draft.request.target.clone(), draft.body.clone()))
+        });
+        if let Some(first) = first {
+            if let Some(sent) = &sent {
+                self.must_match_first_request(first, sent).await?;
+            }
+            return Ok(Staged::Known(first));
+        }
+        let (call, held) = self.prepare(draft).await?;
+        Ok(Staged::New { call: Box::new(call), sent, held })
+    }
+
+    /// The call is queued for the log when this is first polled.
+    pub(crate) async fn commit_staged(&self, staged: Staged) -> Result<CallId, ApiError> {
+        let (new, sent, _held) = match staged {
+            Staged::Known(first) => return Ok(first),
+            Staged::New { call, sent, held } => (*call, sent, held),
+        };
+        let own = new.id;
+        if mutant!("call-accepted-before-commit") {
+            let consensus = self.consensus.clone();
+            tokio::spawn(async move { consensus.propose(Any::Calls(Command::Accept(new))).await });
+            return Ok(own);
+        }
+        let Reply::Accepted { call } =
+            self.consensus.propose(Any::Calls(Command::Accept(new))).await?.map_err(refused)?
+        else {
+            unreachable!("the reply to an accepted call is its id")
+        };
+        if let Some(sent) = sent.filter(|_| call != own) {
+            self.must_match_first_request(call, &sent).await?;
+        }
+        Ok(call)
+    }
+
+    /// Waits until the cluster knows of this start of the node. Before, the node's calls would count as those of its earlier
+    /// run, which are lost.
+    async fn registered(&self) -> Result<(), ApiError> {
+        let is_known = |state: &ClusterState| {
+            state.nodes.get(self.own.node).is_some_and(|node| node.incarnation == self.own.incarnation)
+        };
+        let mut changes = self.consensus.changes();
+        let known = async {
+            while !self.consensus.with_state(is_known) {
+                if changes.changed().await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+        };
+        let late = || {
+            ApiError::Unavailable("this node has just started and is not registered yet: try again".into())
+        };
+        timeout(REGISTRATION_LIMIT, known).await.map_err(|_elapsed| late())
+    }
+
+    /// Refuses a request that differs from the first one with the same idempotency key.
+    async fn must_match_first_request(&self, first: CallId, sent: &Sent) -> Result<(), ApiError> {
+        // A request that a restore has lost is empty, and cannot be compared.
+        let call = self.consensus.with_state(|state| state.calls.get(first));
+        let Some(call) = call.filter(|call| call.request.bytes() > 0) else {
+            return Ok(());
+        };
+        let (head, body) = self.read_request(&call, &call.account).await?;
+        let (method, target, sent_body) = sent;
+        let difference = if head.method != method.as_str() {
+            "method"
+        } else if head.target != target.to_string() {
+            "path or query"
+        } else if body != sent_body {
+            "body"
+        } else {
+            return Ok(());
+        };
+        Err(ApiError::KeyReused(format!(
+            "`Idempotency-Key`: the invocation {first} has this key and another {difference}: send each request with a \
+             key of its own"
+        )))
+    }
+
+    /// Stores the request.
+    pub(crate) async fn prepare(&self, draft: Draft) -> Result<(NewCall, Option<Arc<FileGuard>>), ApiError> {
+        let Draft { id, request, body, kind, key, order, callback, not_before } = draft;
+        let head = RequestHead {
+            method: request.method.to_string(),
+            target: request.target.to_string(),
+            headers: Headers::from(&request.headers),
+            version: request.callee.version,
+            callback,
+            is_anonymous: request.is_anonymous,
+        };
+        let (content, held) = self.contents.keep(encode(&head, &body)).await?;
+        let new = NewCall {
+            id,
+            account: request.account,
+            function: request.callee.function,
+            kind,
+            request: content,
+            key,
+            worker: Some(self.own),
+            depth: 0,
+            order,
+            not_before,
+        };
+        Ok((new, held))
+    }
+}
+
+fn refused(rejection: Rejection) -> ApiError {
+    match rejection {
+        Rejection::Limit { what, max } => ApiError::CallsFull { what, max },
+        rejection => rejection.into(),
+    }
+}
