@@ -7,6 +7,7 @@ venv=${MUSTER_INTEROP_VENV:-$HOME/.cache/muster-ci/interop}
 "$venv/bin/pip" install --quiet --disable-pip-version-check -r requirements.txt
 # What the tests pack into functions. The tests themselves download nothing.
 "$venv/bin/pip" download --quiet --disable-pip-version-check --dest "$venv/wheels" functions-framework==3.10.2
+./gallery-downloads.sh "$venv" "$([[ $* == *slow* ]] && echo all)"
 export PIP_FIND_LINKS=$venv/wheels
 (cd rust && cargo fetch --quiet --locked)
 [ -n "${MUSTER_BIN_DIR:-}" ] || (cd ../.. && cargo build --workspace)

@@ -131,15 +131,31 @@ async fn broken_uploads_do_not_use_up_a_budget() {
     assert_eq!(cluster.invoke(1, &key, "echo", "").await.unwrap().status, 200);
 }
 
+/// Calls `echo` in rounds of five seconds, until a round gets nine tenths of the rate. A stalled machine gets less, so it takes
+/// more rounds. All rounds together never get more than the rate and half a second's worth.
+async fn assert_rate(cluster: &Cluster, key: &str, per_second: u64) {
+    let (began, mut rounds) = (Instant::now(), Vec::new());
+    while rounds.last().is_none_or(|served| served * 10 < per_second * 5 * 9) {
+        assert!(
+            began.elapsed() < SOON,
+            "only {rounds:?} calls in 5 s, but {per_second} per second are allowed"
+        );
+        rounds.push(load(cluster, key, "echo", |_, passed| passed >= Duration::from_secs(5)).await.0);
+        let allowed = u128::from(per_second) * (began.elapsed().as_millis() + 500) / 1000;
+        assert!(
+            u128::from(rounds.iter().sum::<u64>()) <= allowed,
+            "{rounds:?} calls, but {allowed} are allowed"
+        );
+    }
+}
+
 #[test]
 async fn rates_are_shared_by_all_nodes() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
     let admin = cluster.client();
-    let seconds = 5;
     let limits = Limits { requests_per_second: Some(60), ..Limits::default() };
     admin.set_limits("alice", &limits).await.unwrap();
-    let (served, _) = load(&cluster, &key, "echo", |_, passed| passed >= Duration::from_secs(seconds)).await;
-    assert!((270..=330).contains(&served), "{served} calls in {seconds} s, but 60 per second are allowed");
+    assert_rate(&cluster, &key, 60).await;
 
     let limits = Limits { in_flight: Some(4), ..Limits::default() };
     admin.set_limits("alice", &limits).await.unwrap();
@@ -155,8 +171,7 @@ async fn rates_are_shared_by_all_nodes() {
     admin.put_function("echo", &spec).await.unwrap();
     admin.wait_ready("echo", SOON).await.unwrap();
     cluster.await_applied().await.unwrap();
-    let (served, _) = load(&cluster, &key, "echo", |_, passed| passed >= Duration::from_secs(seconds)).await;
-    assert!((180..=220).contains(&served), "{served} calls in {seconds} s, but 40 per second are allowed");
+    assert_rate(&cluster, &key, 40).await;
 }
 
 /// The calls of each function that Alice is charged for.

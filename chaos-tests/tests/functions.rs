@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
 pub(crate) mod guides;
+mod hosting;
 mod links;
 mod projects;
 

@@ -159,7 +159,8 @@ impl Client {
                     counts.ready
                 ));
             }
-            tokio::time::sleep(POLL).await;
+            // A short wait gets short pauses, which add a tenth to it.
+            tokio::time::sleep((began.elapsed() / 10).clamp(POLL / 10, POLL)).await;
         }
     }
 }

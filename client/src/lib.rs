@@ -35,6 +35,7 @@ mod logs;
 mod packages;
 mod plans;
 mod secrets;
+mod services;
 mod sign_in;
 mod tls;
 mod transport;

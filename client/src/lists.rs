@@ -100,6 +100,10 @@ impl List<()> {
         list(&["secrets"], &[])
     }
 
+    pub fn services() -> List<api::Service> {
+        list(&["services"], &[])
+    }
+
     pub fn usage(query: &UsageQuery) -> List<api::Usage> {
         let UsageQuery { account, function, from, to, by } = query;
         let by = by.map(|grain| match grain {

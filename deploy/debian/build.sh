@@ -28,7 +28,7 @@ Section: net
 Priority: optional
 Installed-Size: $(du -sk "$tree" | cut -f1)
 Depends: iptables, passwd
-Recommends: ca-certificates
+Recommends: ca-certificates, e2fsprogs
 Description: self-hosted serverless cluster
  Muster runs functions on a few identical nodes, starts more instances
  under load, and stops them when they are idle.

@@ -95,6 +95,10 @@ impl Engine for Nothing {
         Ok(())
     }
 
+    async fn first_response(&self, _: SocketAddr, _: tokio::time::Instant) -> Result<u16, NotReady> {
+        Ok(404)
+    }
+
     async fn probe(&self, _: SocketAddr, _: Option<&str>) -> Result<(), ReadinessError> {
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::context::KEEP_ALIVE_HEADER;
+use crate::context::{INVOCATION_ID_HEADER, KEEP_ALIVE_HEADER};
 use crate::{Context, Error, Failure, IntoResponse, Request, Response, json, settings, shutdown};
 
 /// The default limit of a typed handler's input, which is also the cluster's limit for request bodies.
@@ -27,6 +27,9 @@ pub const BODY_LIMIT_BYTES: usize = 6 * 1024 * 1024;
 pub const GRACE: Duration = Duration::from_secs(60);
 /// Further connections are closed. This is above the highest concurrency of a function.
 pub const CONNECTIONS_MAX: usize = 16_384;
+
+/// The path of the request with which a node checks a new version.
+const PROBE_PATH: &str = "/.well-known/muster-probe";
 
 /// Pause after a failed accept, for example without free file descriptors, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
@@ -184,7 +187,13 @@ async fn connection<H, F>(
         let handler = handler.clone();
         let token = token.clone();
         async move {
-            let mut answer = guarded(handler, request).await;
+            let is_probe = request.method() == Method::OPTIONS
+                && request.uri().path() == PROBE_PATH
+                && !request.headers().contains_key(INVOCATION_ID_HEADER);
+            let mut answer = match is_probe {
+                true => StatusCode::NO_CONTENT.into_response(),
+                false => guarded(handler, request).await,
+            };
             // Correct because hyper reads or closes what a handler leaves unread, and sends complete responses.
             if let Some(token) = token {
                 answer.headers_mut().insert(KEEP_ALIVE_HEADER, token);

@@ -243,6 +243,10 @@ impl Engine for Containers {
         Ok(())
     }
 
+    async fn first_response(&self, _: SocketAddr, _: Instant) -> Result<u16, NotReady> {
+        Ok(404)
+    }
+
     async fn probe(&self, _: SocketAddr, _: Option<&str>) -> Result<(), ReadinessError> {
         Ok(())
     }

@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use super::{done, run};
 use crate::needs::SANDBOX;
 
-const PYTHON: Need = Need::program("python3");
-const PYTHON_HANDLER: &str =
+pub(super) const PYTHON: Need = Need::program("python3");
+pub(super) const PYTHON_HANDLER: &str =
     "command = ['python3', '-m', 'muster_handler', 'handler.py']\nprotocol = 'lines'\n";
 
 /// Writes two versions of a wheel with a program and a `.pth` file.
@@ -35,18 +35,22 @@ for version in "12":
 "#;
 
 /// A node, and a folder for projects.
-struct Desk {
-    cluster: Cluster,
-    dir: TempDir,
+pub(super) struct Desk {
+    pub(super) cluster: Cluster,
+    pub(super) dir: TempDir,
 }
 
 impl Desk {
-    async fn new(engine: Engine) -> Desk {
-        let cluster = Cluster::start(Settings::default().engine(engine).nodes(1)).await.unwrap();
+    pub(super) async fn new(engine: Engine) -> Desk {
+        Desk::with(Settings::default().engine(engine)).await
+    }
+
+    pub(super) async fn with(settings: Settings) -> Desk {
+        let cluster = Cluster::start(settings.nodes(1)).await.unwrap();
         Desk { cluster, dir: TempDir::new().unwrap() }
     }
 
-    fn write(&self, name: &str, files: &[(&str, &str)]) {
+    pub(super) fn write(&self, name: &str, files: &[(&str, &str)]) {
         for (path, text) in files {
             let path = self.dir.path().join(name).join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -57,19 +61,19 @@ impl Desk {
         }
     }
 
-    fn shell(&self, line: &str) -> (String, String) {
+    pub(super) fn shell(&self, line: &str) -> (String, String) {
         done(&run(&self.cluster, self.dir.path(), &format!("export PIP_FIND_LINKS=$PWD/wheels; {line}")))
     }
 
     /// The function's response, and what `muster up` has said.
-    fn up(&self, name: &str, files: &[(&str, &str)]) -> (String, String) {
+    pub(super) fn up(&self, name: &str, files: &[(&str, &str)]) -> (String, String) {
         self.write(name, files);
         let (response, said) =
             self.shell(&format!("muster up {name} >/dev/null; muster invoke {name} -X GET"));
         (response.trim().to_owned(), said)
     }
 
-    fn make_wheels(&self) {
+    pub(super) fn make_wheels(&self) {
         self.write(".", &[("wheels.py", WHEELS)]);
         self.shell("python3 wheels.py");
     }

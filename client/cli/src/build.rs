@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use muster_client::api::Protocol;
 use muster_core::with_causes;
+use muster_image::package::StoredPackage;
 
 use super::failure::Failure;
 use super::output::{Output, note};
@@ -58,8 +59,9 @@ pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Fai
     fs::create_dir_all(dir.join(BUILD_DIR)).map_err(cannot)?;
     let package = tempfile::NamedTempFile::new().map_err(cannot)?;
     files.pack(package.as_file())?;
+    let stored = StoredPackage::new(package.path(), files.changed_at());
     let to = BufWriter::new(File::create(&archive).map_err(cannot)?);
-    muster_image::build_image(&image, package.path(), &command, protocol, to).map_err(cannot)?;
+    muster_image::build_image(&image, &stored, &command, protocol, to).map_err(cannot)?;
     fs::write(&file, format!("name = {name:?}\n{}", toml::to_string(&spec).map_err(cannot)?))
         .map_err(cannot)?;
     note(&format!("the image `{image}` is built. This deploys it:"));

@@ -31,7 +31,7 @@ pub(super) struct Arguments {
     /// Can be repeated
     #[arg(long, short, value_name = "NAME=VALUE")]
     env: Vec<String>,
-    /// Image archive from `docker save`, so that no registry is needed; `-` for standard input. The function's `image`
+    /// Image archive from `docker save` or in the OCI layout, so that no registry is needed; `-` for standard input. The function's `image`
     /// may be omitted if the archive has only one
     #[arg(long, value_name = "FILE", conflicts_with = "package")]
     image_archive: Option<PathBuf>,
@@ -58,7 +58,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         file.spec.env.insert(name, value);
     }
     if archive.is_some() {
-        pack(context, &arguments, &mut file.spec).await?;
+        pack(context, &arguments, &file.name, &mut file.spec).await?;
     }
     let name = &file.name;
     let before = match context.client.function(name).await {
@@ -137,7 +137,12 @@ fn variable_of(text: &str) -> Result<(String, String), Failure> {
 }
 
 /// Uploads the image archive or package, and names it in the spec.
-async fn pack(context: &Context, arguments: &Arguments, spec: &mut FunctionSpec) -> Result<(), Failure> {
+async fn pack(
+    context: &Context,
+    arguments: &Arguments,
+    name: &str,
+    spec: &mut FunctionSpec,
+) -> Result<(), Failure> {
     if let Some(archive) = &arguments.image_archive {
         if spec.command.is_some() {
             return Err(Failure::Usage(
@@ -145,7 +150,9 @@ async fn pack(context: &Context, arguments: &Arguments, spec: &mut FunctionSpec)
             ));
         }
         let mut archive = PackageFile::open(archive)?;
-        let images = archive.images()?;
+        // The only image of an OCI layout has any name.
+        let any = || [spec.image.clone().unwrap_or_else(|| format!("muster/{}", name.to_lowercase()))].into();
+        let images = archive.images()?.unwrap_or_else(any);
         let shown = &archive.shown;
         let list = || images.iter().map(|image| format!("`{image}`")).collect::<Vec<_>>().join(", ");
         match &spec.image {

@@ -54,6 +54,7 @@ mod rollback;
 mod run;
 mod schedule;
 mod secrets;
+mod services;
 mod shell;
 mod similar;
 mod statement;
@@ -109,6 +110,7 @@ enum Command {
     Nodes(nodes::Arguments),
     Packages(packages::Arguments),
     Secret(secrets::Arguments),
+    Service(services::Arguments),
     Accounts(accounts::Arguments),
     Keys(keys::Arguments),
     Grant(grants::GrantArguments),
@@ -220,6 +222,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Nodes(arguments) => nodes::run(context, arguments).await,
         Command::Packages(arguments) => packages::run(context, arguments).await,
         Command::Secret(arguments) => secrets::run(context, arguments).await,
+        Command::Service(arguments) => services::run(context, arguments).await,
         Command::Accounts(arguments) => accounts::run(context, arguments).await,
         Command::Keys(arguments) => keys::run(context, arguments).await,
         Command::Grant(arguments) => grants::grant(context, arguments).await,

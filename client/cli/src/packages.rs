@@ -64,6 +64,8 @@ pub(super) struct PackageFile {
     file: File,
     /// Its path, for messages.
     pub(super) shown: String,
+    /// `None`: it is computed.
+    digest: Option<String>,
 }
 
 impl PackageFile {
@@ -81,19 +83,26 @@ impl PackageFile {
             false => File::open(path),
         };
         let file = opened.map_err(|error| Failure::Usage(format!("cannot read {shown}: {error}")))?;
-        Ok(PackageFile { file, shown })
+        Ok(PackageFile { file, shown, digest: None })
     }
 
     /// `file` must be at its beginning.
     pub(super) fn new(file: File, shown: String) -> Self {
-        PackageFile { file, shown }
+        PackageFile { file, shown, digest: None }
+    }
+
+    pub(super) fn known_as(self, digest: String, shown: &str) -> Self {
+        PackageFile { shown: shown.to_owned(), digest: Some(digest), ..self }
     }
 
     /// Uploads the package, unless the cluster has it. Returns its digest.
     pub(super) async fn upload(mut self, client: &Client) -> Result<String, Failure> {
         let shown = &self.shown;
         let unreadable = |error: io::Error| Failure::Usage(format!("cannot read {shown}: {error}"));
-        let (digest, bytes) = digest_of(&mut self.file).map_err(unreadable)?;
+        let (digest, bytes) = match self.digest {
+            Some(digest) => (digest, self.file.metadata().map_err(unreadable)?.len()),
+            None => digest_of(&mut self.file).map_err(unreadable)?,
+        };
         if client.package(&digest).await.doing(format_args!("look for the package {shown}"))?.is_some() {
             note(&format!("the cluster already has {shown}"));
             return Ok(digest);
@@ -114,28 +123,31 @@ impl PackageFile {
         Ok(digest)
     }
 
-    /// The names of the images in an archive from `docker save`.
-    pub(super) fn images(&mut self) -> Result<BTreeSet<String>, Failure> {
+    /// The names of the images in an archive from `docker save`. `None` for an OCI layout, in which the nodes look.
+    pub(super) fn images(&mut self) -> Result<Option<BTreeSet<String>>, Failure> {
         #[derive(Deserialize)]
         struct Image {
             #[serde(rename = "RepoTags")]
             names: Option<Vec<String>>,
         }
         let bad = |why: String| Failure::Usage(format!("{} is not an image archive: {why}", self.shown));
-        let manifest = manifest(&mut self.file).and_then(|manifest| {
-            self.file.rewind()?;
-            Ok(manifest)
-        });
-        let manifest = manifest.map_err(|error| bad(error.to_string()))?;
+        let mut read = |name| {
+            let found = entry(&mut self.file, name).and_then(|found| self.file.rewind().map(|()| found));
+            found.map_err(|error| bad(error.to_string()))
+        };
+        let manifest = read(MANIFEST)?;
+        if manifest.is_none() && read("oci-layout")?.is_some() {
+            return Ok(None);
+        }
         let manifest =
             manifest.ok_or_else(|| bad(format!("it has no `{MANIFEST}` (create it with `docker save`)")))?;
         let images: Vec<Image> =
             serde_json::from_slice(&manifest).map_err(|error| bad(format!("its `{MANIFEST}`: {error}")))?;
-        Ok(images.into_iter().flat_map(|image| image.names.unwrap_or_default()).collect())
+        Ok(Some(images.into_iter().flat_map(|image| image.names.unwrap_or_default()).collect()))
     }
 }
 
-fn digest_of(file: &mut File) -> io::Result<(String, u64)> {
+pub(super) fn digest_of(file: &mut File) -> io::Result<(String, u64)> {
     let (mut hash, mut bytes, mut piece) = (Sha256::new(), 0, vec![0; PIECE_BYTES]);
     loop {
         let count = file.read(&mut piece)?;
@@ -170,7 +182,7 @@ impl Progress {
     }
 }
 
-fn manifest(file: &mut File) -> io::Result<Option<Vec<u8>>> {
+fn entry(file: &mut File, name: &str) -> io::Result<Option<Vec<u8>>> {
     let mut magic = Vec::new();
     Read::by_ref(file).take(GZIP_MAGIC.len() as u64).read_to_end(&mut magic)?;
     file.rewind()?;
@@ -179,7 +191,7 @@ fn manifest(file: &mut File) -> io::Result<Option<Vec<u8>>> {
         if magic == GZIP_MAGIC { Box::new(GzDecoder::new(file)) } else { Box::new(file) };
     for entry in tar::Archive::new(plain).entries()? {
         let entry = entry?;
-        if entry.path()? == Path::new(MANIFEST) {
+        if [Path::new(name), &Path::new(".").join(name)].contains(&&*entry.path()?) {
             let mut text = Vec::new();
             entry.take(MANIFEST_MAX).read_to_end(&mut text)?;
             return Ok(Some(text));

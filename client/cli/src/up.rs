@@ -51,13 +51,19 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         Err(error) if error.status() == Some(404) => None,
         found => Some(found.doing("ask for the nodes' platform")?),
     };
+    let shares_dependencies = nodes.as_ref().is_some_and(|nodes| nodes.shares_dependencies);
     let project = Project::build(&dir, nodes).await?;
     project.warn();
-    let Project { name, mut spec, files, .. } = project;
+    let Project { name, mut spec, mut files, .. } = project;
     let before = match context.client.function(&name).await {
         Err(error) if error.status() == Some(404) => None,
         found => Some(found.doing(format_args!("look up function `{name}`"))?.version),
     };
+    if let Some(files) = files.as_mut().filter(|_| shares_dependencies)
+        && let Some(layer) = project::layer::split_off(files).await?
+    {
+        layer.upload(&context.client).await?;
+    }
     if let Some(package) = package(&dir, &spec, files.as_ref()).await? {
         let package = PackageFile::new(package, dir.display().to_string());
         spec.package = Some(package.upload(&context.client).await?);

@@ -74,6 +74,7 @@ async fn put_function(
     let name = FunctionName::new(&name)?;
     let spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
     must_be_understood(&app, &spec)?;
+    app.gateway.check_body_limit(&spec).map_err(Rejection::Invalid)?;
     let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
     must_be_allowed(&app, &caller, &name, may_put).await?;
     // Before the image is looked up: that may take seconds and ask a registry.
@@ -297,6 +298,7 @@ fn redacted(
         function.spec.annotations.clear();
         function.spec.container = api::Container::default();
         function.spec.schedules.clear();
+        (function.spec.services, function.spec.egress) = (Vec::new(), None);
         (function.spec.on_success, function.spec.on_failure) = (None, None);
         if let Some(command) = &mut function.spec.command {
             command.truncate(1);

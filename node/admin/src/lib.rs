@@ -36,6 +36,7 @@ mod platform;
 mod resume;
 mod schedules;
 mod secrets;
+mod services;
 mod sign_in;
 mod start;
 mod statements;
@@ -88,6 +89,7 @@ const ADMIN: &[Resource] = &[
     resume::routes,
     schedules::routes,
     secrets::routes,
+    services::routes,
     sign_in::routes,
     start::routes,
     statements::routes,

@@ -41,7 +41,8 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 /// For admins, developers, and accounts that own a function or have a `manage` grant. The digest is `sha256:` and the
 /// SHA-256 of the body in hexadecimal. For Docker a package is an image archive as `docker save` writes it, for the
 /// process engine a tar archive of a directory. Both may be compressed with gzip. Only accounts that have uploaded the
-/// file can deploy functions from it.
+/// file can deploy functions from it. If the first entry of a directory's archive is `.muster/dependencies` with the digest of
+/// another uploaded package, the files of that one appear beside its own.
 #[utoipa::path(
     put,
     path = "/v1/packages/{digest}",
@@ -75,7 +76,12 @@ async fn put_package(
         return Ok((StatusCode::OK, Json(stored(&app, package, Sizes::default()))));
     }
     let sizes = Sizes::default();
-    app.consensus.check(&Any::Packages(Command::Store { package, sizes, owner: owner.clone() }))?;
+    app.consensus.check(&Any::Packages(Command::Store {
+        package,
+        sizes,
+        owner: owner.clone(),
+        dependencies: None,
+    }))?;
     let _permit = packages.uploads.take(&owner).map_err(|full| limit_error("uploads of packages", full))?;
     let announced = content_length(request.headers());
     if announced.is_some_and(|bytes| bytes > packages.bytes_max) {
@@ -91,11 +97,11 @@ async fn put_package(
     let files = packages.files().map_err(ApiError::unavailable)?;
     files.room_for(announced.unwrap_or(0))?;
     let (held, bytes) = receive(&app, &caller, package, request.into_body()).await?;
-    let sizes = measure(files, package, bytes).await?;
+    let (sizes, dependencies) = measure(files, package, bytes).await?;
     check_room(sizes.counted())?;
     // Before the upload is acknowledged, so that the loss of this node does not lose the package.
     packages.copy_to_another(package, bytes).await.map_err(ApiError::unavailable)?;
-    caller.change(&app, Any::Packages(Command::Store { package, sizes, owner })).await?;
+    caller.change(&app, Any::Packages(Command::Store { package, sizes, owner, dependencies })).await?;
     drop(held);
     tracing::info!(%package, bytes, account = %caller.account, "a package was stored");
     Ok((StatusCode::CREATED, Json(stored(&app, package, sizes))))
@@ -171,8 +177,12 @@ fn functions_by_package(
 ) -> BTreeMap<PackageDigest, Vec<String>> {
     let mut by_package = BTreeMap::<_, Vec<String>>::new();
     for (name, function) in state.functions.iter().filter(|(name, _)| visible(name)) {
-        let packages: BTreeSet<_> =
-            function.versions().iter().filter_map(|version| version.spec.source.package).collect();
+        let packages: BTreeSet<_> = function
+            .versions()
+            .iter()
+            .filter_map(|version| version.spec.source.package)
+            .flat_map(|package| state.packages.with_dependencies(package))
+            .collect();
         for package in packages {
             by_package.entry(package).or_default().push(name.to_string());
         }
@@ -213,16 +223,24 @@ fn too_large(bytes_max: u64) -> ApiError {
     ApiError::TooLarge { max_bytes: usize::try_from(bytes_max).unwrap_or(usize::MAX) }
 }
 
-/// The size of a stored package, packed and unpacked.
-async fn measure(files: &Files, package: PackageDigest, bytes: u64) -> Result<Sizes, ApiError> {
+/// The size of a stored package, packed and unpacked, and its dependencies.
+async fn measure(
+    files: &Files,
+    package: PackageDigest,
+    bytes: u64,
+) -> Result<(Sizes, Option<PackageDigest>), ApiError> {
     let path = files.path(package);
-    let measuring = tokio::task::spawn_blocking(move || muster_engine::package::measure(&path));
+    let measuring = tokio::task::spawn_blocking(move || {
+        Ok((muster_engine::package::measure(&path)?, muster_engine::package::dependencies(&path)?))
+    });
     match measuring.await.map_err(|_| {
         ApiError::Unavailable("this node cannot read the package that it stored: see its log".into())
     })? {
-        Ok(unpacked) => Ok(Sizes { bytes, unpacked_bytes: unpacked.bytes }),
+        Ok((unpacked, dependencies)) => Ok((Sizes { bytes, unpacked_bytes: unpacked.bytes }, dependencies)),
         // It is no archive. The engine refuses it when a function is deployed from it.
-        Err(PackageError::Io(_) | PackageError::Malformed(_)) => Ok(Sizes { bytes, unpacked_bytes: bytes }),
+        Err(PackageError::Io(_) | PackageError::Malformed(_)) => {
+            Ok((Sizes { bytes, unpacked_bytes: bytes }, None))
+        }
         Err(error) => Err(ApiError::BadRequest(format!("the package cannot be used: {error}"))),
     }
 }

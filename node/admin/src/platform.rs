@@ -4,7 +4,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use axum::Json;
+use axum::extract::State;
 use muster_api as api;
+use muster_core::version::Version;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
@@ -29,19 +31,24 @@ pub(super) fn routes() -> OpenApiRouter<super::App> {
     path = "/v1/platform",
     responses((status = 200, description = "The platform.", body = api::Platform))
 )]
-async fn get_platform(_caller: Caller) -> Json<api::Platform> {
+async fn get_platform(State(app): State<super::App>, _caller: Caller) -> Json<api::Platform> {
+    Json(api::Platform { shares_dependencies: app.consensus.version() >= Version::FOURTH, ..of_host().await })
+}
+
+async fn of_host() -> api::Platform {
     static KNOWN: Mutex<Option<(Instant, api::Platform)>> = Mutex::const_new(None);
     let mut known = KNOWN.lock().await;
     if let Some((_, platform)) = known.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
-        return Json(platform.clone());
+        return platform.clone();
     }
     let platform = api::Platform {
         architecture: std::env::consts::ARCH.to_owned(),
         python: version("python3", "--version").await,
         glibc: version("getconf", "GNU_LIBC_VERSION").await,
+        ..api::Platform::default()
     };
     *known = Some((Instant::now(), platform.clone()));
-    Json(platform)
+    platform
 }
 
 /// The major and minor version from output such as `Python 3.11.7`.

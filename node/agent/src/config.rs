@@ -44,6 +44,8 @@ pub struct Engine {
     /// Directories besides the system's that every sandboxed function with a `command` can read, such as `/opt/python`.
     /// Each must be an existing absolute path without symbolic links.
     pub host_paths: Vec<PathBuf>,
+    /// The largest `disk_mb` of an instance on this host, in MiB. Each instance reserves its own on the disk of `data_dir`.
+    pub disk_max_mb: u32,
 }
 
 impl Engine {
@@ -71,6 +73,7 @@ impl Default for Engine {
             adapter: None,
             sandbox_network: muster_engine::SandboxNetwork::default(),
             host_paths: Vec::new(),
+            disk_max_mb: 10_240,
         }
     }
 }

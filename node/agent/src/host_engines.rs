@@ -47,6 +47,7 @@ impl EngineConnector for HostEngines {
                 network: engine.sandbox_network,
                 host_paths: engine.host_paths.clone(),
                 images: engine.image_rules(),
+                disk_max_mb: engine.disk_max_mb,
                 ..defaults
             };
             let engine = SandboxEngine::start(settings, self.logs("sandbox")?).await;

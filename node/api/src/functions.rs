@@ -38,8 +38,8 @@ pub struct FunctionSpec {
     #[cfg_attr(feature = "openapi", schema(default = defaults::port))]
     pub port: u16,
     /// The path of the readiness probe, starting with `/`. An instance is ready once a GET returns 2xx; after that, any
-    /// response shows that it is alive. If absent, an instance is ready once it accepts a TCP connection. Only for the
-    /// protocol `http`.
+    /// response shows that it is alive. If absent, an instance is ready once it accepts a TCP connection and, in a new version,
+    /// has responded to the `startup_probe`. Only for the protocol `http`.
     #[serde(default)]
     pub readiness_path: Option<String>,
     /// The memory reserved for each instance on its host, in MiB: 4 to 1,048,576.
@@ -130,6 +130,31 @@ pub struct FunctionSpec {
     /// meanwhile, so set `scaling.min` too. Needs cluster version 2. Responses omit it if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serve_without_quorum: bool,
+    /// The services that instances may reach, at most 32: `db` as `db.internal`, at the service's port. The variable
+    /// `MUSTER_SERVICE_DB` holds both. The owner must be allowed to use them. Not for the Docker engine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<String>,
+    /// If set, instances reach only these destinations, their `services` and `calls`, and the name servers. At most 64 host
+    /// names, IPv4 addresses or IPv4 networks, each with or without a port: `api.example.com:443`, `10.1.0.0/16`. Needs the
+    /// sandbox engine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Vec<String>>,
+    /// The labels that a node must have to run instances, at most 64.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub placement: BTreeMap<String, String>,
+    /// Scratch space on disk for each instance, in MiB, up to the node's `engine.disk_max_mb`. It holds `/tmp` and the
+    /// writable layer of an image, and ends with the instance. If absent, these are in memory. Not for the Docker engine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_mb: Option<u32>,
+    /// The largest request body, up to the node's `gateway.function_body_max_bytes`. If absent, the node's
+    /// `gateway.body_max_bytes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_max_bytes: Option<u64>,
+    /// Whether a new version of an HTTP server without a `readiness_path` must respond to
+    /// `OPTIONS /.well-known/muster-probe` before it gets invocations. Responses omit it if true.
+    #[serde(default = "defaults::startup_probe", skip_serializing_if = "Clone::clone")]
+    #[cfg_attr(feature = "openapi", schema(default = true))]
+    pub startup_probe: bool,
 }
 
 /// The defaults of all fields. It still needs an `image` or a `command`.
@@ -535,6 +560,9 @@ mod defaults {
         "/".to_owned()
     }
 
+    pub(super) fn startup_probe() -> bool {
+        true
+    }
     pub(super) fn port() -> u16 {
         8080
     }

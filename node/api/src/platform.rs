@@ -14,4 +14,7 @@ pub struct Platform {
     /// The version of the GNU C library, such as `2.36`. Absent if the host has another C library.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub glibc: Option<String>,
+    /// Whether a package may name another one with its dependencies. It needs cluster version 4.
+    #[serde(default)]
+    pub shares_dependencies: bool,
 }

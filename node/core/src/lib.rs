@@ -44,6 +44,7 @@ pub mod rejection;
 mod resources;
 pub mod scheduler;
 pub mod secrets;
+pub mod services;
 pub mod state;
 pub mod statement;
 pub mod units;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::resources::Resources;
 
-use crate::functions::{EngineKind, Source};
+use crate::functions::{EngineKind, Source, Spec};
 use crate::ids::{Incarnation, NodeId, StoreId};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::Timestamp;
@@ -92,6 +92,11 @@ impl Node {
     /// The engine that runs a source on this node. `None` if the node cannot run it.
     pub fn engine_for(&self, source: &Source) -> Option<EngineKind> {
         source.engine_on(|kind| self.profile.engines.contains(&kind))
+    }
+
+    /// Whether that engine also offers what the spec needs.
+    pub fn has_engine_for(&self, spec: &Spec) -> bool {
+        self.engine_for(&spec.source).is_some_and(|engine| spec.hosting.is_offered_by(engine))
     }
 }
 

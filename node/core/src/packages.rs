@@ -1,13 +1,17 @@
 //! Packages: uploaded files that functions run from, identified by their SHA-256. The replicated state lists them;
 //! the files are on the nodes' disks.
+//!
+//! A package may name another one as its *dependencies*, which many versions then share. These are in use while the package
+//! is, and no package outlives its dependencies.
 
 use std::collections::BTreeSet;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::{self, Limits, PACKAGES_PER_ACCOUNT_MAX};
 use crate::ids::{AccountName, PackageDigest};
+use crate::layout::Since;
 use crate::rejection::Rejection;
 use crate::units::Timestamp;
 use crate::version::Version;
@@ -16,11 +20,20 @@ use crate::version::Version;
 pub const PACKAGES_MAX: usize = 100_000;
 /// Packages in one [`Command::Forget`].
 pub const FORGOTTEN_MAX: usize = 64;
+/// If this is the first entry of a package, it contains the digest of its dependencies.
+pub const DEPENDENCIES_FILE: &str = ".muster/dependencies";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Adds a package whose file is stored in the cluster and that `owner` has uploaded. If the package exists, its
     /// retention time begins again.
-    Store { package: PackageDigest, sizes: Sizes, owner: AccountName },
+    Store {
+        package: PackageDigest,
+        sizes: Sizes,
+        owner: AccountName,
+        #[serde(with = "Since::<4>")]
+        dependencies: Option<PackageDigest>,
+    },
     /// Removes packages that have been unused since exactly the given time, and ignores the others. The proposer
     /// decides how long unused packages are kept.
     Forget { packages: Vec<(PackageDigest, Timestamp)> },
@@ -48,10 +61,13 @@ pub struct Package {
     /// The accounts that have uploaded this file. Only they may use it.
     pub owners: BTreeSet<AccountName>,
     pub stored_at: Timestamp,
-    /// The number of live instances and function versions that use it.
+    /// The number of live instances, function versions and used packages that use it.
     uses: u32,
     /// Valid only while `uses` is 0.
     unused_since: Timestamp,
+    /// A package without dependencies of its own.
+    #[serde(with = "Since::<4>")]
+    pub dependencies: Option<PackageDigest>,
 }
 
 impl Package {
@@ -120,6 +136,8 @@ pub struct Packages {
     totals: Totals,
     /// Only accounts that have packages.
     by_owner: OrdMap<AccountName, Totals>,
+    /// Pairs of dependencies and a package that names them.
+    dependents: OrdSet<(PackageDigest, PackageDigest)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -128,7 +146,7 @@ struct Stored(#[serde(deserialize_with = "crate::maps::map")] OrdMap<PackageDige
 impl From<Stored> for Packages {
     fn from(Stored(by_digest): Stored) -> Self {
         let mut packages = Packages::default();
-        by_digest.values().for_each(|package| packages.count(package, true));
+        by_digest.iter().for_each(|(digest, package)| packages.count(*digest, package, true));
         Packages { by_digest, ..packages }
     }
 }
@@ -180,8 +198,13 @@ impl Packages {
         self.by_owner.get(account).copied().unwrap_or_default()
     }
 
-    fn count(&mut self, package: &Package, add: bool) {
+    fn count(&mut self, digest: PackageDigest, package: &Package, add: bool) {
         self.totals.count(package, add);
+        match package.dependencies {
+            Some(dependencies) if add => drop(self.dependents.insert((dependencies, digest))),
+            Some(dependencies) => drop(self.dependents.remove(&(dependencies, digest))),
+            None => {}
+        }
         for owner in &package.owners {
             let totals = self.by_owner.entry(owner.clone()).or_default();
             totals.count(package, add);
@@ -192,12 +215,26 @@ impl Packages {
     }
 
     fn insert(&mut self, digest: PackageDigest, package: Package) {
-        self.count(&package, true);
+        self.count(digest, &package, true);
         self.by_digest.insert(digest, package);
     }
 
     fn remove(&mut self, digest: PackageDigest) -> Option<Package> {
-        self.by_digest.remove(&digest).inspect(|package| self.count(package, false))
+        self.by_digest.remove(&digest).inspect(|package| self.count(digest, package, false))
+    }
+
+    /// Removes an unused package, and those that need it.
+    fn delete(&mut self, digest: PackageDigest) {
+        let pairs =
+            self.dependents.range((digest, PackageDigest([0; 32]))..=(digest, PackageDigest([u8::MAX; 32])));
+        for dependent in pairs.map(|(_, dependent)| *dependent).chain([digest]).collect::<Vec<_>>() {
+            self.remove(dependent);
+        }
+    }
+
+    /// A package and its dependencies.
+    pub fn with_dependencies(&self, package: PackageDigest) -> impl Iterator<Item = PackageDigest> + use<> {
+        [Some(package), self.get(package).and_then(|known| known.dependencies)].into_iter().flatten()
     }
 
     /// Changes a package that exists.
@@ -248,6 +285,8 @@ impl Packages {
         package.owners.remove(owner);
         if !package.owners.is_empty() || package.uses > 0 {
             self.insert(digest, package);
+        } else {
+            self.delete(digest);
         }
     }
 
@@ -270,7 +309,7 @@ impl Packages {
             return;
         }
         for digest in longest_unused(self.iter()) {
-            self.remove(digest);
+            self.delete(digest);
             if self.totals.all.leaves_room(bytes, room) {
                 return;
             }
@@ -331,7 +370,35 @@ impl Packages {
         self.check_room(bytes, version)?;
         self.make_room(bytes, Room::of_cluster(version));
         let owners = BTreeSet::from([owner.clone()]);
-        self.insert(package, Package { sizes, owners, stored_at: now, uses: 0, unused_since: now });
+        self.insert(
+            package,
+            Package { sizes, owners, stored_at: now, uses: 0, unused_since: now, dependencies: None },
+        );
+        Ok(())
+    }
+
+    /// Calls `store` for a package that has dependencies, which are not removed to make room for it.
+    pub(crate) fn store_with(
+        &mut self,
+        package: PackageDigest,
+        dependencies: PackageDigest,
+        now: Timestamp,
+        store: impl FnOnce(&mut Packages) -> Result<(), Rejection>,
+    ) -> Result<(), Rejection> {
+        if package == dependencies || self.get(dependencies).is_none_or(|known| known.dependencies.is_some())
+        {
+            return Err(Rejection::Conflict(format!(
+                "the dependencies `{dependencies}` have dependencies of their own"
+            )));
+        }
+        let (is_new, mut next) = (self.get(package).is_none(), self.clone());
+        next.add_use(dependencies);
+        store(&mut next)?;
+        next.end_use(dependencies, now);
+        if is_new {
+            next.update(package, |stored| stored.dependencies = Some(dependencies));
+        }
+        *self = next;
         Ok(())
     }
 
@@ -339,7 +406,7 @@ impl Packages {
     pub(crate) fn forget(&mut self, packages: &[(PackageDigest, Timestamp)]) {
         for (digest, since) in packages {
             if self.get(*digest).and_then(Package::unused_since) == Some(*since) {
-                self.remove(*digest);
+                self.delete(*digest);
             }
         }
     }
@@ -352,8 +419,8 @@ impl Packages {
 
     /// Adds an owner to packages, when the owner of a function that uses them changes.
     pub(crate) fn give(&mut self, packages: &[PackageDigest], owner: &AccountName) {
-        for digest in packages {
-            self.update(*digest, |package| {
+        for digest in packages.iter().flat_map(|digest| self.with_dependencies(*digest)).collect::<Vec<_>>() {
+            self.update(digest, |package| {
                 package.owners.insert(owner.clone());
             });
         }
@@ -365,16 +432,32 @@ impl Packages {
         if before == after {
             return;
         }
-        for digest in after {
-            self.update(*digest, |package| package.uses += 1);
+        after.iter().for_each(|digest| self.add_use(*digest));
+        before.iter().for_each(|digest| self.end_use(*digest, now));
+    }
+
+    fn add_use(&mut self, digest: PackageDigest) {
+        let mut needed = None;
+        self.update(digest, |package| {
+            package.uses += 1;
+            needed = package.dependencies.filter(|_| package.uses == 1);
+        });
+        if let Some(dependencies) = needed {
+            self.add_use(dependencies);
         }
-        for digest in before {
-            self.update(*digest, |package| {
-                package.uses -= 1;
-                if package.uses == 0 {
-                    package.unused_since = now;
-                }
-            });
+    }
+
+    fn end_use(&mut self, digest: PackageDigest, now: Timestamp) {
+        let mut released = None;
+        self.update(digest, |package| {
+            package.uses -= 1;
+            if package.uses == 0 {
+                package.unused_since = now;
+                released = package.dependencies;
+            }
+        });
+        if let Some(dependencies) = released {
+            self.end_use(dependencies, now);
         }
     }
 }

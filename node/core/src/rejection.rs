@@ -18,6 +18,7 @@ pub enum ResourceKind {
     Secret,
     Invocation,
     Plan,
+    Service,
 }
 
 impl std::fmt::Display for ResourceKind {
@@ -33,6 +34,7 @@ impl std::fmt::Display for ResourceKind {
             ResourceKind::Secret => "secret",
             ResourceKind::Invocation => "invocation",
             ResourceKind::Plan => "plan",
+            ResourceKind::Service => "service",
         })
     }
 }

@@ -15,6 +15,8 @@ pub struct Candidate {
     /// Whether its reports arrive. A node that has just died is still ready in the replicated state.
     pub reporting: bool,
     pub has_engine: bool,
+    /// Whether it has the labels of the function's `placement`.
+    pub has_labels: bool,
     /// What the node has. A larger instance never fits.
     pub capacity: Resources,
     pub free: Resources,
@@ -48,6 +50,7 @@ pub enum PlacementObstacle {
     Down,
     NotReporting,
     Draining,
+    Labels,
     Engine,
     /// The instance needs more than the whole node has.
     Size,
@@ -71,6 +74,7 @@ impl fmt::Display for NoSuitableNode {
                 PlacementObstacle::Down => write!(f, "{is} down")?,
                 PlacementObstacle::NotReporting => write!(f, "{is} not reporting")?,
                 PlacementObstacle::Draining => write!(f, "{is} draining")?,
+                PlacementObstacle::Labels => write!(f, "{lacks} the labels in `placement`")?,
                 PlacementObstacle::Engine => write!(f, "{lacks} the {} engine", self.need.engine)?,
                 PlacementObstacle::Size => {
                     let Resources { memory_mb, cpu_millis } = self.need.resources;
@@ -130,6 +134,9 @@ fn obstacle(candidate: &Candidate, need: &Requirements) -> Option<PlacementObsta
     if !candidate.reporting {
         return Some(PlacementObstacle::NotReporting);
     }
+    if !candidate.has_labels {
+        return Some(PlacementObstacle::Labels);
+    }
     if !candidate.has_engine {
         return Some(PlacementObstacle::Engine);
     }
@@ -157,6 +164,7 @@ mod tests {
             condition: Condition::Ready,
             reporting: true,
             has_engine: true,
+            has_labels: true,
             capacity: Resources { memory_mb: 10_000, cpu_millis: 10_000 },
             free: Resources { memory_mb: 1024, cpu_millis: 2000 },
             has_image: true,
@@ -170,7 +178,7 @@ mod tests {
 
     #[test]
     fn choice_between_two_nodes() {
-        let rows: [(&str, Edit, Edit, u64); 16] = [
+        let rows: [(&str, Edit, Edit, u64); 17] = [
             ("a tie goes to the lowest id", |_| {}, |_| {}, 1),
             ("no failed launch", |c| c.failures = 1, |c| (c.has_image, c.instances) = (false, 5), 2),
             ("fewer failed launches", |c| c.failures = 2, |c| c.failures = 1, 2),
@@ -186,6 +194,7 @@ mod tests {
             ("an exact fit is a fit", |c| c.free = NEED.resources, |c| c.free.memory_mb = 511, 1),
             ("down", |c| c.condition = Condition::Down, |_| {}, 2),
             ("draining", |c| c.condition = Condition::Draining, |_| {}, 2),
+            ("labels", |c| c.has_labels = false, |c| c.instances = 9, 2),
             ("not reporting", |c| c.reporting = false, |c| c.instances = 9, 2),
         ];
         for (case, first, second, want) in rows {

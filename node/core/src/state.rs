@@ -36,6 +36,7 @@ mod quota;
 mod recovery;
 mod schedules;
 mod secrets;
+mod services;
 mod sessions;
 mod statements;
 mod versions;
@@ -64,6 +65,7 @@ use crate::packages::Packages;
 use crate::plans::Plans;
 use crate::rejection::Rejection;
 use crate::secrets::Secrets;
+use crate::services::Services;
 use crate::units::Timestamp;
 use crate::version::{self, Version};
 pub use abandoned::SilentHost;
@@ -137,6 +139,7 @@ pub enum Command {
     SetPaused {
         paused: bool,
     },
+    Services(crate::services::Command),
 }
 
 /// The result of a command that was accepted.
@@ -208,6 +211,8 @@ pub struct ClusterState {
     /// certificate orders. A trial restore must not do it.
     #[serde(with = "Since::<2>")]
     pub paused: bool,
+    #[serde(with = "Since::<4>")]
+    pub services: Services,
 }
 
 impl ClusterState {
@@ -254,6 +259,7 @@ impl ClusterState {
             Command::Packages(command) => self.packages_command(command),
             Command::Secrets(command) => self.secrets_command(command),
             Command::Calls(command) => self.calls_command(command),
+            Command::Services(command) => self.services_command(command),
             Command::Plans(command) => self.plans_command(command),
             Command::Certificates(command) => {
                 self.certificates.apply(command, self.clock);

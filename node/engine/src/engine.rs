@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::sync::Arc;
 
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
@@ -17,6 +16,8 @@ use crate::images::WantedImage;
 use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin};
+use crate::package::StoredPackage;
+use crate::reach::Reach;
 use crate::readiness;
 
 /// The most bytes that [`Engine::output`] returns: enough for a stack trace, and few enough to keep in memory for each
@@ -50,6 +51,11 @@ pub trait Engine: Send + Sync + Debug {
         deadline: Instant,
     ) -> Result<(), readiness::NotReady> {
         readiness::wait_ready(addr, path, deadline).await
+    }
+
+    /// Sends the startup probe to an instance that accepts connections; see [`readiness::first_response`].
+    async fn first_response(&self, addr: SocketAddr, deadline: Instant) -> Result<u16, readiness::NotReady> {
+        readiness::first_response(addr, deadline).await
     }
 
     /// Where an instance listens. `None` if the engine cannot find it out.
@@ -105,8 +111,8 @@ pub trait Engine: Send + Sync + Debug {
         Ok(false)
     }
 
-    /// Unpacks or loads the package of a source. The digest of `file` must have been checked.
-    async fn take_package(&self, source: &Source, _file: &Path) -> Result<(), EngineError> {
+    /// Unpacks or loads the package of a source. The file of its dependencies is not read if the engine has them as a package.
+    async fn take_package(&self, source: &Source, _package: &StoredPackage) -> Result<(), EngineError> {
         let package = source.package.map(|package| package.to_string()).unwrap_or_default();
         Err(EngineError::NoSuchPackage { package })
     }
@@ -138,6 +144,11 @@ pub trait Engine: Send + Sync + Debug {
     /// Blocks connections from instances to the ports of the cluster's nodes, given as `host:port`, if the engine can.
     /// Each call replaces the earlier ones.
     async fn close_ports(&self, _names: BTreeSet<String>) {}
+
+    /// Applies changes of an instance's services and of the addresses of its `egress`, also after a restart of the node.
+    async fn set_reach(&self, _instance: InstanceId, _reach: &Reach) -> Result<(), EngineError> {
+        Ok(())
+    }
 
     /// The address of this host for its instances.
     async fn host_address(&self) -> Result<IpAddr, EngineError> {

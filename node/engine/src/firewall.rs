@@ -43,7 +43,7 @@ const LINK_LOCAL: &str = "169.254.0.0/16";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RUN_DEADLINE: Duration = Duration::from_secs(10);
 /// How long `iptables` waits for another one, in seconds.
-const LOCK_SECS: &str = "5";
+pub(crate) const LOCK_SECS: &str = "5";
 /// Docker's chain for forwarding rules of other programs, and its parent chain.
 const FORWARDED: &str = "DOCKER-USER";
 const FORWARD: &str = "FORWARD";
@@ -503,7 +503,7 @@ async fn restore(script: &str) -> Result<String, String> {
     run("iptables-restore", &["--noflush", "--wait", LOCK_SECS], script).await
 }
 
-async fn run(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
+pub(crate) async fn run(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
     let spawned = Command::new(program)
         .args(arguments)
         .env("PATH", search_path())

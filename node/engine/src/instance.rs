@@ -10,6 +10,7 @@ use muster_core::functions::{ImageDigest, Spec};
 use muster_core::ids::{ClusterId, FunctionName, Generation, InstanceId, NodeId};
 use muster_core::units::Timestamp;
 
+use crate::reach::Reach;
 use crate::secrets::SecretValues;
 
 /// An instance to launch. The engine makes no further decisions about it.
@@ -35,6 +36,9 @@ pub struct Launch {
     pub calls: Option<CallCredentials>,
     /// Whether an admin has chosen the program. Then it may be any file of the host.
     pub by_admin: bool,
+    /// The modification time of the files of its package, in seconds.
+    pub file_time: u64,
+    pub reach: Reach,
 }
 
 /// What an instance needs to invoke other functions.

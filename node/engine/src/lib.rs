@@ -7,7 +7,7 @@
 //! commands as child processes, which end with the node. [`readiness`] waits until an instance can serve requests,
 //! [`listening`] finds out why one does not,
 //! `adapter` starts programs that are not servers, [`logs`] keeps the output of instances, [`images`] has the rules for
-//! images, [`package`] unpacks uploaded packages, and [`disk`] reserves disk space for the node.
+//! images, [`Reach`] says which services and hosts an instance may connect to, [`package`] unpacks uploaded packages, and [`disk`] reserves disk space for the node.
 //!
 //! **Invariant.** An engine makes no decisions: which instance runs, and for how long, is an argument. All its state
 //! can be rebuilt from the host by [`Engine::list`]. So after a lost reply or a restart of the node, the agent simply
@@ -26,6 +26,7 @@ pub mod logs;
 mod output;
 pub mod package;
 mod process;
+mod reach;
 pub mod readiness;
 mod sandbox;
 mod secrets;
@@ -39,5 +40,6 @@ pub use logs::{LogRead, LogStream, Origin};
 pub use muster_image::build_image;
 pub use muster_util::disk;
 pub use process::ProcessEngine;
+pub use reach::Reach;
 pub use sandbox::{SandboxEngine, SandboxNetwork, SandboxSettings};
 pub use secrets::{SecretValue, SecretValues};

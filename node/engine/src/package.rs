@@ -1,13 +1,19 @@
-//! Measures packages and unpacks them to folders.
+//! Measures packages, unpacks them to folders, and dates their files.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Read};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path};
 
 pub use muster_image::measure;
+pub use muster_image::package::{StoredPackage, dependencies};
+use muster_image::package::{TIME_MIN, file_time};
 pub use muster_image::tarball::{ENTRIES_MAX, PackageError, UNPACKED_BYTES_MAX, UnpackedSize};
 use muster_image::tarball::{each_entry, open, unpacked_max};
+use nix::fcntl::AT_FDCWD;
+use nix::sys::stat::{UtimensatFlags, utimensat};
+use nix::sys::time::TimeSpec;
+use parking_lot::Mutex;
 use tar::EntryType;
 
 use crate::disk::Disk;
@@ -37,18 +43,18 @@ impl<R: Read> Read for DiskCheckingReader<'_, R> {
 
 /// Unpacks the package `from` to the empty folder `to` on `disk`. After an error, `to` may have a part of the package.
 /// Nothing is ever written outside of it.
-pub fn unpack(from: &Path, to: &Path, disk: &Disk) -> Result<(), PackageError> {
-    unpack_within(from, to, disk, ENTRIES_MAX, unpacked_max(from)?)
+pub fn unpack(from: &StoredPackage, to: &Path, disk: &Disk) -> Result<(), PackageError> {
+    unpack_within(from, to, disk, ENTRIES_MAX, unpacked_max(&from.file)?)
 }
 
 fn unpack_within(
-    from: &Path,
+    from: &StoredPackage,
     to: &Path,
     disk: &Disk,
     entries_max: usize,
     bytes_max: u64,
 ) -> Result<(), PackageError> {
-    let packed = open(from, bytes_max)?;
+    let packed = open(&from.file, bytes_max)?;
     let (mut links, mut bytes, mut count) = (Vec::new(), 0u64, 0);
     each_entry(DiskCheckingReader { inner: packed, disk, unchecked: CHECK_EVERY_BYTES }, |entry| {
         count += 1;
@@ -83,6 +89,9 @@ fn unpack_within(
         if !entry.unpack_in(to)? {
             return refuse("is not a path within the package");
         }
+        if matches!(kind, EntryType::Regular | EntryType::Continuous) {
+            set_time(&to.join(&path), file_time(entry.header(), from.time))?;
+        }
         Ok(())
     })?;
     // Links are checked last, since their targets may come later in the tar.
@@ -95,6 +104,45 @@ fn unpack_within(
         }
     }
     Ok(())
+}
+
+/// Gives a later time to those files of an unpacked package that have no time of their own. They have the time of its folder.
+/// So after a rollback, too, a cache does not take a file for the one that it has.
+pub(crate) async fn date(folder: &Path, time: u64) -> io::Result<()> {
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    if time_of(&folder.metadata()?) >= time {
+        return Ok(());
+    }
+    let folder = folder.to_owned();
+    let dating = tokio::task::spawn_blocking(move || {
+        let _alone = ONE_AT_A_TIME.lock();
+        let before = time_of(&folder.metadata()?);
+        match before < time {
+            true => change_times(&folder, before, time).and_then(|()| set_time(&folder, time)),
+            false => Ok(()),
+        }
+    });
+    dating.await?
+}
+
+fn change_times(folder: &Path, from: u64, to: u64) -> io::Result<()> {
+    fs::read_dir(folder)?.try_for_each(|entry| {
+        let entry = entry?;
+        match entry.metadata()? {
+            found if found.is_dir() => change_times(&entry.path(), from, to),
+            found if time_of(&found) == from || time_of(&found) <= TIME_MIN => set_time(&entry.path(), to),
+            _ => Ok(()),
+        }
+    })
+}
+
+fn time_of(found: &fs::Metadata) -> u64 {
+    found.mtime().try_into().unwrap_or(0)
+}
+
+pub(crate) fn set_time(path: &Path, seconds: u64) -> io::Result<()> {
+    let time = TimeSpec::from_duration(std::time::Duration::from_secs(seconds));
+    Ok(utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
 }
 
 /// Makes a folder with a package read-only, so that no instance changes what the next one gets.
@@ -181,7 +229,13 @@ mod tests {
         fs::write(dir.path().join("package"), packed).unwrap();
         fs::create_dir(dir.path().join("to")).unwrap();
         let (package, to) = (dir.path().join("package"), dir.path().join("to"));
-        let result = unpack_within(&package, &to, &Disk::new(&to, Reserve::default()), entries, bytes);
+        let result = unpack_within(
+            &StoredPackage::new(&package, 0),
+            &to,
+            &Disk::new(&to, Reserve::default()),
+            entries,
+            bytes,
+        );
         let result = result.map_err(|error| match std::error::Error::source(&error) {
             Some(source) => format!("{error}: {source}"),
             None => error.to_string(),
@@ -286,7 +340,12 @@ mod tests {
         for content in [&b"no archive at all, but long enough to be checked"[..], &whole[..2000], b"\x1f\x8b"]
         {
             fs::write(&package, content).unwrap();
-            unpack(&package, &dir.path().join("to"), &Disk::new(dir.path(), Reserve::default())).unwrap_err();
+            unpack(
+                &StoredPackage::new(&package, 0),
+                &dir.path().join("to"),
+                &Disk::new(dir.path(), Reserve::default()),
+            )
+            .unwrap_err();
         }
     }
 
@@ -299,7 +358,7 @@ mod tests {
         add(&mut tar, "zeros", EntryType::Regular, "", &vec![0; 8 * CHECK_EVERY_BYTES]);
         fs::write(&package, tar.into_inner().unwrap()).unwrap();
         let nearly_full = Disk::new(&to, Reserve { percent: 200, bytes: u64::MAX });
-        let error = unpack(&package, &to, &nearly_full).unwrap_err();
+        let error = unpack(&StoredPackage::new(&package, 0), &to, &nearly_full).unwrap_err();
         assert!(
             matches!(&error, PackageError::Io(error) if error.kind() == io::ErrorKind::StorageFull),
             "{error:?}"

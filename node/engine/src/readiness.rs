@@ -1,11 +1,11 @@
 //! Waits until an instance can serve requests. Without a readiness path, it is ready when it accepts a TCP connection.
-//! No request is sent then, since the function would handle it like a real one.
+//! Only the first instances of a version get a request then: the startup probe, which matches no route of an application.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use http_body_util::Empty;
-use hyper::{Request, StatusCode, header};
+use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -25,8 +25,8 @@ pub struct NotReady {
 pub enum ReadinessError {
     #[error("cannot connect")]
     Connect(#[source] std::io::Error),
-    #[error("no response to GET {path}")]
-    Request { path: String, source: hyper::Error },
+    #[error("no response to {method} {path}")]
+    Request { method: Method, path: String, source: hyper::Error },
     #[error("GET {path} returned {status}")]
     Status { path: String, status: StatusCode },
     #[error("the readiness path `{path}` is not valid")]
@@ -47,6 +47,29 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// The most bytes of an answer to read, since only its status counts. Without a limit, an instance that sends
 /// informational responses (1xx) forever would block a thread of the node: hyper skips them in a loop.
 const ANSWER_MAX_BYTES: u64 = 64 * 1024;
+
+/// The target of the startup probe, whose method is OPTIONS. `muster-runtime` has it too.
+pub const PROBE_PATH: &str = "/.well-known/muster-probe";
+/// The pause before the startup probe is sent again, if the instance has closed the connection.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Sends the startup probe until there is a response, and returns its status. Servers such as gunicorn accept connections
+/// before they load the application, so an attempt has no time limit of its own.
+pub async fn first_response(addr: SocketAddr, deadline: Instant) -> Result<u16, NotReady> {
+    let (began, mut last) = (Instant::now(), ReadinessError::Hung);
+    let probing = async {
+        loop {
+            let stream = TcpStream::connect(addr).await.map_err(ReadinessError::Connect);
+            match async { send(stream?, addr, Method::OPTIONS, PROBE_PATH).await }.await {
+                Ok(status) => return status.as_u16(),
+                Err(failed) => last = failed,
+            }
+            sleep(PROBE_PAUSE).await;
+        }
+    };
+    let status = timeout_at(deadline, probing).await;
+    status.map_err(|_elapsed| NotReady { addr, waited: began.elapsed(), source: last })
+}
 
 /// Waits until `addr` accepts a connection and, if there is a `path`, answers GET with 2xx.
 pub async fn wait_ready(addr: SocketAddr, path: Option<&str>, deadline: Instant) -> Result<(), NotReady> {
@@ -79,14 +102,21 @@ pub async fn probe(addr: SocketAddr, path: Option<&str>) -> Result<(), Readiness
 async fn attempt(addr: SocketAddr, path: Option<&str>) -> Result<(), ReadinessError> {
     let stream = TcpStream::connect(addr).await.map_err(ReadinessError::Connect)?;
     let Some(path) = path else { return Ok(()) };
-    let status = get(stream, addr, path).await?;
+    let status = send(stream, addr, Method::GET, path).await?;
     if status.is_success() { Ok(()) } else { Err(ReadinessError::Status { path: path.into(), status }) }
 }
 
-/// Sends one GET request on a new connection.
-async fn get(stream: TcpStream, addr: SocketAddr, path: &str) -> Result<StatusCode, ReadinessError> {
-    let failed = |source| ReadinessError::Request { path: path.into(), source };
-    let request = Request::get(path)
+/// Sends one request on a new connection.
+async fn send(
+    stream: TcpStream,
+    addr: SocketAddr,
+    method: Method,
+    path: &str,
+) -> Result<StatusCode, ReadinessError> {
+    let failed = |source| ReadinessError::Request { method: method.clone(), path: path.into(), source };
+    let request = Request::builder()
+        .method(&method)
+        .uri(path)
         .header(header::HOST, addr.to_string())
         .header(header::USER_AGENT, "muster-readiness")
         .header(header::CONNECTION, "close")
@@ -166,6 +196,15 @@ mod tests {
             let result = wait_ready(addr, Some("/ready"), soon(limit)).await;
             assert_eq!(result.is_ok(), ready, "{answers:?}: {result:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_startup_probe_takes_any_status_but_no_silence() {
+        let (addr, received) = server(&["", BUSY]).await;
+        assert_eq!(first_response(addr, soon(60_000)).await.unwrap(), 503);
+        assert_eq!(received.lock().len(), 2);
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        first_response(silent.local_addr().unwrap(), soon(50)).await.unwrap_err();
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_core::functions::Spec;
 use muster_core::ids::NodeId;
 use muster_net::PeerClient;
 use muster_tls::PeerTls;
@@ -32,8 +33,10 @@ pub struct Config {
     /// How many requests without an API key may wait or run at the same time, per function: 1 to 1,000,000. Further
     /// requests return 429.
     pub anonymous_in_flight: u32,
-    /// The largest request body, up to 1 TiB. A larger one returns 413.
+    /// The largest request body for a function without its own `body_max_bytes`, up to 1 TiB. A larger one returns 413.
     pub body_max_bytes: u64,
+    /// The largest `body_max_bytes` that a function may set, up to 1 TiB. The setting above is always allowed.
+    pub function_body_max_bytes: u64,
     /// Bodies of known length up to this size are buffered before an instance is chosen, so a slow client occupies no
     /// slot and the request can be retried. At most 16 MiB.
     pub replay_max_bytes: u64,
@@ -72,6 +75,7 @@ impl Default for Config {
             anonymous_requests_per_second: 200,
             anonymous_in_flight: 100,
             body_max_bytes: 6 * 1024 * 1024,
+            function_body_max_bytes: 1 << 30,
             replay_max_bytes: 64 * 1024,
             body_idle_ms: 10_000,
             connect_timeout_ms: 1_000,
@@ -108,6 +112,7 @@ impl Config {
             ("anonymous_requests_per_second", self.anonymous_requests_per_second.into(), 1, 1_000_000),
             ("anonymous_in_flight", self.anonymous_in_flight.into(), 1, 1_000_000),
             ("body_max_bytes", self.body_max_bytes, 1, 1 << 40),
+            ("function_body_max_bytes", self.function_body_max_bytes, 1, 1 << 40),
             ("replay_max_bytes", self.replay_max_bytes, 0, 16 << 20),
             ("body_idle_ms", self.body_idle_ms, 1, 3_600_000),
             ("connect_timeout_ms", self.connect_timeout_ms, 1, 60_000),
@@ -132,6 +137,12 @@ impl Config {
     pub fn peer_client(&self, tls: PeerTls) -> PeerClient {
         let head_max_bytes = self.upstream_head_max_bytes.saturating_add(NODE_HEAD_MAX_BYTES);
         PeerClient::new(tls, self.connect_timeout(), head_max_bytes)
+    }
+
+    /// The largest request body for a function.
+    pub(crate) fn body_limit(&self, spec: &Spec) -> u64 {
+        let allowed = self.function_body_max_bytes.max(self.body_max_bytes);
+        spec.hosting.body_max_bytes.map_or(self.body_max_bytes, |own| own.min(allowed))
     }
 
     pub(crate) fn connect_timeout(&self) -> Duration {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use http::HeaderMap;
-use muster_core::functions::Callee;
+use muster_core::functions::{Callee, InvalidSpec, Spec};
 use muster_core::observation::{QueueLoad, VersionCalls};
 use muster_net::PeerClient;
 use prometheus_client::collector::Collector;
@@ -66,6 +66,21 @@ impl Gateway {
             control,
             metrics,
         })
+    }
+
+    /// # Errors
+    /// If the spec's `body_max_bytes` is more than this node allows.
+    pub fn check_body_limit(&self, spec: &Spec) -> Result<(), InvalidSpec> {
+        let allowed = self.config.body_limit(spec);
+        match spec.hosting.body_max_bytes.filter(|own| *own > allowed) {
+            None => Ok(()),
+            Some(own) => Err(InvalidSpec {
+                field: "body_max_bytes".into(),
+                problem: format!(
+                    "{own} is more than the {allowed} that `gateway.function_body_max_bytes` allows"
+                ),
+            }),
+        }
     }
 
     /// The instances on this node.

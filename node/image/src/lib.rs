@@ -1,7 +1,7 @@
 //! Container images and packages as files. The engines and `muster build` use this crate.
 //!
 //! [`tarball`] reads untrusted tar files within limits, and [`image_archive`] finds and checks the images in one.
-//! [`program_image`] builds an image from a package, the [`adapter`], and the interpreter and libraries that
+//! [`program_image`] builds an image from a [`package`], the [`adapter`], and the interpreter and libraries that
 //! [`host_runtime`] collects. [`start`] has what a program gets at its start.
 //!
 //! **Invariant.** This crate starts no container and depends on no engine, async runtime or Linux-only crate.
@@ -9,6 +9,7 @@
 pub mod adapter;
 pub mod host_runtime;
 pub mod image_archive;
+pub mod package;
 pub mod program_image;
 pub mod start;
 pub mod tarball;

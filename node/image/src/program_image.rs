@@ -1,8 +1,8 @@
 //! Makes an image of a package that has a program, for hosts that run only containers. One layer has the host's runtime, and
-//! is the same for all packages with the same interpreter. The other has the package.
+//! is the same for all packages with the same interpreter. The others have the dependencies and the package.
 
 use std::io::{self, Write};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Component, Path};
 
 use muster_core::functions::Spec;
 use serde_json::json;
@@ -11,6 +11,7 @@ use tar::{Builder, EntryType, Header};
 
 use crate::adapter;
 use crate::host_runtime::{HostRuntime, LayerWriter};
+use crate::package::{StoredPackage, file_time};
 use crate::start;
 use crate::tarball::{self, PackageError};
 
@@ -23,9 +24,9 @@ const PATH: &str = "PATH=/function:/usr/local/bin:/usr/bin:/bin";
 #[derive(Debug)]
 pub struct ProgramImage {
     runtime: HostRuntime,
-    package: PathBuf,
-    /// In the order in which they are applied.
-    layers: [Layer; 2],
+    packages: Vec<StoredPackage>,
+    /// That of the runtime, then those of the packages.
+    layers: Vec<Layer>,
     entrypoint: Option<Vec<String>>,
 }
 
@@ -59,7 +60,7 @@ fn entrypoint(command: &[String], protocol: Option<&str>) -> Option<Vec<String>>
 /// If the package, the runtime or the adapter cannot be read, or the archive cannot be written.
 pub fn build_image(
     name: &str,
-    package: &Path,
+    package: &StoredPackage,
     command: &[String],
     protocol: Option<&str>,
     to: impl Write,
@@ -80,20 +81,27 @@ pub fn architecture() -> &'static str {
 
 impl ProgramImage {
     /// Collects the runtime and measures the layers. `program` is the first word of the command.
-    pub fn new(program: &str, package: &Path, adapter: &Path) -> Result<ProgramImage, PackageError> {
+    pub fn new(program: &str, package: &StoredPackage, adapter: &Path) -> Result<ProgramImage, PackageError> {
         if !adapter.is_file() {
             return Err(io::Error::other(adapter::missing(adapter)).into());
         }
         let runtime = HostRuntime::collect(program, (adapter, ADAPTER))?;
-        let mut measured = [LayerHasher::default(), LayerHasher::default()];
-        runtime.write(&mut measured[0])?;
-        write_package(package, &mut measured[1])?;
-        Ok(ProgramImage {
-            runtime,
-            package: package.to_owned(),
-            layers: measured.map(LayerHasher::into_layer),
-            entrypoint: None,
-        })
+        let dependencies = package.dependencies.iter().map(|(_, dependencies)| &**dependencies);
+        let packages: Vec<StoredPackage> = dependencies.chain([package]).cloned().collect();
+        let mut image = ProgramImage { runtime, packages, layers: Vec::new(), entrypoint: None };
+        for number in 0..=image.packages.len() {
+            let mut measured = LayerHasher::default();
+            image.write_layer(number, &mut measured)?;
+            image.layers.push(measured.into_layer());
+        }
+        Ok(image)
+    }
+
+    fn write_layer(&self, number: usize, to: impl Write) -> Result<(), PackageError> {
+        match number.checked_sub(1) {
+            None => Ok(self.runtime.write(to)?),
+            Some(package) => write_package(&self.packages[package], to),
+        }
     }
 
     pub fn bytes(&self) -> u64 {
@@ -106,22 +114,20 @@ impl ProgramImage {
             "architecture": architecture(),
             "os": "linux",
             "config": { "Env": [PATH], "WorkingDir": FOLDER, "Entrypoint": self.entrypoint },
-            "rootfs": { "type": "layers", "diff_ids": self.layers.each_ref().map(|layer| &layer.digest) },
+            "rootfs": { "type": "layers", "diff_ids": Vec::from_iter(self.layers.iter().map(|layer| &layer.digest)) },
         });
-        let files = ["runtime.tar", "package.tar"];
+        let files: Vec<String> = (0..self.layers.len()).map(|number| format!("layer-{number}.tar")).collect();
         let manifest = json!([{ "Config": "config.json", "RepoTags": [name], "Layers": files }]);
         let mut archive = Builder::new(to);
         for (name, text) in [("manifest.json", manifest), ("config.json", config)] {
             let text = text.to_string();
             archive.append_data(&mut header(text.len() as u64), name, text.as_bytes())?;
         }
-        let [runtime, package] = &self.layers;
-        begin(&mut archive, files[0], runtime)?;
-        self.runtime.write(archive.get_mut())?;
-        end(&mut archive, runtime)?;
-        begin(&mut archive, files[1], package)?;
-        write_package(&self.package, archive.get_mut())?;
-        end(&mut archive, package)?;
+        for (number, layer) in self.layers.iter().enumerate() {
+            begin(&mut archive, &files[number], layer)?;
+            self.write_layer(number, archive.get_mut())?;
+            end(&mut archive, layer)?;
+        }
         archive.into_inner()?.flush()?;
         Ok(())
     }
@@ -150,8 +156,8 @@ fn end(archive: &mut Builder<impl Write>, layer: &Layer) -> io::Result<()> {
 
 /// Writes the package as a layer. The rules are those of the engines' `package::unpack`; links cannot lead out
 /// of the container.
-fn write_package(package: &Path, to: impl Write) -> Result<(), PackageError> {
-    let packed = tarball::open(package, tarball::unpacked_max(package)?)?;
+fn write_package(package: &StoredPackage, to: impl Write) -> Result<(), PackageError> {
+    let packed = tarball::open(&package.file, tarball::unpacked_max(&package.file)?)?;
     let mut layer = LayerWriter::new(to);
     layer.folder(Path::new(FOLDER))?;
     // Functions for AWS Lambda expect their files there.
@@ -175,6 +181,7 @@ fn write_package(package: &Path, to: impl Write) -> Result<(), PackageError> {
             EntryType::Regular | EntryType::Continuous => {
                 let mut header = header(entry.size());
                 header.set_mode(entry.header().mode()? & 0o777 | 0o444);
+                header.set_mtime(file_time(entry.header(), package.time));
                 layer.add(&place(&path), &mut header, entry)?;
             }
             EntryType::Symlink | EntryType::Link => {

@@ -17,7 +17,9 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
 
 use crate::protocol::{CONTROL, ENDED, ExitRecord, OUTPUTS, Request, receive};
+use crate::refusals::{REST_MS, Refusals};
 use crate::sys;
+use crate::users::Ranges;
 
 const CAP_KILL: u32 = 1 << 5;
 /// All processes of the namespace but this one.
@@ -49,20 +51,25 @@ impl Files {
 pub(crate) struct Init {
     pub(crate) files: Files,
     pub(crate) function: Pid,
+    pub(crate) refusals: Option<Refusals>,
+    /// Keeps the function's user ids reserved.
+    pub(crate) _ranges: io::Result<Ranges>,
 }
 
 impl Init {
-    pub(crate) fn run(self) -> ! {
+    pub(crate) fn run(mut self) -> ! {
         let ended = self.supervise().unwrap_or_default();
+        self.refusals.iter_mut().for_each(Refusals::explain);
         let _none_left = kill(ALL, Signal::SIGKILL);
         while nix::sys::wait::wait() != Err(Errno::ECHILD) {}
         let _disk_is_full = (&self.files.ended).write_all(serde_json::json!(ended).to_string().as_bytes());
         std::process::exit(0)
     }
 
-    fn supervise(&self) -> anyhow::Result<ExitRecord> {
+    fn supervise(&mut self) -> anyhow::Result<ExitRecord> {
         std::env::set_current_dir("/")?;
-        sys::drop_capabilities(CAP_KILL)?;
+        sys::limit_capabilities(0)?;
+        sys::set_capabilities(CAP_KILL)?;
         nix::sys::prctl::set_dumpable(false)?;
         let child_ended = SigSet::from(Signal::SIGCHLD);
         child_ended.thread_block()?;
@@ -72,17 +79,22 @@ impl Init {
             if let Some((_, status)) = std::iter::from_fn(sys::reap).find(|(pid, _)| *pid == self.function) {
                 return Ok(ExitRecord { code: status.code(), signal: status.signal() });
             }
-            let mut sources =
-                [self.files.control.as_fd(), signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-            poll(&mut sources, CHECK_EVERY_MS)?;
-            if sources[0].any() == Some(true) {
+            let is_resting = self.refusals.as_ref().is_some_and(Refusals::is_resting);
+            let refusals = self.refusals.as_ref().filter(|_| !is_resting).map(Refusals::as_fd);
+            let sources = [self.files.control.as_fd(), signals.as_fd()].into_iter().chain(refusals);
+            let mut sources: Vec<_> = sources.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+            poll(&mut sources, if is_resting { REST_MS } else { CHECK_EVERY_MS })?;
+            let [has_request, has_refusal] =
+                [0, 2].map(|at| sources.get(at).and_then(PollFd::any) == Some(true));
+            if has_request {
                 let _node_is_gone = self.answer(self.files.control.accept()?.0);
             }
+            self.refusals.iter_mut().filter(|_| has_refusal).for_each(Refusals::explain);
         }
         Ok(ExitRecord::default())
     }
 
-    fn answer(&self, mut node: UnixStream) -> anyhow::Result<()> {
+    fn answer(&mut self, mut node: UnixStream) -> anyhow::Result<()> {
         node.set_read_timeout(Some(REQUEST_LIMIT))?;
         match receive(&node)? {
             Request::Terminate => {
@@ -91,6 +103,11 @@ impl Init {
             Request::Kill => kill(ALL, Signal::SIGKILL)?,
             Request::Pause => kill(ALL, Signal::SIGSTOP)?,
             Request::Resume => kill(ALL, Signal::SIGCONT)?,
+            Request::Names(names) => {
+                if let Some(refusals) = &mut self.refusals {
+                    refusals.names = names;
+                }
+            }
             Request::Sockets => {
                 for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
                     writeln!(node, "{}", io::read_to_string(File::open(table)?.take(SOCKETS_MAX_BYTES))?)?;

@@ -2,23 +2,27 @@
 //!
 //! ```text
 //! node ─▶ this program: makes the namespaces and the `network`, forks and exits
-//!         └─ `init` (process 1): passes signals on, and records how the function has ended
+//!         └─ `init` (process 1): passes signals on, explains `refusals`, and records how the function has ended
 //!            └─ `runner` (process 2): waits for a [`Plan`], builds the `root`, gives up all rights, becomes the function
 //! ```
 //!
-//! All but the last step happens before a function needs the sandbox.
+//! All but the last step happens before a function needs the sandbox. An image gets a range of `users`, and scratch files may be
+//! on a `disk`.
 //!
 //! **Invariant.** No process enters a sandbox after the function has started, and no mount follows a path that an image or a
 //! function controls.
 
+mod disk;
 mod init;
 mod netlink;
 pub mod network;
 mod protocol;
+mod refusals;
 mod root;
 mod runner;
 mod seccomp;
 mod sys;
+mod users;
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -65,8 +69,9 @@ fn build(node: &UnixStream) -> anyhow::Result<Option<init::Init>> {
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
     let cgroups = runner::open_cgroups(&setup)?;
     if setup.host_user.is_none() {
-        runner::enter_user_namespace(0, 0)?;
+        users::enter_alone(0, 0)?;
     }
+    let ranges = users::Ranges::open();
     if let Some(link) = &setup.link {
         network::connect(link).context("cannot connect the sandbox to its host")?;
     }
@@ -80,10 +85,14 @@ fn build(node: &UnixStream) -> anyhow::Result<Option<init::Init>> {
     }
     let files = init::Files::open()?;
     match sys::fork()? {
-        Some(function) => Ok(Some(init::Init { files, function })),
+        Some(function) => {
+            // The function runs without the explanations, too.
+            let refusals = setup.link.as_ref().and_then(|link| refusals::Refusals::watch(link).ok());
+            Ok(Some(init::Init { files, function, refusals, _ranges: ranges }))
+        }
         None => {
             drop(files);
-            match runner::run(&setup, cgroups, node)? {}
+            match runner::run(&setup, cgroups, ranges, node)? {}
         }
     }
 }

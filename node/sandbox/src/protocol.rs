@@ -25,6 +25,9 @@ pub const CONTROL: &str = "control";
 /// The file in the folder with [`ExitRecord`]. If it is deleted, the sandbox ends.
 pub const ENDED: &str = "ended";
 
+/// An image has the user and group ids below this one, if it has [many](Plan::has_many_users).
+pub const IMAGE_USERS: u32 = 65_535;
+
 /// The settings of a sandbox that do not depend on the function.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Setup {
@@ -48,26 +51,36 @@ pub struct Link {
 
 /// What runs in the sandbox. Paths in the sandbox are absolute and have no `..`.
 #[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 #[expect(missing_debug_implementations, reason = "it contains secrets")]
 pub struct Plan {
-    /// The host's folders with the layers of an image, lowest first.
+    /// The host's folders with the layers of an image, lowest first. All are in the same folder. They get a writable layer on top.
     pub layers: Vec<PathBuf>,
+    /// Whether the image has a range of user ids. Otherwise it has only `user`.
+    pub has_many_users: bool,
+    /// Folders in the writable layer to which every user may write.
+    pub folders: Vec<PathBuf>,
+    /// A file with an empty ext4 file system, for the writable layer and the volumes. `None`: they are in memory.
+    pub disk: Option<PathBuf>,
     /// Files and their content.
     pub files: BTreeMap<PathBuf, Vec<u8>>,
     /// Symbolic links and their targets.
     pub links: BTreeMap<PathBuf, PathBuf>,
-    /// Writable folders in memory, besides `/dev/shm`.
+    /// Empty writable folders, besides `/dev/shm`.
     pub volumes: Vec<PathBuf>,
-    /// The size of each of them in MiB. Absent from a node that was started before its program was upgraded.
+    /// The size of each of them, and of the writable layer, in memory, in MiB. Absent from a node that was started before its program was upgraded.
     pub volume_mb: Option<u32>,
     /// Paths at which files and folders of the host can be read, each with its path on the host.
     pub shared: BTreeMap<PathBuf, PathBuf>,
+    /// The same for several folders of the host that are stacked, lowest first.
+    pub stacked: BTreeMap<PathBuf, Vec<PathBuf>>,
     pub host_name: String,
     /// `USER[:GROUP]`, as numbers or names.
     pub user: String,
     pub working_dir: PathBuf,
     /// Empty for a trial, which does everything but start a program.
     pub command: Vec<String>,
+    /// Without `HOME`, that of the user is added.
     pub env: BTreeMap<String, String>,
     pub open_files_max: u64,
 }
@@ -79,8 +92,15 @@ pub struct Failure {
     pub reason: String,
 }
 
+/// What the addresses stand for that exist only in the sandbox's `/etc/hosts`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Names {
+    pub services: BTreeMap<Ipv4Addr, String>,
+    pub hosts: BTreeMap<Ipv4Addr, String>,
+}
+
 /// The connection is closed when it is done.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Sends SIGTERM to the function's first process, and resumes all.
     Terminate,
@@ -89,6 +109,8 @@ pub enum Request {
     Resume,
     /// Answered with the kernel's tables of TCP sockets.
     Sockets,
+    /// For the lines that explain refused connections.
+    Names(Names),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -1,11 +1,11 @@
 //! The file system of a sandbox.
 //!
-//! All mount points are created in an empty folder, which is the top layer of the root. There they hide whatever the image
+//! All mount points are created in an empty folder, which is the top read-only layer of the root. There they hide whatever the image
 //! has at their paths. So an image cannot redirect a mount with a symbolic link.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::Context;
@@ -13,7 +13,8 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::unistd::pivot_root;
 
 use crate::protocol::Plan;
-use crate::sys;
+use crate::users::Users;
+use crate::{disk, sys};
 
 /// Folders in the file system in which the root is put together.
 const TOP: &str = "top";
@@ -21,6 +22,10 @@ const ROOT: &str = "root";
 /// The lowest layer. It has the working folder, which an image may lack.
 const BOTTOM: &str = "bottom";
 const EMPTY: &str = "empty";
+/// Has the writable layer, and on a disk the volumes too.
+const SCRATCH: &str = "scratch";
+/// The folder with the layers, with their owners mapped.
+const MAPPED: &str = "mapped";
 
 /// For a plan that names no size.
 const VOLUME_MB: u32 = 16;
@@ -51,7 +56,7 @@ pub(crate) fn prepare() -> anyhow::Result<()> {
     let folder = std::env::current_dir()?;
     mount(Some("tmpfs"), &folder, Some("tmpfs"), PLAIN, Some("mode=755"))?;
     std::env::set_current_dir(folder)?;
-    for folder in [ROOT, EMPTY, "proc", "dev/pts", "dev/shm", "top/proc", "top/dev", "top/sys"] {
+    for folder in [ROOT, EMPTY, SCRATCH, "proc", "dev/pts", "dev/shm", "top/proc", "top/dev", "top/sys"] {
         fs::create_dir_all(folder)?;
     }
     mount(Some("proc"), "proc", Some("proc"), PLAIN | MsFlags::MS_NOEXEC, Some("hidepid=ptraceable"))?;
@@ -75,22 +80,34 @@ pub(crate) fn prepare() -> anyhow::Result<()> {
 }
 
 /// Builds the root, and leaves the host's file system.
-pub(crate) fn enter(plan: &Plan) -> anyhow::Result<()> {
+pub(crate) fn enter(plan: &Plan, users: Option<&Users>) -> anyhow::Result<()> {
     fill_top(plan).context("cannot create the mount points")?;
+    let size = plan.volume_mb.unwrap_or(VOLUME_MB);
+    match &plan.disk {
+        Some(file) => disk::mount_at(file, Path::new(SCRATCH)).context("cannot mount the disk")?,
+        None if plan.layers.is_empty() => {}
+        None => volume(Path::new(SCRATCH), size, PLAIN).context("cannot mount the writable layer")?,
+    }
     match plan.layers.is_empty() {
         true => bind(Path::new(TOP), Path::new(ROOT))?,
-        false => overlay(plan).context("cannot mount the image's layers")?,
+        false => mount_image(plan, users).context("cannot mount the image's layers")?,
     }
-    let size = plan.volume_mb.unwrap_or(VOLUME_MB);
     volume(Path::new("dev/shm"), size, PLAIN | MsFlags::MS_NOEXEC).context("cannot mount /dev/shm")?;
     for folder in ["proc", "dev"].map(Path::new) {
         bind(folder, &below(ROOT, folder))?;
     }
     // A mount point that is in a volume has to be created again.
-    for path in plan.volumes.iter().map(|path| below(ROOT, path)) {
-        mount_point(&path, true)
-            .and_then(|()| volume(&path, size, PLAIN))
-            .context("cannot mount a volume")?;
+    for (number, path) in plan.volumes.iter().map(|path| below(ROOT, path)).enumerate() {
+        let mounted = mount_point(&path, true).and_then(|()| match plan.disk {
+            Some(_) => volume_on_disk(&Path::new(SCRATCH).join(number.to_string()), &path),
+            None => volume(&path, size, PLAIN),
+        });
+        mounted.and_then(|()| give(&path, users)).context("cannot mount a volume")?;
+    }
+    for (number, (path, layers)) in plan.stacked.iter().enumerate() {
+        let mounted = lower_folders(&format!("s{number}-"), layers)
+            .and_then(|lower| overlay(&below(ROOT, path), &format!("lowerdir={lower}"), MsFlags::MS_RDONLY));
+        mounted.with_context(|| format!("cannot mount {}", path.display()))?;
     }
     for (path, source) in &plan.shared {
         let target = below(ROOT, path);
@@ -98,7 +115,7 @@ pub(crate) fn enter(plan: &Plan) -> anyhow::Result<()> {
         shared.with_context(|| format!("cannot mount {}", path.display()))?;
     }
     std::env::set_current_dir(ROOT)?;
-    for path in [".", "dev"] {
+    for path in ["dev"].into_iter().chain(plan.layers.is_empty().then_some(".")) {
         sys::protect_mount(Path::new(path), false)?;
     }
     // What the host mounts later must not appear here.
@@ -113,7 +130,10 @@ fn fill_top(plan: &Plan) -> io::Result<()> {
     for (path, content) in &plan.files {
         create_parent(&below(TOP, path)).and_then(|path| fs::write(path, content))?;
     }
-    plan.volumes.iter().try_for_each(|path| mount_point(&below(TOP, path), true))?;
+    plan.volumes
+        .iter()
+        .chain(plan.stacked.keys())
+        .try_for_each(|path| mount_point(&below(TOP, path), true))?;
     plan.shared.iter().try_for_each(|(path, source)| mount_point(&below(TOP, path), source.is_dir()))?;
     // Last, so that nothing is created through a link. One below another is refused for the same reason.
     for (path, target) in plan.links.iter().rev() {
@@ -122,20 +142,60 @@ fn fill_top(plan: &Plan) -> io::Result<()> {
     Ok(())
 }
 
-fn overlay(Plan { layers, working_dir, .. }: &Plan) -> io::Result<()> {
+fn mount_image(Plan { layers, working_dir, .. }: &Plan, users: Option<&Users>) -> io::Result<()> {
     let names: PathBuf =
         working_dir.components().filter(|part| matches!(part, Component::Normal(_))).collect();
-    fs::create_dir_all(below(BOTTOM, &names))?;
-    // Short names, because all options must fit one page. A folder must not be named twice.
-    let mut options = format!("userxattr,lowerdir={TOP}");
-    for (number, layer) in
-        layers.iter().enumerate().rev().filter(|(at, layer)| !layers[at + 1..].contains(layer))
-    {
-        symlink(layer, number.to_string())?;
-        options.push_str(&format!(":{number}"));
+    let [upper, work] = ["upper", "work"].map(|name| format!("{SCRATCH}/{name}"));
+    for folder in [below(BOTTOM, &names), upper.clone().into(), work.clone().into()] {
+        fs::create_dir_all(folder)?;
     }
-    options.extend([":", BOTTOM]);
-    Ok(mount(Some("overlay"), ROOT, Some("overlay"), PLAIN | MsFlags::MS_RDONLY, Some(options.as_str()))?)
+    let mut layers = layers.clone();
+    if let Some((users, store)) = users.zip(layers[0].parent()) {
+        fs::create_dir(MAPPED)?;
+        sys::mount_mapped(store, Path::new(MAPPED), &users.namespace)?;
+        layers = layers
+            .iter()
+            .map(|layer| Path::new(MAPPED).join(layer.file_name().unwrap_or_default()))
+            .collect();
+    }
+    [TOP, BOTTOM, &upper].into_iter().try_for_each(|folder| give(Path::new(folder), users))?;
+    // It fails now if the node may give files away, but not change them afterwards.
+    fs::set_permissions(&upper, Permissions::from_mode(0o755))?;
+    let lower = lower_folders("", &layers)?;
+    // Nothing needs to be synced, because the layer ends with the sandbox.
+    let options = format!("volatile,upperdir={upper},workdir={work},lowerdir={TOP}:{lower}:{BOTTOM}");
+    overlay(Path::new(ROOT), &options, MsFlags::empty())
+}
+
+/// Links to the layers with short names, because all options of a mount must fit one page. A folder must not be named twice.
+fn lower_folders(prefix: &str, layers: &[PathBuf]) -> io::Result<String> {
+    let distinct = layers.iter().enumerate().rev().filter(|(at, layer)| !layers[at + 1..].contains(layer));
+    let link = |(number, layer)| {
+        let name = format!("{prefix}{number}");
+        symlink(layer, &name).map(|()| name)
+    };
+    Ok(distinct.map(link).collect::<io::Result<Vec<_>>>()?.join(":"))
+}
+
+fn overlay(target: &Path, options: &str, flags: MsFlags) -> io::Result<()> {
+    let options = format!("userxattr,{options}");
+    Ok(mount(Some("overlay"), target, Some("overlay"), PLAIN | flags, Some(options.as_str()))?)
+}
+
+/// Gives files that this process has created to the sandbox's root.
+fn give(path: &Path, users: Option<&Users>) -> io::Result<()> {
+    let Some(Users { root, .. }) = users else { return Ok(()) };
+    lchown(path, Some(*root), Some(*root))?;
+    match path.symlink_metadata()?.is_dir() {
+        true => fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), users)),
+        false => Ok(()),
+    }
+}
+
+fn volume_on_disk(folder: &Path, target: &Path) -> io::Result<()> {
+    fs::create_dir(folder)?;
+    fs::set_permissions(folder, Permissions::from_mode(0o1777))?;
+    bind(folder, target)
 }
 
 fn below(folder: &str, path: &Path) -> PathBuf {

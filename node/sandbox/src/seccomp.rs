@@ -35,10 +35,11 @@ const ALLOWED: &str = "accept accept4 adjtimex bind brk capget capset chdir cloc
 const ALLOWED_ON_X86: &str = "access alarm arch_prctl chmod chown creat dup2 epoll_create epoll_wait eventfd fork futimesat getdents \
     getpgrp inotify_init lchown link lstat mkdir mknod open pause pipe poll readlink rename rmdir select \
     signalfd stat symlink time unlink utime utimes vfork";
-const FOR_BUILDING: &str = "mount mount_setattr pivot_root sethostname umount2 unshare";
+const FOR_BUILDING: &str =
+    "mount mount_setattr move_mount open_tree pivot_root sethostname setns umount2 unshare";
 /// These fail with EPERM instead, which is a clearer error for users.
 const REFUSED: &str = "acct add_key bpf chroot clock_settime delete_module finit_module fsopen init_module io_uring_setup \
-    kexec_load keyctl move_mount open_by_handle_at open_tree perf_event_open ptrace reboot request_key setns \
+    kexec_load keyctl open_by_handle_at perf_event_open ptrace reboot request_key \
     settimeofday swapon syslog userfaultfd";
 
 /// Installs the first filter, and returns the second. It also sets `no_new_privs`.

@@ -2,6 +2,8 @@
 
 #![expect(unsafe_code, reason = "each call gets plain numbers, or pointers to values that outlive it")]
 
+use std::fs::File;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
 
 use nix::errno::Errno;
@@ -48,19 +50,75 @@ pub(crate) fn keep_capabilities() -> Result<()> {
     prctl(libc::PR_SET_SECUREBITS, NO_SETUID_FIXUP)
 }
 
-/// Gives up all capabilities permanently, except those in the mask `kept`.
-pub(crate) fn drop_capabilities(kept: u32) -> Result<()> {
-    const VERSION_3: u32 = 0x2008_0522;
-    for capability in 0.. {
-        match prctl(libc::PR_CAPBSET_DROP, capability) {
+/// Keeps all later programs from having other capabilities than those in the mask `kept`.
+pub(crate) fn limit_capabilities(kept: u32) -> Result<()> {
+    for capability in (0..u64::BITS).filter(|bit| u64::from(kept) >> bit & 1 == 0) {
+        match prctl(libc::PR_CAPBSET_DROP, capability.into()) {
             Err(Errno::EINVAL) => break,
             dropped => dropped?,
         }
     }
+    Ok(())
+}
+
+/// Gives up all capabilities permanently, except those in the mask `kept`.
+pub(crate) fn set_capabilities(kept: u32) -> Result<()> {
+    const VERSION_3: u32 = 0x2008_0522;
     // The effective, permitted and inheritable sets, for the first and the second 32 capabilities.
     let (mut header, sets) = ([VERSION_3, 0], [kept, kept, 0, 0, 0, 0]);
     // SAFETY: both arrays have the layout of version 3.
     Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) }).map(drop)
+}
+
+/// Mounts a folder with the owners of its files mapped to the ids of a user namespace.
+pub(crate) fn mount_mapped(source: &Path, target: &Path, namespace: &File) -> Result<()> {
+    const OPEN_TREE_CLONE: libc::c_int = 1;
+    const MOVE_MOUNT_F_EMPTY_PATH: libc::c_int = 4;
+    let (here, empty) = (libc::AT_FDCWD, c"".as_ptr());
+    let attributes = [libc::MOUNT_ATTR_IDMAP, 0, 0, namespace.as_raw_fd().cast_unsigned().into()];
+    // SAFETY: the kernel only reads the path.
+    let opened = source.with_nix_path(|path| unsafe {
+        libc::syscall(libc::SYS_open_tree, here, path.as_ptr(), OPEN_TREE_CLONE | libc::O_CLOEXEC)
+    })?;
+    let tree = i32::try_from(Errno::result(opened)?).map_err(|_| Errno::EBADF)?;
+    // SAFETY: the descriptor is new, so nothing else owns it.
+    let _closed_at_the_end = unsafe { OwnedFd::from_raw_fd(tree) };
+    // SAFETY: the kernel only reads the empty path and the array, whose size it is given.
+    Errno::result(unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            tree,
+            empty,
+            libc::AT_EMPTY_PATH,
+            attributes.as_ptr(),
+            size_of_val(&attributes),
+        )
+    })?;
+    // SAFETY: the kernel only reads the paths.
+    let moved = target.with_nix_path(|path| unsafe {
+        libc::syscall(libc::SYS_move_mount, tree, empty, here, path.as_ptr(), MOVE_MOUNT_F_EMPTY_PATH)
+    })?;
+    Errno::result(moved).map(drop)
+}
+
+/// The number of an unused loop device. `control`: `/dev/loop-control`.
+pub(crate) fn free_loop_device(control: &File) -> Result<libc::c_int> {
+    const LOOP_CTL_GET_FREE: libc::Ioctl = 0x4c82;
+    // SAFETY: this request has no argument.
+    Errno::result(unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE) })
+}
+
+/// Gives a loop device the content of a file, until the device is neither open nor mounted.
+pub(crate) fn attach_loop_device(device: &File, file: &File) -> Result<()> {
+    const LOOP_CONFIGURE: libc::Ioctl = 0x4c0a;
+    const AUTOCLEAR: u32 = 4;
+    // Otherwise the host would cache each page twice. The kernel ignores it where it is not possible.
+    const DIRECT_IO: u32 = 16;
+    // `struct loop_config`, with the file and `info.lo_flags`.
+    let mut config = [0_u32; 76];
+    (config[0], config[15]) = (file.as_raw_fd().cast_unsigned(), AUTOCLEAR | DIRECT_IO);
+    // SAFETY: the kernel only reads the array, which has the size of the struct.
+    Errno::result(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, config.as_ptr()) }).map(drop)
 }
 
 /// Reaps a process that has ended. `nix` cannot report real-time signals.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use muster_core::packages::DEPENDENCIES_FILE;
 use tar::{Builder, EntryType, Header};
 
 use super::super::failure::Failure;
@@ -20,6 +21,8 @@ pub(in super::super) struct Files {
     /// Relative to `dir`, sorted.
     pub(super) own: Vec<PathBuf>,
     pub(super) built: Built,
+    /// The digest of the [layer](super::layer) that has the other files.
+    pub(super) layer: Option<String>,
 }
 
 impl Files {
@@ -27,7 +30,7 @@ impl Files {
     pub(super) fn list(dir: &Path, built: Built) -> Result<Files, Failure> {
         let mut own = walk::sources(dir, &Vec::from_iter(built.folders.keys().copied()))?;
         own.retain(|path| !built.files.contains_key(path));
-        let files = Files { dir: dir.to_owned(), own, built };
+        let files = Files { dir: dir.to_owned(), own, built, layer: None };
         files.own.iter().try_for_each(|path| files.check_link(path))?;
         Ok(files)
     }
@@ -64,16 +67,30 @@ impl Files {
     /// Writes the package as a compressed tar. The same files always give the same bytes.
     pub(in super::super) fn pack(&self, to: impl Write) -> Result<(), Failure> {
         let mut tar = Builder::new(GzEncoder::new(to, Compression::default()));
-        for (path, from) in self.single_files() {
-            append(&mut tar, path, &from)?;
+        if let Some(digest) = &self.layer {
+            let mut header = Header::new_gnu();
+            header.set_mode(0o644);
+            header.set_size(digest.len() as u64);
+            tar.append_data(&mut header, DEPENDENCIES_FILE, digest.as_bytes())
+                .map_err(|why| cannot_pack(&why))?;
         }
+        let mut entries: Vec<_> = self.single_files().map(|(path, from)| (path.clone(), from)).collect();
         for (name, folder) in &self.built.folders {
-            for path in walk::files(folder, |_, _| true)? {
-                append(&mut tar, &Path::new(name).join(&path), &folder.join(&path))?;
-            }
+            let paths = walk::files(folder, |_, _| true)?.into_iter();
+            entries.extend(paths.map(|path| (Path::new(name).join(&path), folder.join(path))));
         }
-        let finish = || tar.into_inner()?.finish()?.flush();
-        finish().map_err(|why| Failure::failed(format!("cannot write the package: {why}")))
+        finish(tar, entries)
+    }
+
+    /// When the last of the project's own files was changed, in seconds.
+    #[cfg(target_os = "linux")]
+    pub(in super::super) fn changed_at(&self) -> u64 {
+        let times = self.own.iter().filter_map(|path| self.dir.join(path).metadata().ok()?.modified().ok());
+        times
+            .max()
+            .and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok())
+            .unwrap_or_default()
+            .as_secs()
     }
 
     /// Copies the files to an empty folder. Folders that tools have made are linked, since they may be large.
@@ -85,6 +102,23 @@ impl Files {
             .iter()
             .try_for_each(|(name, folder)| std::os::unix::fs::symlink(folder, to.join(name)))
     }
+}
+
+/// Writes a large package, for which speed counts more than size. `entries`: the paths in it, and on this machine.
+pub(super) fn pack_quickly(entries: Vec<(PathBuf, PathBuf)>, to: impl Write) -> Result<(), Failure> {
+    finish(Builder::new(GzEncoder::new(to, Compression::fast())), entries)
+}
+
+fn finish(mut tar: Builder<GzEncoder<impl Write>>, entries: Vec<(PathBuf, PathBuf)>) -> Result<(), Failure> {
+    entries.into_iter().try_for_each(|(path, from)| append(&mut tar, &path, &from))?;
+    tar.into_inner()
+        .and_then(GzEncoder::finish)
+        .and_then(|mut to| to.flush())
+        .map_err(|why| cannot_pack(&why))
+}
+
+fn cannot_pack(why: &io::Error) -> Failure {
+    Failure::failed(format!("cannot write the package: {why}"))
 }
 
 /// The path, size and modification time of each file.

@@ -1,13 +1,14 @@
 //! A function's folder: its `function.toml`, its files, and its build output.
 //!
 //! [`detect`] writes a missing `function.toml`. [`python`], [`node`] and [`compiled`] run the [`tools`] of each language for
-//! the nodes' [`platform`], if their [`inputs`] have changed. [`files`] packs what [`walk`] lists, and [`warnings`] names what
-//! is probably a mistake.
+//! the nodes' [`platform`], if their [`inputs`] have changed. [`files`] packs what [`walk`] lists, [`layer`] packs the
+//! dependencies apart, and [`warnings`] names what is probably a mistake.
 
 mod compiled;
 mod detect;
 mod files;
 mod inputs;
+pub(super) mod layer;
 mod node;
 mod platform;
 mod python;

@@ -164,7 +164,7 @@ pub(super) async fn install(
             walk::files(&copy, |path, _| !managers_own.iter().any(|name| path == Path::new(name)))?;
         built.files.extend(generated.into_iter().map(|path| (path.clone(), copy.join(path))));
     }
-    built.folders.insert(MODULES, copy.join(MODULES));
+    built.add_dependencies(MODULES, copy.join(MODULES), wanted);
     built.programs.push((MODULES, ".bin"));
     Ok(())
 }

@@ -24,6 +24,8 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 pub(super) struct Built {
     /// By their names in the package.
     pub(super) folders: BTreeMap<&'static str, PathBuf>,
+    /// Those of `folders` that have installed dependencies, each with a hash of what they were installed from.
+    pub(super) dependencies: BTreeMap<&'static str, Vec<u8>>,
     /// By their paths in the package.
     pub(super) files: BTreeMap<PathBuf, PathBuf>,
     /// The folders in which dependencies have programs: one of `folders`, and a name in it.
@@ -37,6 +39,11 @@ pub(super) struct Built {
 }
 
 impl Built {
+    pub(super) fn add_dependencies(&mut self, name: &'static str, folder: PathBuf, hash: Vec<u8>) {
+        self.folders.insert(name, folder);
+        self.dependencies.insert(name, hash);
+    }
+
     /// Waits until no other command uses the folder for build output, and returns its path.
     pub(super) async fn lock(&mut self, dir: &Path) -> Result<PathBuf, Failure> {
         let build = dir.join(BUILD_DIR);

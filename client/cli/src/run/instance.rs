@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::super::failure::Failure;
 use super::super::output::note;
 use super::super::project::Project;
+use super::limits::Limits;
 use super::secrets;
 
 /// How long a program may take to finish its requests and end.
@@ -32,6 +33,7 @@ pub(super) struct Instance {
     pub(super) address: SocketAddr,
     /// Whether it speaks HTTP/2, and not HTTP/1.
     pub(super) is_h2c: bool,
+    pub(super) limits: Limits,
     has_ended: Arc<AtomicBool>,
     _wanted: oneshot::Sender<()>,
 }
@@ -54,16 +56,18 @@ impl Instance {
         })?;
         let (wanted, unwanted) = oneshot::channel();
         let has_ended = Arc::new(AtomicBool::new(false));
-        tokio::spawn(supervise(child, folder, unwanted, Arc::clone(&has_ended), running));
+        let limits = Limits::of(&project.spec);
+        tokio::spawn(supervise(child, limits, folder, unwanted, Arc::clone(&has_ended), running));
         let is_h2c = project.spec.protocol == Protocol::H2c;
-        let instance = Instance { address, is_h2c, has_ended, _wanted: wanted };
+        let instance = Instance { address, is_h2c, limits, has_ended, _wanted: wanted };
         instance.ready(Duration::from_millis(project.spec.startup_timeout_ms)).await?;
         Ok(instance)
     }
 
     #[cfg(test)]
     pub(super) fn at(address: SocketAddr, is_h2c: bool) -> Instance {
-        Instance { address, is_h2c, has_ended: Arc::default(), _wanted: oneshot::channel().0 }
+        let limits = Limits::of(&FunctionSpec { body_max_bytes: Some(5), ..FunctionSpec::default() });
+        Instance { address, is_h2c, limits, has_ended: Arc::default(), _wanted: oneshot::channel().0 }
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -152,6 +156,13 @@ fn without_variables(program: &Path) -> Command {
 fn in_container(spec: &FunctionSpec, image: &str, port: u16) -> Command {
     let mut command = Command::new("docker");
     command.args(["run", "--rm", "--init", "--publish"]).arg(format!("127.0.0.1:{port}:{}", spec.port));
+    let cores = f64::from(spec.cpu_millis.max(10)) / 1000.0;
+    let cores = cores.min(
+        std::thread::available_parallelism()
+            .map_or(1, |count| u16::try_from(count.get()).unwrap_or(u16::MAX))
+            .into(),
+    );
+    command.args([format!("--memory={}m", spec.memory_mb.max(6)), format!("--cpus={cores}")]);
     command.arg("--env").arg(format!("PORT={}", spec.port));
     for (name, value) in &spec.env {
         command.arg("--env").arg(format!("{name}={value}"));
@@ -167,6 +178,7 @@ fn in_container(spec: &FunctionSpec, image: &str, port: u16) -> Command {
 /// Waits for the end of a program, or ends it when it is not wanted any more. Then its folder is removed.
 async fn supervise(
     mut child: Child,
+    limits: Limits,
     _folder: TempDir,
     unwanted: oneshot::Receiver<()>,
     has_ended: Arc<AtomicBool>,
@@ -180,6 +192,7 @@ async fn supervise(
             let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
             note(&format!("the function has exited: {status}"));
         }
+        () = limits.watch_memory(group) => {}
         _ = unwanted => {
             // This fails only if the program has just ended.
             let _sent = signal(Signal::SIGTERM);

@@ -1,7 +1,8 @@
 //! `muster run`: a function on this machine, without a cluster. [`instance`] starts its program as a node would, and
-//! [`proxy`] passes requests to the newest one. [`secrets`] has what a cluster would provide.
+//! [`proxy`] passes requests to the newest one. [`secrets`] has what a cluster would provide, and [`limits`] what it would refuse.
 
 mod instance;
+mod limits;
 mod proxy;
 mod secrets;
 
@@ -112,6 +113,7 @@ async fn start(
     }
     let mut project = project?;
     secrets::provide(dir, &mut project.spec)?;
+    note(&limits::describe(&project.spec));
     let instance = Instance::start(&project, running).await?;
     Ok((project.name, instance))
 }

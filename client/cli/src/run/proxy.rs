@@ -10,7 +10,7 @@ use http::header::{HOST, HeaderValue};
 use http::uri::Scheme;
 use http::{Response, StatusCode, Uri};
 use http_body_util::{Either, Full};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::CurrentInstance;
 use super::instance::Instance;
+use super::limits::Limits;
 
 /// How a connection with HTTP/2 begins. No method of HTTP/1 does.
 const HTTP2_PREFACE_START: &[u8] = b"PRI ";
@@ -57,16 +58,27 @@ async fn connection(stream: TcpStream, current: CurrentInstance) {
 }
 
 async fn answer(instance: Option<Arc<Instance>>, request: http::Request<Incoming>) -> ProxyResponse {
-    let answered = match instance {
-        Some(instance) => forward(instance, request).await,
-        None => Err("the function is not running".into()),
-    };
-    answered.map(|response| response.map(Either::Left)).unwrap_or_else(|error| {
-        let mut response =
-            Response::new(Either::Right(Full::from(format!("no response from the function: {error}\n"))));
-        *response.status_mut() = StatusCode::BAD_GATEWAY;
+    let refusal = |status, text: String| {
+        let mut response = Response::new(Either::Right(Full::from(text + "\n")));
+        *response.status_mut() = status;
         response
-    })
+    };
+    let no_response =
+        |why: Error| refusal(StatusCode::BAD_GATEWAY, format!("no response from the function: {why}"));
+    let Some(instance) = instance else { return no_response("the function is not running".into()) };
+    let Limits { body_max_bytes, timeout, .. } = instance.limits;
+    if request.size_hint().lower() > body_max_bytes {
+        let text =
+            format!("the request's body exceeds the limit of {body_max_bytes} bytes (`body_max_bytes`)");
+        return refusal(StatusCode::PAYLOAD_TOO_LARGE, text);
+    }
+    match tokio::time::timeout(timeout, forward(instance, request)).await {
+        Ok(answered) => answered.map_or_else(no_response, |response| response.map(Either::Left)),
+        Err(_elapsed) => refusal(
+            StatusCode::GATEWAY_TIMEOUT,
+            format!("no response within {} ms (`timeout_ms`)", timeout.as_millis()),
+        ),
+    }
 }
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -147,6 +159,18 @@ mod tests {
             }
         });
         Instance::at(address, is_h2c)
+    }
+
+    #[tokio::test]
+    async fn a_body_that_a_node_would_refuse_is_refused() {
+        let current = Arc::new(Mutex::new(Some(Arc::new(function(false).await))));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TokioIo::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        tokio::spawn(async move { serve(&listener, &current).await });
+        let (mut sender, connection) = client::conn::http1::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        let request = http::Request::post("/").body(Full::<Bytes>::from("hello!")).unwrap();
+        assert_eq!(sender.send_request(request).await.unwrap().status(), StatusCode::PAYLOAD_TOO_LARGE);
     }
 
     #[tokio::test]

@@ -106,6 +106,14 @@ pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
         labels: spec.labels,
         annotations: spec.annotations,
         serve_without_quorum: spec.serve_without_quorum,
+        hosting: Box::new(functions::Hosting {
+            services: spec.services.into_iter().collect(),
+            egress: spec.egress,
+            placement: spec.placement,
+            disk_mb: spec.disk_mb,
+            body_max_bytes: spec.body_max_bytes,
+            skips_probe: !spec.startup_probe,
+        }),
     };
     domain.validate()?;
     Ok(domain)
@@ -271,6 +279,12 @@ pub(crate) fn to_api(spec: &Spec) -> api::FunctionSpec {
         labels: spec.labels.clone(),
         annotations: spec.annotations.clone(),
         serve_without_quorum: spec.serve_without_quorum,
+        services: spec.hosting.services.iter().cloned().collect(),
+        egress: spec.hosting.egress.clone(),
+        placement: spec.hosting.placement.clone(),
+        disk_mb: spec.hosting.disk_mb,
+        body_max_bytes: spec.hosting.body_max_bytes,
+        startup_probe: !spec.hosting.skips_probe,
     }
 }
 
@@ -335,6 +349,8 @@ mod tests {
             r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
             r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,
             r#"{"command":["a"],"protocol":"lines"}"#,
+            r#"{"image":"a:b","services":["db"],"egress":[],"placement":{"disk":"ssd"}}"#,
+            r#"{"image":"a:b","disk_mb":5,"body_max_bytes":7,"startup_probe":false}"#,
             r#"{"image":"a:b","rate":{"requests_per_second":5}}"#,
             r#"{"image":"a:b","scaling":{"keep_alive_ms":"adaptive","step":3}}"#,
             r#"{"image":"a:b","retry":{"attempts":2},"on_success":"b","on_failure":"https://a.example/x"}"#,
@@ -358,6 +374,10 @@ mod tests {
             (r#"{"image":"a","secrets":["../key"]}"#, "secrets"),
             (r#"{"image":"a","webhook":{"scheme":"slack","secret":"../key"}}"#, "webhook.secret"),
             (r#"{"image":"a","calls":["a b"]}"#, "calls"),
+            (r#"{"image":"a","services":["a.b"]}"#, "services"),
+            (r#"{"image":"a","egress":["https://a.example"]}"#, "egress"),
+            (r#"{"image":"a","disk_mb":0}"#, "disk_mb"),
+            (r#"{"image":"a","body_max_bytes":0}"#, "body_max_bytes"),
             (r#"{"image":"a","on_success":"ftp://a"}"#, "on_success"),
             (r#"{"image":"a","retry":{"attempts":0}}"#, "retry.attempts"),
             (r#"{"image":"a","schedules":[{"name":"a","cron":"x"}]}"#, "schedules.cron"),

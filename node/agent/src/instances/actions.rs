@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
 use super::startup::{Failure, Startup};
+use super::{probe, reach};
 use crate::images::ProvisionError;
 
 /// How long the report that an instance has ended waits for the instance's usage to be in the ledger. Later usage is
@@ -145,6 +146,10 @@ async fn start(
                 {
                     tracing::warn!(instance = %id, "an instance cannot invoke functions: {}", failure.reason);
                 }
+                if let Some(spec) = &spec {
+                    let reach = context.consensus.with_state(|state| reach::of(state, instance, spec));
+                    reach::apply(context, id, instance, &reach).await;
+                }
                 found.addr
             }
             None => launch(context, id, instance, created_at, spec.clone(), token).await?,
@@ -154,7 +159,7 @@ async fn start(
         let engine = engine(context, instance.engine)
             .ok_or("this host does not have the engine that the function needs")?;
         match engine.wait_ready(addr, path.as_deref(), deadline).await {
-            Ok(()) => Ok(addr),
+            Ok(()) => probe::run(context, engine.as_ref(), instance, addr, deadline).await.map(|()| addr),
             Err(error) => Err(startup.too_late(limit, Some(with_causes(&error))).await),
         }
     };
@@ -263,6 +268,13 @@ async fn launch(
             .and_then(|function| function.version(instance.version));
         version.is_some_and(|version| state.accounts.is_admin(&version.source_by))
     });
+    let (file_time, reach) = context.consensus.with_state(|state| {
+        let function = state.functions.get(instance.function.as_str());
+        (
+            function.map_or(0, |function| function.file_time(instance.version)),
+            reach::of(state, instance, &spec),
+        )
+    });
     let mut launch = Launch {
         cluster: context.cluster,
         node: context.node,
@@ -277,6 +289,8 @@ async fn launch(
         secrets,
         calls,
         by_admin,
+        file_time,
+        reach,
     };
     let mut pauses = REFUSED_PAUSES.into_iter();
     loop {

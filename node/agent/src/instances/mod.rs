@@ -13,6 +13,8 @@ mod idle_pause;
 mod listing;
 mod liveness;
 mod log_gc;
+mod probe;
+mod reach;
 mod report;
 mod startup;
 
@@ -107,6 +109,7 @@ impl Agent {
                     report::run(Arc::clone(&context)),
                     log_gc::run(Arc::clone(&context)),
                     firewall::run(Arc::clone(&context)),
+                    reach::run(Arc::clone(&context)),
                     liveness::run(Arc::clone(&context)),
                     idle_pause::run(Arc::clone(&context))
                 )

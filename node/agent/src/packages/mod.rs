@@ -16,6 +16,7 @@ use muster_consensus::Consensus;
 use muster_core::functions::Source;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_engine::Engine;
+use muster_engine::package::StoredPackage;
 use muster_net::PeerClient;
 use muster_util::shares::Shares;
 use parking_lot::Mutex;
@@ -147,15 +148,32 @@ impl Packages {
             return Ok(());
         }
         let files = self.files().map_err(|error| later(error.to_string()))?;
-        let _held = self.obtain(package).await.map_err(|error| later(error.to_string()))?;
+        let state = self.consensus.cluster_state();
+        let known = |package| state.packages.get(package);
+        let (mut held, mut bytes) = (Vec::new(), 0);
+        for needed in state.packages.with_dependencies(package) {
+            let alone = Source { package: Some(needed), ..source.clone() };
+            if needed == package
+                || !engine.has_package(&alone).await.map_err(|error| later(error.reason()))?
+            {
+                held.push(self.obtain(needed).await.map_err(|error| later(error.to_string()))?);
+                bytes += known(needed).map_or(0, |known| known.sizes.counted());
+            }
+        }
         // A small file may unpack to gigabytes. The Docker engine itself checks the space for the copy that it needs.
-        let bytes = self
-            .consensus
-            .with_state(|state| state.packages.get(package).map_or(0, |known| known.sizes.counted()));
         files.room_for(bytes).map_err(|full| later(full.to_string()))?;
+        let stored = |package| {
+            StoredPackage::new(
+                &files.path(package),
+                known(package).map_or(0, |known| known.stored_at.0 / 1000),
+            )
+        };
+        let dependencies =
+            known(package).ok_or_else(|| later(PackageError::Unknown(package).to_string()))?.dependencies;
+        let dependencies = dependencies.map(|digest| (digest, Box::new(stored(digest))));
         let lock = self.lock_of(package);
         let _alone = lock.lock().await;
-        let taken = engine.take_package(source, &files.path(package)).await;
+        let taken = engine.take_package(source, &StoredPackage { dependencies, ..stored(package) }).await;
         taken.map_err(|error| ProvisionError { why: error.reason(), may_retry: error.may_retry() })
     }
 

@@ -7,6 +7,7 @@ mod canary;
 mod cors;
 mod event_filter;
 mod health;
+mod hosting;
 mod image;
 mod renewal;
 mod rollback;
@@ -28,6 +29,7 @@ pub use canary::{Calls, CanaryCalls};
 pub use cors::Cors;
 pub use event_filter::EventFilter;
 pub use health::*;
+pub use hosting::*;
 pub use image::*;
 pub use routes::*;
 pub use scaling::*;
@@ -38,6 +40,7 @@ pub use crate::rejection::InvalidSpec;
 
 use crate::accounts::{self, Limits};
 use crate::ids::{AccountName, AliasName, ChangeId, FunctionName};
+use crate::layout::Since;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::{Millis, Timestamp};
 
@@ -112,6 +115,11 @@ pub enum Command {
     Start {
         name: FunctionName,
     },
+    /// Sets [`Version::passed_probe`].
+    PassProbe {
+        name: FunctionName,
+        change: ChangeId,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,6 +147,9 @@ pub struct Version {
     pub restores: Option<u64>,
     /// Whether an instance of this version has been ready.
     pub has_worked: bool,
+    /// Whether it has responded to the startup probe with another status than 500. Then a later version must do so too.
+    #[serde(with = "Since::<4>")]
+    pub passed_probe: bool,
 }
 
 /// The parts of a deployment besides the spec.
@@ -170,6 +181,7 @@ impl Deployment {
             by,
             restores: None,
             has_worked: false,
+            passed_probe: false,
         }
     }
 
@@ -256,6 +268,18 @@ impl Function {
             *at >= first_needed || self.is_aliased(version.number) || has_worked(version.number)
         });
         needed.map(|(_, version)| version)
+    }
+
+    fn deployed_by(&mut self, name: &FunctionName, change: ChangeId) -> Result<&mut Version, Rejection> {
+        let version = self.versions.iter_mut().find(|version| version.change == change);
+        version.ok_or_else(|| Rejection::Stale(format!("`{name}` has no version {change}")))
+    }
+
+    /// The modification time of the files of a version, in seconds. Each version has a later one, because caches compare
+    /// whole seconds.
+    pub fn file_time(&self, number: u64) -> u64 {
+        let versions = self.versions.iter().take_while(|version| version.number <= number);
+        versions.fold(0, |earlier, version| (version.created_at.0 / 1000).max(earlier + 1))
     }
 
     /// Whether a version is kept however old it is.
@@ -476,12 +500,18 @@ impl Functions {
         image: PinnedImage,
     ) -> Result<(), Rejection> {
         let mut function = self.copy_of(name)?;
-        let version = function.versions.iter_mut().find(|version| version.change == change);
-        let version = version.ok_or_else(|| Rejection::Stale(format!("`{name}` has no version {change}")))?;
+        let version = function.deployed_by(name, change)?;
         if version.image.is_none() {
             version.image = Some(image);
             self.by_name.insert(name.clone(), Arc::new(function));
         }
+        Ok(())
+    }
+
+    pub(crate) fn pass_probe(&mut self, name: &FunctionName, change: ChangeId) -> Result<(), Rejection> {
+        let mut function = self.copy_of(name)?;
+        function.deployed_by(name, change)?.passed_probe = true;
+        self.by_name.insert(name.clone(), Arc::new(function));
         Ok(())
     }
 

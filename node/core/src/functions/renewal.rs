@@ -16,7 +16,14 @@ impl Functions {
             Function::clone(self.by_name.get(name).expect("the caller has found the function"));
         let current = function.current().clone();
         let number = current.number + 1;
-        function.add_version(Version { number, change, created_at: now, has_worked: false, ..current });
+        function.add_version(Version {
+            number,
+            change,
+            created_at: now,
+            has_worked: false,
+            passed_probe: false,
+            ..current
+        });
         self.fit_and_replace(name, function, limits).expect("the spec has not grown");
     }
 }

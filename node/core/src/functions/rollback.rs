@@ -94,6 +94,7 @@ impl Functions {
             by: by.clone(),
             restores: Some(old.number),
             has_worked: false,
+            passed_probe: false,
         };
         function.add_version(restored);
         self.fit_and_replace(name, function, limits)?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Background, Cors, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Webhook};
+use super::{Background, Cors, Hosting, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Webhook};
 use crate::ids::{FunctionName, PackageDigest};
 use crate::layout::Since;
 use crate::rejection::InvalidSpec;
@@ -187,6 +187,8 @@ pub struct Spec {
     /// Whether a node without a quorum keeps serving invocations, with the last permissions that it knew.
     #[serde(with = "Since::<2>")]
     pub serve_without_quorum: bool,
+    #[serde(with = "Since::<4>")]
+    pub hosting: Box<Hosting>,
 }
 
 /// Replaces settings of the function's image. `None`: the image decides.
@@ -307,6 +309,7 @@ impl Spec {
             labels: BTreeMap::new(),
             annotations: BTreeMap::new(),
             serve_without_quorum: false,
+            hosting: Box::default(),
         }
     }
 
@@ -335,6 +338,7 @@ impl Spec {
         within("rate.in_flight", in_flight.unwrap_or(1), 0, CALL_RATE_MAX)?;
         self.validate_routes()?;
         self.validate_container()?;
+        self.hosting.validate()?;
         within("labels", self.labels.len() as u64, 0, LABELS_MAX as u64)?;
         within("annotations", self.annotations.len() as u64, 0, LABELS_MAX as u64)?;
         check(
@@ -445,6 +449,13 @@ impl Spec {
         self.public || self.webhook.is_some()
     }
 
+    /// The engine that is meant for it.
+    pub fn engine(&self) -> EngineKind {
+        Some(self.source.engine())
+            .filter(|engine| self.hosting.is_offered_by(*engine))
+            .unwrap_or(EngineKind::Sandbox)
+    }
+
     /// The resources that one instance reserves.
     pub fn resources(&self) -> Resources {
         Resources { memory_mb: u64::from(self.memory_mb), cpu_millis: u64::from(self.cpu_millis) }
@@ -453,7 +464,12 @@ impl Spec {
     fn listed_texts(&self) -> impl Iterator<Item = &String> {
         let routes = self.routes.iter().flat_map(|route| [&route.host, &route.prefix]);
         let labels = self.labels.iter().chain(&self.annotations).flat_map(|(name, value)| [name, value]);
-        self.cors.texts().chain(self.container.texts()).chain(routes).chain(labels)
+        self.cors
+            .texts()
+            .chain(self.container.texts())
+            .chain(routes)
+            .chain(labels)
+            .chain(self.hosting.texts())
     }
 
     fn text_bytes(&self) -> usize {

@@ -254,7 +254,7 @@ impl FunctionPlanner<'_, '_> {
     fn need(&self) -> Requirements {
         Requirements {
             resources: self.called.version.spec.resources(),
-            engine: self.called.version.spec.source.engine(),
+            engine: self.called.version.spec.engine(),
         }
     }
 
@@ -267,7 +267,8 @@ impl FunctionPlanner<'_, '_> {
             node: *id,
             condition: host.condition,
             reporting: host.latest.is_some(),
-            has_engine: host.node.engine_for(&spec.source).is_some(),
+            has_engine: host.node.has_engine_for(spec),
+            has_labels: spec.hosting.is_placed_at(&host.node.profile.labels),
             capacity: host.node.profile.capacity,
             free: host
                 .free

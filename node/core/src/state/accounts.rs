@@ -44,6 +44,7 @@ impl ClusterState {
                 self.charge_deleted(name);
                 self.packages.disown(name);
                 self.secrets.delete_all(name);
+                self.services.forget_account(name);
                 self.calls.webhook_secrets.remove(name);
                 self.charge_packages();
                 return Ok(Reply::Revoked);

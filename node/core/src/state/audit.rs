@@ -13,7 +13,7 @@ use crate::functions::{self, Program, PutOutcome, Spec};
 use crate::ledger::export;
 use crate::nodes::Condition;
 use crate::units::Timestamp;
-use crate::{calls, ledger, members, nodes, packages, plans, secrets, version};
+use crate::{calls, ledger, members, nodes, packages, plans, secrets, services, version};
 
 impl ClusterState {
     /// Executes a command and records it, if the audit log has such changes and it was accepted.
@@ -49,6 +49,11 @@ impl ClusterState {
             Command::Secrets(secrets::Command::Delete { owner, name, .. }) => {
                 Change::new("secret.delete", name, format_args!("of `{owner}`"))
             }
+            Command::Services(services::Command::Put { name, service }) => {
+                let accounts: String = service.accounts.iter().map(|account| format!(", `{account}`")).collect();
+                Change::new("service.put", name, format_args!("{} for admins{accounts}", service.address))
+            }
+            Command::Services(services::Command::Delete { name }) => Change::new("service.delete", name, ""),
             Command::Plans(plans::Command::Put { name, currency, prices, from }) => {
                 Change::new("plan.put", name, format_args!("{prices} ({currency}){}", since(*from)))
             }
@@ -186,7 +191,7 @@ fn function(command: &functions::Command) -> Option<Change> {
             format_args!("{name}:{alias}"),
             format_args!("version {}", calls.version),
         ),
-        C::Pin { .. } | C::Start { .. } => return None,
+        C::Pin { .. } | C::PassProbe { .. } | C::Start { .. } => return None,
     })
 }
 

@@ -16,15 +16,24 @@ const HOLDERS_MAX: usize = 5;
 impl ClusterState {
     /// Why no node could run an instance of `spec`, even if it were empty. `None` if one could, in any condition.
     pub fn never_fits(&self, spec: &Spec) -> Option<String> {
-        let (need, engine) = (spec.resources(), spec.source.engine());
-        let able = |node: &&Node| node.engine_for(&spec.source).is_some();
+        let (need, engine) = (spec.resources(), spec.engine());
+        let is_placed = |node: &Node| spec.hosting.is_placed_at(&node.profile.labels);
+        let able = |node: &&Node| is_placed(node) && node.has_engine_for(spec);
         let capacities = || self.nodes.iter().map(|(_, node)| node).filter(able).map(|n| n.profile.capacity);
         if self.nodes.iter().next().is_none() || capacities().any(|capacity| need.fits(&capacity)) {
             return None;
         }
         let most = |of: fn(&Resources) -> u64| capacities().map(|capacity| of(&capacity)).max();
         let (Some(memory_mb), Some(cpu_millis)) = (most(|c| c.memory_mb), most(|c| c.cpu_millis)) else {
-            return Some(format!("it needs the {engine} engine, which no node has"));
+            return Some(match self.nodes.iter().any(|(_, node)| node.has_engine_for(spec)) {
+                true => "no node that could run it has the labels in `placement`".to_owned(),
+                false if engine == spec.source.engine() => {
+                    format!("it needs the {engine} engine, which no node has")
+                }
+                false => format!(
+                    "its `services`, `egress` or `disk_mb` need the {engine} engine, which no node has"
+                ),
+            });
         };
         Some(if need.memory_mb > memory_mb {
             format!("it needs {} MB of memory, and the largest node has {memory_mb} MB", need.memory_mb)
@@ -71,7 +80,8 @@ impl ClusterState {
         let mut counts: BTreeMap<Option<&FunctionName>, u32> = BTreeMap::new();
         for (id, node) in self.nodes.iter() {
             let suits = node.condition == Condition::Ready
-                && node.engine_for(&spec.source).is_some()
+                && node.has_engine_for(spec)
+                && spec.hosting.is_placed_at(&node.profile.labels)
                 && spec.resources().fits(&node.profile.capacity);
             for (_, instance) in self.instances.on_node(id).filter(|_| suits) {
                 let name = &instance.function;

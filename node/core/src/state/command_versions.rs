@@ -7,7 +7,7 @@ use crate::instances::DrainReason;
 use crate::version::{self, Version};
 use crate::{
     accounts, calls, certificates, functions, idle_histogram, instances, layout, ledger, members, nodes,
-    packages, plans, secrets,
+    packages, plans, secrets, services,
 };
 
 impl Command {
@@ -110,6 +110,8 @@ impl Command {
             ) => Version(1),
             Command::SetPaused { .. } => Version(2),
             Command::Calls(calls::Command::Stopped { .. }) => Version(3),
+            Command::Services(services::Command::Put { .. } | services::Command::Delete { .. })
+            | Command::Functions(functions::Command::PassProbe { .. }) => Version(4),
             Command::By { command, .. } => command.variant_version(),
             // Members that support version `to` may still run the previous one when this command is written.
             Command::Version(version::Command::Raise { to }) => to.previous(),

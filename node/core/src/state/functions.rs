@@ -48,6 +48,10 @@ impl ClusterState {
                 self.functions.pin(name, *change, *image)?;
                 Ok(Reply::Done)
             }
+            Command::PassProbe { name, change } => {
+                self.functions.pass_probe(name, *change)?;
+                Ok(Reply::Done)
+            }
             Command::RollBack { .. }
             | Command::SetAlias { .. }
             | Command::DeleteAlias { .. }

@@ -2,7 +2,7 @@
 
 use super::{ClusterState, CommandResult, Reply};
 use crate::ids::PackageDigest;
-use crate::packages::Command;
+use crate::packages::{Command, Packages};
 use crate::rejection::{Rejection, ResourceKind};
 
 impl ClusterState {
@@ -19,12 +19,21 @@ impl ClusterState {
 
     pub(super) fn packages_command(&mut self, command: &Command) -> CommandResult {
         match command {
-            Command::Store { package, sizes, owner } => {
+            Command::Store { package, sizes, owner, dependencies } => {
                 if self.accounts.get(owner.as_str()).is_none() {
                     return Err(Rejection::missing(ResourceKind::Account, owner));
                 }
                 let limits = self.limits_of(owner);
-                self.packages.store(*package, *sizes, owner, &limits, self.version, self.clock)?;
+                let store = |packages: &mut Packages| {
+                    packages.store(*package, *sizes, owner, &limits, self.version, self.clock)
+                };
+                match *dependencies {
+                    Some(dependencies) => {
+                        self.packages.check_usable(dependencies, owner, false)?;
+                        self.packages.store_with(*package, dependencies, self.clock, store)?;
+                    }
+                    None => store(&mut self.packages)?,
+                }
             }
             Command::Forget { packages } => self.packages.forget(packages),
         }

@@ -317,7 +317,12 @@ fn packages_can_be_used_by_their_account_and_by_a_new_owner_of_the_function() {
     let mut packaged = spec(8);
     packaged.source = Source { program: Program::Command(vec!["run".into()]), package: Some(package) };
     let sizes = packages::Sizes { bytes: 1, unpacked_bytes: 1 };
-    world.ok(Command::Packages(packages::Command::Store { package, sizes, owner: account("mallory") }));
+    world.ok(Command::Packages(packages::Command::Store {
+        package,
+        sizes,
+        owner: account("mallory"),
+        dependencies: None,
+    }));
     let stolen = world.apply(put("team-a-1", "alice", packaged.clone()).by(caller("alice", 3)));
     assert!(matches!(stolen, Err(Rejection::Conflict(_))), "{stolen:?}");
     world.ok(put("team-a-1", "mallory", packaged.clone()).by(caller("mallory", 2)));

@@ -104,6 +104,9 @@ impl ClusterState {
         if let Some(added) = spec.secrets.difference(&current.secrets).next() {
             return refused("secrets", added.as_str());
         }
+        if let Some(added) = spec.hosting.services.difference(&current.hosting.services).next() {
+            return refused("services", added);
+        }
         if let Some(webhook) = spec.webhook.as_ref().filter(|_| spec.webhook != current.webhook) {
             return refused("webhook", webhook.secret.as_str());
         }
@@ -137,6 +140,7 @@ impl ClusterState {
                  `muster secret set {missing}`"
             )));
         }
+        self.check_services(spec, owner)?;
         let may_call = |called: &FunctionName| called == name || self.may_invoke(owner, called);
         match spec.calls.iter().find(|called| !may_call(called)) {
             Some(called) => Err(Rejection::Forbidden(format!(

@@ -5,6 +5,7 @@ mod calls;
 mod export;
 mod formats;
 mod generator;
+mod hosting;
 mod jobs;
 mod oracle;
 mod past;

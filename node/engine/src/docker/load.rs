@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
-use std::path::Path;
 
 use bollard::query_parameters::{
     ImportImageOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptionsBuilder,
@@ -23,7 +22,7 @@ use super::DockerEngine;
 use super::api::{LOAD_DEADLINE, READ_DEADLINE, docker_status, reference, within};
 use super::images::PULLED;
 use crate::error::EngineError;
-use crate::package::PackageError;
+use crate::package::{PackageError, StoredPackage};
 
 /// The most pieces that are buffered on their way to Docker.
 const PIECES_AHEAD: usize = 8;
@@ -93,15 +92,15 @@ impl DockerEngine {
         &self,
         package: PackageDigest,
         content: Content<'_>,
-        file: &Path,
+        stored: &StoredPackage,
     ) -> Result<(), EngineError> {
         let name = self.own_name(package, &content.key()?);
         let image = match content {
             Content::Image(image) => image,
-            Content::Program(program) => return self.load_program(package, program, file, name).await,
+            Content::Program(program) => return self.load_program(package, program, stored, name).await,
         };
         let wanted = reference(image)?;
-        let file = file.to_owned();
+        let file = stored.file.clone();
         let checking = move || ImageArchive::open(&file)?.select(&wanted);
         let checked = spawn_blocking(checking).await.expect("the check does not panic");
         let checked = checked.map_err(|source| EngineError::BadPackage { package, source })?;
@@ -116,11 +115,11 @@ impl DockerEngine {
         &self,
         package: PackageDigest,
         program: &str,
-        file: &Path,
+        stored: &StoredPackage,
         name: String,
     ) -> Result<(), EngineError> {
-        let (program, file, adapter) = (program.to_owned(), file.to_owned(), self.adapter.clone());
-        let making = spawn_blocking(move || ProgramImage::new(&program, &file, &adapter));
+        let (program, stored, adapter) = (program.to_owned(), stored.clone(), self.adapter.clone());
+        let making = spawn_blocking(move || ProgramImage::new(&program, &stored, &adapter));
         let made = making.await.expect("the image is made without a panic");
         let made = made.map_err(|source| EngineError::BadPackage { package, source })?;
         self.check_disk(&name, 2 * made.bytes())?;

@@ -54,6 +54,7 @@ use crate::images::{ImageRules, WantedImage};
 use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
+use crate::package::StoredPackage;
 use crate::{adapter, firewall, secrets};
 use api::{CREATE_DEADLINE, PROBE_DEADLINE, READ_DEADLINE, docker_status, within};
 use container::{ListedContainer, Platform};
@@ -335,12 +336,12 @@ impl Engine for DockerEngine {
         Ok(loaded)
     }
 
-    async fn take_package(&self, source: &Source, file: &Path) -> Result<(), EngineError> {
+    async fn take_package(&self, source: &Source, stored: &StoredPackage) -> Result<(), EngineError> {
         let Some((package, content)) = packaged(source) else {
             return Err(EngineError::WrongEngine { engine: EngineKind::Docker });
         };
         if self.loaded(package, content).await?.is_none() {
-            self.load(package, content, file).await?;
+            self.load(package, content, stored).await?;
         }
         Ok(())
     }

@@ -27,7 +27,7 @@ use crate::error::EngineError;
 use crate::instance::{Launch, LocalInstance, RunState};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
-use crate::package::{self, PackageError};
+use crate::package::{self, PackageError, StoredPackage};
 use crate::secrets;
 use reaper::Child;
 use spawn::Request;
@@ -67,8 +67,8 @@ struct Table {
     logs: Store,
     children: Mutex<BTreeMap<InstanceId, Arc<Child>>>,
     changes: Arc<Notify>,
-    /// Locked while packages are unpacked or removed.
-    unpacking: Mutex<()>,
+    /// The dependencies of each unpacked package that has some. Locked while packages are unpacked or removed.
+    unpacking: Mutex<BTreeMap<PackageDigest, PackageDigest>>,
     secrets: secrets::Folders,
     /// The program that serves HTTP for functions without a server.
     adapter: OnceLock<PathBuf>,
@@ -163,6 +163,15 @@ impl Engine for ProcessEngine {
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
         assert_eq!((launch.cluster, launch.node), (self.cluster, self.node), "a launch for another node");
         let operation = "spawn the process";
+        if let Some(folder) =
+            launch.spec.source.package.map(|it| self.table.package(it)).filter(|it| it.is_dir())
+        {
+            let dated = package::date(&folder, launch.file_time).await;
+            dated.map_err(|error| EngineError::Refused {
+                operation: "date the package",
+                source: error.into(),
+            })?;
+        }
         let (reply, answer) = oneshot::channel();
         let gone = || EngineError::Unexpected { operation, problem: "the spawning thread has exited".into() };
         self.requests.send(Request { launch: launch.clone(), reply }).await.map_err(|_| gone())?;
@@ -224,15 +233,17 @@ impl Engine for ProcessEngine {
         Ok(source.package.is_some_and(|package| self.table.package(package).is_dir()))
     }
 
-    async fn take_package(&self, source: &Source, file: &Path) -> Result<(), EngineError> {
+    async fn take_package(&self, source: &Source, stored: &StoredPackage) -> Result<(), EngineError> {
         let Some(package) = source.package.filter(|_| source.command().is_some()) else {
             return Err(EngineError::WrongEngine { engine: EngineKind::Process });
         };
-        let (package, table, file) = (package, Arc::clone(&self.table), file.to_owned());
+        let (table, stored) = (Arc::clone(&self.table), stored.clone());
         let unpacking = tokio::task::spawn_blocking(move || {
             // One at a time, so that two calls cannot unpack the same package.
-            let _alone = table.unpacking.lock();
-            unpack(&table, package, &file)
+            let mut dependencies = table.unpacking.lock();
+            unpack(&table, package, &stored)?;
+            dependencies.extend(stored.dependencies.map(|(digest, _)| (package, digest)));
+            Ok(())
         });
         let unpacked = unpacking.await.map_err(|_panicked| EngineError::Unexpected {
             operation: "unpack the package",
@@ -242,9 +253,13 @@ impl Engine for ProcessEngine {
     }
 
     async fn retain_packages(&self, packages: &BTreeSet<PackageDigest>) -> Result<(), EngineError> {
-        let (table, keep) = (Arc::clone(&self.table), packages.clone());
+        let (table, mut keep) = (Arc::clone(&self.table), packages.clone());
         let removing = tokio::task::spawn_blocking(move || {
-            let _alone = table.unpacking.lock();
+            let mut dependencies = table.unpacking.lock();
+            let running: BTreeSet<_> =
+                table.children.lock().values().filter_map(|child| child.package).collect();
+            dependencies.retain(|package, _| keep.contains(package) || running.contains(package));
+            keep.extend(dependencies.values());
             let entries = match std::fs::read_dir(table.packages_dir()) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 entries => entries?,
@@ -295,18 +310,29 @@ impl Engine for ProcessEngine {
 }
 
 /// Unpacks a package to a partial folder and renames this when it is complete.
-fn unpack(table: &Table, package: PackageDigest, file: &Path) -> Result<(), PackageError> {
+fn unpack(table: &Table, package: PackageDigest, stored: &StoredPackage) -> Result<(), PackageError> {
     let folder = table.package(package);
     if folder.is_dir() {
         return Ok(());
+    }
+    if let Some((digest, dependencies)) = &stored.dependencies {
+        unpack(table, *digest, dependencies)?;
     }
     let partial = table.packages_dir().join(format!("{}{PARTIAL}", package.hex()));
     if partial.exists() {
         package::remove(&partial)?;
     }
     std::fs::create_dir_all(&partial)?;
-    let unpacked = package::unpack(file, &partial, &table.logs.disk().of(&partial));
-    match unpacked.and_then(|()| Ok(package::protect(&partial)?)) {
+    let unpacked = package::unpack(stored, &partial, &table.logs.disk().of(&partial));
+    let complete = || {
+        stored
+            .dependencies
+            .iter()
+            .try_for_each(|(digest, _)| link_missing(&partial, &Path::new("..").join(digest.hex())))?;
+        package::protect(&partial)?;
+        package::set_time(&partial, stored.time)
+    };
+    match unpacked.and_then(|()| Ok(complete()?)) {
         Ok(()) => Ok(std::fs::rename(&partial, &folder)?),
         Err(error) => {
             // Return the first error. The next attempt or start removes what remains.
@@ -314,6 +340,21 @@ fn unpack(table: &Table, package: PackageDigest, file: &Path) -> Result<(), Pack
             Err(error)
         }
     }
+}
+
+/// Adds links to a package's folder for what it lacks of `shared`, which is a path relative to that folder.
+fn link_missing(folder: &Path, shared: &Path) -> io::Result<()> {
+    std::fs::read_dir(folder.join(shared))?.try_for_each(|entry| {
+        let (entry, up) = (entry?, Path::new(".."));
+        let (own, target) = (folder.join(entry.file_name()), shared.join(entry.file_name()));
+        match own.symlink_metadata() {
+            Ok(found) if found.is_dir() && entry.file_type()?.is_dir() => {
+                link_missing(&own, &up.join(target))
+            }
+            Ok(_) => Ok(()),
+            Err(_) => std::os::unix::fs::symlink(target, own),
+        }
+    })
 }
 
 /// Creates the folder, and removes the folders of earlier instances and packages from it.

@@ -137,6 +137,7 @@ fn spawn(
         .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into()))
         .env("HOME", &folder)
         .envs(launch.default_variables())
+        .envs(launch.reach.variables(|_, address| address.to_string()))
         .envs(launch.environment(addr.port()))
         .envs(secrets.map(|folder| (secrets::VARIABLE, folder)))
         // Only the node on this host may connect. Connections from elsewhere would bypass the API keys.

@@ -107,10 +107,7 @@ impl Folder {
     pub(super) async fn ask(&self, request: Request) -> io::Result<String> {
         let mut answer = String::new();
         let exchange = async {
-            // The path of a socket can have only 107 bytes.
-            let folder = File::open(&self.path)?;
-            let mut socket =
-                UnixStream::connect(format!("/proc/self/fd/{}/{CONTROL}", folder.as_raw_fd())).await?;
+            let mut socket = self.connect().await?;
             socket.write_all(format!("{}\n", json!(request)).as_bytes()).await?;
             socket.read_to_string(&mut answer).await
         };
@@ -123,6 +120,20 @@ impl Folder {
             }
             _ => Ok(answer),
         }
+    }
+
+    async fn connect(&self) -> io::Result<UnixStream> {
+        // The path of a socket can have only 107 bytes.
+        let folder = File::open(&self.path)?;
+        UnixStream::connect(format!("/proc/self/fd/{}/{CONTROL}", folder.as_raw_fd())).await
+    }
+
+    /// The network namespace of the sandbox's first process.
+    pub(super) async fn network(&self) -> io::Result<File> {
+        let pid = self.connect().await?.peer_cred()?.pid().ok_or(ErrorKind::NotFound)?;
+        let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
+        // It still runs, so the id was not that of another process.
+        self.connect().await.map(|_| namespace)
     }
 
     /// Kills the sandbox, and removes its cgroups and this folder. After a failure, the next start of the node tries again.

@@ -40,6 +40,8 @@ pub(super) struct Host {
     pub(super) settings: SandboxSettings,
     pub(super) network: Option<Network>,
     pub(super) limitations: Vec<String>,
+    /// Whether an image gets a range of user ids.
+    pub(super) has_many_users: bool,
     cgroups: Cgroups,
     /// A sealed copy of the program, if the node is not root. Functions then run as the node's user, who may own the
     /// file.
@@ -88,20 +90,42 @@ impl Host {
                 missing.join(", ")
             ));
         }
-        let host = Host {
+        let mut host = Host {
             copy: if is_root { None } else { Some(sealed_copy(&settings.program)?) },
             settings: settings.clone(),
             network: network.ok(),
             limitations,
+            has_many_users: false,
             cgroups,
             prepared: Mutex::default(),
             taken: Notify::new(),
             building: Semaphore::new(BUILDING_MAX),
         };
-        let mut trial = host.prepare().await?;
-        let tried = trial.run(&super::plan::empty()).await;
+        host.try_plan(&super::plan::empty()).await?;
+        if is_root {
+            let layer = tempfile::tempdir_in(&settings.folder)?;
+            let plan =
+                Plan { layers: vec![layer.path().to_owned()], has_many_users: true, ..super::plan::empty() };
+            match host.try_plan(&plan).await {
+                Ok(()) => host.has_many_users = true,
+                Err(why) => host.limitations.push(format!(
+                    "images have one user, who can write only to /tmp and volumes (more need Linux 5.19): {why}"
+                )),
+            }
+        }
+        Ok(host)
+    }
+
+    async fn try_plan(&self, plan: &Plan) -> io::Result<()> {
+        let mut trial = self.prepare().await?;
+        let tried = trial.run(plan).await;
         trial.folder.remove().await;
-        tried.map(|()| host).map_err(|error| io::Error::other(error.reason()))
+        tried.map_err(|error| io::Error::other(error.reason()))
+    }
+
+    /// Whether the user of an image can write to its writable layer. Without root, all files are the node's and the function's.
+    pub(super) fn has_writable_images(&self) -> bool {
+        self.has_many_users || self.copy.is_some()
     }
 
     pub(super) async fn take(&self) -> io::Result<PreparedSandbox> {

@@ -1,6 +1,7 @@
 //! A sandbox in which a function runs, or has run.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::folder::{Folder, Occupant, Outputs};
+use super::gate::Gate;
 use super::steps::{STEP_LIMIT, refused};
 use crate::engine::OUTPUT_MAX;
 use crate::error::EngineError;
@@ -18,6 +20,7 @@ use crate::instance::{Exit, Launch, LocalInstance, RunState};
 use crate::listening::{self, ListeningPorts};
 use crate::logs::{Origin, Writer};
 use crate::output::{Copier, Tail};
+use crate::reach::Reach;
 
 #[derive(Debug)]
 pub(super) struct Instance {
@@ -28,10 +31,12 @@ pub(super) struct Instance {
     is_paced: AtomicBool,
     tail: Mutex<Tail>,
     exit: watch::Sender<Option<Exit>>,
+    /// `None` if it needs none, and until it is first set after a restart of the node.
+    gate: tokio::sync::Mutex<Option<Gate>>,
 }
 
 impl Instance {
-    pub(super) fn new(folder: Folder, occupant: Occupant) -> Self {
+    pub(super) fn new(folder: Folder, occupant: Occupant, gate: Option<Gate>) -> Self {
         Instance {
             is_paused: folder.paused_marker().exists().into(),
             is_paced: true.into(),
@@ -39,6 +44,7 @@ impl Instance {
             occupant,
             tail: Mutex::new(Tail::new(OUTPUT_MAX)),
             exit: watch::Sender::new(None),
+            gate: gate.into(),
         }
     }
 
@@ -77,6 +83,16 @@ impl Instance {
             return Err(EngineError::NameTaken { name: launch.instance.to_string() });
         }
         self.exit.borrow().clone().map_or(Ok(self.occupant.address), |exit| Err(EngineError::Exited { exit }))
+    }
+
+    /// `host`: the host's address in the sandbox's network.
+    pub(super) async fn set_reach(&self, reach: &Reach, host: Ipv4Addr) -> io::Result<()> {
+        let mut gate = self.gate.lock().await;
+        match &mut *gate {
+            _ if self.exit.borrow().is_some() => Ok(()),
+            Some(gate) => gate.set(reach).await,
+            None => gate.insert(Gate::new(self.folder.network().await?, host)).set(reach).await,
+        }
     }
 
     pub(super) fn output(&self) -> Vec<u8> {

@@ -1,20 +1,22 @@
 //! Unpacks a layer of an image, or a package, into a folder for overlayfs.
 //!
-//! The archive is not trusted, and the node may be root. So no link is followed, and only content and times are kept: no
-//! owners, set-user-ID bits, attributes, devices or pipes. All files can be read by everybody, since a sandbox has one user.
+//! The archive is not trusted, and the node may be root. So no link is followed, and no set-user-ID bits, attributes, devices
+//! or pipes are kept. All files can be read by everybody, since a sandbox may have only one user.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
-use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 use muster_image::image_archive::FILES_MAX;
+use muster_image::package::file_time;
 use muster_image::tarball::{PackageError, UNPACKED_BYTES_MAX, UnpackedSize, each_entry};
+use muster_sandbox::IMAGE_USERS;
 use nix::sys::stat::{Mode, SFlag, mknod};
-use tar::{Entry, EntryType};
+use tar::{Entry, EntryType, Header};
 
 use crate::disk::Disk;
+use crate::package::set_time;
 
 /// Marks a file that hides one of a lower layer, and a folder that hides all of them (OCI image specification, "Whiteouts").
 const WHITEOUT: &str = ".wh.";
@@ -26,12 +28,16 @@ pub(super) struct Unpacker<'a> {
     pub(super) disk: &'a Disk,
     /// The size of all layers of the image so far.
     pub(super) total: &'a mut UnpackedSize,
+    /// For files that have no time of their own. `None`: each keeps the one in the archive.
+    pub(super) time: Option<u64>,
+    pub(super) keeps_owners: bool,
 }
 
 impl Unpacker<'_> {
     pub(super) fn unpack(&mut self, tar: impl Read) -> Result<(), PackageError> {
         fs::set_permissions(self.root, Permissions::from_mode(0o755))?;
-        each_entry(tar, |entry| self.entry(entry))
+        each_entry(tar, |entry| self.entry(entry))?;
+        Ok(set_time(self.root, self.time.unwrap_or(0))?)
     }
 
     fn entry(&mut self, entry: &mut Entry<'_, impl Read>) -> Result<(), PackageError> {
@@ -46,12 +52,15 @@ impl Unpacker<'_> {
             return Ok(hide(&path, hidden)?);
         }
         match path.symlink_metadata() {
-            Ok(found) if found.is_dir() && kind == Directory => return Ok(()),
+            Ok(found) if found.is_dir() && kind == Directory => {
+                return Ok(self.describe(&path, entry.header())?);
+            }
             Ok(found) if found.file_type().is_char_device() && kind == Directory => {
                 // The layer has deleted the folder, and creates it again.
-                return Ok(fs::remove_file(&path)
+                fs::remove_file(&path)
                     .and_then(|()| create_folder(&path))
-                    .and_then(|()| make_opaque(&path))?);
+                    .and_then(|()| make_opaque(&path))?;
+                return Ok(self.describe(&path, entry.header())?);
             }
             Ok(found) if found.is_dir() => fs::remove_dir_all(&path)?,
             Ok(_) => fs::remove_file(&path)?,
@@ -60,22 +69,37 @@ impl Unpacker<'_> {
         let target = entry.link_name()?.unwrap_or_default().into_owned();
         match kind {
             Directory => create_folder(&path)?,
-            Symlink => symlink(target, path)?,
-            Link => match self.place(&target)?.filter(|file| file.symlink_metadata().is_ok()) {
-                Some(file) => fs::hard_link(file, path)?,
-                None => return refuse(&target, "has a hard link, but is not in the same layer"),
-            },
+            Symlink => return Ok(symlink(target, path)?),
+            Link => {
+                return match self.place(&target)?.filter(|file| file.symlink_metadata().is_ok()) {
+                    Some(file) => Ok(fs::hard_link(file, path)?),
+                    None => refuse(&target, "has a hard link, but is not in the same layer"),
+                };
+            }
             _ => {
-                let mut file = File::create_new(path)?;
-                io::copy(entry, &mut file)?;
-                let is_program = entry.header().mode()? & 0o111 != 0;
-                file.set_permissions(Permissions::from_mode(if is_program { 0o755 } else { 0o644 }))?;
-                // Python compares this time with the one in its compiled files.
-                let changed = entry.header().mtime().unwrap_or(0).min(u32::MAX.into());
-                file.set_modified(UNIX_EPOCH + Duration::from_secs(changed))?;
+                io::copy(entry, &mut File::create_new(&path)?)?;
+                let own = entry.header().mtime().unwrap_or(0).min(u32::MAX.into());
+                set_time(&path, self.time.map_or(own, |default| file_time(entry.header(), default)))?;
             }
         }
-        Ok(())
+        Ok(self.describe(&path, entry.header())?)
+    }
+
+    /// Sets the mode and the owner of a file or folder that this has just created.
+    fn describe(&self, path: &Path, header: &Header) -> io::Result<()> {
+        let given = header.mode().unwrap_or(0);
+        let mode = match header.entry_type() {
+            EntryType::Directory => 0o755 | given & 0o1022,
+            _ if given & 0o111 != 0 => 0o755 | given & 0o022,
+            _ => 0o644 | given & 0o022,
+        };
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
+        let id =
+            |id: io::Result<u64>| u32::try_from(id.ok()?).ok().filter(|id| (1..IMAGE_USERS).contains(id));
+        match (id(header.uid()), id(header.gid())) {
+            (user, group) if self.keeps_owners && user.or(group).is_some() => lchown(path, user, group),
+            _ => Ok(()),
+        }
     }
 
     /// Maps an archive path to the disk, and creates its parents, which must not be links. `None` for the root itself.

@@ -2,16 +2,19 @@
 //!
 //! [`host`] finds out what this host allows, and prepares sandboxes with [`cgroups`] and a [`network`]. A launch takes one and
 //! gives it a [`plan`]. From then on it is an [`instance`]. All that a restarted node needs is in the sandbox's [`folder`].
-//! [`store`] keeps images and packages as unpacked [`layer`]s, and [`registry`] pulls images.
+//! [`store`] keeps images and packages as unpacked [`layer`]s, and [`registry`] pulls images. A [`gate`] has the
+//! `services` and `egress` of an instance, and [`scratch`] its `disk_mb`.
 
 mod cgroups;
 mod folder;
+mod gate;
 mod host;
 mod instance;
 mod layer;
 mod network;
 mod plan;
 mod registry;
+mod scratch;
 mod settings;
 mod steps;
 mod store;
@@ -23,14 +26,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
+use muster_core::services::DOMAIN;
 use muster_core::units::{Millis, Timestamp};
+use muster_sandbox::{Names, Request};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::folder::{Folder, Occupant};
+use self::gate::Gate;
 use self::host::Host;
 use self::instance::Instance;
 pub use self::network::SandboxNetwork;
@@ -44,6 +51,8 @@ use crate::images::{ImageRules, WantedImage};
 use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
+use crate::package::StoredPackage;
+use crate::reach::Reach;
 
 /// The most instances, including ended ones. Each takes three files of the node.
 const SANDBOXES_MAX: usize = 4096;
@@ -79,9 +88,11 @@ impl SandboxEngine {
     pub async fn start(settings: SandboxSettings, logs: Store) -> Result<SandboxEngine, EngineError> {
         let failed = refused("start the sandbox engine");
         let earlier = Folder::all(&settings.folder).map_err(failed)?;
-        let store = ImageStore::open(settings.folder.join("images"), logs.disk()).map_err(failed)?;
+        let host = Host::examine(&settings).await.map_err(failed)?;
+        let store = ImageStore::open(settings.folder.join("images"), logs.disk(), host.has_many_users)
+            .map_err(failed)?;
         let inner = Arc::new(Inner {
-            host: Arc::new(Host::examine(&settings).await.map_err(failed)?),
+            host: Arc::new(host),
             planner: Planner::new(&settings),
             store: Arc::new(store),
             rules: settings.images,
@@ -95,7 +106,7 @@ impl SandboxEngine {
             match folder.occupant().zip(folder.outputs().ok()) {
                 Some((occupant, outputs)) => {
                     let writer = inner.logs.resume(occupant.origin.clone()).await;
-                    inner.add(Instance::new(folder, occupant), outputs, writer);
+                    inner.add(Instance::new(folder, occupant, None), outputs, writer);
                 }
                 None => folder.remove().await,
             }
@@ -169,14 +180,24 @@ impl Inner {
         }
         // The store keeps an image while it is held here.
         let image = self.store.for_launch(&launch)?;
-        let mut plan = self.planner.program(&launch, image.as_deref(), &self.store).await?;
+        let mut plan = self.planner.program(&launch, image.as_deref(), &self.store, &self.host).await?;
+        let disk = launch
+            .spec
+            .hosting
+            .disk_mb
+            .map(|size| scratch::create(size, &self.host.settings, &self.store.disk));
+        let disk =
+            OptionFuture::from(disk).await.transpose().map_err(refused("create the disk for `disk_mb`"))?;
+        plan.disk = disk.as_ref().map(scratch::path_of);
         let mut sandbox = self.host.take().await.map_err(refused("prepare a sandbox"))?;
         let started = async {
             let address = match sandbox.address {
                 Some(own) => SocketAddr::from((own, launch.spec.port)),
                 None => self.free_port().map_err(refused("find a free port"))?,
             };
-            plan::complete(&mut plan, &launch, address, &sandbox.folder.cgroups);
+            let connected = self.connect(&sandbox.folder, &launch.reach).await;
+            let (gate, names) = connected.map_err(refused("apply `services` and `egress`"))?;
+            plan::complete(&mut plan, &launch, address, &sandbox.folder.cgroups, &names);
             let occupant = Occupant {
                 origin: Origin::from(&launch),
                 address,
@@ -184,12 +205,12 @@ impl Inner {
             };
             sandbox.folder.cgroups.limit(&launch.spec).map_err(refused("set the limits of the sandbox"))?;
             sandbox.folder.occupy(&occupant).map_err(refused("record the instance"))?;
-            sandbox.run(&plan).await.map(|()| occupant)
+            sandbox.run(&plan).await.map(|()| (occupant, gate))
         };
         match started.await {
-            Ok(occupant) => {
+            Ok((occupant, gate)) => {
                 let (address, writer) = (occupant.address, self.logs.begin(occupant.origin.clone()));
-                self.add(Instance::new(sandbox.folder, occupant), sandbox.outputs, writer);
+                self.add(Instance::new(sandbox.folder, occupant, gate), sandbox.outputs, writer);
                 Ok(address)
             }
             Err(error) => {
@@ -197,6 +218,42 @@ impl Inner {
                 Err(error)
             }
         }
+    }
+
+    /// Sets up what a new sandbox may reach. Also returns the names that it must know.
+    async fn connect(
+        &self,
+        folder: &Folder,
+        reach: &Reach,
+    ) -> io::Result<(Option<Gate>, Vec<(Ipv4Addr, String)>)> {
+        let Some(network) = &self.host.network else {
+            if reach.egress.is_some() {
+                return Err(io::Error::other(
+                    "sandboxes share the host's network, because the node is not root",
+                ));
+            }
+            let mut lines = Vec::new();
+            for (name, service) in reach.allowed() {
+                lines.extend(
+                    gate::resolve(&service.host)
+                        .await
+                        .first()
+                        .map(|address| (*address, format!("{name}{DOMAIN}"))),
+                );
+            }
+            return Ok((None, lines));
+        };
+        let (host, mut gate) = (network.host_address(), None);
+        if !reach.is_usual() {
+            gate.insert(Gate::new(folder.network().await?, host)).set(reach).await?;
+        }
+        let names = gate::names(reach, host);
+        let services = names.services.iter().map(|(address, name)| (*address, format!("{name}{DOMAIN}")));
+        let lines = names.hosts.clone().into_iter().chain(services).collect();
+        if names != Names::default() {
+            folder.ask(Request::Names(names)).await?;
+        }
+        Ok((gate, lines))
     }
 
     /// A port for an instance in the host's network. Instances that are starting have not bound theirs yet.
@@ -296,9 +353,9 @@ impl Engine for SandboxEngine {
         Ok(Key::of_package(source).is_some_and(|key| self.inner.store.get(&key).is_some()))
     }
 
-    async fn take_package(&self, source: &Source, file: &Path) -> Result<(), EngineError> {
-        let (store, source, file) = (Arc::clone(&self.inner.store), source.clone(), file.to_owned());
-        blocking(move || Ok(store.take_package(&source, &file)))
+    async fn take_package(&self, source: &Source, stored: &StoredPackage) -> Result<(), EngineError> {
+        let (store, source, stored) = (Arc::clone(&self.inner.store), source.clone(), stored.clone());
+        blocking(move || Ok(store.take_package(&source, &stored)))
             .await
             .map_err(refused("unpack the package"))?
     }
@@ -337,6 +394,16 @@ impl Engine for SandboxEngine {
         if let Some(network) = &self.inner.host.network {
             network.firewall.close(crate::firewall::resolve(names).await).await;
         }
+    }
+
+    async fn set_reach(&self, instance: InstanceId, reach: &Reach) -> Result<(), EngineError> {
+        let Some((instance, network)) = self.inner.get(instance).zip(self.inner.host.network.as_ref()) else {
+            return Ok(());
+        };
+        instance
+            .set_reach(reach, network.host_address())
+            .await
+            .map_err(refused("apply `services` and `egress`"))
     }
 
     async fn host_address(&self) -> Result<IpAddr, EngineError> {

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::gate::NAMED_MAX;
 use super::steps::random;
 use crate::firewall::Firewall;
 
@@ -71,7 +72,8 @@ impl Network {
 
     /// A random address, so that a new sandbox rarely gets the address of one that has just ended.
     pub(super) fn new_link(&self) -> Link {
-        let number = 2 + random() % (self.range.hostmask().to_bits() - 2);
+        const FIRST: u32 = 2 + NAMED_MAX;
+        let number = FIRST + random() % (self.range.hostmask().to_bits() - FIRST);
         let address = Ipv4Addr::from_bits(self.range.network().to_bits() + number);
         Link { device: format!("{}{number:05x}", self.device), address, host_address: self.host_address() }
     }
@@ -104,4 +106,9 @@ pub(super) fn name_servers() -> Option<String> {
             .collect();
         kept.lines().any(|line| line.starts_with("nameserver")).then_some(kept)
     })
+}
+
+pub(super) fn name_server_addresses() -> Vec<Ipv4Addr> {
+    let text = name_servers().unwrap_or_default();
+    text.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok()).collect()
 }

@@ -1,12 +1,13 @@
 //! Decides what a sandbox contains: an image, or the host's system folders with a program or a package.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
 use muster_core::functions::Spec;
+use muster_core::services::DOMAIN;
 use muster_image::host_runtime::{self, HostProgram};
 use muster_image::program_image::FOLDER as PACKAGE;
 use muster_sandbox::Plan;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::cgroups::Cgroups;
+use super::host::Host;
 use super::settings::SandboxSettings;
 use super::steps::{blocking, refused};
 use super::store::{Image, ImageStore};
@@ -22,7 +24,7 @@ use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::EngineError;
 use crate::instance::Launch;
-use crate::secrets;
+use crate::{package, secrets};
 
 /// The host paths that host programs can read in a sandbox. Most of `/etc` is left out, because it has credentials.
 const SYSTEM: [&str; 19] = [
@@ -67,7 +69,7 @@ pub(super) fn empty() -> Plan {
         volumes: vec!["/tmp".into()],
         user: NOBODY.into(),
         working_dir: "/tmp".into(),
-        env: [("PATH".into(), PATH.into()), ("HOME".into(), "/tmp".into())].into(),
+        env: [("PATH".into(), PATH.into())].into(),
         open_files_max: OPEN_FILES_MAX,
         ..Plan::default()
     }
@@ -105,13 +107,17 @@ impl Planner {
         launch: &Launch,
         image: Option<&Image>,
         store: &ImageStore,
+        host: &Host,
     ) -> Result<Plan, EngineError> {
         let layers: Vec<PathBuf> =
             image.iter().flat_map(|image| &image.layers).map(|layer| store.path(*layer)).collect();
         let mut plan = match (launch.spec.source.command(), image) {
             (None, Some(image)) => {
-                let plan = Plan { layers, ..of_image(image, &launch.spec)? };
+                let plan = Plan { layers, ..of_image(image, &launch.spec, host.has_many_users)? };
                 match image.settings.volumes.clone() {
+                    Some(volumes) if host.has_writable_images() => {
+                        Plan { folders: volumes.into_keys().map(PathBuf::from).collect(), ..plan }
+                    }
                     Some(volumes) => blocking(move || Ok(with_volumes(plan, volumes.into_keys())))
                         .await
                         .map_err(refused("find the image's volumes"))?,
@@ -119,7 +125,10 @@ impl Planner {
                 }
             }
             (command, _) => {
-                self.of_command(command.unwrap_or_default(), layers.first(), launch.by_admin).await?
+                if let Some(own) = layers.last() {
+                    package::date(own, launch.file_time).await.map_err(refused("date the package"))?;
+                }
+                self.of_command(command.unwrap_or_default(), &layers, launch.by_admin).await?
             }
         };
         if let Some(protocol) = launch.spec.protocol.adapted() {
@@ -135,7 +144,7 @@ impl Planner {
     async fn of_command(
         &self,
         command: &[String],
-        package: Option<&PathBuf>,
+        layers: &[PathBuf],
         by_admin: bool,
     ) -> Result<Plan, EngineError> {
         let mut plan = Plan { command: command.to_vec(), ..empty() };
@@ -149,12 +158,16 @@ impl Planner {
         plan.files.insert("/etc/passwd".into(), b"nobody:x:65534:65534::/tmp:/bin/sh\n".into());
         plan.files.insert("/etc/group".into(), b"nogroup:x:65534:\n".into());
         let program = command.first().map_or("", String::as_str);
-        if let Some(package) = package {
-            plan.shared.insert(PACKAGE.into(), package.clone());
+        if let Some(package) = layers.last() {
+            match layers.iter().all(|layer| layer == package) {
+                true => drop(plan.shared.insert(PACKAGE.into(), package.clone())),
+                false => drop(plan.stacked.insert(PACKAGE.into(), layers.to_vec())),
+            }
             plan.links.insert("/var/task".into(), PACKAGE.into());
             plan.working_dir = PACKAGE.into();
             if !program.starts_with('/')
-                && (program.contains('/') || package.join(program).symlink_metadata().is_ok())
+                && (program.contains('/')
+                    || layers.iter().any(|layer| layer.join(program).symlink_metadata().is_ok()))
             {
                 plan.command[0] = format!("{PACKAGE}/{program}");
                 return Ok(plan);
@@ -208,7 +221,7 @@ impl Planner {
     }
 }
 
-fn of_image(image: &Image, spec: &Spec) -> Result<Plan, EngineError> {
+fn of_image(image: &Image, spec: &Spec, has_many_users: bool) -> Result<Plan, EngineError> {
     let (settings, own) = (image.settings.clone(), (*spec.container).clone());
     let given = |text: Option<String>| text.filter(|text| !text.is_empty());
     // As with Docker, another entry point does not get the image's arguments. With Lambda it does.
@@ -218,7 +231,8 @@ fn of_image(image: &Image, spec: &Spec) -> Result<Plan, EngineError> {
     let entrypoint = own.entrypoint.or(settings.entrypoint).filter(|words| words != &[""]);
     let mut plan = Plan {
         command: entrypoint.into_iter().chain(args).flatten().collect(),
-        user: given(settings.user).unwrap_or_else(|| NOBODY.into()),
+        user: given(settings.user).unwrap_or_else(|| if has_many_users { "root" } else { NOBODY }.into()),
+        has_many_users,
         working_dir: given(own.working_dir.or(settings.working_dir)).unwrap_or_else(|| "/".into()).into(),
         ..empty()
     };
@@ -243,8 +257,14 @@ fn with_volumes(mut plan: Plan, volumes: impl Iterator<Item = String>) -> Plan {
     plan
 }
 
-/// Adds what belongs to the instance and its sandbox.
-pub(super) fn complete(plan: &mut Plan, launch: &Launch, address: SocketAddr, cgroups: &Cgroups) {
+/// Adds what belongs to the instance and its sandbox. `names`: further lines of `/etc/hosts`.
+pub(super) fn complete(
+    plan: &mut Plan,
+    launch: &Launch,
+    address: SocketAddr,
+    cgroups: &Cgroups,
+    names: &[(Ipv4Addr, String)],
+) {
     let (ip, name) = (address.ip(), launch.instance.to_string());
     for (name, value) in launch.default_variables() {
         plan.env.entry(name).or_insert(value);
@@ -253,6 +273,7 @@ pub(super) fn complete(plan: &mut Plan, launch: &Launch, address: SocketAddr, cg
     let (memory, cores) = (launch.spec.memory_mb, launch.spec.cpu_millis.div_ceil(1000).max(1));
     let limits = format!("-XX:MaxRAM={memory}m -XX:MaxRAMPercentage=75 -XX:ActiveProcessorCount={cores}");
     plan.env.entry("JAVA_TOOL_OPTIONS".into()).or_insert(limits);
+    plan.env.extend(launch.reach.variables(|name, service| format!("{name}{DOMAIN}:{}", service.port)));
     plan.env.extend(launch.environment(address.port()));
     let bind = if ip.is_loopback() { ip } else { [0; 4].into() };
     plan.command = launch.expand(&plan.command, (bind, address.port()).into());
@@ -265,8 +286,11 @@ pub(super) fn complete(plan: &mut Plan, launch: &Launch, address: SocketAddr, cg
         network::name_servers()
     };
     plan.files.insert("/etc/resolv.conf".into(), name_servers.unwrap_or_default().into());
-    plan.files
-        .insert("/etc/hosts".into(), format!("127.0.0.1 localhost\n::1 localhost\n{ip} {name}\n").into());
+    let names: String = names.iter().map(|(address, name)| format!("{address} {name}\n")).collect();
+    plan.files.insert(
+        "/etc/hosts".into(),
+        format!("127.0.0.1 localhost\n::1 localhost\n{ip} {name}\n{names}").into(),
+    );
     plan.files.insert("/etc/hostname".into(), format!("{name}\n").into());
     plan.host_name = name;
     plan.shared.extend(cgroups.views());

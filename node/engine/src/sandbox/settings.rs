@@ -18,6 +18,8 @@ pub struct SandboxSettings {
     /// Folders that programs of the host may read, besides the system's.
     pub host_paths: Vec<PathBuf>,
     pub images: ImageRules,
+    /// The largest `disk_mb` of an instance.
+    pub disk_max_mb: u32,
 }
 
 impl SandboxSettings {
@@ -30,6 +32,7 @@ impl SandboxSettings {
             network: SandboxNetwork::default(),
             host_paths: Vec::new(),
             images: ImageRules::default(),
+            disk_max_mb: 10_240,
         }
     }
 }

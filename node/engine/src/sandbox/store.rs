@@ -4,9 +4,10 @@
 //! image, nor get it by naming its digest.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_core::functions::{ImageDigest, Source};
@@ -23,6 +24,7 @@ use super::layer::Unpacker;
 use crate::disk::Disk;
 use crate::error::EngineError;
 use crate::instance::Launch;
+use crate::package::StoredPackage;
 
 /// The file with the id of the host's boot and all [`Image`]s. The number is the version of its format.
 const INDEX: &str = "index-1.json";
@@ -50,7 +52,7 @@ impl Key {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Image {
     pub(super) key: Key,
-    /// Lowest first.
+    /// Lowest first. A package with a program has its own, above that of its dependencies.
     pub(super) layers: Vec<ImageDigest>,
     pub(super) settings: Settings,
 }
@@ -80,6 +82,7 @@ impl Image {
 pub(super) struct ImageStore {
     pub(super) folder: PathBuf,
     pub(super) disk: Disk,
+    keeps_owners: bool,
     boot: String,
     images: Mutex<BTreeMap<Key, Arc<Image>>>,
     /// Held for reading while layers arrive that no image names yet.
@@ -87,15 +90,24 @@ pub(super) struct ImageStore {
 }
 
 impl ImageStore {
-    pub(super) fn open(folder: PathBuf, disk: &Disk) -> io::Result<ImageStore> {
+    pub(super) fn open(folder: PathBuf, disk: &Disk, keeps_owners: bool) -> io::Result<ImageStore> {
         fs::create_dir_all(&folder)?;
+        // The owners and modes of files in layers mean nothing on this host.
+        fs::set_permissions(&folder, Permissions::from_mode(0o700))?;
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
         let (earlier, images): (String, Vec<Image>) =
             super::folder::read(&folder.join(INDEX)).unwrap_or_default();
         let is_same_boot = earlier == boot;
         let images =
             Mutex::new(images.into_iter().map(|image| (image.key.clone(), Arc::new(image))).collect());
-        let store = ImageStore { disk: disk.of(&folder), folder, boot, images, arriving: RwLock::default() };
+        let store = ImageStore {
+            disk: disk.of(&folder),
+            folder,
+            keeps_owners,
+            boot,
+            images,
+            arriving: RwLock::default(),
+        };
         // Packages are unpacked without a sync, so a power cut may have damaged them.
         store.retain(|key| is_same_boot || matches!(key, Key::Pulled { .. }))?;
         Ok(store)
@@ -128,19 +140,43 @@ impl ImageStore {
         .map(Some)
     }
 
-    pub(super) fn take_package(&self, source: &Source, file: &Path) -> Result<(), EngineError> {
+    pub(super) fn take_package(&self, source: &Source, stored: &StoredPackage) -> Result<(), EngineError> {
         let wanted = source.package.zip(Key::of_package(source)).filter(|(_, key)| self.get(key).is_none());
         let Some((package, key)) = wanted else { return Ok(()) };
         let _arriving = self.arriving.blocking_read();
+        self.unpack(package, key, source.image(), stored).map(drop)
+    }
+
+    /// Returns the layers. The caller holds `arriving`.
+    fn unpack(
+        &self,
+        package: PackageDigest,
+        key: Key,
+        image: Option<&str>,
+        stored: &StoredPackage,
+    ) -> Result<Vec<ImageDigest>, EngineError> {
+        if let Some(known) = self.get(&key) {
+            return Ok(known.layers.clone());
+        }
+        let file = &stored.file;
         let bad = |source| EngineError::BadPackage { package, source };
         let mut total = UnpackedSize::default();
-        let image = match source.image() {
+        let image = match image {
             None => {
+                let mut layers = match &stored.dependencies {
+                    Some((digest, stored)) => {
+                        self.unpack(*digest, Key::Packaged { package: *digest, image: None }, None, stored)?
+                    }
+                    None => Vec::new(),
+                };
                 let tar = tarball::unpacked_max(file)
                     .and_then(|max| tarball::open(file, max))
                     .map_err(PackageError::from);
-                let layer = tar.and_then(|tar| self.add_layer(tar, None, &mut total)).map_err(bad)?;
-                Image { key, layers: vec![layer], settings: Settings::default() }
+                layers.push(
+                    tar.and_then(|tar| self.add_dated(tar, None, Some(stored.time), &mut total))
+                        .map_err(bad)?,
+                );
+                Image { key, layers, settings: Settings::default() }
             }
             Some(name) => {
                 let wanted = name
@@ -158,7 +194,8 @@ impl ImageStore {
                 image
             }
         };
-        self.add(image).map_err(|error| bad(error.into()))
+        let layers = image.layers.clone();
+        self.add(image).map(|()| layers).map_err(|error| bad(error.into()))
     }
 
     /// Unpacks an uncompressed layer, unless the `expected` one is here. Returns its digest.
@@ -168,12 +205,24 @@ impl ImageStore {
         expected: Option<ImageDigest>,
         total: &mut UnpackedSize,
     ) -> Result<ImageDigest, PackageError> {
+        self.add_dated(tar, expected, None, total)
+    }
+
+    /// `time`: for files that have none of their own.
+    fn add_dated(
+        &self,
+        tar: impl Read,
+        expected: Option<ImageDigest>,
+        time: Option<u64>,
+        total: &mut UnpackedSize,
+    ) -> Result<ImageDigest, PackageError> {
         let mut tar =
             DigestReader { inner: SizeCappedReader::new(tar, UNPACKED_BYTES_MAX), hash: Sha256::new() };
         let partial = tempfile::tempdir_in(&self.folder)?;
         let is_new = expected.is_none_or(|digest| !self.path(digest).exists());
         if is_new {
-            Unpacker { root: partial.path(), disk: &self.disk, total }.unpack(&mut tar)?;
+            Unpacker { root: partial.path(), disk: &self.disk, total, time, keeps_owners: self.keeps_owners }
+                .unpack(&mut tar)?;
         }
         io::copy(&mut tar, &mut io::sink())?;
         let digest = ImageDigest(tar.hash.finalize().into());

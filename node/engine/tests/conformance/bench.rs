@@ -143,6 +143,8 @@ impl Bench {
             secrets: muster_engine::SecretValues::new(),
             calls: None,
             by_admin: true,
+            file_time: 1_700_000_000,
+            reach: muster_engine::Reach::default(),
         }
     }
 

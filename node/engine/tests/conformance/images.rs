@@ -6,6 +6,7 @@ use bollard::query_parameters::RemoveImageOptions;
 use muster_core::functions::{ImageDigest, PinnedImage, Program, Source};
 use muster_core::ids::PackageDigest;
 use muster_engine::images::{ImageRule, RegistryRule};
+use muster_engine::package::StoredPackage;
 use muster_engine::{DockerEngine, Engine, EngineError, ImageRules, Progress, WantedImage};
 use muster_testing::DOCKER;
 use parking_lot::Mutex;
@@ -41,7 +42,7 @@ async fn the_image_of_a_package_does_not_replace_another_one_with_its_name() {
     let error = bench.engine.launch(&launch).await.unwrap_err();
     assert!(matches!(&error, EngineError::NoSuchPackage { .. }), "{error:?}");
     for _again in 0..2 {
-        bench.engine.take_package(&source, &file).await.unwrap();
+        bench.engine.take_package(&source, &StoredPackage::new(&file, 0)).await.unwrap();
         assert!(bench.engine.has_package(&source).await.unwrap());
     }
     assert_eq!(id_of(&tag).await, namesake, "the host's own tag was moved");
@@ -52,7 +53,7 @@ async fn the_image_of_a_package_does_not_replace_another_one_with_its_name() {
     assert!(!labels.contains_key("tag"), "the image's labels must be removed: {labels:?}");
 
     let absent = Source { program: Program::Image("absent:1".into()), package: Some(package) };
-    let error = bench.engine.take_package(&absent, &file).await.unwrap_err();
+    let error = bench.engine.take_package(&absent, &StoredPackage::new(&file, 0)).await.unwrap_err();
     assert!(matches!(&error, EngineError::NotInPackage { .. }), "{error:?}");
 
     // The image stays while a container uses it.
@@ -70,7 +71,7 @@ async fn a_package_without_an_image_is_rejected() {
     let source = Source { program: Program::Image("a:1".into()), package: Some(PackageDigest([8; 32])) };
     let file = bench.folder().join("no.tar");
     std::fs::write(&file, tar_of(&[("a", b"b", 0o644)]).unwrap()).unwrap();
-    let error = bench.engine.take_package(&source, &file).await.unwrap_err();
+    let error = bench.engine.take_package(&source, &StoredPackage::new(&file, 0)).await.unwrap_err();
     assert!(error.reason().contains("manifest.json") && !error.may_retry(), "{error:?}");
 }
 

@@ -21,6 +21,7 @@ mod images;
 mod needs;
 mod process;
 mod program;
+mod reach;
 mod registry;
 mod sandbox;
 mod stand_in;

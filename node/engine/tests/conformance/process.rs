@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_core::functions::{Program, Source};
 use muster_core::ids::{InstanceId, PackageDigest};
+use muster_engine::package::StoredPackage;
 use muster_engine::{EngineError, ProcessEngine};
 use tokio::time::Instant;
 
@@ -231,7 +232,7 @@ async fn a_package_is_unpacked_run_and_removed() {
     std::fs::write(&file, crate::image::tar_of(&[("bin/program", &program, 0o755)]).unwrap()).unwrap();
     assert!(!bench.engine.has_package(&source).await.unwrap());
     for _again in 0..2 {
-        bench.engine.take_package(&source, &file).await.unwrap();
+        bench.engine.take_package(&source, &StoredPackage::new(&file, 0)).await.unwrap();
         assert!(bench.engine.has_package(&source).await.unwrap());
     }
     let addr = bench.engine.launch(&launch).await.unwrap();
@@ -267,7 +268,7 @@ async fn an_invalid_package_leaves_no_files() {
         Source { program: Program::Command(vec!["a".into()]), package: Some(PackageDigest([7; 32])) };
     let file = bench.folder().join("the.tar");
     std::fs::write(&file, "this is no archive").unwrap();
-    let error = bench.engine.take_package(&source, &file).await.unwrap_err();
+    let error = bench.engine.take_package(&source, &StoredPackage::new(&file, 0)).await.unwrap_err();
     assert!(matches!(&error, EngineError::BadPackage { .. }), "{error:?}");
     assert_eq!(std::fs::read_dir(bench.folder().join("packages")).unwrap().count(), 0);
 }

@@ -9,6 +9,7 @@ use std::time::Instant;
 use futures_util::StreamExt;
 use muster_core::functions::{ImageDigest, Program, Source};
 use muster_core::ids::PackageDigest;
+use muster_engine::package::StoredPackage;
 use muster_engine::{EngineError, Launch, LogRead, RunState, SecretValue};
 use muster_testing::Need;
 use serde_json::{Value, json};
@@ -80,10 +81,14 @@ async fn load(
     fs::write(&file, &archive).unwrap();
     let source =
         Source { program: Program::Image("a/b:1".into()), package: Some(PackageDigest(digest(&archive).0)) };
-    bench.engine.take_package(&source, &file).await.map(|()| bench.launch_of(source, "serve"))
+    bench
+        .engine
+        .take_package(&source, &StoredPackage::new(&file, 0))
+        .await
+        .map(|()| bench.launch_of(source, "serve"))
 }
 
-async fn serve(bench: &Bench, launch: &Launch) -> SocketAddr {
+pub(crate) async fn serve(bench: &Bench, launch: &Launch) -> SocketAddr {
     let address = bench.engine.launch(launch).await.unwrap();
     ready(address).await;
     address
@@ -98,6 +103,56 @@ async fn an_image_may_reset_its_entry_point_and_override_default_variables() {
     });
     let env = get(serve(&bench, &launch.await.unwrap()).await, "/env").await;
     assert!(env.contains("LANG=de_DE.UTF-8") && env.contains("OMP_NUM_THREADS=1"), "{env}");
+}
+
+#[test(needs(SANDBOX))]
+async fn an_image_has_a_writable_layer_and_users_of_its_own() {
+    let bench = Bench::sandbox().await;
+    let file = EntryType::Regular;
+    let files = layer(&[
+        ("data/seed", file, "1"),
+        ("root/a", file, ""),
+        ("etc/passwd", file, "root:x:0:0::/root:\n"),
+    ]);
+    let first =
+        load(&bench, &[files], |config| config["config"]["Volumes"] = json!({ "/data": {} })).await.unwrap();
+    let second = bench.launch_of(first.spec.source.clone(), "serve");
+    let (first, second) = (serve(&bench, &first).await, serve(&bench, &second).await);
+    for (path, expected) in [
+        ("/env", "HOME=/root\n"),
+        ("/read/data/seed", "1"),
+        ("/write/data/seed", "Ok"),
+        ("/read/data/seed", "x"),
+        ("/write/proc/sys/kernel/core_pattern", "Err"),
+        ("/chown", "Ok"),
+        ("/status", "CapEff:\t0000000000000000"),
+        ("/write/root/a", "PermissionDenied"),
+    ] {
+        let answer = get(first, path).await;
+        assert!(answer.contains(expected), "{path}: {answer}");
+    }
+    assert_eq!(get(second, "/read/data/seed").await, "1", "no other instance sees the change");
+    let first_id = async |address| -> u32 {
+        get(address, "/read/proc/self/uid_map").await.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    let (one, other) = (first_id(first).await, first_id(second).await);
+    assert!(one.min(other) > 1_000_000 && one.abs_diff(other) >= 1 << 16, "{one} {other}");
+}
+
+#[test(needs(SANDBOX, Need::program("mkfs.ext4")))]
+async fn scratch_space_on_disk_may_exceed_the_memory_and_has_a_limit() {
+    let bench = Bench::sandbox().await;
+    for mut launch in [bench.launch("serve"), load(&bench, &[], |_| ()).await.unwrap()] {
+        for (size, expected) in [(64, "Ok"), (40, "StorageFull")] {
+            launch.instance.0 = crate::bench::random();
+            std::sync::Arc::make_mut(&mut launch.spec).hosting.disk_mb = Some(size);
+            let answer = get(serve(&bench, &launch).await, "/fill").await;
+            assert!(answer.contains(expected), "{size}: {answer}");
+        }
+    }
+    let mut greedy = bench.launch("serve");
+    std::sync::Arc::make_mut(&mut greedy.spec).hosting.disk_mb = Some(1 << 20);
+    assert!(bench.engine.launch(&greedy).await.unwrap_err().reason().contains("`engine.disk_max_mb`"));
 }
 
 #[test(needs(SANDBOX, Need::program("perl")))]
@@ -225,7 +280,7 @@ async fn layers_are_stacked_shared_and_removed() {
         ("/read/again/old", "NotFound"),
         ("/read/link/new", "3"),
         ("/write/link/volume/x", "Ok"),
-        ("/write/dir/new", "ReadOnly"),
+        ("/write/dir/new", "PermissionDenied"),
         ("/write/data/x", "Ok"),
         ("/status", "Gid:\t71"),
     ] {
@@ -288,7 +343,10 @@ async fn a_hostile_image_changes_and_reads_nothing_outside() {
     let address = serve(&bench, &launch).await;
     assert_eq!(get(address, "/read/var/openfaas/secrets/victim").await, "secret");
     let status = get(address, "/status").await;
-    assert!(status.contains("Uid:\t0") && status.contains("CapEff:\t0000000000000000"), "{status}");
+    assert!(
+        status.contains("Uid:\t0") && status.contains("CapEff:\t00000000000000fb"),
+        "only over its own ids: {status}"
+    );
     // CVE-2024-21626: the working folder.
     for path in (3..10).map(|fd| format!("/proc/self/fd/{fd}")).chain(["/proc/1/cwd".into()]) {
         std::sync::Arc::make_mut(&mut launch.spec).container.working_dir = Some(path);

@@ -18,6 +18,7 @@ use muster_core::{ClusterState, Rejection};
 
 use crate::admission::aliases::{AliasCalls, Sender};
 use crate::admission::webhook::{SignatureCheck, is_signed, unsigned};
+use crate::config::Config;
 use crate::error::{ErrorKind, InvocationError};
 use crate::headers::api_key::no_api_key;
 use crate::headers::prefix::PREFIX;
@@ -68,7 +69,7 @@ pub(crate) fn admit(
     now: Timestamp,
     head: &Parts,
     key: Option<&str>,
-    body_max_bytes: u64,
+    config: &Config,
     address: Option<IpAddr>,
     alias_calls: &AliasCalls,
 ) -> Result<AdmittedRequest, InvocationError> {
@@ -82,11 +83,6 @@ pub(crate) fn admit(
     check_calls(state, key, &function)?;
     if head.method == Method::CONNECT {
         return Err(InvocationError::not_started(ErrorKind::Malformed, "functions do not support CONNECT"));
-    }
-    let length = head.headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
-    if length.is_some_and(|length: u64| length > body_max_bytes) {
-        let detail = format!("the request's body exceeds the limit of {body_max_bytes} bytes");
-        return Err(InvocationError::not_started(ErrorKind::BodyTooLarge, detail));
     }
     if head.headers.get("service-worker").is_some_and(|kind| kind == "script") && !target.starts_with('/') {
         let detail = "a service worker needs a path below its function, such as `/function/NAME/worker.js`: at this one, it would \
@@ -122,6 +118,13 @@ pub(crate) fn admit(
         let removed =
             |error: Rejection| InvocationError::not_started(ErrorKind::NoFunction, error.to_string());
         state.check_package(&callee.function, called.version).map_err(removed)?;
+    }
+    let body_max_bytes = config.body_limit(&called.version.spec);
+    let length = head.headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
+    if length.is_some_and(|length: u64| length > body_max_bytes) {
+        let detail =
+            format!("the request's body exceeds the limit of {body_max_bytes} bytes (`body_max_bytes`)");
+        return Err(InvocationError::not_started(ErrorKind::BodyTooLarge, detail));
     }
     if called.version.spec.protocol == Protocol::Lambda
         && caller.is_some_and(|caller| !state.allows(caller, Action::Invoke, &callee.function))
@@ -427,8 +430,15 @@ mod tests {
             assert!(results.iter().all(Result::is_ok), "{results:?}");
             let called = |path: &str| {
                 let (head, ()) = http::Request::get(path).body(()).unwrap().into_parts();
-                let admitted =
-                    admit(&state, Timestamp(2), &head, Some(&key), 9, None, &AliasCalls::default());
+                let admitted = admit(
+                    &state,
+                    Timestamp(2),
+                    &head,
+                    Some(&key),
+                    &Config::default(),
+                    None,
+                    &AliasCalls::default(),
+                );
                 admitted.map(drop).map_err(|error| error.kind)
             };
             ["/function/f:1", "/function/f:2", "/function/f"].map(called)

@@ -20,14 +20,13 @@ pub(crate) async fn admit_fresh(
     needs: Needs<'_>,
 ) -> Result<AdmittedRequest, InvocationError> {
     gateway.renew_lease(needs).await?;
-    let body_max_bytes = gateway.config.body_max_bytes;
     let key = api_key(&head.headers)
         .map_err(|error| InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string()))?;
     let key = key.as_deref();
     let state = permissions(gateway, key);
     let admit = |state: &Arc<ClusterState>| {
         let now = gateway.control.now();
-        let mut admitted = admit(state, now, head, key, body_max_bytes, address, &gateway.alias_calls)?;
+        let mut admitted = admit(state, now, head, key, &gateway.config, address, &gateway.alias_calls)?;
         admitted.checked = PermissionCheck::new(state, now);
         Ok::<_, InvocationError>(admitted)
     };

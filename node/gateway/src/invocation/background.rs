@@ -40,6 +40,8 @@ const YIELD_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub struct BackgroundAdmission {
     pub request: BackgroundRequest,
+    /// The function's limit for the body.
+    pub body_max_bytes: u64,
     unverified: Option<SignatureCheck>,
     _held: Option<(Permit, UnverifiedMemory)>,
 }
@@ -123,7 +125,8 @@ impl Gateway {
             headers,
             is_anonymous: admitted.key.is_none(),
         };
-        Ok(BackgroundAdmission { request, unverified: admitted.unverified, _held: held })
+        let body_max_bytes = self.config.body_limit(&admitted.spec);
+        Ok(BackgroundAdmission { request, body_max_bytes, unverified: admitted.unverified, _held: held })
     }
 
     /// Checks the signature of a request, if it needs one.
@@ -136,7 +139,7 @@ impl Gateway {
         body: &[u8],
         invocation: &str,
     ) -> Result<BackgroundRequest, Response<Body>> {
-        let BackgroundAdmission { request, unverified, _held } = admitted;
+        let BackgroundAdmission { request, unverified, _held, .. } = admitted;
         if let Some(unverified) = unverified {
             let verified = unverified.verify(&*self.control, &request.headers, body).await;
             verified.map_err(|error| self.refuse(error, invocation))?;
@@ -179,11 +182,6 @@ impl Gateway {
                 AttemptResult { response: error.into_response(invocation), failure, has_crashed }
             }
         }
-    }
-
-    /// The largest request body.
-    pub fn body_max_bytes(&self) -> u64 {
-        self.config.body_max_bytes
     }
 }
 

@@ -85,7 +85,7 @@ pub(super) async fn receive_signed_body(
     let gateway = invocation.gateway;
     signature.check_headers(&*gateway.control, &head.headers)?;
     let _memory = gateway.anonymous.reserve_memory(address, &head.headers)?;
-    let max_bytes = gateway.config.body_max_bytes.min(BODY_MAX_BYTES);
+    let max_bytes = gateway.config.body_limit(&invocation.spec).min(BODY_MAX_BYTES);
     let body = unread.receive_whole(invocation, max_bytes).await?;
     signature.verify(&*gateway.control, &head.headers, &body).await?;
     invocation.request.payload = Payload::Whole(body);
@@ -135,10 +135,11 @@ pub(super) async fn receive_body(
     unread: &mut UnreadBody,
 ) -> Result<(), InvocationError> {
     let config = &invocation.gateway.config;
+    let max_bytes = config.body_limit(&invocation.spec);
     invocation.request.payload = if unread.length().is_some_and(|bytes| bytes <= config.replay_max_bytes) {
-        Payload::Whole(unread.receive_whole(invocation, config.body_max_bytes).await?)
+        Payload::Whole(unread.receive_whole(invocation, max_bytes).await?)
     } else {
-        let streamed = unread.stream(invocation, config.body_max_bytes);
+        let streamed = unread.stream(invocation, max_bytes);
         streamed.map_or(Payload::Whole(Bytes::new()), Payload::Streamed)
     };
     Ok(())

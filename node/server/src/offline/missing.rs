@@ -79,8 +79,11 @@ impl Missing {
         for (name, function) in state.functions.iter() {
             // Each package once, with its newest version.
             let mut named = BTreeSet::new();
-            for version in function.versions().iter().rev() {
-                let Some(digest) = version.spec.source.package else { continue };
+            let packages = function.versions().iter().rev().flat_map(|version| {
+                let own = version.spec.source.package.into_iter();
+                own.flat_map(|own| state.packages.with_dependencies(own)).map(move |digest| (version, digest))
+            });
+            for (version, digest) in packages {
                 if self.packages.contains(&digest) && named.insert(digest) {
                     unused.remove(&digest);
                     lines.push(match version.number == function.current().number {

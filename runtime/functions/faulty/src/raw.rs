@@ -38,7 +38,8 @@ async fn respond(mut stream: TcpStream, answer: &[u8]) -> std::io::Result<()> {
             return Ok(());
         }
     }
-    stream.write_all(answer).await?;
+    let is_probe = head.starts_with(b"OPTIONS /.well-known/muster-probe ");
+    stream.write_all(if is_probe { b"HTTP/1.1 204 No Content\r\n\r\n" } else { answer }).await?;
     stream.shutdown().await?;
     // Closing a connection with unread input resets it, and the response could be lost.
     tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;

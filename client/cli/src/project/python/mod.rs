@@ -108,7 +108,7 @@ pub(super) async fn install(
     let path = path.join(":");
     spec.env.insert("PYTHONPATH".to_owned(), path);
     built.python_path = Some(packages.clone());
-    built.folders.insert(name, packages);
+    built.add_dependencies(name, packages, wanted);
     built.programs.push((name, "bin"));
     Ok(())
 }

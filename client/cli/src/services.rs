@@ -1,0 +1,80 @@
+//! `muster service`: set, list and delete services.
+
+use clap::Subcommand;
+use muster_client::List;
+use muster_client::api::{Service, SetService};
+
+use super::context::Context;
+use super::failure::{ErrorContext, Failure};
+use super::output::{Table, note};
+use super::paging::Paging;
+
+/// Name the databases and other servers that functions may reach
+#[derive(clap::Args)]
+#[command(
+    after_help = "A function with `services = [\"db\"]` connects to db.internal, at the service's port."
+)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Create or change a service
+    Set {
+        /// The name of the service: 1 to 63 of a-z, 0-9 and `-`
+        name: String,
+        /// The address of a TCP server. A loopback address means the host of each instance
+        #[arg(value_name = "HOST:PORT")]
+        address: String,
+        /// An account whose functions may use it, besides admins. Can be repeated. Without it, a service keeps its accounts
+        #[arg(long = "account", value_name = "NAME")]
+        accounts: Vec<String>,
+        /// Let only the functions of admins use it
+        #[arg(long, conflicts_with = "accounts")]
+        admins_only: bool,
+    },
+    /// List the services
+    List(Paging),
+    /// Delete a service. Instances lose their connections to it
+    Delete {
+        /// The name of the service
+        name: String,
+    },
+}
+
+pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
+    let Context { client, output, .. } = context;
+    match arguments.command {
+        Command::Set { name, address, mut accounts, admins_only } => {
+            if accounts.is_empty() && !admins_only {
+                accounts = match client.service(&name).await {
+                    Err(error) if error.status() == Some(404) => Vec::new(),
+                    found => found.doing(format_args!("look up service `{name}`"))?.accounts,
+                };
+            }
+            let set = client.set_service(&name, &SetService { address, accounts }).await;
+            let service = set.changing(format_args!("set service `{name}`"))?;
+            note(&format!("functions with `services = [\"{name}\"]` reach it as {name}.internal"));
+            output.show(&service, || table(std::slice::from_ref(&service)).to_string())
+        }
+        Command::List(paging) => {
+            let services = paging.read(client, List::services()).await.doing("list the services")?;
+            output.list(&services, "services", || table(&services))
+        }
+        Command::Delete { name } => {
+            client.delete_service(&name).await.changing(format_args!("delete service `{name}`"))?;
+            note(&format!("service `{name}` deleted"));
+            Ok(())
+        }
+    }
+}
+
+fn table(services: &[Service]) -> Table {
+    let mut table = Table::new(&["NAME", "ADDRESS", "ACCOUNTS"]);
+    for service in services {
+        table.row([service.name.clone(), service.address.clone(), service.accounts.join(", ")]);
+    }
+    table
+}

@@ -1,0 +1,72 @@
+//! The `services` and `egress` of sandboxes, and the log lines about refused connections.
+
+use std::io::Read;
+use std::net::{SocketAddr, TcpListener};
+
+use muster_engine::{Launch, Reach};
+
+use crate::bench::{Bench, DEADLINE, get, sandbox_engine, until};
+use crate::needs::{NETNS, SANDBOX};
+use crate::sandbox::serve;
+use crate::stand_in::StandIn;
+
+async fn connects(instance: SocketAddr, to: impl std::fmt::Display) -> bool {
+    get(instance, &format!("/connect/{to}")).await == "connected"
+}
+
+async fn await_line(bench: &Bench, launch: &Launch, part: &str) {
+    let output = async || String::from_utf8(bench.engine.output(launch.instance).await.unwrap()).unwrap();
+    until(part, async || output().await.contains(part).then_some(())).await;
+}
+
+#[test(needs(SANDBOX))]
+async fn a_service_on_the_hosts_loopback_is_reached_until_it_is_taken_away() {
+    let mut bench = Bench::sandbox().await;
+    let database = TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = database.local_addr().unwrap();
+    let (port, services) = (at.port(), [("db".to_owned(), at.to_string().parse().ok())].into());
+    let mut reach = Reach { services, unlisted: vec!["cache".into()], egress: None };
+    let launch = Launch { reach: reach.clone(), ..bench.launch("serve") };
+    let (own, (other_launch, other)) = (serve(&bench, &launch).await, bench.serving("serve").await);
+    assert!(get(own, "/env").await.contains(&format!("MUSTER_SERVICE_DB=db.internal:{port}\n")));
+
+    assert!(!connects(own, format!("cache.internal:{port}")).await);
+    await_line(&bench, &launch, r#"services = ["cache"]"#).await;
+    let hosts = get(own, "/read/etc/hosts").await;
+    let named = hosts.lines().find_map(|line| line.strip_suffix(" db.internal")).unwrap();
+    assert!(!connects(other, format!("{named}:{port}")).await, "the address works only in its sandbox");
+    assert!(!connects(other, SocketAddr::new(bench.engine.host_address().await.unwrap(), port)).await);
+    await_line(&bench, &other_launch, &format!("muster service set NAME 127.0.0.1:{port}")).await;
+
+    // The node restarts.
+    bench.engine = sandbox_engine(&bench.folder().join("other"), |_| ()).await;
+    bench.engine = sandbox_engine(&bench.folder().join("own"), |_| ()).await;
+    until("the new relay", async || bench.engine.set_reach(launch.instance, &reach).await.ok()).await;
+    assert_eq!(get(own, &format!("/stream/db.internal:{port}")).await, "connected");
+    let accepting = tokio::task::spawn_blocking(move || {
+        let (mut connection, _) = database.accept().unwrap();
+        connection.set_read_timeout(Some(DEADLINE)).unwrap();
+        connection.read_exact(&mut [0]).map(|()| connection)
+    });
+    let mut connection = accepting.await.unwrap().unwrap();
+
+    reach.services.insert("db".into(), None);
+    bench.engine.set_reach(launch.instance, &reach).await.unwrap();
+    let ending = tokio::task::spawn_blocking(move || connection.read_to_end(&mut Vec::new()));
+    tokio::time::timeout(DEADLINE, ending).await.expect("the connection ends").unwrap().ok();
+    assert!(!connects(own, format!("db.internal:{port}")).await);
+}
+
+#[test(needs(SANDBOX, NETNS))]
+async fn egress_closes_everything_else_and_opens_nothing_that_is_closed() {
+    let bench = Bench::sandbox().await;
+    let hosts = [StandIn::remote(), StandIn::remote(), StandIn::link_local()];
+    let [allowed, other, link_local] = hosts.each_ref().map(|host| host.address);
+    let rules = [allowed.to_string(), format!("{}:1", other.ip()), link_local.to_string()];
+    let egress = Some(rules.map(|rule| rule.parse().unwrap()).into());
+    let launch = Launch { reach: Reach { egress, ..Reach::default() }, ..bench.launch("serve") };
+    let own = serve(&bench, &launch).await;
+    assert!(connects(own, allowed).await);
+    assert!(!connects(own, other).await && !connects(own, link_local).await);
+    await_line(&bench, &launch, &format!(r#"egress = ["{other}"]"#)).await;
+}
