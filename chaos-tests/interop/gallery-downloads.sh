@@ -18,7 +18,9 @@ sh "$examples/nginx/base-image.sh" >/dev/null || echo "the base image of the exa
 # Debian's builds of the npm packages, so that the npm registry is not needed.
 if [ ! -d "$venv/npm" ] && command -v apt-cache >/dev/null; then
     cd "$(mktemp -d)"
-    apt-cache depends --recurse --important node-express | grep '^node-' | sort -u | xargs apt-get download -qq node-typescript nodejs
+    # Debian's nodejs has the type definitions. The installed one may be another build.
+    nodejs=$(apt-cache madison nodejs | awk '/dfsg/ { print "nodejs=" $3; exit }')
+    apt-cache depends --recurse --important node-express | grep '^node-' | sort -u | xargs apt-get download -qq node-typescript "$nodejs"
     for package in *.deb; do dpkg -x "$package" .; done
     mv usr/share/nodejs "$venv/npm"
     rm -r "$PWD"

@@ -68,7 +68,7 @@ async fn share_dependencies(engine: Engine) -> Desk {
     let (response, said) = desk.up("a", &files);
     assert!(response == r#"["a", 2]"# && said.contains("dependencies"), "{response}\n{said}");
     let (response, said) = desk.up("a", &[("handler.py", &handler("b"))]);
-    assert!(response == r#"["b", 2]"# && !said.contains("dependencies"), "{response}\n{said}");
+    assert!(response == r#"["b", 2]"# && said.contains("already has the dependencies"), "{response}\n{said}");
     assert_eq!(desk.cluster.client().packages().await.unwrap().len(), 3);
     assert_eq!(desk.up("a", &[("requirements.txt", "tiny==1")]).0, r#"["b", 1]"#);
     desk
@@ -81,7 +81,7 @@ async fn share_dependencies_on_disk(engine: Engine) {
     assert_eq!(copies.lines().count(), 2, "{copies}");
     desk.cluster.kill(1).unwrap();
     desk.cluster.restart(1).await.unwrap();
-    assert_eq!(desk.shell("muster rollback a --wait >&2; muster invoke a").0.trim(), r#"["b", 2]"#);
+    assert_eq!(desk.shell("muster rollback a >&2; muster invoke a").0.trim(), r#"["b", 2]"#);
 }
 
 #[test(slow, needs(PYTHON))]
@@ -106,7 +106,7 @@ async fn file_times_rise_with_each_version_and_with_a_rollback() {
         let settings = "command = ['stat', '-c', '%Y', 'page']\nprotocol = 'stdio'";
         let first = desk.up("a", &[("function.toml", settings), ("page", "1")]).0;
         let second = desk.up("a", &[("page", "2")]).0;
-        let third = desk.shell("muster rollback a --wait >&2; muster invoke a").0;
+        let third = desk.shell("muster rollback a >&2; muster invoke a").0;
         let times = [first, second, third].map(|time| time.trim().parse::<u64>().unwrap());
         let written = fs::metadata(desk.dir.path()).unwrap().modified().unwrap();
         let written = written.duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
