@@ -182,8 +182,11 @@ def test_nginx(example, cluster):
         lacks("sandbox", "this host allows none")
     if not run("docker", "images", "--quiet", "example-debian-nginx"):
         pytest.skip("the base image was not made")
+    # Entry points of many images do this.
+    as_another_user = "useradd app && su app -c id && exec nginx -g 'daemon off;'"
     try:
         example.up()
+        example.edit("Dockerfile", 'CMD ["nginx", "-g", "daemon off;"]', f"CMD {as_another_user}")
         example.change_and_kill("index.html")
     finally:
         subprocess.run(["docker", "rmi", "example-nginx"], capture_output=True, check=False)

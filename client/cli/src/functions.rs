@@ -147,6 +147,12 @@ fn details(function: &Function) -> String {
         ("Payer", payer.to_owned()),
         ("Callers", callers.to_owned()),
         ("Secrets", spec.secrets.join(", ")),
+        ("Services", spec.services.join(", ")),
+        ("Egress", spec.egress.as_ref().map_or(String::new(), |to| format!("only [{}]", to.join(", ")))),
+        (
+            "Placement",
+            Vec::from_iter(spec.placement.iter().map(|(name, value)| format!("{name}={value}"))).join(", "),
+        ),
         ("May invoke", spec.calls.join(", ")),
         ("Schedules", schedules.collect::<Vec<_>>().join(", ")),
         ("On success", spec.on_success.clone().unwrap_or_default()),

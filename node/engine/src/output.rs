@@ -106,16 +106,28 @@ impl Tail {
     /// The last lines without control characters, for a terminal or a log, at most [`LAST_OUTPUT_MAX`] bytes.
     pub(crate) fn last_lines(&self) -> String {
         let text = String::from_utf8_lossy(&self.to_vec()).into_owned();
-        let mut lines: Vec<String> = text
+        let mut earlier = text
             .lines()
             .rev()
             .map(|line| line.trim().chars().filter(|c| !c.is_control()).collect::<String>())
-            .filter(|line| !line.is_empty())
-            .take(LAST_LINES)
-            .collect();
+            .filter(|line| !line.is_empty());
+        let mut lines: Vec<String> = earlier.by_ref().take(LAST_LINES).collect();
+        if !lines.iter().any(|line| is_exception(line)) {
+            lines.extend(earlier.take(EXCEPTION_WITHIN_LINES).find(|line| is_exception(line)));
+        }
         lines.reverse();
         end_of(&lines.join("\n"), LAST_OUTPUT_MAX).to_owned()
     }
+}
+
+/// Servers such as gunicorn write about their shutdown after the exception that caused it.
+const EXCEPTION_WITHIN_LINES: usize = 20;
+
+/// Whether a line begins like an exception of Python, JavaScript or Java.
+fn is_exception(line: &str) -> bool {
+    line.split_once(": ").is_some_and(|(name, _)| {
+        !name.contains(' ') && (name.ends_with("Error") || name.ends_with("Exception"))
+    })
 }
 
 /// The last `max` bytes of `text`, or fewer, to begin with a complete character.
@@ -152,6 +164,8 @@ mod tests {
             ("one\n", "one"),
             ("one\ntwo\nthree\nfour\n\n", "two\nthree\nfour"),
             ("\u{1b}[31mred\u{7}\r\n", "[31mred"),
+            ("at 1\nNameError: x\none\ntwo\nthree\nfour", "NameError: x\ntwo\nthree\nfour"),
+            ("KeyError: a\none\ntwo\nNameError: x", "one\ntwo\nNameError: x"),
             (&long, &"é".repeat(256)),
         ] {
             let mut tail = Tail::new(crate::engine::OUTPUT_MAX);

@@ -87,12 +87,14 @@ impl Refusals {
             (Some(name), _) => (
                 format!("{name}.internal"),
                 format!(
-                    r#"At the service's port, this line in function.toml allows it: services = ["{name}"]"#
+                    r#"It needs services = ["{name}"] in function.toml, the service's port, and an owner who may use the service"#
                 ),
             ),
             (None, name) if by == self.address => {
                 let host = name.cloned().unwrap_or_else(|| ip.to_string());
-                let advice = format!(r#"This line in function.toml allows it: egress = ["{host}:{port}"]"#);
+                let advice = format!(
+                    r#"To allow it, add to this list in function.toml: egress = ["{host}:{port}"]. A node's own host needs a service instead"#
+                );
                 (host, advice)
             }
             (None, name) => {

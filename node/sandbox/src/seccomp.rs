@@ -42,14 +42,15 @@ const REFUSED: &str = "acct add_key bpf chroot clock_settime delete_module finit
     kexec_load keyctl open_by_handle_at perf_event_open ptrace reboot request_key \
     settimeofday swapon syslog userfaultfd";
 
-/// Installs the first filter, and returns the second. It also sets `no_new_privs`.
+/// Installs all filters but the last, and returns that. It also sets `no_new_privs`.
 pub(crate) fn prepare() -> anyhow::Result<BpfProgram> {
-    let [first, second] = filters(std::env::consts::ARCH.try_into()?)?;
+    let [audit, first, second] = filters(std::env::consts::ARCH.try_into()?)?;
+    seccompiler::apply_filter(&audit)?;
     seccompiler::apply_filter(&first)?;
     Ok(second)
 }
 
-fn filters(architecture: TargetArch) -> anyhow::Result<[BpfProgram; 2]> {
+fn filters(architecture: TargetArch) -> anyhow::Result<[BpfProgram; 3]> {
     let calls = |lists: &[&str]| -> Vec<Value> {
         lists.iter().flat_map(|list| list.split_whitespace()).map(|name| json!({ "syscall": name })).collect()
     };
@@ -62,10 +63,16 @@ fn filters(architecture: TargetArch) -> anyhow::Result<[BpfProgram; 2]> {
     let new_user = argument(0, json!({ "masked_eq": libc::CLONE_NEWUSER }), libc::CLONE_NEWUSER);
     let other_family = [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK]
         .map(|it| argument(0, json!("ne"), it));
-    let other_netlink =
-        [argument(0, json!("eq"), libc::AF_NETLINK), argument(2, json!("ne"), libc::NETLINK_ROUTE)];
-    let other_protocol = [0, libc::IPPROTO_TCP, libc::IPPROTO_UDP, libc::IPPROTO_ICMP, libc::IPPROTO_ICMPV6]
-        .map(|it| argument(2, json!("ne"), it));
+    let is_netlink = argument(0, json!("eq"), libc::AF_NETLINK);
+    // `su` and `useradd` go on without the audit log only if the kernel seems to have none.
+    let audit = [is_netlink.clone(), argument(2, json!("eq"), libc::NETLINK_AUDIT)];
+    let mut other_netlink = vec![is_netlink];
+    other_netlink.extend([libc::NETLINK_ROUTE, libc::NETLINK_AUDIT].map(|it| argument(2, json!("ne"), it)));
+    let mut other_protocol = vec![argument(0, json!("ne"), libc::AF_NETLINK)];
+    other_protocol.extend(
+        [0, libc::IPPROTO_TCP, libc::IPPROTO_UDP, libc::IPPROTO_ICMP, libc::IPPROTO_ICMPV6]
+            .map(|it| argument(2, json!("ne"), it)),
+    );
     refused.extend([
         json!({ "syscall": "clone", "args": [new_user] }),
         json!({ "syscall": "socket", "args": other_family }),
@@ -79,14 +86,16 @@ fn filters(architecture: TargetArch) -> anyhow::Result<[BpfProgram; 2]> {
         let args = [argument(0, json!("ne"), libc::AF_UNIX), argument(1, json!({ "masked_eq": 0xf }), kind)];
         json!({ "syscall": "socket", "args": args })
     }));
-    let both = json!({
+    let audit = [json!({ "syscall": "socket", "args": audit })];
+    let all = json!({
+        "audit": { "match_action": { "errno": libc::EPROTONOSUPPORT }, "mismatch_action": "allow", "filter": audit },
         "first": { "match_action": "allow", "mismatch_action": { "errno": libc::ENOSYS }, "filter": allowed },
         "second": { "match_action": { "errno": libc::EPERM }, "mismatch_action": "allow", "filter": refused },
     });
-    let mut compiled = seccompiler::compile_from_json(both.to_string().as_bytes(), architecture)?;
-    let [first, second] =
-        ["first", "second"].map(|name| compiled.remove(name).context("a filter is missing"));
-    Ok([first?, second?])
+    let mut compiled = seccompiler::compile_from_json(all.to_string().as_bytes(), architecture)?;
+    let [audit, first, second] =
+        ["audit", "first", "second"].map(|name| compiled.remove(name).context("a filter is missing"));
+    Ok([audit?, first?, second?])
 }
 
 #[cfg(test)]

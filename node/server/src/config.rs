@@ -38,7 +38,7 @@ pub struct Config {
     pub engine: Engine,
     #[serde(default)]
     pub capacity: Capacity,
-    /// Metadata about this node, which `GET /v1/nodes` shows.
+    /// Labels of this node, which the `placement` of a function selects, and `GET /v1/nodes` shows.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// What this host costs per hour, as a decimal such as `"0.12"`, in the currency of the plan `instance-time`.

@@ -13,6 +13,7 @@ use muster_image::start;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, oneshot};
@@ -27,6 +28,8 @@ use super::secrets;
 /// How long a program may take to finish its requests and end.
 const GRACE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
+/// How long the rest of the response to the probe is read.
+const PROBE_REST: Duration = Duration::from_millis(200);
 
 /// When this is dropped, the program is asked to end. So it is kept until the answer to each request is complete.
 pub(super) struct Instance {
@@ -39,7 +42,7 @@ pub(super) struct Instance {
 }
 
 impl Instance {
-    /// Starts a program and waits until it accepts connections. `running` is kept until the program has ended.
+    /// Starts a program and waits until it is ready. `running` is kept until the program has ended.
     pub(super) async fn start(project: &Project, running: mpsc::Sender<()>) -> Result<Instance, Failure> {
         let cannot = |why: io::Error| Failure::failed(format!("cannot prepare the function: {why}"));
         let folder = TempDir::with_prefix("muster-run-").map_err(cannot)?;
@@ -60,7 +63,9 @@ impl Instance {
         tokio::spawn(supervise(child, limits, folder, unwanted, Arc::clone(&has_ended), running));
         let is_h2c = project.spec.protocol == Protocol::H2c;
         let instance = Instance { address, is_h2c, limits, has_ended, _wanted: wanted };
-        instance.ready(Duration::from_millis(project.spec.startup_timeout_ms)).await?;
+        let spec = &project.spec;
+        let is_probed = spec.protocol == Protocol::Http && spec.startup_probe;
+        instance.ready(is_probed, Duration::from_millis(spec.startup_timeout_ms)).await?;
         Ok(instance)
     }
 
@@ -74,15 +79,34 @@ impl Instance {
         self.has_ended.load(Relaxed)
     }
 
-    async fn ready(&self, limit: Duration) -> Result<(), Failure> {
+    /// Connects, and waits for a response to a node's startup probe if `is_probed`.
+    async fn attempt(&self, is_probed: bool) -> io::Result<()> {
+        let mut stream = TcpStream::connect(self.address).await?;
+        if is_probed {
+            let probe = format!(
+                "OPTIONS /.well-known/muster-probe HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
+                self.address
+            );
+            stream.write_all(probe.as_bytes()).await?;
+            stream.read_exact(&mut [0]).await?;
+            // Otherwise the server would log a broken pipe.
+            let _rest = timeout(PROBE_REST, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+        }
+        Ok(())
+    }
+
+    async fn ready(&self, is_probed: bool, limit: Duration) -> Result<(), Failure> {
         let began = Instant::now();
-        while TcpStream::connect(self.address).await.is_err() {
+        while !matches!(
+            timeout(limit.saturating_sub(began.elapsed()), self.attempt(is_probed)).await,
+            Ok(Ok(()))
+        ) {
             if self.has_ended() {
                 return Err(Failure::failed("the function has exited; its output says why"));
             }
             if began.elapsed() >= limit {
                 return Err(Failure::failed(format!(
-                    "the function does not listen on the port in `PORT` after {} ms",
+                    "the function does not respond on the port in `PORT` after {} ms",
                     limit.as_millis()
                 )));
             }
@@ -204,4 +228,17 @@ async fn supervise(
     }
     // Kill the program's remaining child processes. This fails if there are none.
     let _sent = signal(Signal::SIGKILL);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_server_that_only_listens_is_not_ready() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let instance = Instance::at(silent.local_addr().unwrap(), false);
+        assert!(instance.ready(true, Duration::from_millis(50)).await.is_err());
+        assert!(instance.ready(false, Duration::from_secs(60)).await.is_ok());
+    }
 }

@@ -1,4 +1,4 @@
-//! What a cluster would give a function: its secrets, and a key for calls of other functions.
+//! What a cluster would give a function: its secrets, the addresses of its services, and a key for calls of other functions.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ const FOLDER: &str = "secrets";
 /// The key that the function gets here. The developer's own key may do more than the function will on a node.
 const KEY_VARIABLE: &str = "MUSTER_FUNCTION_KEY";
 
-/// Adds the variables for secrets and calls to the function's environment, and says what is missing.
+/// Adds the variables for secrets, services and calls to the function's environment, and says what is missing.
 pub(super) fn provide(dir: &Path, spec: &mut FunctionSpec) -> Result<(), Failure> {
     if !spec.secrets.is_empty() {
         let own = dir.join(project::BUILD_DIR).join(FOLDER);
@@ -31,6 +31,15 @@ pub(super) fn provide(dir: &Path, spec: &mut FunctionSpec) -> Result<(), Failure
             note(&format!("a secret is missing: write its value to {}", file.display()));
         }
         spec.env.insert(FOLDER_VARIABLE.to_owned(), folder.display().to_string());
+    }
+    for service in &spec.services {
+        let variable = format!("MUSTER_SERVICE_{}", service.to_ascii_uppercase().replace('-', "_"));
+        match env::var(&variable) {
+            Ok(address) => drop(spec.env.insert(variable, address)),
+            Err(_) => note(&format!(
+                "{service}.internal exists only on nodes: set {variable} to HOST:PORT for `muster run`"
+            )),
+        }
     }
     if !spec.calls.is_empty() {
         let variables = [("MUSTER_URL", "MUSTER_URL"), (KEY_VARIABLE, "MUSTER_KEY")];

@@ -95,7 +95,7 @@ impl<'c> Startup<'c> {
         let listening = engine(self.context, self.instance.engine)?.listening(self.id).await?;
         listening.problem(*addr).or_else(|| {
             let path = spec.readiness_path.as_ref()?;
-            Some(format!("it accepts connections, but GET {path} does not return 2xx"))
+            Some(format!("it accepts connections, but GET {path} does not return 2xx (its `Host` is the instance's address)"))
         })
     }
 }

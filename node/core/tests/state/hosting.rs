@@ -22,8 +22,7 @@ fn spec(package: Option<PackageDigest>, hosting: Hosting) -> Spec {
 }
 
 fn deploy(world: &mut World, change: u64, spec: Spec) -> CommandResult {
-    let (name, owner, change) =
-        (FunctionName::new("app").unwrap(), account("alice"), ChangeId(change.into()));
+    let (name, owner, change) = (FunctionName::new("app").unwrap(), account("alice"), ChangeId(change));
     let put =
         functions::Command::Put { name, spec, owner, change, image: None, restart: true, if_version: None };
     run(world, Command::Functions(put))

@@ -91,7 +91,7 @@ impl Instance {
         match &mut *gate {
             _ if self.exit.borrow().is_some() => Ok(()),
             Some(gate) => gate.set(reach).await,
-            None => gate.insert(Gate::new(self.folder.network().await?, host)).set(reach).await,
+            None => gate.insert(Gate::open(&self.folder, host).await?).set(reach).await,
         }
     }
 

@@ -245,7 +245,7 @@ impl Inner {
         };
         let (host, mut gate) = (network.host_address(), None);
         if !reach.is_usual() {
-            gate.insert(Gate::new(folder.network().await?, host)).set(reach).await?;
+            gate.insert(Gate::open(folder, host).await?).set(reach).await?;
         }
         let names = gate::names(reach, host);
         let services = names.services.iter().map(|(address, name)| (*address, format!("{name}{DOMAIN}")));

@@ -50,6 +50,10 @@ async fn a_service_on_the_hosts_loopback_is_reached_until_it_is_taken_away() {
     });
     let mut connection = accepting.await.unwrap().unwrap();
 
+    // Nothing listens any more.
+    get(own, &format!("/connect/db.internal:{port}")).await;
+    await_line(&bench, &launch, "cannot connect to the service `db`").await;
+
     reach.services.insert("db".into(), None);
     bench.engine.set_reach(launch.instance, &reach).await.unwrap();
     let ending = tokio::task::spawn_blocking(move || connection.read_to_end(&mut Vec::new()));

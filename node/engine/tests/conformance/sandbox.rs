@@ -186,6 +186,9 @@ async fn a_function_has_no_privileges_and_sees_nothing_of_its_host() {
         // SCTP and MPTCP.
         ("perl -e 'socket(S, 2, 5, 0) or print $!, $/'", "Operation not permitted\n"),
         ("perl -e 'socket(S, 2, 1, 262) or print $!, $/'", "Operation not permitted\n"),
+        // Netlink: for the audit log, which `su` tries, and for the firewall.
+        ("perl -e 'socket(S, 16, 3, 9) or print $!, $/'", "Protocol not supported\n"),
+        ("perl -e 'socket(S, 16, 3, 12) or print $!, $/'", "Operation not permitted\n"),
         // CVE-2022-0492, CVE-2022-0185: capabilities in a new user namespace.
         ("unshare --user true", "Operation not permitted\n"),
         ("find /sys/fs/cgroup -writable | wc -l | sed s/^/=/", "=0\n"),

@@ -11,16 +11,18 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::functions::{EGRESS_MAX, EgressTarget, USED_SERVICES_MAX};
-use muster_sandbox::Names;
+use muster_sandbox::{Names, OUTPUTS};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use self::relay::Relay;
+use self::relay::{Log, Relay};
 use self::rules::Rules;
+use super::folder::Folder;
 use super::{network, scratch};
 use crate::firewall::{LOCK_SECS, run};
 use crate::reach::Reach;
@@ -51,6 +53,7 @@ pub(super) fn names(reach: &Reach, host: Ipv4Addr) -> Names {
 #[derive(Debug)]
 pub(super) struct Gate {
     namespace: File,
+    stderr: PathBuf,
     host: Ipv4Addr,
     relays: BTreeMap<String, Relay>,
     /// The last addresses that each host name had, the one in use first.
@@ -60,9 +63,17 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// `namespace`: the sandbox's network. `host`: the host's address in it.
-    pub(super) fn new(namespace: File, host: Ipv4Addr) -> Gate {
-        Gate { namespace, host, relays: BTreeMap::new(), resolved: BTreeMap::new(), installed: None }
+    /// `host`: the host's address in the sandbox's network.
+    pub(super) async fn open(folder: &Folder, host: Ipv4Addr) -> io::Result<Gate> {
+        let (namespace, stderr) = (folder.network().await?, folder.path.join(OUTPUTS[1]));
+        Ok(Gate {
+            namespace,
+            stderr,
+            host,
+            relays: BTreeMap::new(),
+            resolved: BTreeMap::new(),
+            installed: None,
+        })
     }
 
     pub(super) async fn set(&mut self, reach: &Reach) -> io::Result<()> {
@@ -74,7 +85,8 @@ impl Gate {
         }
         for (port, (name, to)) in (FIRST_RELAY_PORT..).zip(&reach.services) {
             if let Some(to) = to.as_ref().filter(|_| !self.relays.contains_key(name)) {
-                self.relays.insert(name.clone(), Relay::start(&self.namespace, port, to.clone()).await?);
+                let log = Log { pipe: self.stderr.clone(), service: name.clone() };
+                self.relays.insert(name.clone(), Relay::start(&self.namespace, port, to.clone(), log).await?);
             }
         }
         let names = names(reach, self.host);

@@ -2,9 +2,11 @@
 //! host's loopback, and the host's firewall needs no exception.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::net::Ipv4Addr;
-use std::time::Duration;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use muster_core::services::Endpoint;
 use nix::sched::{CloneFlags, setns};
@@ -20,6 +22,28 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// The pause after a failed accept, for example without free files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The pause between lines about a service that cannot be reached.
+const LINE_PAUSE: Duration = Duration::from_secs(10);
+
+/// Where a relay tells the function that it cannot connect. The function itself only sees a reset.
+#[derive(Debug)]
+pub(super) struct Log {
+    /// The pipe of the function's stderr.
+    pub(super) pipe: PathBuf,
+    pub(super) service: String,
+}
+
+impl Log {
+    fn write(&self, error: &io::Error) -> io::Result<()> {
+        let line = format!("muster: the node cannot connect to the service `{}`: {error}\n", self.service);
+        File::options()
+            .write(true)
+            .custom_flags(nix::libc::O_NONBLOCK)
+            .open(&self.pipe)?
+            .write_all(line.as_bytes())
+    }
+}
+
 /// Its connections end when it is dropped.
 #[derive(Debug)]
 pub(super) struct Relay {
@@ -30,7 +54,7 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) async fn start(namespace: &File, port: u16, to: Endpoint) -> io::Result<Relay> {
+    pub(super) async fn start(namespace: &File, port: u16, to: Endpoint, log: Log) -> io::Result<Relay> {
         let (namespace, (done, bound)) = (namespace.try_clone()?, oneshot::channel());
         // A socket stays in the namespace of the thread that has created it.
         std::thread::Builder::new().spawn(move || {
@@ -40,7 +64,7 @@ impl Relay {
         })?;
         let listener = bound.await.map_err(io::Error::other)??;
         listener.set_nonblocking(true)?;
-        let task = tokio::spawn(serve(TcpListener::from_std(listener)?, to.clone()));
+        let task = tokio::spawn(serve(TcpListener::from_std(listener)?, to.clone(), log));
         Ok(Relay { to, port, task: AbortOnDropHandle::new(task) })
     }
 
@@ -51,11 +75,16 @@ impl Relay {
     }
 }
 
-async fn serve(listener: TcpListener, to: Endpoint) {
-    let mut connections = JoinSet::new();
+async fn serve(listener: TcpListener, to: Endpoint, log: Log) {
+    let (mut connections, mut next_line) = (JoinSet::new(), Instant::now());
     loop {
         tokio::select! {
-            Some(_ended) = connections.join_next() => {}
+            Some(ended) = connections.join_next() => {
+                if let Ok(Err(error)) = ended && Instant::now() >= next_line {
+                    next_line = Instant::now() + LINE_PAUSE;
+                    let _pipe_is_full = log.write(&error);
+                }
+            }
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok((instance, _)) => drop(connections.spawn(pass_on(instance, to.clone()))),
                 Err(_) => sleep(ACCEPT_PAUSE).await,
@@ -64,15 +93,14 @@ async fn serve(listener: TcpListener, to: Endpoint) {
     }
 }
 
-async fn pass_on(mut instance: TcpStream, to: Endpoint) {
-    let passing = async {
-        let mut service = timeout(CONNECT_LIMIT, TcpStream::connect((to.host.as_str(), to.port))).await??;
-        instance.set_nodelay(true).and_then(|()| service.set_nodelay(true))?;
-        tokio::io::copy_bidirectional(&mut instance, &mut service).await
-    };
-    if let Err(error) = passing.await {
-        tracing::debug!(service = %to, %error, "a connection to a service failed");
-        // The instance gets a reset, and does not take the end for an orderly one.
+/// Fails only if the service cannot be reached.
+async fn pass_on(mut instance: TcpStream, to: Endpoint) -> io::Result<()> {
+    // After a failure the instance gets a reset, and does not take the end for an orderly one.
+    let connecting = async { timeout(CONNECT_LIMIT, TcpStream::connect((to.host.as_str(), to.port))).await? };
+    let mut service = connecting.await.inspect_err(|_| _ = instance.set_zero_linger())?;
+    let _only_slower = instance.set_nodelay(true).and_then(|()| service.set_nodelay(true));
+    if tokio::io::copy_bidirectional(&mut instance, &mut service).await.is_err() {
         let _closed = instance.set_zero_linger();
     }
+    Ok(())
 }
