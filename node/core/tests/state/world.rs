@@ -26,8 +26,6 @@ impl World {
 
     /// Raises the cluster version to the newest.
     pub(crate) fn upgraded(mut self) -> Self {
-        #[cfg(feature = "mutants")]
-        crate::generator::choose_mutant();
         while self.state.version < version::SUPPORTED.newest {
             let to = self.state.version.next();
             self.apply(self.state.clock.0, Command::Version(version::Command::Raise { to }));
@@ -54,6 +52,9 @@ pub(crate) const LAUNCH: u64 = 1_795_597_199_000;
 
 /// The example of `docs/operations/billing.md`: Alice waits with three requests and Bob with one.
 pub(crate) fn example() -> World {
+    // Before the first command, which would settle that there is none.
+    #[cfg(feature = "mutants")]
+    crate::generator::choose_mutant();
     let mut world = World { state: ClusterState::default(), sequence: 0 };
     let at = LAUNCH - 1000;
     for name in ["alice", "bob", "owner"] {
