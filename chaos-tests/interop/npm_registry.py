@@ -1,6 +1,8 @@
 """An npm registry on loopback, with the packages that `gallery-downloads.sh` has taken from Debian."""
 
 import contextlib
+import functools
+import hashlib
 import http.server
 import io
 import json
@@ -24,6 +26,7 @@ def described(name):
     return {**own, "name": name, "dependencies": needs, "peerDependencies": {}, "scripts": {}}
 
 
+@functools.cache
 def tarball(name):
     packed, text = io.BytesIO(), json.dumps(described(name)).encode()
     with tarfile.open(fileobj=packed, mode="w:gz", dereference=True, compresslevel=1) as tar:
@@ -45,7 +48,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path.endswith(".tgz"):
             body = tarball(name)
         else:
-            own = {**described(name), "dist": {"tarball": f"http://{self.headers['Host']}/{name}.tgz"}}
+            dist = {"tarball": f"http://{self.headers['Host']}/{name}.tgz", "shasum": hashlib.sha1(tarball(name)).hexdigest()}
+            own = {**described(name), "dist": dist}
             body = json.dumps({"name": name, "dist-tags": {"latest": own["version"]}, "versions": {own["version"]: own}}).encode()
         self.send_response(200)
         self.send_header("Content-Length", len(body))

@@ -11,7 +11,6 @@ import time
 from pathlib import Path
 
 import pytest
-
 from npm_registry import PACKAGES, npm_registry
 from offline import offline
 from support import ROOT, Cluster, free_port, lacks, need_docker, run, tool, until
