@@ -28,7 +28,7 @@ async fn a_broken_version_does_not_replace_a_working_one() {
         [("function.toml", SERVER_SETTINGS), ("server.py", SERVER), ("app.py", "handle = lambda _: 'one'")];
     assert_eq!(desk.up("a", &files).0, "one");
     let silent = "import os\nos._exit(3)";
-    for (code, cause) in [("import typo", "responds with 500"), (silent, "3")] {
+    for (code, cause) in [("import typo", "responds with 500"), (silent, "exited with code 3")] {
         desk.write("a", &[("app.py", code)]);
         let (response, said) = desk.shell("if muster up a >&2; then exit 1; fi; muster invoke a -X GET");
         assert!(response.trim() == "one" && said.contains(cause), "{response}\n{said}");

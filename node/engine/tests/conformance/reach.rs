@@ -74,3 +74,19 @@ async fn egress_closes_everything_else_and_opens_nothing_that_is_closed() {
     assert!(!connects(own, other).await && !connects(own, link_local).await);
     await_line(&bench, &launch, &format!(r#"egress = ["{other}"]"#)).await;
 }
+
+#[test(needs(SANDBOX, NETNS))]
+async fn a_host_name_in_egress_leads_to_its_address_at_its_port() {
+    let (bench, host) = (Bench::sandbox().await, StandIn::remote());
+    let SocketAddr::V4(address) = host.address else { unreachable!("stand-ins have IPv4 addresses") };
+    // The resolver takes this name for an address, so no name server is asked.
+    let (name, port) = (format!("{:#x}", address.ip().to_bits()), address.port());
+    let egress = Some(vec![format!("{name}:{port}").parse().unwrap()]);
+    let launch = Launch { reach: Reach { egress, ..Reach::default() }, ..bench.launch("serve") };
+    let own = serve(&bench, &launch).await;
+    let hosts = get(own, "/read/etc/hosts").await;
+    let named = hosts.lines().find_map(|line| line.strip_suffix(&name)).unwrap().trim();
+    assert!(connects(own, format!("{named}:{port}")).await);
+    assert!(!connects(own, format!("{named}:1")).await);
+    await_line(&bench, &launch, &format!(r#"egress = ["{name}:1"]"#)).await;
+}
