@@ -167,3 +167,35 @@ async fn placement_needs_a_node_with_the_labels() {
     desk.write("b", &[("function.toml", &settings("no"))]);
     assert!(desk.shell("! muster up b").1.contains("`placement`"));
 }
+
+/// Writes an image with `faulty` and its libraries as `layout.tar`, without a name and with `./` before each path, as `tar` does.
+const OCI_LAYOUT: &str = r#"
+import hashlib, json, pathlib, platform, re, shutil, subprocess
+blobs = pathlib.Path("layout/blobs/sha256")
+blobs.mkdir(parents=True)
+def add(kind, content):
+    content = content if isinstance(content, bytes) else json.dumps(content).encode()
+    digest = hashlib.sha256(content).hexdigest()
+    (blobs / digest).write_bytes(content)
+    return {"mediaType": f"application/vnd.oci.image.{kind}", "digest": f"sha256:{digest}", "size": len(content)}
+program = shutil.copy(shutil.which("faulty"), "./app")
+libraries = re.findall(r"/\S+", subprocess.run(["ldd", program], capture_output=True, text=True).stdout)
+layer = add("layer.v1.tar", subprocess.check_output(["tar", "-ch", program, *libraries]))
+config = add("config.v1+json", {
+    "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()], "os": "linux",
+    "config": {"Entrypoint": ["/app"], "Env": ["MODE=echo"]}, "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]},
+})
+manifest = add("manifest.v1+json", {"schemaVersion": 2, "config": config, "layers": [layer]})
+pathlib.Path("layout/index.json").write_text(json.dumps({"schemaVersion": 2, "manifests": [manifest]}))
+pathlib.Path("layout/oci-layout").write_text('{"imageLayoutVersion": "1.0.0"}')
+subprocess.check_call(["tar", "-cf", "layout.tar", "-C", "layout", "."])
+"#;
+
+#[test(needs(SANDBOX, PYTHON))]
+async fn an_image_in_the_oci_layout_is_deployed() {
+    let desk = Desk::new(Engine::Sandbox).await;
+    desk.write(".", &[("layout.py", OCI_LAYOUT), ("a.toml", "name = 'a'")]);
+    let line = "python3 layout.py; muster deploy a.toml --image-archive layout.tar --wait >&2; muster invoke a -d 'from a layout'";
+    let (response, _) = desk.shell(line);
+    assert!(response.contains("from a layout"), "{response}");
+}
