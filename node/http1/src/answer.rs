@@ -61,11 +61,11 @@ pub(crate) fn find_end(input: &[u8], scanned: &mut usize) -> Option<usize> {
 pub(crate) fn parse(head: &Bytes, is_head_request: bool, headers_max: usize) -> Result<Head, Error> {
     let mut lines = [const { MaybeUninit::<Header<'_>>::uninit() }; PROXIED_HEADERS_MAX];
     let mut answer = httparse::Response::new(&mut []);
-    match ParserConfig::default().parse_response_with_uninit_headers(
-        &mut answer,
-        head,
-        &mut lines[..headers_max],
-    ) {
+    // A proxy must remove such spaces: RFC 9112, section 5.1.
+    match ParserConfig::default()
+        .allow_spaces_after_header_name_in_responses(true)
+        .parse_response_with_uninit_headers(&mut answer, head, &mut lines[..headers_max])
+    {
         Ok(httparse::Status::Complete(bytes)) if bytes == head.len() => {}
         Err(httparse::Error::TooManyHeaders) => return Err(Error::HeadTooLarge),
         _ => return Err(Error::Answer("the head cannot be parsed")),
@@ -116,6 +116,10 @@ fn read_headers(
             length = line.value.rsplit(|byte| *byte == b',').next().unwrap_or_default().trim_ascii();
             continue;
         } else if name == TRANSFER_ENCODING {
+            // With a space, a proxy inside the instance may have taken it for another header.
+            if head[line.name.as_bytes().as_ptr_range().end.addr() - head.as_ptr().addr()] != b':' {
+                return Err(invalid());
+            }
             found.coding.add(line.value);
             continue;
         } else if is_hop_by_hop(&name) && !(is_upgrade && name == UPGRADE) {

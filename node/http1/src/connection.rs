@@ -50,6 +50,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         &self.io
     }
 
+    pub fn get_mut(&mut self) -> &mut S {
+        &mut self.io
+    }
+
     /// Whether an idle connection can be used: the server has neither closed it nor sent anything.
     pub fn is_idle(&mut self) -> bool {
         self.poll_unusable(&mut Context::from_waker(Waker::noop())).is_pending()

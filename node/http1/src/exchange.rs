@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::response::Parts;
-use http::{Method, Response, StatusCode};
+use http::{HeaderMap, Method, Response, StatusCode};
 use http_body::Body;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Sleep, sleep};
@@ -31,6 +31,7 @@ pub struct Exchange<S, B, F: Finish<S>> {
     body: Option<Box<ResponseBody<S, B, F>>>,
     /// The head of a complete answer, which waits for its release.
     head: Option<Parts>,
+    hints: Option<Box<HeaderMap>>,
     options: Options,
     /// While the body is held back.
     continue_timer: Option<Pin<Box<Sleep>>>,
@@ -72,6 +73,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Exchange {
             body: Some(Box::new(ResponseBody::new(incoming, transmission, finish))),
             head: None,
+            hints: None,
             options,
             continue_timer: (options.expect_continue && has_body).then(|| Box::pin(sleep(CONTINUE_TIMEOUT))),
             is_started: false,
@@ -96,6 +98,11 @@ where
     /// Whether the answer is complete and waits only for its release.
     pub fn is_complete(&self) -> bool {
         self.body.as_ref().is_none_or(|body| body.link.is_none())
+    }
+
+    /// The headers of all `103 Early Hints` that have arrived since the last call.
+    pub fn take_early_hints(&mut self) -> Option<Box<HeaderMap>> {
+        self.hints.take()
     }
 
     /// Ends the exchange before there is an answer and closes the connection. Gives back what can be used again. If the
@@ -166,6 +173,11 @@ where
                         true => Ok(head),
                         false => Err(Error::Answer("101 to a request that did not ask for it")),
                     });
+                }
+                StatusCode::EARLY_HINTS => {
+                    for (name, value) in &head.headers {
+                        self.hints.get_or_insert_default().append(name, value.clone());
+                    }
                 }
                 status if status.is_informational() => {}
                 _ => {

@@ -119,6 +119,7 @@ impl<'a> Request<'a> {
 }
 
 fn write_length(bytes: u64, output: &mut Vec<u8>) {
-    use std::io::Write;
-    write!(output, "content-length: {bytes}\r\n").expect("writing to a vector cannot fail");
+    for part in ["content-length: ", itoa::Buffer::new().format(bytes), "\r\n"] {
+        output.extend_from_slice(part.as_bytes());
+    }
 }

@@ -92,7 +92,6 @@ const ANSWERS: &[Row] = &[
     ("HTTP/1.0 200 OK\r\n", "transfer-encoding: chunked\r\n\r\n0\r\n\r\n", "error", Agrees),
     // Heads that two readers would read in two ways.
     (OK, "transfer-encoding: \x0bchunked\r\n\r\n0\r\n\r\n", "error", Agrees),
-    (OK, "transfer-encoding : chunked\r\n\r\n0\r\n\r\n", "error", Agrees),
     (OK, "transfer-encoding:\r\n chunked\r\n\r\n0\r\n\r\n", "error", Agrees),
     (OK, " content-length: 5\r\n\r\nhello", "error", Agrees),
     (OK, "a: b\rcontent-length: 5\r\n\r\nhello", "error", Agrees),
@@ -100,7 +99,10 @@ const ANSWERS: &[Row] = &[
     (OK, "a b: c\r\ncontent-length: 5\r\n\r\nhello", "error", Agrees),
     (OK, ": c\r\ncontent-length: 5\r\n\r\nhello", "error", Agrees),
     (OK, "content-length\r\n\r\nhello", "error", Agrees),
+    // hyper removes the space, as from any other name.
+    (OK, "transfer-encoding : chunked\r\n\r\n0\r\n\r\n", "error", Differs),
     // Common in scripts.
+    (OK, "a : b\r\ncontent-length\t: 5\r\n\r\nhello", "200 hello kept", Agrees),
     ("HTTP/1.1 200 OK\n", "content-length: 5\n\nhello", "200 hello kept", Agrees),
     // Until the connection closes.
     (OK, "\r\nhello", "200 hello closed", Agrees),

@@ -152,7 +152,9 @@ pub(crate) async fn read_by_hyper(method: &Method, wire: Wire) -> String {
     use http_body_util::BodyExt;
 
     let wire = hyper_util::rt::TokioIo::new(wire);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(wire).await.unwrap();
+    let mut client = hyper::client::conn::http1::Builder::new();
+    client.allow_spaces_after_header_name_in_responses(true);
+    let (mut sender, connection) = client.handshake(wire).await.unwrap();
     let connection = tokio::spawn(connection);
     let mut request = http::Request::new(http_body_util::Empty::<Bytes>::new());
     *request.method_mut() = method.clone();
