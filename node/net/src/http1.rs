@@ -19,6 +19,8 @@ use tokio::time::Instant;
 
 use crate::body::Body;
 use crate::error::SendError;
+use crate::listener::client::ClientConnection;
+use crate::workers::Home;
 
 /// Idle connections kept to one server.
 const IDLE_MAX: usize = 1024;
@@ -81,6 +83,7 @@ pub struct Pool {
 struct IdlePeerConnection {
     connection: Connection,
     since: Instant,
+    home: Home,
 }
 
 impl Pool {
@@ -96,6 +99,7 @@ impl Pool {
         self: &Arc<Self>,
         request: &Request<'_>,
         body: Body,
+        hints_to: Option<&ClientConnection>,
         connect: impl Fn() -> C,
         on_sent: impl Fn(),
     ) -> Result<Response<ResponseBody>, SendError>
@@ -106,12 +110,18 @@ impl Pool {
         loop {
             let (connection, was_idle) = match self.take() {
                 Some(connection) => (connection, true),
-                None => (connect().await?, false),
+                None => (Box::pin(connect()).await?, false),
             };
             let mut exchange =
                 connection.send(request, body, Lease::Pool(Arc::downgrade(self)), self.head_max_bytes);
             let answered = poll_fn(|context| {
+                if !exchange.is_sent() && hints_to.is_some_and(ClientConnection::holds_write) {
+                    return Poll::Pending;
+                }
                 let polled = Pin::new(&mut exchange).poll(context);
+                if let Some((hints, client)) = exchange.take_early_hints().zip(hints_to) {
+                    client.send_early_hints(&hints);
+                }
                 let is_sent = match &polled {
                     Poll::Ready(Err(failed)) => failed.is_sent,
                     _ => exchange.is_sent(),
@@ -137,8 +147,15 @@ impl Pool {
     /// The idle connection that was used last, so that surplus connections reach their timeout.
     pub(crate) fn take(&self) -> Option<Connection> {
         loop {
-            let IdlePeerConnection { mut connection, since } = self.idle.lock().pop()?;
-            if since.elapsed() < self.idle_timeout && connection.is_idle() {
+            let mut idle = self.idle.lock();
+            let last = idle.len().checked_sub(1)?;
+            let found = idle.iter().rposition(|idle| idle.home == Home::current()).unwrap_or(last);
+            let IdlePeerConnection { mut connection, since, home } = idle.remove(found);
+            drop(idle);
+            if since.elapsed() < self.idle_timeout
+                && connection.is_idle()
+                && home.hand_over(connection.get_mut().get_mut().0).is_ok()
+            {
                 return Some(connection);
             }
         }
@@ -149,7 +166,7 @@ impl Pool {
         self.close_expired();
         let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX {
-            idle.push(IdlePeerConnection { connection, since: Instant::now() });
+            idle.push(IdlePeerConnection { connection, since: Instant::now(), home: Home::current() });
         }
     }
 

@@ -7,11 +7,13 @@
 //! * [`rpc`]: typed endpoints for those calls, and the router that serves them.
 //! * [`tasks`]: supervises background tasks, and schedules their rounds and retries.
 //! * [`http1`]: the client's end of HTTP/1.1 connections, and a pool of idle ones.
+//! * [`workers`]: the threads that serve busy connections.
 //! * [`Body`]: the body of each request and response.
 //! * `lingering_close`: answers a request before its body has been read.
 //! * [`LogLimiter`]: limits warnings that any client can cause.
 
 mod body;
+mod boxed;
 mod error;
 pub mod http1;
 mod lingering_close;
@@ -23,8 +25,10 @@ pub mod socket;
 pub mod tasks;
 pub mod web_client;
 mod while_allowed;
+pub mod workers;
 
 pub use body::Body;
+pub use boxed::boxed;
 pub use error::{BoxError, CallError, SendError};
 pub use lingering_close::{LingeringBody, linger, with_lingering_close};
 pub use listener::client::ClientConnection;

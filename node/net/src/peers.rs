@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use crate::body::Body;
 use crate::error::{CallError, SendError};
 use crate::http1::{Connection, Lease, Pool, Request, ResponseBody, send_once};
+use crate::listener::client::ClientConnection;
 
 /// `GET`: a node answers 204 to members of its cluster.
 pub const GREETING_PATH: &str = "/peer/gateway/hello";
@@ -221,8 +222,19 @@ impl Peer {
         body: Body,
         on_sent: impl Fn(),
     ) -> Result<Response<ResponseBody>, SendError> {
+        self.forward(request, body, None, on_sent).await
+    }
+
+    /// Like [`send`](Self::send), and passes `103 Early Hints` on to a client.
+    pub async fn forward(
+        &self,
+        request: &Request<'_>,
+        body: Body,
+        hints_to: Option<&ClientConnection>,
+        on_sent: impl Fn(),
+    ) -> Result<Response<ResponseBody>, SendError> {
         let connect = || Arc::clone(&self.connections).connect();
-        self.connections.pool.send(request, body, connect, on_sent).await
+        self.connections.pool.send(request, body, hints_to, connect, on_sent).await
     }
 
     /// Posts `body` and returns the body of the response. Takes at most `limit`.

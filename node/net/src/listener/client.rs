@@ -3,13 +3,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use http::HeaderMap;
 use muster_core::ids::AccountName;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::connection_table::{ActiveRequest, ConnectionRecord};
+use super::early_hints::EarlyHints;
 use super::exchange::Exchange;
+use super::placement::Placement;
+use super::write_turn::WriteTurn;
 
 /// The connection of a request. Over HTTP/2 each request has its own, because a connection
 /// carries many at once.
@@ -22,6 +26,11 @@ pub struct ClientConnection {
     pub(super) abort: CancellationToken,
     /// Used over HTTP/1.1 only.
     pub(super) exchange: Exchange,
+    pub(super) hints: EarlyHints,
+    /// Used over HTTP/1.1 only.
+    pub(super) turn: WriteTurn,
+    /// `None` over HTTP/2, whose requests have tasks of their own.
+    placement: Option<Arc<Placement>>,
     /// Used over HTTP/2 only: since when a part of the response waits for the client to read.
     pub(super) unread_since: Mutex<Option<Instant>>,
     /// Used over HTTP/2 only: whether the response ended, or failed for another reason than the client.
@@ -31,15 +40,20 @@ pub struct ClientConnection {
 }
 
 impl ClientConnection {
-    pub(super) fn of_http1(record: &Arc<ConnectionRecord>) -> Arc<Self> {
-        Self::new(record, 0, record.abort.clone())
+    pub(super) fn of_http1(record: &Arc<ConnectionRecord>, placement: Arc<Placement>) -> Arc<Self> {
+        Self::new(record, 0, record.abort.clone(), Some(placement))
     }
 
     pub(super) fn of_stream(record: &Arc<ConnectionRecord>, number: u64) -> Arc<Self> {
-        Self::new(record, number, record.abort.child_token())
+        Self::new(record, number, record.abort.child_token(), None)
     }
 
-    fn new(record: &Arc<ConnectionRecord>, number: u64, abort: CancellationToken) -> Arc<Self> {
+    fn new(
+        record: &Arc<ConnectionRecord>,
+        number: u64,
+        abort: CancellationToken,
+        placement: Option<Arc<Placement>>,
+    ) -> Arc<Self> {
         let (exchange, unread_since) = (Exchange::default(), Mutex::default());
         let (has_responded, was_refused) = (AtomicBool::new(false), AtomicBool::new(false));
         Arc::new(ClientConnection {
@@ -47,6 +61,9 @@ impl ClientConnection {
             number,
             abort,
             exchange,
+            placement,
+            hints: EarlyHints::default(),
+            turn: WriteTurn::default(),
             unread_since,
             has_responded,
             was_refused,
@@ -88,6 +105,25 @@ impl ClientConnection {
     /// HTTP/2 the stream is reset.
     pub fn abort(&self) {
         self.abort.cancel();
+    }
+
+    /// Moves the connection to a [worker](crate::workers) after some invocations in a row, and back for any other request.
+    /// To be awaited in the handler's own task, before it does anything else.
+    pub async fn choose_thread(&self, is_invocation: bool) {
+        if let Some(placement) = &self.placement {
+            placement.settle(is_invocation).await;
+        }
+    }
+
+    /// Whether the handler should return `Pending` instead of writing to another socket. It is then polled again when the
+    /// thread's other connections have had their turn. To be called in the handler's own task.
+    pub fn holds_write(&self) -> bool {
+        self.turn.holds_write()
+    }
+
+    /// Sends `103 Early Hints` ahead of the response. To be called in the handler's own task.
+    pub fn send_early_hints(&self, hints: &HeaderMap) {
+        self.hints.add(hints);
     }
 
     /// The reader of the request's body begins to wait for the client.

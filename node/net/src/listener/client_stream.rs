@@ -15,8 +15,10 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::client_watch::ClientWatch;
 use super::connection_table::TableEntry;
+use super::exchange::Stage;
 use super::graceful_close::{CloseState, GracefulClose};
 use super::write_timeout::WriteTimeout;
+use crate::workers::Home;
 
 pub(super) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 type GuardedStream = GracefulClose<WriteTimeout<TokioIo<Stream>>>;
@@ -24,6 +26,7 @@ type GuardedStream = GracefulClose<WriteTimeout<TokioIo<Stream>>>;
 /// Keeps the connection in the listener's table until the socket is closed.
 pub(super) struct ClientStream {
     io: GuardedStream,
+    home: Home,
     /// Fail reads and writes when an upgraded connection is aborted. Before the upgrade its task does that.
     read_abort: Abort,
     write_abort: Abort,
@@ -31,6 +34,8 @@ pub(super) struct ClientStream {
     watch: Option<ClientWatch>,
     /// What is left of the trailers that are being written in place of the end of a chunked body.
     trailers: Option<Trailers>,
+    /// What is left of the early hints that are being written.
+    hints: Vec<u8>,
     // Fields are dropped in this order: the socket first.
     entry: TableEntry,
     _tracked: TaskTrackerToken,
@@ -57,11 +62,68 @@ impl ClientStream {
     ) -> Self {
         let io = GracefulClose::new(WriteTimeout::new(TokioIo::new(stream), unread_timeout), close_state);
         let (read_abort, write_abort) = (None, None);
-        ClientStream { io, read_abort, write_abort, watch, trailers: None, entry, _tracked: tracked }
+        ClientStream {
+            io,
+            read_abort,
+            write_abort,
+            watch,
+            trailers: None,
+            hints: Vec::new(),
+            home: Home::current(),
+            entry,
+            _tracked: tracked,
+        }
+    }
+
+    /// Registers the socket with the runtime that the connection has moved to. If that fails, it is only slower.
+    fn follow_task(&mut self) {
+        let socket = match self.io.get_mut().get_mut().inner_mut() {
+            Stream::Left(stream) => stream,
+            Stream::Right(stream) => stream.get_mut().0,
+        };
+        if self.home.hand_over(socket).is_ok() {
+            self.home = Home::current();
+        }
+    }
+
+    /// Only complete responses wait for their turn: if a body fails, hyper discards what it has not written.
+    fn holds_write(&self) -> bool {
+        !self.entry.0.has_request() && self.watch.as_ref().is_some_and(|watch| watch.client().holds_write())
     }
 
     fn check_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         check(&self.entry, &mut self.write_abort, context)
+    }
+
+    /// Writes early hints, unless they would interrupt the previous response.
+    fn poll_hints(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(client) = self.watch.as_ref().map(ClientWatch::client) else { return Poll::Ready(Ok(())) };
+        // Those that are left when the response is ready may precede it: `Service` has taken the others.
+        if (client.exchange.takes_informational() || client.exchange.stage() == Stage::Responding)
+            && let Some(response) = client.hints.take_response()
+        {
+            self.hints.extend(response);
+        }
+        while !self.hints.is_empty() {
+            match ready!(Pin::new(&mut self.io).poll_write(context, &self.hints))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => drop(self.hints.drain(..written)),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// To be called before hyper's bytes are written. Returns false if they are its own 400 for a request that it cannot
+    /// parse. That gives no reason, so another is sent when the connection closes.
+    fn begin_write(&mut self, bytes: &[u8]) -> bool {
+        let Some(watch) = &self.watch else { return true };
+        let exchange = &watch.client().exchange;
+        if !exchange.is_within_response() && bytes.starts_with(b"HTTP/1.1 400 ") {
+            self.io.refuse_malformed();
+            return false;
+        }
+        exchange.set_within_response(true);
+        true
     }
 
     fn wrote(&mut self, written: &Poll<io::Result<usize>>) {
@@ -140,6 +202,9 @@ impl Read for ClientStream {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         check(&this.entry, &mut this.read_abort, context)?;
+        if this.home != Home::current() {
+            this.follow_task();
+        }
         ready!(Pin::new(&mut this.io).poll_read(context, into))?;
         if this.watch.is_some() {
             this.entry.0.received();
@@ -155,6 +220,10 @@ impl Write for ClientStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.check_write(context)?;
+        ready!(self.poll_hints(context))?;
+        if !self.begin_write(bytes) {
+            return Poll::Ready(Ok(bytes.len()));
+        }
         let written = match self.has_trailers() {
             true => self.poll_write_end(context, bytes),
             false => Pin::new(&mut self.io).poll_write(context, bytes),
@@ -166,6 +235,13 @@ impl Write for ClientStream {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_write(context)?;
         let this = &mut *self;
+        // hyper flushes when it has written all that it has.
+        if let Some(client) = this.watch.as_ref().map(ClientWatch::client)
+            && (client.exchange.stage() != Stage::Responding || !client.record().has_request())
+        {
+            client.exchange.set_within_response(false);
+        }
+        ready!(this.poll_hints(context))?;
         ready!(Pin::new(&mut this.io).poll_flush(context))?;
         if let Some(watch) = &mut this.watch {
             watch.poll(context, &mut this.io, socket)?;
@@ -188,6 +264,15 @@ impl Write for ClientStream {
         buffers: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check_write(context)?;
+        ready!(self.poll_hints(context))?;
+        if self.holds_write() {
+            return Poll::Pending;
+        }
+        if let Some(first) = buffers.first()
+            && !self.begin_write(first)
+        {
+            return Poll::Ready(Ok(first.len()));
+        }
         let written = if self.has_trailers() {
             let mut filled = buffers.iter().filter(|buffer| !buffer.is_empty());
             match (filled.next(), filled.next()) {

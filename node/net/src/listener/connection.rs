@@ -24,8 +24,10 @@ use super::graceful_close::CloseState;
 use super::handler::Handler;
 use super::http2::{self, Streams};
 use super::lifetime::{End, Lifetime, shutdown_delay};
+use super::placement::Placement;
 use super::service::{Requests, Service};
 use super::settings::{Limits, ListenerTls};
+use super::write_turn::WriteTurn;
 use crate::log_limiter::shortened;
 
 /// How long a TLS handshake may take.
@@ -43,6 +45,7 @@ pub(super) struct Connection {
     pub(super) entry: TableEntry,
     /// The listener waits for all tasks of its connections.
     pub(super) tasks: TaskTracker,
+    pub(super) placement: Arc<Placement>,
 }
 
 impl Connection {
@@ -53,7 +56,7 @@ impl Connection {
         limits: Limits,
         shutdown: CancellationToken,
     ) {
-        let Connection { stream, remote, entry, tasks } = self;
+        let Connection { stream, remote, entry, tasks, placement } = self;
         let record = Arc::clone(&entry.0);
         let accepted = tokio::select! {
             accepted = handshake(&tls, stream, remote) => accepted,
@@ -92,12 +95,14 @@ impl Connection {
             let service = service_fn(move |request| Arc::clone(&service).call(request));
             // Boxed, so that tasks of HTTP/1.1 connections do not need space for it.
             let mut serving = Box::pin(http.serve_connection(stream(None), service));
-            lifetime.drive(serving.as_mut(), |serving, _| serving.graceful_shutdown()).await;
+            lifetime
+                .drive(serving.as_mut(), &WriteTurn::default(), |serving, _| serving.graceful_shutdown())
+                .await;
             return;
         }
-        let client = ClientConnection::of_http1(&record);
+        let client = ClientConnection::of_http1(&record, placement);
         let watch = ClientWatch::new(Arc::clone(&client));
-        let service = service(Requests::Http1(client));
+        let service = service(Requests::Http1(Arc::clone(&client)));
         let service = service_fn(move |request| Arc::clone(&service).call(request));
         let mut serving =
             http1(&limits, is_peer).serve_connection(stream(Some(watch)), service).with_upgrades();
@@ -109,7 +114,7 @@ impl Connection {
             }
             serving.graceful_shutdown();
         };
-        if lifetime.drive(Pin::new(&mut serving), close).await == End::HeadTooSlow
+        if lifetime.drive(Pin::new(&mut serving), &client.turn, close).await == End::HeadTooSlow
             && let Some(mut parts) = serving.into_parts()
         {
             close_state.head_is_late();

@@ -6,7 +6,7 @@ use http::header::{
     AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HOST, SET_COOKIE, TE,
     TRAILER, TRANSFER_ENCODING,
 };
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 
 /// How far the current exchange is.
@@ -24,6 +24,8 @@ pub(super) enum Stage {
 pub(super) struct Exchange {
     stage: AtomicU8,
     is_http10: AtomicBool,
+    /// Whether hyper may have a part of a response that it has not written.
+    is_within_response: AtomicBool,
     was_cut_off: AtomicBool,
     has_trailers: AtomicBool,
     /// The end of a chunked response, if it has trailers: their lines and an empty one.
@@ -43,6 +45,19 @@ impl Exchange {
         STAGES[usize::from(self.stage.load(Relaxed))]
     }
 
+    pub(super) fn set_within_response(&self, is_within: bool) {
+        self.is_within_response.store(is_within, Relaxed);
+    }
+
+    pub(super) fn is_within_response(&self) -> bool {
+        self.is_within_response.load(Relaxed)
+    }
+
+    /// Whether an informational response can be written ahead of whatever hyper writes next.
+    pub(super) fn takes_informational(&self) -> bool {
+        self.stage() == Stage::Waiting && !self.is_within_response()
+    }
+
     /// The response failed after it had begun.
     pub(super) fn cut_off(&self) {
         self.was_cut_off.store(true, Relaxed);
@@ -58,10 +73,7 @@ impl Exchange {
     pub(super) fn set_trailers(&self, trailers: &HeaderMap) {
         let mut lines = Vec::new();
         for (name, value) in trailers.iter().filter(|(name, _)| may_be_trailer(name)) {
-            lines.extend_from_slice(name.as_str().as_bytes());
-            lines.extend_from_slice(b": ");
-            lines.extend_from_slice(value.as_bytes());
-            lines.extend_from_slice(b"\r\n");
+            write_line(name, value, &mut lines);
         }
         if !lines.is_empty() {
             lines.extend_from_slice(b"\r\n");
@@ -77,6 +89,12 @@ impl Exchange {
     pub(super) fn take_trailers(&self) -> Option<Vec<u8>> {
         self.has_trailers.store(false, Relaxed);
         self.trailers.lock().take()
+    }
+}
+
+pub(super) fn write_line(name: &HeaderName, value: &HeaderValue, to: &mut Vec<u8>) {
+    for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
+        to.extend_from_slice(part);
     }
 }
 

@@ -39,6 +39,11 @@ static HEAD_TOO_SLOW: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let detail = "the headers of the request took too long to arrive";
     last_response(408, "Request Timeout", "Client too slow", detail)
 });
+static MALFORMED: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let detail = "the request line or a header is malformed; in the path and query, percent-encode characters such as a \
+                  double quote `\"` (%22), `<` (%3C), `>` (%3E) and space (%20)";
+    last_response(400, "Bad Request", "Bad Request", detail)
+});
 
 fn last_response(status: u16, reason: &str, title: &str, detail: &str) -> Vec<u8> {
     let problem = Problem {
@@ -49,8 +54,9 @@ fn last_response(status: u16, reason: &str, title: &str, detail: &str) -> Vec<u8
         invocation_state: Some(InvocationState::NotStarted),
     };
     let body = serde_json::to_string(&problem).expect("a problem is plain data");
+    let retry = if status == 400 { "" } else { "retry-after: 1\r\n" };
     let head = format!(
-        "HTTP/1.1 {status} {reason}\r\ncontent-type: {PROBLEM_JSON}\r\nretry-after: 1\r\nconnection: close\r\n\
+        "HTTP/1.1 {status} {reason}\r\ncontent-type: {PROBLEM_JSON}\r\n{retry}connection: close\r\n\
          content-length: {}\r\n\r\n",
         body.len()
     );
@@ -118,6 +124,15 @@ enum Stage {
 impl<T> GracefulClose<T> {
     pub(super) fn new(io: T, state: CloseState) -> Self {
         GracefulClose { io, state, stage: Stage::Open }
+    }
+
+    /// Makes the last response a 400 that gives the likely reason.
+    pub(super) fn refuse_malformed(&mut self) {
+        self.stage = Stage::Writing(&MALFORMED);
+    }
+
+    pub(super) fn get_mut(&mut self) -> &mut T {
+        &mut self.io
     }
 
     pub(super) fn get_ref(&self) -> &T {

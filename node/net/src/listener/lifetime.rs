@@ -1,5 +1,6 @@
 //! When a connection ends.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -12,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::connection_table::{ClientTimeout, ConnectionRecord};
 use super::settings::Limits;
+use super::write_turn::WriteTurn;
 
 /// How long an idle connection is kept after a shutdown began: a request may be in flight. Connections in use close
 /// after their current request.
@@ -38,7 +40,12 @@ pub(super) struct Lifetime<'a> {
 impl Lifetime<'_> {
     /// Drives a connection until it ends or has to. `close` asks it to end after its current requests, and its second
     /// argument is whether the idle timeout has expired.
-    pub(super) async fn drive<C>(&self, mut serving: Pin<&mut C>, close: impl Fn(Pin<&mut C>, bool)) -> End
+    pub(super) async fn drive<C>(
+        &self,
+        mut serving: Pin<&mut C>,
+        turn: &WriteTurn,
+        close: impl Fn(Pin<&mut C>, bool),
+    ) -> End
     where
         C: Future<Output = Result<(), hyper::Error>>,
     {
@@ -58,13 +65,15 @@ impl Lifetime<'_> {
         });
         // The set polls a future only after it was woken. Otherwise every request would take the locks of these two.
         let mut events = FuturesUnordered::from_iter([Either::Left(must_end), Either::Right(must_close)]);
+        let mut is_turn = false;
         loop {
             tokio::select! {
+                biased;
                 Some(event) = events.next() => match event {
                     Some(end) => return end,
                     None => close(serving.as_mut(), was_idle.load(Relaxed)),
                 },
-                ended = &mut serving => {
+                ended = poll_fn(|context| turn.poll(&mut is_turn, context, |context| serving.as_mut().poll(context))) => {
                     if let Err(error) = ended {
                         tracing::debug!(remote = %self.remote, %error, "connection ended early");
                     }

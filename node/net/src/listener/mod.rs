@@ -6,16 +6,19 @@ mod client_stream;
 mod client_watch;
 mod connection;
 pub(crate) mod connection_table;
+mod early_hints;
 mod exchange;
 mod graceful_close;
 mod handler;
 mod http2;
 mod lifetime;
+mod placement;
 mod request_rules;
 mod response_body;
 mod service;
 mod settings;
 mod write_timeout;
+mod write_turn;
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,6 +38,7 @@ use self::connection::Connection;
 use self::connection_table::ConnectionTable;
 pub use self::handler::Caller;
 use self::handler::Handler;
+use self::placement::Placement;
 pub use self::settings::{CONNECTIONS_MAX, IDLE_TIMEOUT, Limits, ListenerTls};
 use crate::body::Body;
 
@@ -59,7 +63,7 @@ pub async fn serve<H, F>(
     H: Fn(Request<Incoming>, Caller) -> F + Send + Sync + 'static,
     F: Future<Output = Response<Body>> + Send + 'static,
 {
-    let handler: Handler = Arc::new(move |request, caller| Box::pin(handler(request, caller)));
+    let handler: Handler = Arc::new(move |request, caller| crate::boxed(|| handler(request, caller)));
     serve_boxed(listener, tls, handler, limits, shutdown).await;
 }
 
@@ -94,8 +98,11 @@ async fn accept_and_serve(
             tracing::debug!(%remote, %error, "connection closed: cannot set its socket options");
             return;
         }
-        let connection = Connection { stream, remote, entry, tasks: tasks.clone() };
-        tasks.spawn(connection.serve(tls.clone(), handler.clone(), limits.clone(), shutdown.child_token()));
+        let placement = Arc::<Placement>::default();
+        let connection =
+            Connection { stream, remote, entry, tasks: tasks.clone(), placement: Arc::clone(&placement) };
+        let serving = connection.serve(tls.clone(), handler.clone(), limits.clone(), shutdown.child_token());
+        placement.spawn(Box::pin(tasks.track_future(serving)));
     };
     let mut errors = AcceptErrors::default();
     loop {

@@ -65,11 +65,15 @@ impl Service {
         let caller = Caller { address: self.address, node: self.node, connection: Arc::clone(&client) };
         let handled = checked.map(|()| (self.handler)(request, caller));
         async move {
-            let response = match handled {
+            let mut response = match handled {
                 Ok(response) => response.await,
                 Err(refusal) => request_rules::response(refusal, version),
             };
+            if !client.exchange.takes_informational() {
+                client.hints.move_to(response.headers_mut());
+            }
             client.exchange.enter(Stage::Responding);
+            client.exchange.set_within_response(true);
             if has_body && response.status() >= StatusCode::BAD_REQUEST {
                 client.was_refused.store(true, Relaxed);
             }

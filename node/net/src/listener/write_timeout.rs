@@ -30,6 +30,10 @@ impl<T> WriteTimeout<T> {
         WriteTimeout { io, limit, stalled: None, waited: Duration::ZERO, written: 0, has_written: false }
     }
 
+    pub(super) fn get_mut(&mut self) -> &mut T {
+        &mut self.io
+    }
+
     pub(super) fn get_ref(&self) -> &T {
         &self.io
     }

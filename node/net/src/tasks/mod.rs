@@ -1,7 +1,7 @@
 //! Background work: who runs it, and when.
 //!
 //! * [`Tasks`] supervises named tasks. It stops them when the node stops, and reports if one of them panics.
-//! * [`every`], [`repeat`], [`on_change`] and [`while_leader`] run work in rounds.
+//! * [`every`], [`repeat`], [`on_change`] and [`while_leader`] run work in rounds. Their pauses end at [shared ticks](tick_within).
 //! * [`Retry`] repeats one operation until it succeeds.
 //!
 //! ```text
@@ -18,7 +18,9 @@ mod rounds;
 mod supervisor;
 #[cfg(test)]
 mod tests;
+mod ticks;
 
 pub use retry::Retry;
 pub use rounds::{Leadership, Next, every, on_change, repeat, while_leader};
 pub use supervisor::Tasks;
+pub use ticks::{start_ticks, tick_within};

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout_at};
+
+use super::ticks::tick_within;
 
 /// When the next round begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +35,7 @@ pub trait Leadership {
 /// Waits for `pause` before each round, including the first.
 pub async fn every(pause: Duration, mut round: impl AsyncFnMut()) {
     loop {
-        sleep(pause).await;
+        sleep_until(tick_within(pause)).await;
         round().await;
     }
 }
@@ -43,7 +45,7 @@ pub async fn repeat(mut round: impl AsyncFnMut() -> Duration) {
     loop {
         let pause = round().await;
         if !pause.is_zero() {
-            sleep(pause).await;
+            sleep_until(tick_within(pause)).await;
         }
     }
 }
@@ -75,10 +77,12 @@ impl Next {
     async fn wait(self, changes: &mut watch::Receiver<u64>) {
         let (changed, delay) = match self {
             Next::Now => return,
-            Next::After(pause) => return sleep(pause).await,
+            Next::After(pause) => return sleep_until(tick_within(pause)).await,
             Next::Change => (Ok(changes.changed().await), None),
-            Next::ChangeOr(within) => (timeout(within, changes.changed()).await, None),
-            Next::Debounced { within, delay } => (timeout(within, changes.changed()).await, Some(delay)),
+            Next::ChangeOr(within) => (timeout_at(tick_within(within), changes.changed()).await, None),
+            Next::Debounced { within, delay } => {
+                (timeout_at(tick_within(within), changes.changed()).await, Some(delay))
+            }
         };
         match (changed, delay) {
             (Ok(Err(_closed)), _) => std::future::pending().await,

@@ -5,6 +5,7 @@
 mod clients;
 mod framing;
 mod http2;
+mod workers;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,0 +1,9 @@
+//! Boxes the large futures of each request.
+
+use std::pin::Pin;
+
+/// Like `Box::pin(make())`, but allocates first, so that the compiler can build the future in place instead of copying it.
+#[inline]
+pub fn boxed<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), make()))
+}

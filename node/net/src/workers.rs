@@ -1,0 +1,68 @@
+//! One thread per core, each with a runtime of its own, for connections that carry many invocations.
+//!
+//! A request then stays on one core with its sockets and memory, and wakes no other thread. The threads start when they
+//! are first needed and never end, because sockets and timers that they have registered outlive their connections.
+
+use std::cell::Cell;
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::{Arc, LazyLock, mpsc};
+
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Handle};
+
+static WORKERS: LazyLock<Vec<Arc<Handle>>> = LazyLock::new(|| {
+    let failed = |error: &io::Error| tracing::warn!(%error, "cannot start a thread for invocations");
+    let count = Handle::current().metrics().num_workers();
+    (1..=count).map_while(|number| start(number).inspect_err(failed).ok()).map(Arc::new).collect()
+});
+
+thread_local! {
+    static HOME: Cell<Home> = const { Cell::new(Home(0)) };
+}
+
+/// The runtime that waits for a socket's events. Another one can use the socket, but each event then wakes two threads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Home(usize);
+
+impl Home {
+    #[inline]
+    pub fn current() -> Self {
+        HOME.get()
+    }
+
+    pub fn is_worker(self) -> bool {
+        self.0 > 0
+    }
+
+    /// Moves a socket from this runtime to the current one.
+    ///
+    /// # Errors
+    /// If there is no file descriptor left. The socket is then unchanged.
+    pub fn hand_over(self, stream: &mut TcpStream) -> io::Result<()> {
+        if self != Home::current() {
+            *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+        }
+        Ok(())
+    }
+}
+
+/// The worker with the fewest connections. Each of them keeps this reference.
+pub(crate) fn least_used() -> Option<Arc<Handle>> {
+    WORKERS.iter().min_by_key(|worker| Arc::strong_count(worker)).cloned()
+}
+
+fn start(number: usize) -> io::Result<Handle> {
+    let (started, handle) = mpsc::channel();
+    std::thread::Builder::new().name(format!("invocations-{number}")).spawn(move || {
+        HOME.set(Home(number));
+        match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let _sent = started.send(Ok(runtime.handle().clone()));
+                runtime.block_on(std::future::pending())
+            }
+            Err(error) => drop(started.send(Err(error))),
+        }
+    })?;
+    handle.recv().map_err(io::Error::other)?
+}
