@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use arc_swap::ArcSwapOption;
 use muster_core::units::{Millis, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -41,6 +42,8 @@ pub(crate) struct ClusterClock {
     state: SharedState,
     /// The last timestamp that this node assigned as the leader.
     last_stamp: Arc<Mutex<Option<Stamp>>>,
+    /// On a learner: the leader's clock at the last check-in, and when that was.
+    followed: Arc<ArcSwapOption<(Timestamp, Instant)>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +56,12 @@ struct Stamp {
 
 impl ClusterClock {
     pub(crate) fn new(state: SharedState) -> Self {
-        ClusterClock { state, last_stamp: Arc::default() }
+        ClusterClock { state, last_stamp: Arc::default(), followed: Arc::default() }
+    }
+
+    /// Reads the time from the leader's clock, or with `None` from applied entries again.
+    pub(crate) fn follow(&self, leader_now: Option<Timestamp>) {
+        self.followed.store(leader_now.map(|now| Arc::new((now, Instant::now()))));
     }
 
     /// The timestamp of the last applied entry plus the time since it was applied. Lags behind the leader's clock by the
@@ -63,6 +71,9 @@ impl ClusterClock {
     /// host's clock if that is later.
     pub(crate) fn now(&self) -> Timestamp {
         let applied = self.state.load();
+        if let Some((time, seen)) = self.followed.load().as_deref() {
+            return applied.state.clock.max(*time + to_millis(seen.elapsed()));
+        }
         match applied.clock_seen {
             Some(seen) => applied.state.clock + to_millis(seen.elapsed()),
             None => applied.state.clock.max(now()),

@@ -14,7 +14,7 @@ use serde::Deserialize;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The interval of the leader's heartbeats. Must be below `election_min_ms`.
+    /// The interval of the leader's heartbeats to voters. Must be below `election_min_ms`.
     pub heartbeat_ms: u64,
     /// The lower bound of the random part of the election timeout. Must be below `election_max_ms`.
     pub election_min_ms: u64,
@@ -103,6 +103,8 @@ impl Config {
             election_timeout_max: self.election_max_ms,
             // `crate::election` starts elections.
             enable_elect: false,
+            // `crate::replication::heartbeats` sends them.
+            enable_heartbeat: false,
             // A follower with a slow disk gets about one batch a second. The log store limits the bytes.
             max_payload_entries: 2_000,
             // A follower that lags by more entries than this gets a snapshot. Must exceed the snapshot interval, or each

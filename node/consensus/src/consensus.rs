@@ -14,11 +14,13 @@ use muster_net::rpc::Router;
 use muster_net::tasks::{Leadership, Retry, Tasks};
 use muster_storage::Store;
 use openraft::error::{Fatal, InitializeError, RaftError};
+use openraft::metrics::RaftServerMetrics;
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::applied_state::AppliedState;
+use crate::check_in::{Attendance, CHECK_IN_EVERY};
 use crate::clock::ClusterClock;
 use crate::config::Config;
 use crate::election::ElectionTimer;
@@ -37,8 +39,10 @@ use crate::proposer::Proposer;
 use crate::reads::Reads;
 use crate::replica::Replica;
 use crate::replication::NetworkFactory;
+use crate::replication::commit_notices::CommitNotices;
 use crate::replication::leader_durability::STALLED_LIMIT_MIN;
 use crate::replication::lost_entries::LostEntriesDetector;
+use crate::replication::pacing::Pacing;
 use crate::snapshot::receive::SnapshotReceiver;
 use crate::transport::Transport;
 use crate::types::{Member, Raft, TypeConfig};
@@ -56,7 +60,7 @@ const PANICKED: &str = "one of its tasks panicked";
 /// One node's part of the replicated log. Clones share their state.
 #[derive(Clone)]
 pub struct Consensus {
-    replica: Replica,
+    pub(crate) replica: Replica,
     pub(crate) peers: Peers,
     pub(crate) versions: Versions,
     proposer: Proposer,
@@ -119,7 +123,11 @@ impl Consensus {
                 (machine.published(), machine.applied_index(), machine.pending());
             let identities = Identities::new(identity, store.identity().cluster, Arc::clone(&state));
             let peers = Peers::new(transport, identities.clone());
+            let pacing = Pacing::new(config.keep_entries);
+            let commit_notices = CommitNotices::default();
             let network = NetworkFactory {
+                pacing: pacing.clone(),
+                commit_notices: commit_notices.clone(),
                 peers: peers.clone(),
                 durable: durable.clone(),
                 stalled_limit: Duration::from_millis(config.election_max_ms).max(STALLED_LIMIT_MIN),
@@ -139,18 +147,27 @@ impl Consensus {
                 durable,
                 election,
                 leases: LeaseTable::new(Duration::from_millis(config.permission_lease_ms)),
+                pacing,
+                commit_notices,
+                attendance: Attendance::default(),
                 transfer: TransferState::default(),
                 versions: versions.clone(),
                 snapshot_receiver: SnapshotReceiver::new(store.snapshots()),
                 arrivals: store.snapshots().arrivals(),
             };
             tasks.spawn_detached("election timer", replica.clone().run_election_timer());
+            let heartbeat = Duration::from_millis(config.heartbeat_ms);
+            tasks.spawn_detached("heartbeats", replica.clone().send_heartbeats(heartbeat));
+            tasks.spawn_detached("pacing", replica.clone().pace_learners());
             let propose_timeout = Duration::from_millis(config.propose_timeout_ms);
             let read_timeout = Duration::from_millis(config.read_timeout_ms);
             let proposer = Proposer::spawn(replica.clone(), pending, propose_timeout, &tasks);
             let reads = Reads::spawn(replica.clone(), read_timeout, &tasks);
             let removed = removal_check::spawn(replica.clone(), reads.clone(), &tasks);
             let quorum_fresh = Duration::from_millis(config.quorum_fresh_ms);
+            let check_ins =
+                replica.clone().run_check_ins(reads.clone(), CHECK_IN_EVERY.min(quorum_fresh / 4));
+            tasks.spawn_detached("check-ins", check_ins);
             let mut router = Router::default();
             rpc::register(&mut router, replica.clone());
             Ok(Consensus {
@@ -198,9 +215,10 @@ impl Consensus {
 
     async fn log_stopped(&self) -> String {
         let raft = &self.replica.raft;
-        let mut metrics = raft.metrics();
-        let stopped = metrics.wait_for(|metrics| metrics.running_state.is_err()).await;
-        let reported = stopped.ok().and_then(|metrics| metrics.running_state.clone().err());
+        // This channel closes when the log stops. The full metrics would wake the caller for each message.
+        let mut server = raft.server_metrics();
+        while server.changed().await.is_ok() {}
+        let reported = raft.metrics().borrow().running_state.clone().err();
         let fatal = match reported {
             Some(fatal) => fatal,
             None => raft.with_raft_state(|_| ()).await.err().unwrap_or(Fatal::Stopped),
@@ -368,7 +386,7 @@ impl Consensus {
 
     /// Whether this node believes that it leads. Another node may already have replaced it.
     pub fn is_leader(&self) -> bool {
-        self.replica.leader().is_some_and(|(leader, _)| leader == self.node())
+        self.replica.leading_term().is_some()
     }
 
     /// The leader as far as this node knows.
@@ -385,6 +403,17 @@ impl Consensus {
     /// Carries the leader and the term, among others.
     pub fn leadership(&self) -> watch::Receiver<RaftMetrics<NodeId, Member>> {
         self.replica.raft.metrics()
+    }
+
+    /// As [`leadership`](Self::leadership), but changes only with the vote, the role or the members.
+    pub fn role(&self) -> watch::Receiver<RaftServerMetrics<NodeId, Member>> {
+        self.replica.raft.server_metrics()
+    }
+
+    /// Tells the leader that requests are queued on `node`, which therefore needs the changes of instances at once.
+    pub fn note_queue(&self, node: NodeId) {
+        self.replica.pacing.note_queue(node);
+        self.replica.pacing.want(node, self.last_index());
     }
 
     pub fn log_metrics(&self) -> RaftMetrics<NodeId, Member> {

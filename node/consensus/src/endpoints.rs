@@ -10,6 +10,7 @@ use openraft::raft::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::check_in::CheckIn;
 use crate::election::PreVote;
 use crate::error::RpcError;
 use crate::identities::Header;
@@ -40,6 +41,8 @@ pub(crate) const SNAPSHOT: Rpc<
 > = rpc("/peer/raft/snapshot");
 pub(crate) const PROPOSE: Rpc<Proposal, ProposeResponse> = rpc("/peer/raft/propose");
 pub(crate) const READ_INDEX: Rpc<(), ReadIndexResponse> = rpc("/peer/raft/read-index");
+/// From cluster version 5. `None` if the receiver does not lead.
+pub(crate) const CHECK_IN: Rpc<(), Option<CheckIn>> = rpc("/peer/raft/check-in");
 /// The nodes that may hold a permission lease, if the receiver leads.
 pub(crate) const LEASES: Rpc<(), Option<Vec<LeaseHolder>>> = rpc("/peer/raft/leases");
 /// Whether the receiver applies the log up to this index within the duration of a lease.

@@ -25,8 +25,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::applied_state::AppliedState;
+use crate::check_in::CheckIn;
 use crate::digest::Digest;
 use crate::identities::{Header, Identities, Identity};
+use crate::leases::Renewal;
 use crate::messages::{self, Proposal, ProposeResponse, ReadIndexResponse};
 use crate::snapshot::codec::Contents;
 use crate::types::{LogId, Member, TypeConfig, Vote};
@@ -88,7 +90,13 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         entries: entries.collect(),
         leader_commit: Some(id(6)),
     };
+    let check_in = CheckIn {
+        lease: Some(Renewal { index: 812, age: std::time::Duration::from_millis(120) }),
+        now: entry().at,
+        silent: [NodeId(7)].into(),
+    };
     vec![
+        ("check-in.answer", messages::encode(&Some(check_in)).expect("plain data")),
         ("append", call(append)),
         ("vote", call(VoteRequest::new(Vote::new(4, NodeId(1)), Some(id(9))))),
         ("propose", call(Proposal { id: entry().proposal, commands: commands().into() })),
@@ -173,6 +181,7 @@ fn decode_all(bytes: &[u8]) {
     request::<Member>(bytes);
     request::<()>(bytes);
     request::<u64>(bytes);
+    let _result = messages::decode::<Option<CheckIn>>(bytes);
     request::<VersionPoll>(bytes);
     let _result = messages::decode::<Support>(bytes);
     let _result = messages::decode::<ProposeResponse>(bytes);

@@ -8,6 +8,9 @@
 //! [`crate::revocation`]). A new leader does not know which leases its predecessor confirmed, so at first it assumes
 //! that every member holds one.
 //!
+//! A learner does not read for its lease. It gets the index and the age of the last read that the leader has confirmed for any
+//! node, and its lease is shorter by that age.
+//!
 //! Nodes compare only durations, never each other's clocks; [`margin`] allows for clocks that run at slightly different
 //! rates. (C. Gray and D. Cheriton, *Leases*, SOSP 1989.)
 
@@ -25,6 +28,15 @@ use tokio::time::Instant;
 pub(crate) struct LeaseHolder {
     pub(crate) node: NodeId,
     pub(crate) left: Duration,
+}
+
+/// A read that a quorum has confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Renewal {
+    /// The lease is valid once the log is applied up to this index.
+    pub(crate) index: u64,
+    /// The time since the read began, by the fastest clock that [`margin`] allows for.
+    pub(crate) age: Duration,
 }
 
 /// The largest difference that two clocks may show over one lease: 5 %, far more than real clocks do.
@@ -46,11 +58,14 @@ struct TermConfirmations {
     /// Earlier leaders may have confirmed leases until this time.
     since: Instant,
     last: BTreeMap<NodeId, Instant>,
+    /// The latest start and the highest index of the confirmed reads.
+    read: Option<(Instant, u64)>,
 }
 
 impl LeaseTable {
     pub(crate) fn new(lease: Duration) -> Self {
-        let confirmed = TermConfirmations { term: 0, since: Instant::now(), last: BTreeMap::new() };
+        let confirmed =
+            TermConfirmations { term: 0, since: Instant::now(), last: BTreeMap::new(), read: None };
         LeaseTable { lease, confirmed: Arc::new(Mutex::new(confirmed)) }
     }
 
@@ -58,11 +73,22 @@ impl LeaseTable {
         self.lease
     }
 
-    /// Records a read of `node` that a quorum has confirmed in `term`, in which this node leads.
-    pub(crate) fn confirm(&self, term: u64, node: NodeId, now: Instant) {
+    /// Records a read that a quorum has confirmed in `term`, in which this node leads.
+    pub(crate) fn confirm(&self, term: u64, began: Instant, index: u64, now: Instant) {
         let mut confirmed = self.confirmed.lock();
         confirmed.enter(term, now);
+        let (latest, highest) = confirmed.read.unwrap_or((began, index));
+        confirmed.read = Some((latest.max(began), highest.max(index)));
+    }
+
+    /// Gives `node` a lease from the last confirmed read, if there is one in `term`. A revocation reads before it asks for
+    /// the holders. So either it finds this node among them, or the lease's index includes the revocation.
+    pub(crate) fn renew(&self, term: u64, node: NodeId, now: Instant) -> Option<Renewal> {
+        let mut confirmed = self.confirmed.lock();
+        let (began, index) = confirmed.read.filter(|_| confirmed.term == term)?;
         confirmed.last.insert(node, now);
+        let age = now.saturating_duration_since(began);
+        Some(Renewal { index, age: age + margin(age) })
     }
 
     /// Those of `members` that may hold a lease. A quorum must just have confirmed this node as the leader of `term`.
@@ -86,8 +112,8 @@ impl LeaseTable {
 impl TermConfirmations {
     /// Starts over in a new term.
     fn enter(&mut self, term: u64, now: Instant) {
-        if term != self.term {
-            *self = TermConfirmations { term, since: now, last: BTreeMap::new() };
+        if term > self.term {
+            *self = TermConfirmations { term, since: now, last: BTreeMap::new(), read: None };
         }
     }
 }
@@ -104,12 +130,26 @@ mod tests {
     }
 
     #[test]
+    fn a_lease_dates_from_the_last_read_of_its_term_and_covers_all_reads() {
+        let (leases, start) = (LeaseTable::new(LEASE), Instant::now());
+        let after = |seconds| start + Duration::from_secs(seconds);
+        let renew =
+            |term| leases.renew(term, NodeId(2), after(3)).map(|lease| (lease.index, lease.age.as_millis()));
+        assert_eq!(renew(7), None);
+        leases.confirm(7, after(1), 20, after(1));
+        leases.confirm(7, start, 10, after(2));
+        assert_eq!(renew(7), Some((20, 2_100)), "a slow read was overtaken");
+        assert_eq!(renew(8), None);
+    }
+
+    #[test]
     fn a_lease_expires_unless_it_is_confirmed_again() {
         let (leases, start) = (LeaseTable::new(LEASE), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
-        leases.confirm(7, NodeId(1), start);
+        leases.confirm(7, start, 1, start);
+        leases.renew(7, NodeId(1), start);
         assert_eq!(left(&leases, 7, start), [(1, 3_000), (2, 3_000), (3, 3_000)], "from an earlier leader");
-        leases.confirm(7, NodeId(2), after(2));
+        leases.renew(7, NodeId(2), after(2));
         assert_eq!(left(&leases, 7, after(2)), [(1, 1_000), (2, 3_000), (3, 1_000)]);
         assert_eq!(left(&leases, 7, after(4)), [(2, 1_000)]);
         assert_eq!(left(&leases, 8, after(4)).len(), 3, "other leaders may have confirmed leases in between");

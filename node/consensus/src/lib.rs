@@ -22,6 +22,7 @@
 //! | `snapshot` | `codec` encodes the state, `store` keeps it, `send` and `receive` transfer it |
 //! | `replication`, `runtime` | sends log entries and votes, with time limits that suit slow links and disks |
 //! | `election` | decides when this node starts an election |
+//! | `check_in` | how a learner renews its lease and asks for entries |
 //! | `presence`, `round_trips` | which members respond, and how fast |
 //! | `membership` | voters, learners, leadership, and addresses |
 //! | `recovery`, `archive` | a new cluster from a backup or from the data of one node |
@@ -47,6 +48,7 @@
 
 mod applied_state;
 mod archive;
+mod check_in;
 mod clock;
 mod config;
 mod consensus;

@@ -1,5 +1,6 @@
 //! Which members respond. Each node probes the others itself, because without a quorum nobody can commit that a member
-//! is down.
+//! is down. Learners would make that too many probes, so the leader tells from their [check-ins](crate::check_in) whether they
+//! respond, and they probe the voters only while they have no quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -7,9 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::ids::NodeId;
-use muster_net::tasks::Retry;
+use muster_net::tasks::{Retry, tick_within};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep_until, timeout, timeout_at};
 
 use crate::Consensus;
 
@@ -17,7 +18,7 @@ const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// A member is silent once a probe is this old. That leaves time for a new connection over a slow link. With
 /// [`PROBE_EVERY`], it is less than the two seconds after which a quorum is lost or a host is down, so the status never
 /// shows either without its cause.
-const SILENT_AFTER: Duration = Duration::from_millis(1_200);
+pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(1_200);
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(2);
 /// Short, so that a restarted member is not silent any more when it is ready.
 const RETRY: Retry = Retry::every(Duration::from_millis(100));
@@ -25,13 +26,14 @@ const RETRY: Retry = Retry::every(Duration::from_millis(100));
 impl Consensus {
     /// Keeps `silent` at the members that do not respond to this node. Never returns.
     pub async fn probe_members(self, silent: watch::Sender<BTreeSet<NodeId>>) {
+        let mut reported = self.replica.attendance.silent.subscribe();
         loop {
-            let members = self.peer_addresses();
-            silent.send_modify(|silent| silent.retain(|id| members.contains_key(id)));
+            let members = self.probed_members();
             let probes = join_all(members.iter().map(|(id, address)| self.probe(*id, address, &silent)));
             let changed = async {
-                while self.peer_addresses() == members {
-                    sleep(PROBE_EVERY).await;
+                while self.probed_members() == members {
+                    self.adopt_report(&reported.borrow_and_update(), &members, &silent);
+                    let _changed_or_due = timeout_at(tick_within(PROBE_EVERY), reported.changed()).await;
                 }
             };
             tokio::select! {
@@ -48,25 +50,58 @@ impl Consensus {
         if self.has_quorum() { spare_voters(membership.membership().get_joint_config(), silent) } else { 0 }
     }
 
-    fn peer_addresses(&self) -> BTreeMap<NodeId, String> {
-        let others = self.status().members.into_iter().filter(|(id, _)| *id != self.node());
-        others.map(|(id, status)| (id, status.member.peer)).collect()
+    /// The members that this node probes, with their addresses.
+    fn probed_members(&self) -> BTreeMap<NodeId, String> {
+        let uses_check_ins = self.replica.uses_check_ins();
+        if uses_check_ins && self.replica.is_learner() && self.had_quorum_within(self.replica.patience()) {
+            return BTreeMap::new();
+        }
+        self.replica.with_metrics(|metrics| {
+            let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
+            let others = metrics.membership_config.nodes().filter(|(id, _)| **id != metrics.id);
+            let probed = others.filter(|(id, _)| !uses_check_ins || voters.contains(id));
+            probed.map(|(id, member)| (*id, member.peer.clone())).collect()
+        })
+    }
+
+    /// Takes the leader's word for the members that this node does not probe. Only the leader logs them.
+    fn adopt_report(
+        &self,
+        reported: &BTreeSet<NodeId>,
+        probed: &BTreeMap<NodeId, String>,
+        silent: &watch::Sender<BTreeSet<NodeId>>,
+    ) {
+        let (applied, suspects) = (self.state(), reported | &*silent.borrow());
+        for member in suspects.into_iter().filter(|id| !probed.contains_key(id) && *id != self.node()) {
+            let is_member = applied.members.contains(&member);
+            if is_member && self.is_leader() {
+                mark(silent, member, reported.contains(&member));
+            } else if is_member && reported.contains(&member) {
+                silent.send_if_modified(|silent| silent.insert(member));
+            } else {
+                silent.send_if_modified(|silent| silent.remove(&member));
+            }
+        }
     }
 
     async fn probe(&self, member: NodeId, address: &str, silent: &watch::Sender<BTreeSet<NodeId>>) {
         loop {
             let mut response = pin!(RETRY.until_ok(|| self.peers.ping(member, address, ATTEMPT_LIMIT), drop));
             if timeout(SILENT_AFTER, &mut response).await.is_err() {
-                if silent.send_if_modified(|silent| silent.insert(member)) {
-                    tracing::info!(%member, "a member does not respond");
-                }
+                mark(silent, member, true);
                 response.await;
             }
-            if silent.send_if_modified(|silent| silent.remove(&member)) {
-                tracing::info!(%member, "a member responds again");
-            }
-            sleep(PROBE_EVERY).await;
+            mark(silent, member, false);
+            sleep_until(tick_within(PROBE_EVERY)).await;
         }
+    }
+}
+
+fn mark(silent: &watch::Sender<BTreeSet<NodeId>>, member: NodeId, is_silent: bool) {
+    if is_silent && silent.send_if_modified(|silent| silent.insert(member)) {
+        tracing::info!(%member, "a member does not respond");
+    } else if !is_silent && silent.send_if_modified(|silent| silent.remove(&member)) {
+        tracing::info!(%member, "a member responds again");
     }
 }
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use muster_net::tasks::{Retry, Tasks};
+use muster_net::tasks::{Retry, Tasks, tick_within};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use crate::check_in::CHECK_IN_EVERY;
 use crate::endpoints::READ_INDEX;
 use crate::error::ReadError;
 use crate::messages::ReadIndexResponse;
@@ -19,15 +20,16 @@ use crate::replica::Replica;
 const WAITING_MAX: usize = 100_000;
 /// The time limit of one attempt: two round trips, each perhaps over a new connection. An attempt also ends when the leader
 /// changes.
-const ATTEMPT_LIMIT: Duration = Duration::from_millis(1_500);
+pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_millis(1_500);
 const RETRY: Retry = Retry::every(Duration::from_millis(20));
 /// The interval of reads that only check the quorum.
 const PROBE_EVERY: Duration = Duration::from_millis(300);
 
 type Waiter = oneshot::Sender<Result<(), ReadError>>;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Reads {
+    task: Arc<ReadTask>,
     queue: mpsc::Sender<Waiter>,
     progress: Arc<Progress>,
 }
@@ -55,7 +57,9 @@ impl LastRead {
     }
 
     fn set(&self, at: Instant) {
-        let millis = at.saturating_duration_since(self.epoch).as_millis();
+        // The read of another node may be older than this process.
+        let Some(since_epoch) = at.checked_duration_since(self.epoch) else { return };
+        let millis = since_epoch.as_millis();
         self.at.fetch_max(u64::try_from(millis).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
     }
 
@@ -69,11 +73,15 @@ impl Reads {
     pub(crate) fn spawn(replica: Replica, timeout: Duration, tasks: &Tasks) -> Self {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let progress = Arc::new(Progress { confirmed: LastRead::new(), caught_up: LastRead::new() });
-        tasks.spawn_detached(
-            "reads",
-            ReadTask { replica, timeout, progress: Arc::clone(&progress) }.run(waiting),
-        );
-        Reads { queue, progress }
+        let task = Arc::new(ReadTask { replica, timeout, progress: Arc::clone(&progress) });
+        tasks.spawn_detached("reads", Arc::clone(&task).run(waiting));
+        Reads { task, queue, progress }
+    }
+
+    /// Takes a lease from a read that began at `leased_at`. It is valid once the log is applied up to `index`.
+    pub(crate) async fn renew_lease(&self, index: u64, leased_at: Instant) {
+        let read = Confirmed { index, leased_at: Some(leased_at) };
+        self.task.complete(read, Instant::now() + self.task.timeout, Vec::new()).await;
     }
 
     /// Returns once this node has applied everything that was acknowledged before the call.
@@ -112,12 +120,16 @@ struct Confirmed {
 
 impl ReadTask {
     /// Reads at regular intervals even if nobody waits, so that the ages are always right.
-    async fn run(self, mut queue: mpsc::Receiver<Waiter>) {
+    async fn run(self: Arc<Self>, mut queue: mpsc::Receiver<Waiter>) {
         let mut next_probe = Instant::now();
         loop {
             let mut waiters: Vec<Waiter> = Vec::new();
             if timeout_at(next_probe, queue.recv_many(&mut waiters, WAITING_MAX)).await == Ok(0) {
                 return;
+            }
+            if waiters.is_empty() && self.replica.is_learner() && self.replica.uses_check_ins() {
+                next_probe = tick_within(CHECK_IN_EVERY);
+                continue;
             }
             let deadline = Instant::now() + self.timeout;
             next_probe = Instant::now() + PROBE_EVERY;
@@ -125,14 +137,19 @@ impl ReadTask {
                 answer(waiters, &Err(ReadError::NoQuorum));
                 continue;
             };
-            read.leased_at.inspect(|at| self.progress.confirmed.set(*at));
-            let is_applied = self.replica.state.load().shows(read.index, self.replica.node());
-            let catching_up = self.catch_up(read, deadline, waiters);
-            if is_applied {
-                catching_up.await;
-            } else {
-                tokio::spawn(catching_up);
-            }
+            self.complete(read, deadline, waiters).await;
+        }
+    }
+
+    /// Does not wait if this node has to catch up first.
+    async fn complete(&self, read: Confirmed, deadline: Instant, waiters: Vec<Waiter>) {
+        read.leased_at.inspect(|at| self.progress.confirmed.set(*at));
+        let is_applied = self.replica.state.load().shows(read.index, self.replica.node());
+        let catching_up = self.catch_up(read, deadline, waiters);
+        if is_applied {
+            catching_up.await;
+        } else {
+            tokio::spawn(catching_up);
         }
     }
 

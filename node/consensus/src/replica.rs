@@ -1,6 +1,7 @@
 //! This node as a member of the Raft group: what the public handle, the background tasks and the RPC handler share.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use muster_core::ids::NodeId;
 use muster_core::{Entry, mutant};
@@ -10,16 +11,25 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::applied_state::SharedState;
+use crate::check_in::Attendance;
 use crate::clock::ClusterClock;
 use crate::election::ElectionTimer;
 use crate::identities::Identities;
-use crate::leases::{LeaseHolder, LeaseTable};
+use crate::leases::{LeaseHolder, LeaseTable, Renewal};
 use crate::membership::transfer_state::TransferState;
 use crate::messages::{Proposal, ProposeResponse, ReadIndexResponse};
 use crate::peers::Peers;
+use crate::replication::audience::Audience;
+use crate::replication::commit_notices::CommitNotices;
+use crate::replication::pacing::Pacing;
 use crate::snapshot::receive::SnapshotReceiver;
 use crate::types::{Member, Raft, TypeConfig};
 use crate::versions::Versions;
+
+/// An election between two check-ins takes less.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// A new leader needs longer to reach many learners.
+const PATIENCE_PER_MEMBER: Duration = Duration::from_millis(20);
 
 /// Clones share their state.
 #[derive(Clone)]
@@ -35,6 +45,9 @@ pub(crate) struct Replica {
     pub(crate) durable: DurabilityWatch<TypeConfig>,
     pub(crate) election: ElectionTimer,
     pub(crate) leases: LeaseTable,
+    pub(crate) pacing: Pacing,
+    pub(crate) commit_notices: CommitNotices,
+    pub(crate) attendance: Attendance,
     pub(crate) transfer: TransferState,
     pub(crate) versions: Versions,
     pub(crate) snapshot_receiver: SnapshotReceiver,
@@ -90,14 +103,49 @@ impl Replica {
         members
     }
 
+    /// The other voters, and one other learner, which differs by `round`. A node without a quorum asks these: if all nodes of a
+    /// large cluster asked each other, the new connections would prolong the outage.
+    pub(crate) fn contacts(&self, round: usize) -> BTreeMap<NodeId, Member> {
+        let own = self.node();
+        self.with_metrics(|metrics| {
+            let membership = metrics.membership_config.membership();
+            let mut learners: Vec<NodeId> = membership.learner_ids().filter(|id| *id != own).collect();
+            // Each node begins with another one.
+            learners.sort_by_key(|id| *id < own);
+            let learner = round.checked_rem(learners.len()).map(|turn| learners[turn]);
+            let ids = membership.voter_ids().filter(|id| *id != own).chain(learner);
+            ids.filter_map(|id| Some((id, membership.get_node(&id)?.clone()))).collect()
+        })
+    }
+
+    /// How long this node is without a quorum before it turns to other nodes than the leader.
+    pub(crate) fn patience(&self) -> Duration {
+        let members = if self.is_learner() { self.state.load().members.len() } else { 0 };
+        PATIENCE + PATIENCE_PER_MEMBER * u32::try_from(members).unwrap_or(u32::MAX)
+    }
+
+    pub(crate) fn is_learner(&self) -> bool {
+        self.with_metrics(|metrics| metrics.state.is_learner())
+    }
+
+    /// The present term, if this node believes that it leads.
+    pub(crate) fn leading_term(&self) -> Option<u64> {
+        self.with_metrics(|metrics| {
+            (metrics.current_leader == Some(metrics.id)).then_some(metrics.current_term)
+        })
+    }
+
     /// Appends a proposal to the log and waits for its commit, if this node leads. The leader's clock sets the time.
     pub(crate) async fn propose(&self, proposal: Proposal) -> ProposeResponse {
-        let own = self.node();
-        let term = self
-            .with_metrics(|metrics| (metrics.current_leader == Some(own)).then_some(metrics.current_term));
-        let Some(term) = term.filter(|_| !self.transfer.is_active()) else {
+        let Some(term) = self.leading_term().filter(|_| !self.transfer.is_active()) else {
             return ProposeResponse::NotLeader;
         };
+        let audience = Audience::of(&proposal, &self.state.load().state);
+        // Too low if other proposals come first. The announcement corrects that.
+        let index = self.last_index() + 1;
+        self.pacing.expedite(&audience, index);
+        self.commit_notices.note_proposal(&audience, index);
+        let _announcement = Announcement { replica: self, audience };
         let entry = Entry { at: self.clock.stamp(term), proposal: proposal.id, commands: proposal.commands };
         match self.raft.client_write(entry).await {
             Ok(_) => ProposeResponse::Committed,
@@ -115,32 +163,46 @@ impl Replica {
 
     /// The index that a linearizable read by `reader` must wait for. Also gives the reader a permission lease.
     pub(crate) async fn read_index(&self, reader: NodeId) -> ReadIndexResponse {
+        // A learner catches up while the quorum is asked.
+        self.pacing.want(reader, self.state.load().applied_index());
+        let (term, index) = match self.confirm_read().await {
+            Ok(confirmed) => confirmed,
+            Err(refusal) => return refusal,
+        };
+        let lease = self.renew_lease(term, reader);
+        let index = lease.map_or(index, |lease| lease.index);
+        self.pacing.want(reader, index);
+        if lease.is_some() { ReadIndexResponse::At(index) } else { ReadIndexResponse::Unleased(index) }
+    }
+
+    /// Asks a quorum whether this node leads. Returns the term and the read index.
+    async fn confirm_read(&self) -> Result<(u64, u64), ReadIndexResponse> {
         // Read before the quorum is asked: the quorum confirms this term, not a higher one that appears meanwhile.
-        let term = self.with_metrics(|metrics| metrics.current_term);
+        let (term, began) = (self.with_metrics(|metrics| metrics.current_term), Instant::now());
         match self.raft.get_read_log_id().await {
             Ok((at, _)) => {
                 let index = at.map_or(0, |id| id.index);
-                if !self.may_hold_lease(reader) {
-                    return ReadIndexResponse::Unleased(index);
-                }
-                self.leases.confirm(term, reader, Instant::now());
-                ReadIndexResponse::At(index)
+                self.leases.confirm(term, began, index, Instant::now());
+                Ok((term, index))
             }
-            Err(error) if error.forward_to_leader().is_some() => ReadIndexResponse::NotLeader,
-            Err(_) => ReadIndexResponse::NoQuorum,
+            Err(error) if error.forward_to_leader().is_some() => Err(ReadIndexResponse::NotLeader),
+            Err(_) => Err(ReadIndexResponse::NoQuorum),
         }
     }
 
     /// A later leader must know every lease holder. It assumes that all members with a committed entry are holders, so
     /// only those may get a lease.
-    fn may_hold_lease(&self, node: NodeId) -> bool {
+    pub(crate) fn renew_lease(&self, term: u64, node: NodeId) -> Option<Renewal> {
         let applied = self.state.load();
-        applied.members.contains(&node) && applied.state.members.may_serve(node)
+        let may_hold = applied.members.contains(&node) && applied.state.members.may_serve(node);
+        may_hold.then(|| self.leases.renew(term, node, Instant::now()))?
     }
 
     /// The nodes that may hold a permission lease. `None` if no quorum confirms this node as the leader.
     pub(crate) async fn lease_holders(&self) -> Option<Vec<LeaseHolder>> {
-        self.raft.get_read_log_id().await.ok()?;
+        let (_, index) = self.confirm_read().await.ok()?;
+        // The caller is about to wait for them.
+        self.pacing.want_everywhere(index);
         let (term, current) = self.with_metrics(|metrics| {
             let members: Vec<NodeId> = metrics.membership_config.nodes().map(|(id, _)| *id).collect();
             (metrics.current_term, members)
@@ -156,5 +218,18 @@ impl Replica {
         let mut applied_index = self.applied_index.clone();
         let applied = applied_index.wait_for(|applied| *applied >= index);
         matches!(timeout(self.leases.lease(), applied).await, Ok(Ok(_)))
+    }
+}
+
+/// Announces a proposal's entry when it is dropped. The leader's own proposer stops waiting for openraft's response as soon as
+/// the entry is applied.
+struct Announcement<'a> {
+    replica: &'a Replica,
+    audience: Audience,
+}
+
+impl Drop for Announcement<'_> {
+    fn drop(&mut self) {
+        self.replica.pacing.announce(&self.audience, self.replica.state.load().applied_index());
     }
 }

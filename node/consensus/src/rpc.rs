@@ -13,8 +13,8 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapsho
 
 use crate::RPC_PREFIX;
 use crate::endpoints::{
-    APPEND, APPLIED, CAMPAIGN, HAND_OVER, LEASES, MOVED, OFFER_SNAPSHOT, PRE_VOTE, PROPOSE, READ_INDEX,
-    RaftResult, Rpc, SEARCH, SNAPSHOT, STAND_ASIDE, STANDING, SUPPORT, VOTE,
+    APPEND, APPLIED, CAMPAIGN, CHECK_IN, HAND_OVER, LEASES, MOVED, OFFER_SNAPSHOT, PRE_VOTE, PROPOSE,
+    READ_INDEX, RaftResult, Rpc, SEARCH, SNAPSHOT, STAND_ASIDE, STANDING, SUPPORT, VOTE,
 };
 use crate::error::RpcError;
 use crate::identities::Header;
@@ -55,6 +55,7 @@ pub(crate) fn register(router: &mut Router, replica: Replica) {
         Ok(replica.propose(proposal).await)
     });
     checked.add(&READ_INDEX, async |replica, caller, ()| Ok(replica.read_index(caller).await));
+    checked.add(&CHECK_IN, async |replica, caller, ()| Ok(replica.answer_check_in(caller)));
     checked.add(&LEASES, async |replica, _, ()| Ok(replica.lease_holders().await));
     checked.add(&APPLIED, async |replica, _, index| Ok(replica.has_applied(index).await));
     checked.add(&MOVED, async |replica, caller, member| Ok(replica.commit_address(caller, member).await));
@@ -84,6 +85,9 @@ impl CheckedRouter<'_> {
     {
         self.router.add(endpoint, &self.replica, move |replica, caller, (header, request)| async move {
             check_header(&replica, caller, &header).map_err(rpc::Refusal::bad_request)?;
+            if replica.attendance.record(header.sender) {
+                replica.pacing.note_restart(caller);
+            }
             handler(replica, caller, request).await.map_err(rpc::Refusal::bad_request)
         });
     }

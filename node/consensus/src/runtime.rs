@@ -2,13 +2,17 @@
 //!
 //! openraft 0.9 gives an append or a heartbeat one heartbeat interval, and a vote the shortest election timeout. A slow
 //! link or disk needs longer. [`crate::replication`] sets the limits instead.
+//!
+//! It also slows down openraft's tick, which here neither starts elections nor sends heartbeats.
 
 use std::time::Duration;
 
+use muster_net::tasks::tick_within;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
 /// Longer than every limit in [`crate::replication`] for a call that openraft waits for.
 const TIMEOUT_MIN: Duration = Duration::from_secs(10);
+const TICK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Runtime;
@@ -51,8 +55,9 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep(duration)
     }
 
+    /// Only the tick calls this.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
+        TokioRuntime::sleep_until(deadline.max(tick_within(TICK_EVERY)))
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

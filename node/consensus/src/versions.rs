@@ -1,6 +1,6 @@
 //! Finds out which cluster versions the members support, and stops a node that does not support the version in effect.
 //!
-//! The leader polls each member every second. The poll carries the version in effect and the answers of the other members.
+//! The leader polls each member every few seconds. The poll carries the version in effect and the answers of the other members.
 //! The answers are not replicated, because an old member could not read the entry. So nothing is known of a member that is down.
 
 use std::collections::BTreeMap;

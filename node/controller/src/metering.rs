@@ -67,6 +67,8 @@ struct Inner {
     sums: Mutex<Sums>,
     /// An answer waits for its usage: flush now.
     urgent: Notify,
+    /// There is something to flush.
+    recorded: Notify,
     journaled: Notify,
     /// All usage up to this sequence number of the journal is in the ledger.
     shipped: watch::Sender<u64>,
@@ -97,6 +99,7 @@ impl Meter {
             consensus: consensus.clone(),
             sums: Mutex::default(),
             urgent: Notify::new(),
+            recorded: Notify::new(),
             journaled: Notify::new(),
             shipped: watch::Sender::new(0),
         }));
@@ -138,6 +141,7 @@ impl Meter {
         let (done, waiter) = oneshot::channel();
         sums.waiting.push(Waiter { durability, done });
         self.0.urgent.notify_one();
+        self.0.recorded.notify_one();
         async move { waiter.await.unwrap_or(Err(MeterError::Stopping)) }.boxed()
     }
 
@@ -175,6 +179,9 @@ impl muster_gateway::Meter for Meter {
                 .consensus
                 .with_state(|state| state.functions.serves_without_quorum(row.function.as_str()));
         let mut sums = self.0.sums.lock();
+        if sums.rows.is_empty() {
+            self.0.recorded.notify_one();
+        }
         let key = (row.account, row.function, row.instance, row.hour);
         sums.rows.entry(key).or_default().add(&row.usage);
         match durability {
@@ -214,6 +221,9 @@ struct Flusher {
 impl Flusher {
     async fn run(mut self) {
         loop {
+            if self.meter.0.sums.lock().rows.is_empty() {
+                self.meter.0.recorded.notified().await;
+            }
             // Both the end of the interval and a waiting answer cause a flush.
             let _elapsed = timeout(FLUSH_EVERY, self.meter.0.urgent.notified()).await;
             self.flush().await;

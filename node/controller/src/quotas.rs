@@ -11,11 +11,11 @@ use muster_core::ids::{AccountName, FunctionName};
 use muster_core::plans::Decimal;
 use muster_core::quota::{Grant, Limit, Refusal, Request, Subject};
 use muster_gateway::{BoxFuture, CallLimitError, LimitedCall};
-use muster_net::tasks::{Retry, Tasks, repeat};
+use muster_net::tasks::{Retry, Tasks, repeat, tick_within};
 use muster_util::time::time;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::Controller;
 use crate::metering::Meter;
@@ -130,20 +130,20 @@ impl Quotas {
     }
 
     async fn run(self, meter: Meter) {
-        let mut leadership = self.0.consensus.leadership();
+        let mut leadership = self.0.consensus.role();
         let mut known = None;
         repeat(async move || {
-            let new_leader =
-                leadership.wait_for(|now| now.current_leader.is_some() && Some(now.current_term) != known);
+            let new_leader = leadership
+                .wait_for(|now| now.current_leader.is_some() && Some(now.vote.leader_id.term) != known);
             let consensus_stopped = async { new_leader.await.is_err() };
             tokio::select! {
                 () = self.0.changed.notified() => {}
                 stopped = consensus_stopped => if stopped {
                     return std::future::pending().await;
                 },
-                () = sleep(REPORT_EVERY) => {}
+                () = sleep_until(tick_within(REPORT_EVERY)) => {}
             }
-            let term = leadership.borrow().current_term;
+            let term = leadership.borrow().vote.leader_id.term;
             if known != Some(term) {
                 // A new leader knows only the calls that are recorded, and those that nodes report to it.
                 if !meter.settle(SETTLE_MAX).await {

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::ids::NodeId;
-use tokio::time::{Instant, sleep};
+use muster_net::tasks::tick_within;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::endpoints::SEARCH;
 use crate::membership::address_book::{Hints, SearchResponse};
@@ -19,8 +20,6 @@ use crate::transport::CallError;
 
 const SEARCH_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// A node starts to search after this long without a quorum.
-const SEARCH_AFTER: Duration = Duration::from_secs(2);
 /// The first warning comes after this long without a quorum. Elections and the start of a new cluster take less.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -29,9 +28,9 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// `own` is this node's address.
 pub(crate) async fn run(replica: &Replica, reads: &Reads, own: &str, hints: &Hints) {
     let (mut without_quorum_since, mut warned) = (None, None::<Instant>);
-    loop {
-        sleep(SEARCH_EVERY).await;
-        if reads.quorum_age().is_some_and(|age| age <= SEARCH_AFTER) {
+    for round in 0.. {
+        sleep_until(tick_within(SEARCH_EVERY)).await;
+        if reads.quorum_age().is_some_and(|age| age <= replica.patience()) {
             if warned.take().is_some() {
                 tracing::info!("this node has a quorum again");
             }
@@ -39,7 +38,7 @@ pub(crate) async fn run(replica: &Replica, reads: &Reads, own: &str, hints: &Hin
             continue;
         }
         let since = *without_quorum_since.get_or_insert_with(Instant::now);
-        let others = replica.other_members();
+        let others = replica.contacts(round);
         let searches = others.iter().map(|(node, member)| replica.find(*node, &member.peer, own, hints));
         let results = join_all(searches).await;
         if since.elapsed() < WARN_AFTER || warned.is_some_and(|at| at.elapsed() < WARN_EVERY) {

@@ -46,6 +46,10 @@ pub(crate) struct Appender {
     /// Each failure doubles the time limit of a batch and lowers its size. A batch that needs little of its
     /// time cancels one failure.
     failures: u32,
+    /// What the last successful request told the follower to be committed, of the entries that it has.
+    pub(crate) informed: Option<LogId>,
+    /// Whether the follower was found to lack an entry of an earlier leader.
+    lacks_inherited: bool,
 }
 
 #[derive(Debug)]
@@ -54,6 +58,7 @@ struct Batch {
     /// The log id of the entry before the first.
     previous: Option<LogId>,
     last: LogId,
+    committed: Option<LogId>,
     began: Instant,
     /// Whether the follower has confirmed the `previous` entry since, in its response to a heartbeat.
     previous_confirmed: bool,
@@ -84,6 +89,7 @@ impl Appender {
                 // openraft takes this for the response to its latest call, so it assumes that the follower answered more
                 // recently than it did. Nothing relies on that: reads and leases are confirmed by their own heartbeats.
                 Ok(AppendEntriesResponse::Success) => {
+                    self.informed = batch.committed.min(Some(batch.last));
                     // This call may contain fewer entries than the one that started the batch.
                     return Ok(AppendEntriesResponse::PartialSuccess(Some(last.min(batch.last))));
                 }
@@ -106,12 +112,34 @@ impl Appender {
         }
     }
 
+    /// The last entry of an earlier leader in the request, if the follower has it. A new leader finds the end of a follower's
+    /// log by sending it half of its own, although the follower usually has nearly all of that.
+    pub(crate) async fn find_known(
+        &mut self,
+        peer: &Peer,
+        request: &Request,
+    ) -> Result<Option<LogId>, RaftRpcError> {
+        let Request { vote, leader_commit, ref entries, .. } = *request;
+        let inherited = entries.iter().map(|entry| entry.log_id).rfind(|id| id.leader_id != vote.leader_id);
+        if inherited.is_none() || self.lacks_inherited {
+            return Ok(None);
+        }
+        let probe = Request { vote, prev_log_id: inherited, leader_commit, entries: Vec::new() };
+        let response = self.heartbeat(peer, &probe, &RPCOption::new(HEARTBEAT_LIMIT)).await?;
+        self.lacks_inherited = !matches!(response, AppendEntriesResponse::Success);
+        Ok(inherited.filter(|_| !self.lacks_inherited))
+    }
+
     /// A conflict ends the batch in flight. openraft may now send a snapshot that ends at the batch's previous entry, and
     /// would take the batch's old conflict for the loss of that snapshot.
     async fn heartbeat(&mut self, peer: &Peer, request: &Request, limit: &RPCOption) -> AppendResult {
         let response = peer.raft_call(&APPEND, request.clone(), limit).await;
-        if matches!(response, Ok(AppendEntriesResponse::Conflict)) {
-            self.in_flight = None;
+        match response {
+            Ok(AppendEntriesResponse::Conflict) => self.in_flight = None,
+            Ok(AppendEntriesResponse::Success) => {
+                self.informed = request.leader_commit.min(request.prev_log_id)
+            }
+            _ => {}
         }
         response
     }
@@ -120,12 +148,12 @@ impl Appender {
 impl Batch {
     fn send(peer: &Peer, mut request: Request, failures: u32) -> Batch {
         request.entries.truncate(ENTRIES_MAX[failures as usize]);
-        let (vote, previous) = (request.vote, request.prev_log_id);
+        let (vote, previous, committed) = (request.vote, request.prev_log_id, request.leader_commit);
         let last = request.entries.last().expect("a batch has at least one entry").log_id;
         let (peer, option) = (peer.clone(), RPCOption::new(limit(failures)));
         let response = tokio::spawn(async move { peer.raft_call(&APPEND, request, &option).await });
         let response = AbortOnDropHandle::new(response);
-        Batch { vote, previous, last, began: Instant::now(), previous_confirmed: false, response }
+        Batch { vote, previous, last, committed, began: Instant::now(), previous_confirmed: false, response }
     }
 
     /// The new number of failures after this batch.

@@ -3,10 +3,17 @@
 //! * [`append`] sends entries and allows slow followers the time that they need.
 //! * [`leader_durability`] holds back the commit index until the leader's own disk has the entries.
 //! * [`lost_entries`] detects followers that have lost acknowledged entries.
+//! * [`pacing`] holds back requests to learners, except to the [`audience`] of an entry.
+//! * [`commit_notices`] lets the next entry announce the commit of the last one.
+//! * [`heartbeats`] times the heartbeats.
 
 pub(crate) mod append;
+pub(crate) mod audience;
+pub(crate) mod commit_notices;
+mod heartbeats;
 pub(crate) mod leader_durability;
 pub(crate) mod lost_entries;
+pub(crate) mod pacing;
 
 use std::time::Duration;
 
@@ -26,13 +33,19 @@ use crate::snapshot::send;
 use crate::types::{Member, TypeConfig, Vote, snapshot_read_error};
 
 use append::Appender;
+use commit_notices::CommitNotices;
 use leader_durability::LeaderDurability;
 use lost_entries::LostEntriesDetector;
+use pacing::Pacing;
 
 /// The pause before openraft tries to reach an unreachable peer again.
 const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
 /// The time limit for a vote, which waits for the voter's disk.
 const VOTE_LIMIT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the request was not sent, because a later one replaces it")]
+struct Superseded;
 
 /// Makes a [`MemberNetwork`] for each member that openraft sends to.
 #[derive(Debug)]
@@ -42,6 +55,8 @@ pub(crate) struct NetworkFactory {
     /// A leader stops sending while a sync takes longer than this.
     pub(crate) stalled_limit: Duration,
     pub(crate) lost_entries: LostEntriesDetector,
+    pub(crate) pacing: Pacing,
+    pub(crate) commit_notices: CommitNotices,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -53,6 +68,9 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             durability: LeaderDurability::new(self.durable.clone(), self.stalled_limit),
             appender: Appender::default(),
             lost_entries: self.lost_entries.clone(),
+            pacing: self.pacing.clone(),
+            was_held: false,
+            commit_notices: self.commit_notices.clone(),
         }
     }
 }
@@ -63,6 +81,9 @@ pub(crate) struct MemberNetwork {
     peer: Peer,
     durability: LeaderDurability,
     appender: Appender,
+    pacing: Pacing,
+    was_held: bool,
+    commit_notices: CommitNotices,
     lost_entries: LostEntriesDetector,
 }
 
@@ -72,15 +93,32 @@ impl RaftNetwork<TypeConfig> for MemberNetwork {
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RaftRpcError> {
+        let node = self.peer.node();
+        if !self.pacing.admit(node, &rpc, &mut self.was_held).await
+            || self.commit_notices.is_superseded(node, &rpc, self.appender.informed).await
+        {
+            return Err(RPCError::Network(NetworkError::new(&Superseded)));
+        }
         // The limit is openraft's heartbeat interval. Waiting for disks must not delay a heartbeat by more.
         let wait = option.hard_ttl() / 2;
         let committed = self.durability.durable_commit(rpc.leader_commit, wait).await;
         rpc.leader_commit = committed.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         let (vote, previous, last) =
             (rpc.vote, rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
-        let response = self.appender.append(&self.peer, rpc, wait).await?;
+        // Not for voters: the additional round trip would delay the first commit.
+        let known = match self.pacing.is_learner(node) {
+            true => self.appender.find_known(&self.peer, &rpc).await?,
+            false => None,
+        };
+        let response = match known {
+            Some(_) => AppendEntriesResponse::PartialSuccess(known),
+            None => self.appender.append(&self.peer, rpc, wait).await?,
+        };
         let checked = self.lost_entries.check(self.peer.node(), vote, (previous, last), &response);
         checked.map_err(|lost| RPCError::Unreachable(Unreachable::new(&lost)))?;
+        if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
+            self.pacing.record(self.peer.node(), vote, self.appender.informed);
+        }
         Ok(response)
     }
 

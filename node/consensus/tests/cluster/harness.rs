@@ -15,7 +15,7 @@ use muster_core::accounts::{self, Role};
 use muster_core::ids::{AccountName, NodeId, StoreId};
 use muster_core::version::Range;
 use muster_core::{Command, Rejection, ledger};
-use muster_storage::{Options, Store, StoreError};
+use muster_storage::{Memory, Options, Store, StoreError};
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout_at};
@@ -28,6 +28,8 @@ pub(crate) struct Cluster {
     releases: BTreeMap<u64, Range>,
     members: BTreeMap<NodeId, Member>,
     dirs: BTreeMap<u64, TempDir>,
+    /// Used in place of the directories.
+    disks: BTreeMap<u64, Memory>,
     running: BTreeMap<u64, RunningMember>,
     /// Running nodes whose data directory was copied for another process.
     originals: Vec<(TempDir, RunningMember)>,
@@ -74,11 +76,21 @@ impl Cluster {
         let mut config =
             Config { heartbeat_ms: 100, election_min_ms: 300, election_max_ms: 600, ..Config::default() };
         configure(&mut config);
+        Self::start_on(nodes, config, BTreeMap::new()).await
+    }
+
+    /// With the default settings and stores in memory, which work in virtual time.
+    pub(crate) async fn start_in_memory(nodes: u64) -> Self {
+        Self::start_on(nodes, Config::default(), (1..=nodes).map(|id| (id, Memory::new())).collect()).await
+    }
+
+    async fn start_on(nodes: u64, config: Config, disks: BTreeMap<u64, Memory>) -> Self {
         let mut cluster = Cluster {
             config,
             releases: BTreeMap::new(),
             members: BTreeMap::new(),
             dirs: BTreeMap::new(),
+            disks,
             running: BTreeMap::new(),
             originals: Vec::new(),
             network: Network::default(),
@@ -103,6 +115,9 @@ impl Cluster {
 
     /// Opens the store of a node that does not run.
     pub(crate) async fn open(&self, id: u64) -> Store {
+        if let Some(disk) = self.disks.get(&id) {
+            return Store::in_memory(disk).unwrap();
+        }
         let deadline = Instant::now() + DEADLINE;
         loop {
             match Store::open(self.dirs[&id].path(), Options::default()) {
@@ -198,6 +213,11 @@ impl Cluster {
         self.network.rates.lock().insert(address, bytes_per_ms);
     }
 
+    /// The methods of the requests from and to a node since the last call.
+    pub(crate) fn take_requests(&self, id: u64) -> Vec<String> {
+        self.network.requests.lock().remove(&NodeId(id)).unwrap_or_default()
+    }
+
     pub(crate) async fn take_down(&mut self, id: u64) {
         let RunningMember { consensus, store } = self.running.remove(&id).unwrap();
         self.network.nodes().remove(&self.members[&NodeId(id)].peer);
@@ -291,6 +311,7 @@ struct Network {
     panicking: Arc<AtomicU64>,
     /// Limits in bytes per millisecond, by address.
     rates: Arc<Mutex<BTreeMap<String, u64>>>,
+    requests: Arc<Mutex<BTreeMap<NodeId, Vec<String>>>>,
 }
 
 impl Network {
@@ -331,6 +352,9 @@ impl Transport for NodeTransport {
                 return Err(CallError::Unreachable(format!("node {} is there", called.node()).into()));
             }
             let (caller, method) = (self.node, path.strip_prefix(RPC_PREFIX).unwrap().to_owned());
+            for node in [caller, target] {
+                self.network.requests.lock().entry(node).or_default().push(method.clone());
+            }
             let panics = self.network.panicking.load(Ordering::Relaxed) == caller.0 && method == "read-index";
             assert!(!panics, "this panic is intended by the test");
             let rate = self.network.rates.lock().get(address).copied().unwrap_or(u64::MAX);

@@ -4,6 +4,7 @@
 
 mod addresses;
 mod harness;
+mod learners;
 mod storage_suite;
 mod versions;
 
@@ -336,4 +337,18 @@ async fn a_panic_in_one_task_stops_the_node() {
     assert_eq!(reason, "one of its tasks panicked");
     other.propose(create("after-the-panic")).await.unwrap().unwrap();
     cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn consecutive_writes_take_one_request_each_and_the_last_commit_follows_at_once() {
+    let cluster = Cluster::start_in_memory(3).await;
+    cluster.take_requests(2);
+    for number in 0..100 {
+        cluster.created(cluster.node(1), &format!("a{number}")).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let requests = cluster.take_requests(2).len();
+    assert!(requests < 130, "{requests} requests");
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    assert!(cluster.node(2).with_state(|state| state.accounts.get("a99").is_some()));
 }

@@ -97,6 +97,12 @@ impl Controller {
         }
     }
 
+    /// How often a host without requests must report, so that it still gets instances and a lost report does not make it down.
+    pub fn idle_report_interval(&self) -> Duration {
+        let Limits { fresh_within, down_after, .. } = self.0.limits;
+        (fresh_within.to_duration() / 2).min(down_after.to_duration() / 4)
+    }
+
     /// Asks the leader for calls that are limited.
     pub(crate) async fn request_calls(&self, requests: Vec<Request>) -> Result<Vec<Grant>, ReportError> {
         let Some((leader, member)) = self.0.consensus.leader() else { return Err(ReportError::NoLeader) };
@@ -146,8 +152,10 @@ impl Controller {
 
     fn take(&self, report: NodeReport) {
         let urgent = report.queues.iter().any(|queue| queue.waiting > 0);
+        let node = report.node;
         self.0.observations.take(report);
         if urgent {
+            self.0.consensus.note_queue(node);
             self.0.urgent.notify_one();
         }
     }
@@ -158,11 +166,12 @@ impl Controller {
     }
 
     async fn lead_when_elected(self) {
-        let mut leadership = self.0.consensus.leadership();
+        let mut leadership = self.0.consensus.role();
         loop {
             let term = {
                 let metrics = leadership.borrow_and_update();
-                (metrics.current_leader == Some(self.0.consensus.node())).then_some(metrics.current_term)
+                (metrics.current_leader == Some(self.0.consensus.node()))
+                    .then_some(metrics.vote.leader_id.term)
             };
             match term {
                 Some(term) => self.lead(term).await,
@@ -214,9 +223,9 @@ impl Controller {
     }
 
     fn leads(&self, term: u64) -> bool {
-        let leadership = self.0.consensus.leadership();
+        let leadership = self.0.consensus.role();
         let metrics = leadership.borrow();
-        metrics.current_leader == Some(self.0.consensus.node()) && metrics.current_term == term
+        metrics.current_leader == Some(self.0.consensus.node()) && metrics.vote.leader_id.term == term
     }
 
     /// Proposes one step of rolling up old usage or of closing a month, if one is due.

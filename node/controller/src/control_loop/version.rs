@@ -12,9 +12,16 @@ use muster_net::tasks::repeat;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The same while only silent members block the next version, such as the last founder of a new cluster.
 const CHECK_SILENT_EVERY: Duration = Duration::from_millis(100);
+/// Each poll lists all members, so the pauses grow by their length for this many members.
+const MEMBERS_PER_PAUSE: usize = 10;
+/// Half the time after which the members forget the last poll.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Asks the members and raises the version. Never returns.
 pub(super) async fn run(consensus: Consensus) {
+    // A new leader first connects to its learners for the log.
+    let delay = scaled(CHECK_SILENT_EVERY, &consensus) - CHECK_SILENT_EVERY;
+    tokio::time::sleep(delay).await;
     let mut last_step = None;
     repeat(async move || {
         if raise(&consensus, &mut last_step).await {
@@ -24,9 +31,14 @@ pub(super) async fn run(consensus: Consensus) {
             &last_step,
             Some(Step::Held { by, .. }) if by.values().all(|why| *why == Obstacle::Silent)
         );
-        if only_silent { CHECK_SILENT_EVERY } else { CHECK_EVERY }
+        scaled(if only_silent { CHECK_SILENT_EVERY } else { CHECK_EVERY }, &consensus)
     })
     .await;
+}
+
+fn scaled(pause: Duration, consensus: &Consensus) -> Duration {
+    let pauses = consensus.members_support().len().div_ceil(MEMBERS_PER_PAUSE).max(1);
+    (pause * u32::try_from(pauses).unwrap_or(u32::MAX)).min(PAUSE_MAX)
 }
 
 /// Returns whether the version was raised. Then it may be possible to raise it again.
