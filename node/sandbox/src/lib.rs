@@ -1,9 +1,10 @@
-//! Builds one sandbox, and is its first process. The node starts its own program for this, under the name [`PROGRAM`].
+//! Builds sandboxes, and is their first process. The node starts its own program for this, under the name [`PROGRAM`].
 //!
 //! ```text
-//! node ─▶ this program: makes the namespaces and the `network`, forks and exits
-//!         └─ `init` (process 1): passes signals on, explains `refusals`, and records how the function has ended
-//!            └─ `runner` (process 2): waits for a [`Plan`], builds the `root`, gives up all rights, becomes the function
+//! node ─▶ `spawner`: installs the `seccomp` filters, and forks for each sandbox
+//!         └─ makes the namespaces and the `network`, forks and exits
+//!            └─ `init` (process 1): passes signals on, explains `refusals`, and records how the function has ended
+//!               └─ `runner` (process 2): waits for a [`Plan`], builds the `root`, gives up all rights, becomes the function
 //! ```
 //!
 //! All but the last step happens before a function needs the sandbox. An image gets a range of `users`, and scratch files may be
@@ -21,11 +22,11 @@ mod refusals;
 mod root;
 mod runner;
 mod seccomp;
+mod spawner;
 mod sys;
 mod users;
 
-use std::io::{self, Write};
-use std::os::fd::AsFd;
+use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::process::exit;
 
@@ -33,36 +34,41 @@ use anyhow::Context;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::setsid;
+use seccompiler::BpfProgram;
 
 pub use protocol::*;
+pub use spawner::Spawner;
 
-/// Builds a sandbox and never returns, if this process was started as [`PROGRAM`]. Call it first in `main`: it forks, so the
+/// Builds sandboxes and never returns, if this process was started as [`PROGRAM`]. Call it first in `main`: it forks, so the
 /// process must have no other threads.
 pub fn run_if_asked() {
     if std::env::args_os().next().is_none_or(|name| name != PROGRAM) {
         return;
     }
     sys::close_inherited_files();
-    let Ok(mut node) = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from) else { exit(1) };
-    match build(&node) {
+    let last_filter = seccomp::prepare().context("cannot filter system calls");
+    let Ok(node) = spawner::serve() else { exit(1) };
+    match last_filter.and_then(|filter| build(&node, &filter)) {
         Ok(Some(init)) => {
             drop(node);
             init.run()
         }
         Ok(None) => exit(0),
         Err(error) => {
-            let failure =
-                Failure { is_program: error.is::<runner::NoProgram>(), reason: format!("{error:#}") };
-            let _node_is_gone = writeln!(node, "{}", serde_json::json!(failure));
+            report(&node, &error);
             exit(1)
         }
     }
 }
 
+fn report(mut node: &UnixStream, error: &anyhow::Error) {
+    let failure = Failure { is_program: error.is::<runner::NoProgram>(), reason: format!("{error:#}") };
+    let _node_is_gone = writeln!(node, "{}", serde_json::json!(failure));
+}
+
 /// Returns `None` in the first process, `Some` in init, and in the runner only after an error.
-fn build(node: &UnixStream) -> anyhow::Result<Option<init::Init>> {
+fn build(node: &UnixStream, last_filter: &BpfProgram) -> anyhow::Result<Option<init::Init>> {
     let setup: Setup = receive(node)?;
-    nix::unistd::dup2_stdin(std::fs::File::open("/dev/null")?)?;
     setsid()?;
     nix::sys::prctl::set_name(c"muster-sandbox")?;
     std::env::set_current_dir(&setup.folder)?;
@@ -92,7 +98,7 @@ fn build(node: &UnixStream) -> anyhow::Result<Option<init::Init>> {
         }
         None => {
             drop(files);
-            match runner::run(&setup, cgroups, ranges, node)? {}
+            match runner::run(&setup, cgroups, ranges, last_filter, node)? {}
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The messages between a node and a sandbox, as lines of JSON.
 //!
-//! On the sandbox's stdin, the node sends a [`Setup`] and gets an empty line. Later it sends a [`Plan`], and the socket is
+//! On the sandbox's socket, the node sends a [`Setup`] and gets an empty line. Later it sends a [`Plan`], and the socket is
 //! closed when the function's program runs. In place of either answer it can get a [`Failure`].
 //!
 //! Sandboxes outlive their node, also an upgrade of it. So [`Request`], [`ExitRecord`] and the files must stay

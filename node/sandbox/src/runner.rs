@@ -15,8 +15,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::sethostname;
 
 use crate::protocol::{Plan, Setup, receive};
+use crate::root;
 use crate::users::{self, Account, Ranges, Users};
-use crate::{root, seccomp};
 
 /// Marks the error of `exec`.
 #[derive(Debug)]
@@ -40,10 +40,10 @@ pub(crate) fn run(
     setup: &Setup,
     cgroups: Vec<File>,
     ranges: io::Result<Ranges>,
+    last_filter: &seccompiler::BpfProgram,
     mut node: &UnixStream,
 ) -> anyhow::Result<Infallible> {
     root::prepare().context("cannot prepare the mounts (sandboxes need Linux 5.12)")?;
-    let last_filter = seccomp::prepare().context("cannot filter system calls")?;
     for mut cgroup in cgroups {
         cgroup.write_all(b"0").context("cannot join a cgroup")?;
     }
@@ -74,7 +74,7 @@ pub(crate) fn run(
         account.assume_alone()?;
         plan.folders.iter().for_each(|folder| _ = fs::create_dir_all(folder));
     }
-    seccompiler::apply_filter(&last_filter)?;
+    seccompiler::apply_filter(last_filter)?;
     let folder = &plan.working_dir;
     std::env::set_current_dir(folder)
         .with_context(|| format!("cannot enter the working directory {}", folder.display()))?;

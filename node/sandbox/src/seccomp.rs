@@ -1,7 +1,7 @@
 //! The system calls that a function may make: roughly those of Docker's default profile, without `ptrace` and `sync`.
 //!
-//! The kernel needs about a millisecond for the long list. So that is installed ahead, and still allows the calls that
-//! build the sandbox. A short second filter takes these away before the function starts.
+//! The kernel needs milliseconds for the long list. So all sandboxes inherit it, and it still allows the
+//! calls that build the sandbox. A short second filter takes these away before the function starts.
 
 use anyhow::Context;
 use nix::libc;

@@ -3,10 +3,13 @@
 #![expect(unsafe_code, reason = "each call gets plain numbers, or pointers to values that outlive it")]
 
 use std::fs::File;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::io::IoSliceMut;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
 use nix::errno::Errno;
+use nix::sys::signal::{SigHandler, Signal, signal};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::unistd::{ForkResult, Pid};
 use nix::{NixPath, Result, libc};
 
@@ -17,6 +20,23 @@ pub(crate) fn fork() -> Result<Option<Pid>> {
         ForkResult::Parent { child } => Some(child),
         ForkResult::Child => None,
     })
+}
+
+/// Whether children that end leave no status to wait for.
+pub(crate) fn reap_automatically(is_on: bool) -> Result<()> {
+    // SAFETY: neither disposition runs a handler.
+    unsafe { signal(Signal::SIGCHLD, if is_on { SigHandler::SigIgn } else { SigHandler::SigDfl }) }.map(drop)
+}
+
+/// Waits for a byte that comes with three files. `None` at the end of the stream.
+pub(crate) fn receive_files(socket: BorrowedFd<'_>) -> Result<Option<[OwnedFd; 3]>> {
+    let (mut byte, mut space) = ([0], nix::cmsg_space!([RawFd; 3]));
+    let mut data = [IoSliceMut::new(&mut byte)];
+    let message = recvmsg::<()>(socket.as_raw_fd(), &mut data, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
+    let Some(ControlMessageOwned::ScmRights(files)) = message.cmsgs()?.next() else { return Ok(None) };
+    // SAFETY: the descriptors are new, so nothing else owns them.
+    let files: Vec<_> = files.into_iter().map(|file| unsafe { OwnedFd::from_raw_fd(file) }).collect();
+    files.try_into().map(Some).map_err(|_| Errno::EBADMSG)
 }
 
 /// Closes all but the three standard streams. An open folder of the host would lead out of the sandbox.

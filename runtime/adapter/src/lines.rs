@@ -12,7 +12,7 @@ use std::time::Duration;
 use http::StatusCode;
 use muster_runtime::{Failure, Request, Response, read_body};
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -237,9 +237,11 @@ async fn supervise(
 }
 
 /// Writes requests until there will be no more. Returns `false` if the program has closed its stdin before.
-async fn write(mut stdin: Input, mut lines: mpsc::Receiver<Vec<u8>>) -> bool {
+async fn write(stdin: Input, mut lines: mpsc::Receiver<Vec<u8>>) -> bool {
+    let mut stdin = BufWriter::new(stdin);
     while let Some(line) = lines.recv().await {
-        if stdin.write_all(&line).await.is_err() {
+        // Requests that arrive together wake the program once.
+        if stdin.write_all(&line).await.is_err() || (lines.is_empty() && stdin.flush().await.is_err()) {
             return false;
         }
     }

@@ -3,15 +3,14 @@
 use std::fs::{File, Permissions};
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_sandbox::{Failure, Plan, Setup};
+use muster_sandbox::{Failure, Plan, Setup, Spawner};
 use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -46,6 +45,7 @@ pub(super) struct Host {
     /// A sealed copy of the program, if the node is not root. Functions then run as the node's user, who may own the
     /// file.
     copy: Option<File>,
+    spawner: Mutex<Option<Spawner>>,
     prepared: Mutex<Vec<PreparedSandbox>>,
     taken: Notify,
     building: Semaphore,
@@ -97,6 +97,7 @@ impl Host {
             limitations,
             has_many_users: false,
             cgroups,
+            spawner: Mutex::default(),
             prepared: Mutex::default(),
             taken: Notify::new(),
             building: Semaphore::new(BUILDING_MAX),
@@ -161,6 +162,7 @@ impl Host {
     /// Removes the prepared sandboxes, and prepares no more.
     pub(super) async fn retire(&self) {
         self.building.close();
+        *self.spawner.lock() = None;
         let prepared = std::mem::take(&mut *self.prepared.lock());
         futures_util::future::join_all(prepared.iter().map(|sandbox| sandbox.folder.remove())).await;
     }
@@ -190,7 +192,33 @@ impl Host {
             .copy
             .is_none()
             .then(|| FIRST_USER + address.map_or_else(random, Ipv4Addr::to_bits) % (1 << 24));
-        let mut command = match &self.copy {
+        let (socket, theirs) = std::os::unix::net::UnixStream::pair()?;
+        let (mut sandbox, [stdout, stderr]) = blocking(move || {
+            folder.create()?;
+            let (outputs, writers) = folder.pipes()?;
+            let setup =
+                Setup { folder: folder.path.clone(), cgroups: folder.cgroups.create()?, host_user, link };
+            io::Write::write_all(&mut &socket, &line(&setup)?)?;
+            socket.set_nonblocking(true)?;
+            Ok((PreparedSandbox { folder, outputs, address, socket: UnixStream::from_std(socket)? }, writers))
+        })
+        .await?;
+        self.spawn([theirs.as_fd(), stdout.as_fd(), stderr.as_fd()])?;
+        drop((theirs, stdout, stderr));
+        match sandbox.answer().await?.as_str() {
+            "\n" => Ok(sandbox),
+            "" => Err(io::Error::other("the sandbox exited before its setup was complete")),
+            failure => Err(io::Error::other(serde_json::from_str::<Failure>(failure)?.reason)),
+        }
+    }
+
+    /// Starts the spawner if there is none, or if it was killed.
+    fn spawn(&self, files: [BorrowedFd<'_>; 3]) -> io::Result<()> {
+        let mut spawner = self.spawner.lock();
+        if spawner.as_ref().is_some_and(|running| running.spawn(files).is_ok()) {
+            return Ok(());
+        }
+        let program = match &self.copy {
             Some(copy) => {
                 // The seals do not cover the mode.
                 copy.set_permissions(Permissions::from_mode(0o500))?;
@@ -198,29 +226,7 @@ impl Host {
             }
             None => Command::new(&self.settings.program),
         };
-        let (socket, theirs) = std::os::unix::net::UnixStream::pair()?;
-        let mut sandbox = blocking(move || {
-            folder.create()?;
-            let (outputs, [stdout, stderr]) = folder.pipes()?;
-            let setup =
-                Setup { folder: folder.path.clone(), cgroups: folder.cgroups.create()?, host_user, link };
-            io::Write::write_all(&mut &socket, &line(&setup)?)?;
-            command
-                .arg0(muster_sandbox::PROGRAM)
-                .env_clear()
-                .stdin(OwnedFd::from(theirs))
-                .stdout(stdout)
-                .stderr(stderr)
-                .status()?;
-            socket.set_nonblocking(true)?;
-            Ok(PreparedSandbox { folder, outputs, address, socket: UnixStream::from_std(socket)? })
-        })
-        .await?;
-        match sandbox.answer().await?.as_str() {
-            "\n" => Ok(sandbox),
-            "" => Err(io::Error::other("the sandbox exited before its setup was complete")),
-            failure => Err(io::Error::other(serde_json::from_str::<Failure>(failure)?.reason)),
-        }
+        spawner.insert(Spawner::start(program)?).spawn(files)
     }
 }
 

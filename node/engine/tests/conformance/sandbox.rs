@@ -418,3 +418,24 @@ async fn instances_and_their_output_outlive_the_engine() {
     }
     assert_eq!(fs::read_dir(bench.folder().join("own/sandboxes-1")).unwrap().count(), 0);
 }
+
+#[test(needs(SANDBOX))]
+async fn a_killed_spawner_is_replaced_and_its_sandboxes_stay() {
+    let spawners = || -> Vec<i32> {
+        let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
+        let children: String =
+            threads.flat_map(|it| fs::read_to_string(it.path().join("children"))).collect();
+        let is_spawner =
+            |pid: &i32| fs::read(format!("/proc/{pid}/comm")).is_ok_and(|it| it == b"muster-spawner\n");
+        children.split_whitespace().flat_map(str::parse::<i32>).filter(is_spawner).collect()
+    };
+    let bench = Bench::sandbox().await;
+    let (_, earlier) = bench.serving("serve").await;
+    let [first] = spawners()[..] else { panic!("{:?}", spawners()) };
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(first), nix::sys::signal::SIGKILL).unwrap();
+    assert_eq!(shell(&bench, "readlink /proc/self/fd/0").await, "/dev/null\n");
+    assert!(get(earlier, "/status").await.contains("Seccomp:\t2"));
+    assert!(matches!(spawners()[..], [second] if second != first));
+    bench.engine.retire().await;
+    assert!(spawners().is_empty());
+}

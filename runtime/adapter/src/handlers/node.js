@@ -40,14 +40,14 @@ async function answer(handle, request) {
   const context = {
     method: request.method,
     path: request.path,
-    query: Object.fromEntries(new URLSearchParams(request.query)),
+    query: request.query ? Object.fromEntries(new URLSearchParams(request.query)) : {},
     headers: request.headers,
     body,
     account: request.headers["muster-account"],
     invocationId: request.headers["muster-invocation-id"],
   };
   let result = await handle(eventOf(request, body), context);
-  const message = {};
+  const message = { id: request.id };
   if (result?.statusCode !== undefined) {
     message.status = result.statusCode;
     message.headers = result.headers ?? {};
@@ -55,7 +55,7 @@ async function answer(handle, request) {
   }
   if (result instanceof Uint8Array) message.body_base64 = Buffer.from(result).toString("base64");
   else message.body = result;
-  return message;
+  send(message);
 }
 
 async function main() {
@@ -65,20 +65,17 @@ async function main() {
   const handle = module.handle ?? module.default?.handle ?? module.default;
   if (typeof handle !== "function") throw new Error(`${file} exports no function \`handle\``);
   send({ ready: true });
-  let pieces = [];
-  for await (const piece of socket || process.stdin) {
+  let unread = "";
+  const input = (socket || process.stdin).setEncoding("utf8");
+  input.on("end", shutDown).on("data", (piece) => {
     let start = 0;
-    for (let end; (end = piece.indexOf(10, start)) >= 0; start = end + 1) {
-      const line = Buffer.concat([...pieces, piece.subarray(start, end)]);
-      pieces = [];
-      const request = JSON.parse(line);
-      answer(handle, request)
-        .then((message) => send({ id: request.id, ...message }))
-        .catch((error) => send({ id: request.id, error: inspect(error) }));
+    for (let end; (end = piece.indexOf("\n", start)) >= 0; start = end + 1) {
+      const request = JSON.parse(unread + piece.slice(start, end));
+      unread = "";
+      answer(handle, request).catch((error) => send({ id: request.id, error: inspect(error) }));
     }
-    pieces.push(piece.subarray(start));
-  }
-  shutDown();
+    unread += piece.slice(start);
+  });
 }
 
 main().catch((error) => {

@@ -1,7 +1,23 @@
 # Calls `handle(event, context)` of a file for each request. See docs/guides/functions.md.
-import base64, importlib.util, json, os, signal, sys, threading
-from types import SimpleNamespace
-from urllib.parse import parse_qsl
+import binascii, os, sys
+
+SimpleNamespace = type(sys.implementation)
+try:
+    # The public modules around these take as long to import as Python takes to start.
+    import _signal as signal
+    from _frozen_importlib import module_from_spec
+    from _frozen_importlib_external import spec_from_file_location
+    from _json import encode_basestring, make_encoder, make_scanner
+    from _thread import _local as local, allocate_lock as Lock
+
+    parsers = dict(parse_float=float, parse_int=int, parse_constant=float)
+    scan = make_scanner(SimpleNamespace(strict=True, object_hook=None, object_pairs_hook=None, **parsers))
+except Exception:
+    import json, signal
+    from importlib.util import module_from_spec, spec_from_file_location
+    from threading import Lock, local
+
+    scan, make_encoder = json.JSONDecoder().raw_decode, None
 
 # What the function prints goes to the log: stdout belongs to the protocol.
 answers = os.fdopen(os.dup(1), "wb")
@@ -14,7 +30,7 @@ sys.stdout = sys.stderr
 postpone = lambda *_: None
 signal.signal(signal.SIGTERM, postpone)
 shutdown_hook = signal.SIG_DFL
-forking = threading.local()
+forking = local()
 
 
 def before_fork():
@@ -34,15 +50,30 @@ def in_child():
 
 os.register_at_fork(before=before_fork, after_in_parent=after_fork, after_in_child=in_child)
 
+
+def import_on_use(package, parts):
+    """Functions often import only the package, and rely on their runtime for these submodules."""
+
+    def attribute(part):
+        if part not in parts:
+            raise AttributeError(f"module {package!r} has no attribute {part!r}")
+        return __import__(f"{package}.{part}", fromlist=["_"])
+
+    vars(__import__(package)).setdefault("__getattr__", attribute)
+
+
+import_on_use("urllib", ["parse"])
+import_on_use("importlib", ["util"])
+
 file = sys.argv[1]
 sys.argv = sys.argv[1:]
 sys.path[0] = os.path.dirname(os.path.abspath(file))
 name = os.path.splitext(os.path.basename(file))[0]
-spec = importlib.util.spec_from_file_location(name, file)
-module = sys.modules[name] = importlib.util.module_from_spec(spec)
+spec = spec_from_file_location(name, file)
+module = sys.modules[name] = module_from_spec(spec)
 spec.loader.exec_module(module)
 handle = module.handle
-lock = threading.Lock()
+lock = Lock()
 # The function's own handler runs after the last request.
 if signal.getsignal(signal.SIGTERM) is not postpone:
     shutdown_hook = signal.signal(signal.SIGTERM, postpone) or signal.SIG_DFL
@@ -53,56 +84,92 @@ loop = None
 
 
 def send(message):
-    line = json.dumps(message, ensure_ascii=False, allow_nan=False).encode() + b"\n"
+    try:
+        text = "".join(make_encoder({}, None, encode_basestring, None, ": ", ", ", False, False, False)(message, 0))
+    except Exception:
+        text = None
+    if text is None:
+        import json
+
+        text = json.dumps(message, ensure_ascii=False, allow_nan=False)
+    line = text.encode() + b"\n"
     with lock:
         answers.write(line)
         answers.flush()
 
 
-def event_of(body):
+def event_of(body, text):
     """JSON as a value, other text as `str`, anything else as `bytes`. No body is an empty dict."""
     if not body:
         return {}
+    # Byte order marks, UTF-16 and syntax errors are left to `json`.
+    if text and text[0] != "\ufeff" and "\0" not in text[:2]:
+        trimmed = text.strip(" \t\n\r")
+        try:
+            value, end = scan(trimmed, 0)
+            return value if end == len(trimmed) else text
+        except StopIteration:
+            return text
+        except Exception:
+            pass
+    import json
+
     try:
         return json.loads(body)
     except ValueError:
-        pass
-    try:
-        return body.decode()
-    except ValueError:
-        return body
+        return text or body
 
 
-def answer(request):
-    body = base64.b64decode(request["body_base64"]) if "body_base64" in request else request["body"].encode()
+def query_of(text):
+    if "%" in text or "+" in text or ";" in text:
+        from urllib.parse import parse_qsl
+
+        return dict(parse_qsl(text, keep_blank_values=True))
+    return dict(pair.partition("=")[::2] for pair in text.split("&") if pair) if text else {}
+
+
+def call(request):
+    text = request.get("body")
+    body = binascii.a2b_base64(request["body_base64"]) if text is None else text.encode()
     headers = request["headers"]
     context = SimpleNamespace(
         method=request["method"],
         path=request["path"],
-        query=dict(parse_qsl(request["query"], keep_blank_values=True)),
+        query=query_of(request["query"]),
         headers=headers,
         body=body,
         account=headers.get("muster-account"),
         invocation_id=headers.get("muster-invocation-id"),
     )
-    result = handle(event_of(body), context)
-    if hasattr(result, "__await__"):
-        result = complete(result)
-    message = {}
+    return handle(event_of(body, text), context)
+
+
+def answer(request, result):
+    message = {"id": request["id"]}
     if isinstance(result, dict) and "statusCode" in result:
-        message = {"status": result["statusCode"], "headers": result.get("headers") or {}}
+        message.update(status=result["statusCode"], headers=result.get("headers") or {})
         result = result.get("body")
     if isinstance(result, (bytes, bytearray)):
-        message["body_base64"] = base64.b64encode(result).decode()
+        message["body_base64"] = binascii.b2a_base64(result, newline=False).decode()
     else:
         message["body"] = result
-    return message
+    send(message)
+
+
+def fail(request, error):
+    import traceback
+
+    trace = error.__traceback__
+    while trace.tb_next and trace.tb_frame.f_code.co_filename == "<string>":
+        trace = trace.tb_next
+    text = "".join(traceback.format_exception(type(error), error, trace))
+    send({"id": request["id"], "error": text.rstrip()})
 
 
 def event_loop():
     """The one loop of this instance. asyncio is imported only for functions that need it."""
     global loop
-    import asyncio, warnings
+    import asyncio, threading, warnings
 
     with lock:
         if loop is None:
@@ -129,7 +196,7 @@ def complete(awaitable):
         except BaseException as error:  # SystemExit would stop the loop
             return None, error
 
-    if is_async or parallel:
+    if parallel:
         result, error = asyncio.run_coroutine_threadsafe(wait(), event_loop()).result()
     else:
         result, error = event_loop().run_until_complete(wait())
@@ -139,40 +206,69 @@ def complete(awaitable):
 
 
 def serve(line):
-    request = json.loads(line)
+    request = scan(line.decode(), 0)[0]
     try:
-        send({"id": request["id"], **answer(request)})
+        result = call(request)
+        answer(request, complete(result) if hasattr(result, "__await__") else result)
     except BaseException as error:
-        import traceback
-
-        trace = error.__traceback__
-        while trace.tb_next and trace.tb_frame.f_code.co_filename == "<string>":
-            trace = trace.tb_next
-        text = "".join(traceback.format_exception(type(error), error, trace))
-        send({"id": request["id"], "error": text.rstrip()})
+        fail(request, error)
 
 
-def serve_all():
+def serve_in_threads():
+    """Each request gets a new thread, because handlers may keep a caller's data in `threading.local`."""
+    import threading
+
     send({"ready": True})
     for line in requests:
-        if parallel:
-            threading.Thread(target=serve, args=(line,), daemon=True).start()
-        else:
-            serve(line)
+        threading.Thread(target=serve, args=(line,), daemon=True).start()
 
 
-def feed_loop():
-    try:
-        serve_all()
-    finally:
-        loop.call_soon_threadsafe(loop.stop)
+def serve_on_loop():
+    """In the thread that loaded the function. The loop also runs between requests."""
+    # An empty line stands for the end of the input.
+    unread, lines, tasks = bytearray(), [], set()
+
+    async def serve(line):
+        request = scan(line.decode(), 0)[0]
+        try:
+            answer(request, await call(request))
+        except BaseException as error:
+            fail(request, error)
+
+    def advance(done=None):
+        tasks.discard(done)
+        while lines and (parallel or not tasks):
+            if not lines[0]:
+                return loop.stop()
+            task = loop.create_task(serve(lines.pop(0)))
+            tasks.add(task)
+            task.add_done_callback(advance)
+
+    def read():
+        piece = os.read(requests.fileno(), 65536)
+        unread.extend(piece)
+        if not piece:
+            loop.remove_reader(requests.fileno())
+            lines.append(b"")
+        elif b"\n" in piece:
+            *whole, unread[:] = unread.split(b"\n")
+            lines.extend(whole)
+        advance()
+
+    event_loop().add_reader(requests.fileno(), read)
+    loop.call_soon(send, {"ready": True})
+    loop.run_forever()
 
 
 if is_async:
-    # In the thread that loaded the function, and also between requests.
-    event_loop().call_soon(threading.Thread(target=feed_loop, daemon=True).start)
-    loop.run_forever()
+    serve_on_loop()
+elif parallel:
+    serve_in_threads()
 else:
-    serve_all()
+    send({"ready": True})
+    for line in requests:
+        serve(line)
 if callable(shutdown_hook):
-    shutdown_hook(signal.SIGTERM, None)
+    from signal import SIGTERM
+
+    shutdown_hook(SIGTERM, None)
