@@ -15,10 +15,10 @@ from unittest.mock import patch
 from support import report
 from support.load import wrk
 from support.memory import resident
-from support.muster import bench_binary, programs_with
-from support.proxies import install
+from support.muster import Muster, bench_binary, programs_with
+from support.proxies import install, nginx_function
+from support.routes import LOCAL, WarmFunction
 from support.scope import Scope
-from warm_path import LOCAL, start_muster
 
 CONNECTIONS, STEPS = 32, 5
 
@@ -27,14 +27,14 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--requests", type=int, default=10_000_000)
     arguments = parser.parse_args()
-    install("wrk")
+    install("nginx", "wrk")
     run, rows, done = report.Run("allocations", arguments), [], 0
     with Scope() as scope:
         source, counter = Path(__file__).parent / "support/count_allocations.c", scope.dir / "count.so"
         subprocess.run(["gcc", "-shared", "-fPIC", "-O2", source, "-o", counter], check=True)
         programs = programs_with(bench_binary("node_with_malloc"), scope.dir)
         with patch.dict(os.environ, MUSTER_BIN_DIR=programs, LD_PRELOAD=str(counter), ALLOCATIONS_DIR=str(scope.dir)):
-            route = start_muster(scope, "interval")[1][LOCAL]
+            route = WarmFunction(Muster(scope).start(), "warm", nginx_function()).through_muster()[LOCAL]
         (node,) = route.pids
         count = lambda: int.from_bytes((scope.dir / str(node)).read_bytes(), sys.byteorder)
         for _ in range(STEPS):

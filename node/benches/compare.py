@@ -15,12 +15,13 @@ from unittest.mock import patch
 import cold_start
 import failover
 import launches
-import warm_path
 import writes
 from support import report
 from support.load import closed_loop
 from support.memory import resident
 from support.muster import Muster, bench_binary, binary, programs_with
+from support.proxies import install, nginx_function
+from support.routes import LOCAL, REMOTE, WarmFunction
 from support.scope import Scope
 
 LAUNCHERS = 24
@@ -38,12 +39,18 @@ def committed_writes(scope, seconds):
 
 
 def warm_invocations(scope, seconds):
-    _, routes = warm_path.start_muster(scope, "interval")
-    local, remote = routes[warm_path.LOCAL], routes[warm_path.REMOTE]
+    install("nginx", "wrk")
+    # Earlier releases limit anonymous requests to 200 a second by default.
+    muster = Muster(scope, extra="gateway.anonymous_requests_per_second = 1000000").start()
+    routes = WarmFunction(muster, "warm", nginx_function()).through_muster()
+    public = WarmFunction(muster, "public", {**nginx_function(), "public": True}).through_muster()[LOCAL]
+    local, remote = routes[LOCAL], routes[REMOTE]
     return lambda: {
-        "warm requests/s, 32 connections": local.small(32, seconds)["per_second_32"],
-        "the same through another node": remote.small(32, seconds)["per_second_32"],
-        "warm p50 in µs, 1 connection": local.small(1, seconds)["p50_us_1"],
+        "warm requests/s, 32 connections": local.small(32, seconds)["per_second"],
+        "the same through another node": remote.small(32, seconds)["per_second"],
+        "POSTs/s of 1 KiB": local.small(32, seconds, 1024)["per_second"],
+        "requests/s to a public function": public.small(32, seconds)["per_second"],
+        "warm p50 in µs, 1 connection": local.small(1, seconds)["p50_us"],
     }
 
 

@@ -99,6 +99,10 @@ impl Engine for Nothing {
         Ok(404)
     }
 
+    async fn skips_bodies(&self, _: SocketAddr) -> bool {
+        true
+    }
+
     async fn probe(&self, _: SocketAddr, _: Option<&str>) -> Result<(), ReadinessError> {
         Ok(())
     }

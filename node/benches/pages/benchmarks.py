@@ -5,6 +5,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from support.routes import LOCAL, REMOTE
+from warm_path import WORKLOADS, Rounds, better_proxy, series
+
 from .markdown import bullet, number, paragraph, table
 
 # The line of JSON that a script prints, or a part of it.
@@ -29,17 +32,27 @@ def ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
     return f"{statistics.median(a / b for a, b in zip(ours, theirs, strict=True)):.2f}"
 
 
-def warm_path(results: Json) -> Iterator[Row]:
-    for title, measure, route, unit in (
-        ("Warm requests/s, 32 connections", "per_second_32", "Muster", ""),
-        ("The same through another node", "per_second_32", "another node", ""),
-        ("Warm p50, 1 connection", "p50_us_1", "Muster", " µs"),
-        ("Warm p99, 1 connection", "p99_us_1", "Muster", " µs"),
-        ("Download", "download", "Muster", " MiB/s"),
-    ):
-        ours, nginx = results[measure][route], results[measure]["nginx"]
-        compared = f"nginx: {number(statistics.median(nginx))}{unit} ({ratio(ours, nginx)})"
-        yield title, number(statistics.median(ours)) + unit, compared
+def beside_proxy(title: str, rounds: Rounds, measure: str, unit: str, route: str = LOCAL) -> Row:
+    proxy = better_proxy(rounds, measure)
+    ours, theirs = series(rounds, route, measure), series(rounds, proxy, measure)
+    compared = f"{proxy}: {number(statistics.median(theirs))}{unit} ({ratio(ours, theirs)})"
+    return title, number(statistics.median(ours)) + unit, compared
+
+
+def warm_path(engine: str) -> Callable[[Json], Iterator[Row]]:
+    def rows(results: Json) -> Iterator[Row]:
+        for name, rounds in results.items():
+            if name == "latency":
+                yield beside_proxy("Warm p50, 1 connection", rounds, "p50_us", " µs")
+                yield beside_proxy("Warm p99, 1 connection", rounds, "p99_us", " µs")
+            elif name == "large":
+                yield beside_proxy("Download", rounds, "download", " MiB/s")
+            else:
+                yield beside_proxy(f"{WORKLOADS[name].title}, `{engine}`", rounds, "per_second", "/s")
+                yield beside_proxy("… CPU per request", rounds, "cpu_us", " µs")
+                yield beside_proxy("… through another node", rounds, "per_second", "/s", REMOTE)
+
+    return rows
 
 
 def beside_etcd(title: str) -> Callable[[Json], Iterator[Row]]:
@@ -59,6 +72,36 @@ def cold_start(results: Json) -> Iterator[Row]:
         alone = f"Docker alone: {p50['joined']}" if engine == "docker" else f"bare process: {p50['bare']}"
         yield f"Cold start, `{engine}`", p50["muster"], alone
         yield f"Paused instance, `{engine}`", p50["muster, paused"], ""
+
+
+def handlers(results: Json) -> Iterator[Row]:
+    for language, server in (("Python", "uvicorn"), ("Node", "`node:http`")):
+        for title, figure, unit in (
+            (f"{language} template: p50, 1 connection", "p50_us", " µs"),
+            ("… 32 connections", "per_second", "/s"),
+            ("… with `concurrency = 32`", "concurrent_per_second", "/s"),
+        ):
+            if found := results["requests"].get(f"{language.lower()}_{figure}"):
+                compared = f"{server} and nginx: {number(found['nginx'])}{unit} ({found['ratio']:.2f})"
+                yield title, number(found["muster"]) + unit, compared
+    for name, start in results["cold_starts"].items():
+        yield f"Cold start of `{name}`", f"{number(start['muster_ms'])} ms", f"by hand: {number(start['by_hand_ms'])} ms"
+
+
+def launch_rate(results: Json) -> Iterator[Row]:
+    yield "Sandboxes launched and removed", f"{number(results['per_second'])}/s", ""
+
+
+def hosts(results: Json) -> Iterator[Row]:
+    voters, *larger, failures = results.values()
+    for count, result in zip(list(results)[1:-1], larger, strict=True):
+        total, leader = (f"{number(100 * result[name], 2)} %" for name in ("cores_per_host", "leader_cores_per_host"))
+        yield f"An idle host of {count}: share of a core", f"{total}, {leader} on the leader", ""
+        compared = f"5 hosts: {number(voters['write_p50_ms'])} ms ({result['write_p50_ratio']:.2f})"
+        yield "… write p50, 1 client", f"{number(result['write_p50_ms'])} ms", compared
+    down = f"{failures['learner_down_seconds']:.1f} s, {failures['leader_down_seconds']:.1f} s"
+    yield "… until a killed learner, or leader, is `down`", down, ""
+    yield "… hosts falsely `down`", str(sum(result["false_downs"] for result in results.values())), ""
 
 
 def failover(results: Json) -> Iterator[Row]:
@@ -101,12 +144,19 @@ COSTS = Benchmark(
 
 BENCHMARKS = (
     Benchmark(
-        "warm_path.py --rounds 5 --seconds 1 --large-mib 256",
+        "warm_path.py --rounds 5 --seconds 1 --large-mib 256 --only get post public latency large",
         "--rounds 1 --large-mib 8",
         ("nginx", "haproxy", "wrk", "curl"),
-        warm_path,
-        """nginx is a plain proxy in front of the same function. Muster also authenticates, authorizes, limits
-        concurrency, records usage and adds headers.""",
+        warm_path("process"),
+        """32 connections to a stock nginx as the function, with default node settings. The download comes from a Rust
+        function. The comparison is the better of nginx and HAProxy as a plain proxy that adds the same headers in front
+        of the same instance. Muster also authenticates, authorizes, limits concurrency and records usage.""",
+    ),
+    Benchmark(
+        "warm_path.py --engine sandbox --rounds 5 --seconds 1 --only get post public",
+        "--rounds 1",
+        ("sandbox", "nginx", "haproxy", "wrk", "curl"),
+        warm_path("sandbox"),
     ),
     Benchmark(
         "writes.py --rounds 3 --seconds 2 --clients 1,256",
@@ -132,6 +182,27 @@ BENCHMARKS = (
     Benchmark("cold_start.py --engine sandbox --trials 15", "--trials 1", ("sandbox",), cold_start),
     Benchmark("cold_start.py --engine docker --trials 7", "--trials 1", ("docker",), cold_start),
     Benchmark(
+        "handlers.py --rounds 3 --trials 5",
+        "--only node --rounds 1 --trials 1",
+        ("sandbox", "nginx", "wrk", "node"),
+        handlers,
+        "the templates of `muster new` and two of the examples, in sandboxes. It installs packages with pip.",
+    ),
+    Benchmark(
+        "launch_rate.py",
+        "--functions 24 --rounds 1",
+        ("sandbox",),
+        launch_rate,
+        "500 functions are invoked once each and scale to zero, which saturates the machine.",
+    ),
+    Benchmark(
+        "hosts.py --hosts 60,200",
+        "--hosts 7 --seconds 1",
+        (),
+        hosts,
+        "one cluster grows from five voters, with all hosts on this machine. Each size is measured once, for 5 s.",
+    ),
+    Benchmark(
         "failover.py --trials 9 --planned-trials 3 --etcd-trials 3",
         "--trials 1 --planned-trials 1 --etcd-trials 1",
         ("etcd",),
@@ -153,12 +224,15 @@ BENCHMARKS = (
 )
 
 
-def page(records: Mapping[Benchmark, Json], not_run: Mapping[Benchmark, str], seconds: float) -> str:
+def page(records: Mapping[Benchmark, Json], not_run: Mapping[Benchmark, str]) -> str:
     """`not_run` has the reason for each benchmark without a record."""
     first = next(iter(records.values()))
     machine = first["machine"]
+    seconds = sum(record["seconds"] for record in records.values())
+    commits = list(dict.fromkeys(record["commit"] for record in records.values()))
+    measured = f"{'commits' if commits[1:] else 'commit'} {', '.join(commits)}"
     introduction = f"""`python3 node/benches/run.py` builds the release profile, runs the benchmarks and writes this page.
-        This run of commit {first["commit"]} took {seconds / 60:.0f} minutes on {first["date"][:10]}:
+        This run of {measured} took {seconds / 60:.0f} minutes on {first["date"][:10]}:
         {machine["cpus"]} cores ({machine["model"]}), {machine["memory_gb"]} GiB, Linux {machine["kernel"]}, median
         `fdatasync` {number(first["fdatasync_p50_ms"], 2)} ms."""
     reading = """Three nodes and the load generator share the machine, so ratios say more than absolute figures. Figures
@@ -168,7 +242,8 @@ def page(records: Mapping[Benchmark, Json], not_run: Mapping[Benchmark, str], se
         bullet(f"`{benchmark.command}`" + (f": {benchmark.method}" if benchmark.method else "")) for benchmark in records
     ]
     methods += [bullet(f"Not run: `{benchmark.command}` {reason}.") for benchmark, reason in not_run.items()]
-    others = """`compare.py OTHER/muster-node` compares two builds in alternating rounds. `fairness.py`, `growth.py`,
+    others = """`run.py --only TEXT` repeats the commands that contain the text, and keeps the other results.
+        `compare.py OTHER/muster-node` compares two builds in alternating rounds. `fairness.py`, `growth.py`,
         `launches.py`, `memory.py`, `allocations.py` and `cargo bench -p muster-bench --bench billing` or `placements`
         measure more, and are not part of this run. The scripts take built binaries from `MUSTER_BIN_DIR`."""
     parts = [

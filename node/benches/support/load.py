@@ -26,12 +26,14 @@ def closed_loop(program, system, cluster, clients, seconds, key_file=None, size=
     return measured
 
 
-def wrk(url, key, connections, seconds):
+def wrk(url, key, connections, seconds, body_bytes=0):
     """Requests per second, and latencies in microseconds. Fails if any request failed."""
     command = ["wrk", "--threads", "1", "--connections", str(connections), "--duration", f"{seconds}s", "--latency"]
     if key:
         command += ["--header", f"Authorization: Bearer {key}"]
-    text = subprocess.run([*command, url], check=True, capture_output=True, text=True).stdout
+    if body_bytes:
+        command += ["--script", Path(__file__).with_name("post.lua")]
+    text = subprocess.run([*command, url, str(body_bytes)], check=True, capture_output=True, text=True).stdout
     if re.search(r"Non-2xx or 3xx responses|Socket errors", text):
         raise RuntimeError(f"requests to {url} failed:\n{text}")
     quantile = {}

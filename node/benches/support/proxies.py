@@ -33,7 +33,7 @@ http {{
     uwsgi_temp_path {dir}/uwsgi;
     scgi_temp_path {dir}/scgi;
     upstream function {{
-        server 127.0.0.1:{upstream};
+        server {upstream};
         keepalive 512;
         keepalive_requests 1000000000;
     }}
@@ -63,7 +63,8 @@ proxy_set_header x-forwarded-proto $scheme;
 proxy_set_header traceparent 00-$request_id-0123456789abcdef-01;
 proxy_set_header x-call-id $request_id;
 proxy_set_header x-start-time $msec;
-proxy_set_header muster-account caller;
+proxy_set_header host $http_host;
+proxy_set_header authorization "";
 proxy_set_header muster-invocation-id $request_id;
 add_header muster-node 1;
 add_header muster-instance i-0123456789abcdef;
@@ -87,9 +88,56 @@ defaults
     http-reuse always
 frontend clients
     bind 127.0.0.1:{port}
+    {headers}
     default_backend function
 backend function
-    server function 127.0.0.1:{upstream}
+    server function {upstream}
+"""
+
+HAPROXY_HEADERS = """
+unique-id-format %[uuid]
+http-request set-var(txn.start) date(0,us)
+http-request del-header authorization
+http-request set-header forwarded 'for=%ci;host="%[req.hdr(host)]";proto=http'
+option forwardfor
+http-request set-header x-forwarded-host %[req.hdr(host)]
+http-request set-header x-forwarded-prefix /function/warm
+http-request set-header x-forwarded-proto http
+http-request set-header traceparent 00-%[unique-id]-0123456789abcdef-01
+http-request set-header x-call-id %[unique-id]
+http-request set-header x-start-time %[var(txn.start)]
+http-request set-header muster-invocation-id %[unique-id]
+http-response add-header muster-node 1
+http-response add-header muster-instance i-0123456789abcdef
+http-response add-header muster-version 1
+http-response add-header muster-cold-start false
+http-response add-header muster-invocation-id %[unique-id]
+http-response add-header x-call-id %[unique-id]
+http-response add-header x-start-time %[var(txn.start)]
+"""
+
+# nginx as a function: one process that knows nothing of Muster but its address.
+NGINX_FUNCTION = """
+cd "$HOME"
+cat > nginx.conf <<END
+daemon off;
+master_process off;
+pid nginx.pid;
+events { worker_connections 4096; }
+http {
+    access_log off;
+    client_body_temp_path body;
+    proxy_temp_path proxy;
+    fastcgi_temp_path fastcgi;
+    uwsgi_temp_path uwsgi;
+    scgi_temp_path scgi;
+    server {
+        listen ${MUSTER_BIND_ADDRESS:-0.0.0.0}:$PORT;
+        return 200 "Hello, world!";
+    }
+}
+END
+exec "$0" -e stderr -p "$PWD" -c nginx.conf
 """
 
 
@@ -119,21 +167,29 @@ def find(program):
     return shutil.which(program, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin")
 
 
-def start_nginx(scope, upstream, workers, adds_headers):
-    """Returns the address, and the ids of its processes."""
-    template = NGINX.replace("{headers}", NGINX_HEADERS if adds_headers else "")
-    return start(scope, "nginx", template, upstream, workers, lambda config: ["-c", config, "-p", config.parent])
+def nginx_function():
+    """The spec of a function that is a stock nginx."""
+    return {"command": ["sh", "-ec", NGINX_FUNCTION, find("nginx")]}
 
 
-def start_haproxy(scope, upstream, workers):
+def start_nginx(scope, upstream, workers, adds_headers=True, host="127.0.0.1", account="caller"):
+    """Returns the address, and the ids of its processes. `upstream` is a port of `host`, and `account` may be None."""
+    headers = NGINX_HEADERS + (f"proxy_set_header muster-account {account};" if account else "")
+    template = NGINX.replace("{headers}", headers if adds_headers else "")
+    return start(scope, "nginx", template, f"{host}:{upstream}", workers, lambda config: ["-c", config, "-p", config.parent])
+
+
+def start_haproxy(scope, upstream, workers, host="127.0.0.1", account="caller"):
     """As `start_nginx`."""
-    return start(scope, "haproxy", HAPROXY, upstream, workers, lambda config: ["-db", "-f", config])
+    headers = HAPROXY_HEADERS + (f"http-request set-header muster-account {account}" if account else "")
+    template = HAPROXY.replace("{headers}", headers)
+    return start(scope, "haproxy", template, f"{host}:{upstream}", workers, lambda config: ["-db", "-f", config])
 
 
 def start(scope, name, template, upstream, workers, arguments):
-    directory = scope.dir / name
-    directory.mkdir()
     port = scope.port()
+    directory = scope.dir / f"{name}-{port}"
+    directory.mkdir()
     config = directory / f"{name}.conf"
     config.write_text(template.format(dir=directory, upstream=upstream, port=port, workers=workers))
     process = scope.start(name, [find(name), *arguments(config)])
