@@ -234,7 +234,8 @@ def write_36a0362(release: Release) -> None:
     release.keep_data()
 
 
-def write_d51ae4f(release: Release) -> None:
+def add_all_of_d51ae4f(release: Release) -> tuple[list[str], dict[str, Any]]:
+    """Returns the paths and the facts to record."""
     node, call = release.node, release.node.call
     # Otherwise the store reserves 64 MiB.
     release.settings.append("disk.keep_free_mb = 1")
@@ -302,12 +303,25 @@ def write_d51ae4f(release: Release) -> None:
     paths += [f"/v1/functions/{name}/versions" for name in release.versions]
     paths += [f"/v1/statements/{name}?period={month}" for name in ["alice", "bob"] for month in ["2026-01", "2026-05"]]
     paths += [f"/v1/invocations/{invocation}" for invocation in [*waiting[::100], large, *ended]]
-    release.record("version-1", paths, {"waiting": waiting, "large": large})
+    return paths, {"waiting": waiting, "large": large}
+
+
+def write_d51ae4f(release: Release) -> None:
+    release.record("version-1", *add_all_of_d51ae4f(release))
+    release.keep_data()
+
+
+def write_fa31001e(release: Release) -> None:
+    paths, facts = add_all_of_d51ae4f(release)
+    release.node.call("PUT", "/v1/services/db", {"address": "127.0.0.1:1", "accounts": ["alice"]})
+    spec: dict[str, Any] = {"command": ["faulty"], "serve_without_quorum": True, "startup_probe": False}
+    release.deploy("hosted", spec | {"services": ["db"], "disk_mb": 5, "body_max_bytes": 7})
+    release.record("version-4", [*paths, "/v1/services"], facts)
     release.keep_data()
 
 
 def main() -> None:
-    writers = {"36a0362": write_36a0362, "d51ae4f": write_d51ae4f}
+    writers = {"36a0362": write_36a0362, "d51ae4f": write_d51ae4f, "fa31001e": write_fa31001e}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", choices=writers)
     parser.add_argument("--binaries", type=Path, help="a debug build of the commit; by default it is built")

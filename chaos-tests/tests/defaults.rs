@@ -255,13 +255,15 @@ async fn packages_callbacks_and_anonymous_callers_are_limited() {
     let problem = until("the callback is refused", SOON, refused).await.unwrap();
     assert!(problem.contains("callbacks.allow_private") && receiver.received().is_empty(), "{problem}");
 
-    let spec =
-        FunctionSpec { public: true, concurrency: 200, timeout_ms: 60_000, ..functions::faulty("hang") };
+    let mut spec =
+        FunctionSpec { public: true, concurrency: 20, timeout_ms: 60_000, ..functions::faulty("hang") };
+    spec.scaling.max = 1;
     deploy(&cluster, "open", spec).await;
-    // The function never responds, so the only response is the refusal of the 101st request.
-    let anonymous = (0..101).map(|_| Box::pin(send(cluster.request(1, Method::GET, "/function/open", None))));
+    // The function never responds, so the only response is the refusal of the request after 20 slots and half a queue.
+    let anonymous = (0..521).map(|_| Box::pin(send(cluster.request(1, Method::GET, "/function/open", None))));
     let problem = select_all(anonymous).await.0.unwrap().problem.unwrap();
     assert!(problem.status == 429 && problem.detail.contains("anonymous_in_flight"), "{problem}");
+    assert!(problem.detail.starts_with("520 requests"), "{problem}");
 }
 
 const OPEN_FILES: Need = Need::new("open-files", || {

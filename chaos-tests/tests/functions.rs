@@ -6,6 +6,7 @@ pub(crate) mod guides;
 mod hosting;
 mod links;
 mod projects;
+mod reuse;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

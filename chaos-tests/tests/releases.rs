@@ -56,6 +56,19 @@ async fn a_backup_of_d51ae4f_restores() {
     runs_secrets_and_aliases(&host).await;
 }
 
+#[test]
+async fn a_store_and_a_backup_of_fa31001e_open() {
+    for from_backup in [false, true] {
+        let mut host = Host::of("fa31001e", "version-4").await;
+        if from_backup {
+            host.restore(&[]);
+        }
+        host.start().await;
+        has_everything(&host).await;
+        runs_secrets_and_aliases(&host).await;
+    }
+}
+
 /// 36a0362 wrote another snapshot format at each of its cluster versions.
 #[test]
 async fn backups_of_36a0362_restore_whole() {

@@ -295,3 +295,33 @@ async fn instances_that_end_while_their_node_stops_have_not_failed() {
     let ended = instances.iter().find(|known| known.id == instance.instance).unwrap();
     assert_eq!(ended.phase, "lost", "{instances:?}");
 }
+
+#[test]
+async fn learners_host_and_forward_invocations_and_see_each_other_fail() {
+    let cluster = Cluster::start(Settings::shipped().nodes(7)).await.unwrap();
+    let demoted = || async {
+        let members = cluster.members_at(1).await?.into_iter();
+        let learners: Vec<u64> = members.filter(|node| node.role == "learner").map(|node| node.id).collect();
+        <[u64; 2]>::try_from(learners).ok().context("not two learners")
+    };
+    let [entry, host] = until("two nodes are learners", SOON, demoted).await.unwrap();
+    await_quorum(&cluster, entry, 2, &[]).await;
+    for n in cluster.others(host) {
+        let drain =
+            cluster.request(entry, Method::PUT, &format!("/v1/nodes/{n}/drain"), Some(cluster.root_key()));
+        drain.send().await.unwrap().error_for_status().unwrap();
+    }
+    cluster.client().put_function("echo", &functions::faulty("echo")).await.unwrap();
+    text(&cluster, entry, "/function/echo").await.unwrap();
+
+    cluster.kill(host).unwrap();
+    let noticed = || async {
+        for n in cluster.others(host) {
+            let members = cluster.members_at(n).await?;
+            let lost = members.iter().filter(|node| node.silent && node.condition == "down");
+            ensure!(lost.map(|node| node.id).eq([host]), "node {n} sees {members:?}");
+        }
+        Ok(())
+    };
+    until("every node sees the failure", SOON, noticed).await.unwrap();
+}

@@ -247,6 +247,10 @@ impl Engine for Containers {
         Ok(404)
     }
 
+    async fn skips_bodies(&self, _: SocketAddr) -> bool {
+        true
+    }
+
     async fn probe(&self, _: SocketAddr, _: Option<&str>) -> Result<(), ReadinessError> {
         Ok(())
     }

@@ -1,7 +1,9 @@
 //! `muster functions`: list functions.
 
 use muster_client::List;
-use muster_client::api::{Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer};
+use muster_client::api::{
+    Affinity, Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, ReuseConnections,
+};
 
 use super::completion;
 use super::context::Context;
@@ -118,6 +120,20 @@ fn details(function: &Function) -> String {
         (false, Some(_)) => "accounts with a grant, and a service that signs its requests (webhook)",
         (false, None) => "accounts with a grant",
     };
+    let anonymous = [
+        spec.anonymous_in_flight.map(|limit| format!("{limit} in flight per node")),
+        spec.anonymous_requests_per_second.map(|limit| format!("{limit} a second per node and address")),
+    ];
+    let affinity = match &spec.affinity {
+        Some(Affinity { header: Some(name), .. }) => format!("header {name}"),
+        Some(Affinity { cookie: Some(name), .. }) => format!("cookie {name}"),
+        _ => String::new(),
+    };
+    let reuse = spec.reuse_connections.map_or("", |reuse| match reuse {
+        ReuseConnections::Auto => "reused if safe",
+        ReuseConnections::Always => "always reused",
+        ReuseConnections::Never => "not reused after a body or an anonymous request",
+    });
     let schedules = spec.schedules.iter().map(|schedule| schedule.name.as_str());
     Table::of_fields(&[
         ("Name", function.name.clone()),
@@ -146,6 +162,9 @@ fn details(function: &Function) -> String {
         ("Queue", format!("up to {} requests per node", spec.queue.max_waiting)),
         ("Payer", payer.to_owned()),
         ("Callers", callers.to_owned()),
+        ("Anonymous", Vec::from_iter(anonymous.into_iter().flatten()).join(", ")),
+        ("Affinity", affinity),
+        ("Connections", reuse.to_owned()),
         ("Secrets", spec.secrets.join(", ")),
         ("Services", spec.services.join(", ")),
         ("Egress", spec.egress.as_ref().map_or(String::new(), |to| format!("only [{}]", to.join(", ")))),

@@ -1,6 +1,7 @@
 //! Functions: create, change, read, delete.
 
 pub(super) mod spec;
+mod traffic;
 
 use axum::Json;
 use axum::extract::State;

@@ -97,7 +97,8 @@ pub enum EngineChoice {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Agent {
-    /// How often the load is reported to the leader. It is also reported at once when a request has to wait.
+    /// How often the load is reported to the leader. It is also reported at once when a request has to wait. A host
+    /// without requests may wait up to 500 ms.
     pub report_every_ms: u64,
     /// The longest interval between two comparisons of the running instances with the replicated state.
     pub reconcile_every_ms: u64,

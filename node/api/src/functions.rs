@@ -7,6 +7,7 @@ use serde::de::{self, Deserializer, Unexpected, Visitor};
 use serde::{Deserialize, Serialize};
 
 use crate::invocations::{EventFilter, Retry, Schedule};
+use crate::traffic::{Affinity, ReuseConnections};
 
 /// The specification of a function. It must have either `image` or `command`. All of its strings together may take at
 /// most 24 KiB.
@@ -151,10 +152,25 @@ pub struct FunctionSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body_max_bytes: Option<u64>,
     /// Whether a new version of an HTTP server without a `readiness_path` must respond to
-    /// `OPTIONS /.well-known/muster-probe` before it gets invocations. Responses omit it if true.
+    /// `OPTIONS /.well-known/muster-probe` before it gets invocations. If false, it gets no probe for
+    /// `reuse_connections` either. Responses omit it if true.
     #[serde(default = "defaults::startup_probe", skip_serializing_if = "Clone::clone")]
     #[cfg_attr(feature = "openapi", schema(default = true))]
     pub startup_probe: bool,
+    /// Whether an HTTP/1 connection to an instance is used again after a request with a body or an anonymous request. If
+    /// absent, `"auto"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reuse_connections: Option<ReuseConnections>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<Affinity>,
+    /// How many requests without an API key may run or wait at the same time, per node: 1 to 1,000,000. If absent, it
+    /// follows the function's capacity. A limit in `node.toml` caps it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anonymous_in_flight: Option<u32>,
+    /// How many requests without an API key one client address may send each second, per node: 1 to 1,000,000. If absent,
+    /// it follows the function's capacity. A limit in `node.toml` caps it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anonymous_requests_per_second: Option<u32>,
 }
 
 /// The defaults of all fields. It still needs an `image` or a `command`.

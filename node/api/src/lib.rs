@@ -20,6 +20,7 @@ mod secrets;
 mod services;
 mod sign_in;
 mod statements;
+mod traffic;
 mod usage;
 mod versions;
 
@@ -39,6 +40,7 @@ pub use secrets::*;
 pub use services::*;
 pub use sign_in::*;
 pub use statements::*;
+pub use traffic::*;
 pub use usage::*;
 pub use versions::*;
 

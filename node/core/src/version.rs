@@ -25,6 +25,7 @@ impl Version {
     /// Several commands follow other rules from this version on. Replicas of earlier releases know only the old ones.
     pub const THIRD: Version = Version(3);
     pub const FOURTH: Version = Version(4);
+    pub const FIFTH: Version = Version(5);
 
     #[must_use]
     pub fn next(self) -> Version {
@@ -54,7 +55,8 @@ pub struct Range {
 /// The versions that this release supports. Version 2 adds `serve_without_quorum` and the pause after a restore.
 /// Version 3 adds delays, abandoned attempts, more packages, and statements whose past is fixed. Version 4 adds
 /// services, what a function needs of its host, packages with dependencies, and the result of the startup probe.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(4) };
+/// Version 5 adds affinity, limits on anonymous requests, and the setting and the evidence for reusing connections.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(5) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

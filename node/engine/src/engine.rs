@@ -58,6 +58,12 @@ pub trait Engine: Send + Sync + Debug {
         readiness::first_response(addr, deadline).await
     }
 
+    /// Whether a probe shows that an instance skips unread request bodies. False also if it fails or closes the connection.
+    /// The caller must limit the time.
+    async fn skips_bodies(&self, addr: SocketAddr) -> bool {
+        crate::reuse_probe::skips_bodies(addr).await
+    }
+
     /// Where an instance listens. `None` if the engine cannot find it out.
     async fn listening(&self, _instance: InstanceId) -> Option<ListeningPorts> {
         None

@@ -28,6 +28,7 @@ pub mod package;
 mod process;
 mod reach;
 pub mod readiness;
+mod reuse_probe;
 mod sandbox;
 mod secrets;
 

@@ -38,8 +38,8 @@ pub enum ReadinessError {
 /// The pause between the first attempts. It is short, since each millisecond counts in a cold start. The timer rounds up to
 /// its next millisecond, so a pause of 1 ms would take two.
 const PAUSE_MIN: Duration = Duration::from_micros(10);
-/// Later pauses are this part of the time that has passed, so that they add at most 3 % to a cold start.
-const PAUSE_SHARE: u32 = 32;
+/// Later pauses are this part of the time that has passed, so that they add less than 1 % to a cold start.
+const PAUSE_SHARE: u32 = 128;
 /// The longest pause, for instances that start slowly.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The time limit of a single attempt, so that a lost packet does not use up the deadline.

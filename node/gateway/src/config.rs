@@ -27,11 +27,11 @@ pub struct Config {
     /// `Forwarded` and `X-Forwarded-…` headers reach functions, and limits per address count the client behind them.
     /// List only proxies that set these headers themselves.
     pub trusted_proxies: Vec<Network>,
-    /// The rate limit for requests to public functions without an API key, per client address (per /64 for IPv6): 1 to
-    /// 1,000,000. Further requests return 429.
+    /// The rate limit for requests without an API key, per client address (per /64 for IPv6) and for all functions
+    /// together, up to 1,000,000. Further requests return 429. With 0, each function's capacity or its own setting decides.
     pub anonymous_requests_per_second: u32,
-    /// How many requests without an API key may wait or run at the same time, per function: 1 to 1,000,000. Further
-    /// requests return 429.
+    /// How many requests without an API key may wait or run at the same time, per function, up to 1,000,000. A function
+    /// may set a lower limit. Further requests return 429. With 0, each function's capacity or its own setting decides.
     pub anonymous_in_flight: u32,
     /// The largest request body for a function without its own `body_max_bytes`, up to 1 TiB. A larger one returns 413.
     pub body_max_bytes: u64,
@@ -72,8 +72,8 @@ impl Default for Config {
             node: NodeId::default(),
             is_https: false,
             trusted_proxies: Vec::new(),
-            anonymous_requests_per_second: 200,
-            anonymous_in_flight: 100,
+            anonymous_requests_per_second: 0,
+            anonymous_in_flight: 0,
             body_max_bytes: 6 * 1024 * 1024,
             function_body_max_bytes: 1 << 30,
             replay_max_bytes: 64 * 1024,
@@ -109,8 +109,8 @@ impl Config {
         let head = u64::try_from(self.upstream_head_max_bytes).unwrap_or(u64::MAX);
         let metrics_functions = u64::try_from(self.metrics_functions_max).unwrap_or(u64::MAX);
         for (field, value, min, max) in [
-            ("anonymous_requests_per_second", self.anonymous_requests_per_second.into(), 1, 1_000_000),
-            ("anonymous_in_flight", self.anonymous_in_flight.into(), 1, 1_000_000),
+            ("anonymous_requests_per_second", self.anonymous_requests_per_second.into(), 0, 1_000_000),
+            ("anonymous_in_flight", self.anonymous_in_flight.into(), 0, 1_000_000),
             ("body_max_bytes", self.body_max_bytes, 1, 1 << 40),
             ("function_body_max_bytes", self.function_body_max_bytes, 1, 1 << 40),
             ("replay_max_bytes", self.replay_max_bytes, 0, 16 << 20),

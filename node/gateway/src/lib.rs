@@ -54,6 +54,7 @@ pub use gateway::Gateway;
 pub use headers::api_key::{BadCredentials, api_key, bearer_token, no_api_key};
 pub use headers::forwarded::Network;
 pub use instance::jobs::Job;
+pub use instance::reuse::Reuse;
 pub use invocation::background::{AttemptResult, BackgroundAdmission, retry_after};
 pub use invocation::background_request::{BackgroundRequest, MaySend, Waiter};
 pub use invocation::simulation::{Reservation, SlotRefusal};
@@ -64,4 +65,10 @@ pub use queue::instances::{Instances, ReadyInstance};
 /// Whether [`Gateway::handle`] must answer a request of the public listener.
 pub fn is_invocation<B>(request: &Request<B>) -> bool {
     request.uri().path().starts_with(headers::prefix::PREFIX)
+}
+
+/// Whether a request of the peer listener is a part of an invocation.
+pub fn is_for_gateway<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path();
+    path.starts_with("/peer/gateway/") && path != muster_net::peers::GREETING_PATH
 }

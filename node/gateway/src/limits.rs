@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use muster_net::workers::Home;
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -34,9 +35,13 @@ impl Removal {
     }
 
     fn alarms(&self, deadline: Instant) -> Alarms {
-        let Some(mut alarms) = self.spare.lock().pop() else {
+        let (home, mut spare) = (Home::current(), self.spare.lock());
+        let found =
+            spare.iter().rposition(|alarms| alarms.home == home).map(|index| spare.swap_remove(index));
+        drop(spare);
+        let Some(mut alarms) = found else {
             let removed = FuturesUnordered::from_iter([self.token.clone().cancelled_owned()]);
-            return Alarms { deadline: Box::pin(sleep_until(deadline)), removed };
+            return Alarms { home, deadline: Box::pin(sleep_until(deadline)), removed };
         };
         alarms.deadline.as_mut().reset(deadline);
         alarms
@@ -44,6 +49,8 @@ impl Removal {
 }
 
 struct Alarms {
+    /// The runtime of the timer.
+    home: Home,
     deadline: Pin<Box<Sleep>>,
     /// One future. The set polls it only after it was woken, which saves the locks of the token.
     removed: FuturesUnordered<WaitForCancellationFutureOwned>,

@@ -6,6 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use muster_core::ClusterState;
+use muster_core::nodes::Nodes;
+use muster_net::tasks::tick_within;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::admission::admit::crash_loop;
@@ -21,6 +23,8 @@ const TICK: Duration = Duration::from_millis(250);
 const REMOVE_POOLS_EVERY: u64 = 40;
 /// Ticks between two greetings to other nodes: less than half of [`muster_net::peers::IDLE_TIMEOUT`].
 const KEEP_WARM_EVERY: u64 = 16;
+/// A larger cluster connects on demand, because the pairs of nodes grow with the square.
+const KEEP_WARM_NODES_MAX: usize = 9;
 const NO_QUORUM_RETRY_S: u64 = 2;
 /// A node counts as cut off after this long without a quorum, which by default is before its permission lease ends.
 const CUT_OFF_AFTER: Duration = Duration::from_millis(500);
@@ -30,7 +34,12 @@ impl Gateway {
     /// requests stay queued until their deadlines. Ends when the gateway is dropped.
     pub fn recheck_queues(self: &Arc<Self>) -> impl Future<Output = ()> + Send + use<> {
         let (gateway, mut changes) = (Arc::downgrade(self), self.control.changes());
-        let mut rechecks = Rechecks { tick: 0, next_tick: Instant::now(), no_quorum_since: None };
+        let mut rechecks = Rechecks {
+            tick: 0,
+            next_tick: Instant::now(),
+            no_quorum_since: None,
+            observed: Nodes::default(),
+        };
         // Not `tasks::on_change`: the ticks must go on after consensus has stopped, to fail the requests that still wait.
         async move {
             loop {
@@ -53,21 +62,30 @@ struct Rechecks {
     /// Changes of the state do not postpone it.
     next_tick: Instant,
     no_quorum_since: Option<Instant>,
+    /// The nodes of the last round.
+    observed: Nodes,
 }
 
 impl Rechecks {
     fn round(&mut self, gateway: &Arc<Gateway>) {
         let (state, now) = (gateway.control.state(), Instant::now());
-        gateway.remote.observe(&state);
+        // This visits every node. It also closes idle connections.
+        if self.observed != state.nodes || now >= self.next_tick && self.tick.is_multiple_of(KEEP_WARM_EVERY)
+        {
+            self.observed = state.nodes.clone();
+            gateway.remote.observe(&state);
+        }
         if now >= self.next_tick {
             self.tick += 1;
-            self.next_tick = now + TICK;
+            self.next_tick = tick_within(TICK);
             clean_up(gateway, &state, self.tick);
             self.no_quorum_since = match gateway.control.has_quorum() {
                 true => None,
                 false => self.no_quorum_since.or(Some(now)),
             };
-            let is_cut_off = self.no_quorum_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
+            // Rounded to the nearest tick.
+            let is_cut_off =
+                self.no_quorum_since.is_some_and(|since| since.elapsed() + TICK / 2 >= CUT_OFF_AFTER);
             gateway.is_cut_off.store(is_cut_off, Relaxed);
         }
         if gateway.metrics.waiting.load(Relaxed) > 0 {
@@ -85,7 +103,7 @@ impl Rechecks {
 fn clean_up(gateway: &Gateway, state: &ClusterState, tick: u64) {
     let expired = gateway.instances.promised.expire(Duration::from_millis(gateway.config.token_ttl_ms));
     gateway.metrics.tokens_expired.fetch_add(expired as u64, Relaxed);
-    if tick % KEEP_WARM_EVERY == 1 {
+    if tick % KEEP_WARM_EVERY == 1 && state.nodes.iter().count() <= KEEP_WARM_NODES_MAX {
         gateway.remote.keep_warm(state, gateway.config.node);
     }
     if tick.is_multiple_of(REMOVE_POOLS_EVERY) {

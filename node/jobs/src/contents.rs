@@ -272,7 +272,7 @@ impl Contents {
         let mut unused: BTreeMap<PackageDigest, Instant> = BTreeMap::new();
         every(REMOVE_EVERY, async move || {
             // A replica that has not caught up does not know new calls, whose files must stay.
-            if self.consensus.linearize().await.is_err() {
+            if !self.consensus.has_quorum() {
                 return;
             }
             let present = match files.list() {

@@ -98,9 +98,8 @@ impl Copies {
 
     /// The nodes that keep copies.
     fn holders(&self) -> BTreeSet<NodeId> {
-        let members = self.consensus.status().members;
-        let with_vote = |vote| members.iter().filter(move |(_, it)| it.voter == vote).map(|(id, _)| *id);
-        let count = with_vote(true).count().max(HOLDERS_MIN);
-        with_vote(true).chain(with_vote(false)).take(count).collect()
+        let members = self.consensus.role().borrow().membership_config.clone();
+        let count = members.voter_ids().count().max(HOLDERS_MIN);
+        members.voter_ids().chain(members.membership().learner_ids()).take(count).collect()
     }
 }

@@ -62,7 +62,15 @@ pub(crate) async fn serve_peers(listener: TcpListener, tls: PeerTls, services: S
     let (tls, stop) = (ListenerTls::Peers(tls, peer_warnings.clone()), tasks.stop_token());
     let is_member = move |node| consensus.with_state(|state| !state.members.is_removed(node));
     let server = muster_net::rpc::Server::new(router, peer_warnings, is_member);
-    let handler = move |request, caller| server.handle(request, caller);
+    let handler = move |request: Request<Incoming>, caller: Caller| {
+        let (connection, is_invocation) =
+            (Arc::clone(&caller.connection), muster_gateway::is_for_gateway(&request));
+        let responding = server.handle(request, caller);
+        async move {
+            connection.choose_thread(is_invocation).await;
+            responding.await
+        }
+    };
     let limits = Limits::for_peers(OpenFiles::of_process().peer_connections());
     muster_net::serve(listener, tls, handler, limits, stop).await;
 }
@@ -98,6 +106,7 @@ impl PublicService {
         let (uri, remote) = (request.uri().clone(), caller.address);
         let identified = app.identities.replace_token(request.headers_mut()).await;
         let (is_call, is_invocation) = (is_call(&request), muster_gateway::is_invocation(&request));
+        caller.connection.choose_thread(is_invocation && !is_call).await;
         let refuse = |error: ApiError| error.into_response().map(Body::stream);
         let response = if let Err(error) = identified {
             refuse(error.into())

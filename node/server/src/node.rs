@@ -63,6 +63,7 @@ impl Node {
         mut config: Config,
         engines: impl FnOnce(&Config) -> Box<dyn EngineConnector>,
     ) -> anyhow::Result<Self> {
+        muster_net::tasks::start_ticks();
         let public_tls = public_tls(&config)?;
         let limits = config.http.limits(OpenFiles::raise()?);
         let public_listener = listen(config.http.listen)?;

@@ -10,8 +10,11 @@ use muster_core::units::Millis;
 use muster_jobs::CronSchedule;
 use serde_json::Value;
 
+use super::traffic;
+
 pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
     let invalid = |field: &str, problem: &str| InvalidSpec { field: field.into(), problem: problem.into() };
+    let traffic = Box::new(traffic::from_api(&spec)?);
     let package = spec.package.as_deref().map(str::parse::<PackageDigest>).transpose();
     let package = package.map_err(|error| invalid("package", error.rule))?;
     let program = match (spec.image, spec.command) {
@@ -114,6 +117,7 @@ pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
             body_max_bytes: spec.body_max_bytes,
             skips_probe: !spec.startup_probe,
         }),
+        traffic,
     };
     domain.validate()?;
     Ok(domain)
@@ -285,6 +289,10 @@ pub(crate) fn to_api(spec: &Spec) -> api::FunctionSpec {
         disk_mb: spec.hosting.disk_mb,
         body_max_bytes: spec.hosting.body_max_bytes,
         startup_probe: !spec.hosting.skips_probe,
+        reuse_connections: spec.traffic.reuse_connections.map(traffic::reuse_to_api),
+        affinity: spec.traffic.affinity.as_ref().map(traffic::affinity_to_api),
+        anonymous_in_flight: spec.traffic.anonymous_in_flight,
+        anonymous_requests_per_second: spec.traffic.anonymous_requests_per_second,
     }
 }
 
@@ -351,6 +359,10 @@ mod tests {
             r#"{"command":["a"],"protocol":"lines"}"#,
             r#"{"image":"a:b","services":["db"],"egress":[],"placement":{"disk":"ssd"}}"#,
             r#"{"image":"a:b","disk_mb":5,"body_max_bytes":7,"startup_probe":false}"#,
+            r#"{"image":"a:b","reuse_connections":"auto","affinity":{"header":"Mcp-Session-Id"}}"#,
+            r#"{"image":"a:b","reuse_connections":"always","affinity":{"cookie":"io"}}"#,
+            r#"{"image":"a:b","reuse_connections":"never","anonymous_in_flight":1}"#,
+            r#"{"image":"a:b","anonymous_requests_per_second":1000000}"#,
             r#"{"image":"a:b","rate":{"requests_per_second":5}}"#,
             r#"{"image":"a:b","scaling":{"keep_alive_ms":"adaptive","step":3}}"#,
             r#"{"image":"a:b","retry":{"attempts":2},"on_success":"b","on_failure":"https://a.example/x"}"#,
@@ -378,6 +390,12 @@ mod tests {
             (r#"{"image":"a","egress":["https://a.example"]}"#, "egress"),
             (r#"{"image":"a","disk_mb":0}"#, "disk_mb"),
             (r#"{"image":"a","body_max_bytes":0}"#, "body_max_bytes"),
+            (r#"{"image":"a","affinity":{}}"#, "affinity"),
+            (r#"{"image":"a","affinity":{"header":"a","cookie":"b"}}"#, "affinity"),
+            (r#"{"image":"a","affinity":{"header":"Upgrade"}}"#, "affinity.header"),
+            (r#"{"image":"a","affinity":{"cookie":""}}"#, "affinity.cookie"),
+            (r#"{"image":"a","anonymous_in_flight":0}"#, "anonymous_in_flight"),
+            (r#"{"image":"a","anonymous_requests_per_second":1000001}"#, "anonymous_requests_per_second"),
             (r#"{"image":"a","on_success":"ftp://a"}"#, "on_success"),
             (r#"{"image":"a","retry":{"attempts":0}}"#, "retry.attempts"),
             (r#"{"image":"a","schedules":[{"name":"a","cron":"x"}]}"#, "schedules.cron"),

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
 use super::startup::{Failure, Startup};
-use super::{probe, reach};
+use super::{probe, reach, reuse};
 use crate::images::ProvisionError;
 
 /// How long the report that an instance has ended waits for the instance's usage to be in the ledger. Later usage is
@@ -169,18 +169,19 @@ async fn start(
         }
         // The engine gives up at the deadline, too, and then says why.
         match timeout_at(deadline + GIVE_UP_AFTER, starting).await {
-            Ok(started) => started,
+            Ok(Ok(addr)) => Ok((addr, reuse::decide(context, instance, addr).await)),
+            Ok(Err(failure)) => Err(failure),
             Err(_elapsed) => Err(startup.too_late(limit, None).await),
         }
     };
-    let started: Result<SocketAddr, Failure> = tokio::select! {
+    let started: Result<_, Failure> = tokio::select! {
         started = starting => started,
         never = startup.report() => match never {},
         () = cancel.cancelled() => return Outcome::Cancelled,
     };
     match started {
-        Ok(addr) => {
-            context.gateway.instances().add(ReadyInstance {
+        Ok((addr, reuse)) => {
+            let ready = ReadyInstance {
                 instance: id,
                 generation: instance.generation,
                 callee: instance.callee(),
@@ -192,7 +193,8 @@ async fn start(
                 maybe_paused: running.is_some_and(|found| found.paused),
                 protocol: spec.as_ref().map_or(Protocol::Http1, |spec| spec.protocol),
                 connection_token: token,
-            });
+            };
+            context.gateway.instances().add_with(ready, reuse);
             if instance.phase.is_launching() {
                 mark(
                     context,

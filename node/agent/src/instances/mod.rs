@@ -16,6 +16,7 @@ mod log_gc;
 mod probe;
 mod reach;
 mod report;
+mod reuse;
 mod startup;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,10 +29,10 @@ use muster_core::ids::InstanceId;
 use muster_core::instances;
 use muster_core::reconcile::{self, AgentAction, FoundInstance, FoundPhase};
 use muster_engine::{LocalInstance, RunState};
-use muster_net::tasks::{Retry, Tasks};
+use muster_net::tasks::{Retry, Tasks, tick_within};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use abandoned::AbandonedWork;
@@ -133,9 +134,8 @@ impl Agent {
             forwarders.spawn(forward(engine.changes(), Arc::clone(&engine_changed)));
         }
         let mut states = self.context.consensus.changes();
-        let mut interval =
-            tokio::time::interval(Duration::from_millis(self.context.settings.reconcile_every_ms));
-        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let list_every = Duration::from_millis(self.context.settings.reconcile_every_ms);
+        let mut list_at = Instant::now();
         let mut state_changed = false;
         let mut compare_at = Instant::now();
         loop {
@@ -153,7 +153,10 @@ impl Agent {
                 }
                 () = gateway.instances().job_stopped() => self.report_abandoned(),
                 () = engine_changed.notified() => self.listings.request(),
-                _ = interval.tick() => self.listings.request(),
+                () = sleep_until(list_at) => {
+                    list_at = tick_within(list_every);
+                    self.listings.request();
+                }
                 Some(finished) = self.actions.join_next() => {
                     self.finish(finished.expect("an action does not panic"));
                     self.listings.request();

@@ -7,9 +7,9 @@ use std::time::Duration;
 use muster_core::functions::Source;
 use muster_core::ids::FunctionName;
 use muster_core::observation::NodeReport;
-use muster_net::tasks::repeat;
+use muster_net::tasks::{repeat, tick_within};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::context::Context;
 
@@ -35,12 +35,25 @@ pub(super) async fn run(context: Arc<Context>) {
 async fn send_reports(context: Arc<Context>, images: watch::Receiver<BTreeSet<String>>) {
     let every = Duration::from_millis(context.settings.report_every_ms);
     let pressure = context.gateway.queue_grew();
+    let idle_every = every.max(context.controller.idle_report_interval());
+    let mut completed = 0;
     loop {
         let report = report(&context, &images.borrow());
+        let before = std::mem::replace(
+            &mut completed,
+            report.instances.iter().map(|load| load.completed).sum::<u64>(),
+        );
+        let is_idle = completed == before
+            && report.queues.is_empty()
+            && report.instances.iter().all(|load| load.in_flight == 0);
+        let next = tick_within(if is_idle { idle_every } else { every });
         context.controller.report(report).await;
-        tokio::time::sleep(PAUSE).await;
+        let earliest = Instant::now() + PAUSE;
         // Both the end of the interval and a waiting request cause a report.
-        let _elapsed = timeout(every, pressure.notified()).await;
+        let _elapsed = timeout_at(next, pressure.notified()).await;
+        if Instant::now() < earliest {
+            sleep_until(earliest).await;
+        }
     }
 }
 

@@ -105,8 +105,11 @@ impl Packages {
         let pause = REMOVE_EVERY.min(self.keep_unused.max(Duration::from_millis(100)));
         every(pause, async move || {
             self.propose_removals().await;
-            // A replica that has not caught up does not know new packages, which must stay.
-            if self.consensus.linearize().await.is_err() {
+            // A replica that has not caught up does not know new packages, which must stay. With a lease it lags by less than
+            // they are kept, unless that is set very short.
+            let is_recent =
+                self.consensus.holds_lease() && self.consensus.had_quorum_within(self.keep_unused / 2);
+            if !is_recent && self.consensus.linearize().await.is_err() {
                 return;
             }
             let known: BTreeSet<PackageDigest> =

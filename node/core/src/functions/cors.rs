@@ -112,7 +112,7 @@ fn is_origin(text: &str) -> bool {
 }
 
 /// A token of RFC 9110, section 5.6.2. Includes `*`.
-fn is_token(text: &str) -> bool {
+pub(super) fn is_token(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     !text.is_empty() && text.bytes().all(is_allowed)
 }

@@ -10,10 +10,12 @@ mod health;
 mod hosting;
 mod image;
 mod renewal;
+mod reuse_evidence;
 mod rollback;
 mod routes;
 mod scaling;
 mod spec;
+mod traffic;
 mod webhook;
 
 use std::collections::BTreeMap;
@@ -31,9 +33,11 @@ pub use event_filter::EventFilter;
 pub use health::*;
 pub use hosting::*;
 pub use image::*;
+pub use reuse_evidence::ReuseEvidence;
 pub use routes::*;
 pub use scaling::*;
 pub use spec::*;
+pub use traffic::*;
 pub use webhook::*;
 
 pub use crate::rejection::InvalidSpec;
@@ -120,6 +124,12 @@ pub enum Command {
         name: FunctionName,
         change: ChangeId,
     },
+    /// Adds to [`Version::reuse`].
+    RecordReuse {
+        name: FunctionName,
+        change: ChangeId,
+        evidence: ReuseEvidence,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,6 +160,8 @@ pub struct Version {
     /// Whether it has responded to the startup probe with another status than 500. Then a later version must do so too.
     #[serde(with = "Since::<4>")]
     pub passed_probe: bool,
+    #[serde(with = "Since::<5>")]
+    pub reuse: ReuseEvidence,
 }
 
 /// The parts of a deployment besides the spec.
@@ -182,6 +194,7 @@ impl Deployment {
             restores: None,
             has_worked: false,
             passed_probe: false,
+            reuse: ReuseEvidence::default(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! New versions without a new spec.
 
-use super::{Function, Functions, Version};
+use super::{Function, Functions, ReuseEvidence, Version};
 use crate::accounts::Limits;
 use crate::ids::{ChangeId, FunctionName};
 use crate::units::Timestamp;
@@ -22,6 +22,7 @@ impl Functions {
             created_at: now,
             has_worked: false,
             passed_probe: false,
+            reuse: ReuseEvidence::default(),
             ..current
         });
         self.fit_and_replace(name, function, limits).expect("the spec has not grown");

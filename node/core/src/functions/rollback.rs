@@ -3,7 +3,7 @@
 use std::iter::successors;
 use std::sync::Arc;
 
-use super::{Function, Functions, Version};
+use super::{Function, Functions, ReuseEvidence, Version};
 use crate::accounts::Limits;
 use crate::ids::{AccountName, ChangeId, FunctionName};
 use crate::rejection::Rejection;
@@ -95,6 +95,7 @@ impl Functions {
             restores: Some(old.number),
             has_worked: false,
             passed_probe: false,
+            reuse: ReuseEvidence::default(),
         };
         function.add_version(restored);
         self.fit_and_replace(name, function, limits)?;

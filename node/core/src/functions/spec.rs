@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Background, Cors, Hosting, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Webhook};
+use super::{Background, Cors, Hosting, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Traffic, Webhook};
 use crate::ids::{FunctionName, PackageDigest};
 use crate::layout::Since;
 use crate::rejection::InvalidSpec;
@@ -189,6 +189,8 @@ pub struct Spec {
     pub serve_without_quorum: bool,
     #[serde(with = "Since::<4>")]
     pub hosting: Box<Hosting>,
+    #[serde(with = "Since::<5>")]
+    pub traffic: Box<Traffic>,
 }
 
 /// Replaces settings of the function's image. `None`: the image decides.
@@ -310,6 +312,7 @@ impl Spec {
             annotations: BTreeMap::new(),
             serve_without_quorum: false,
             hosting: Box::default(),
+            traffic: Box::default(),
         }
     }
 
@@ -339,6 +342,7 @@ impl Spec {
         self.validate_routes()?;
         self.validate_container()?;
         self.hosting.validate()?;
+        self.traffic.validate()?;
         within("labels", self.labels.len() as u64, 0, LABELS_MAX as u64)?;
         within("annotations", self.annotations.len() as u64, 0, LABELS_MAX as u64)?;
         check(
@@ -470,6 +474,7 @@ impl Spec {
             .chain(routes)
             .chain(labels)
             .chain(self.hosting.texts())
+            .chain(self.traffic.texts())
     }
 
     fn text_bytes(&self) -> usize {

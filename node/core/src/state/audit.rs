@@ -191,7 +191,7 @@ fn function(command: &functions::Command) -> Option<Change> {
             format_args!("{name}:{alias}"),
             format_args!("version {}", calls.version),
         ),
-        C::Pin { .. } | C::PassProbe { .. } | C::Start { .. } => return None,
+        C::Pin { .. } | C::PassProbe { .. } | C::RecordReuse { .. } | C::Start { .. } => return None,
     })
 }
 

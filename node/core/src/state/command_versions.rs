@@ -112,6 +112,7 @@ impl Command {
             Command::Calls(calls::Command::Stopped { .. }) => Version(3),
             Command::Services(services::Command::Put { .. } | services::Command::Delete { .. })
             | Command::Functions(functions::Command::PassProbe { .. }) => Version(4),
+            Command::Functions(functions::Command::RecordReuse { .. }) => Version(5),
             Command::By { command, .. } => command.variant_version(),
             // Members that support version `to` may still run the previous one when this command is written.
             Command::Version(version::Command::Raise { to }) => to.previous(),

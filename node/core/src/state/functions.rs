@@ -52,6 +52,10 @@ impl ClusterState {
                 self.functions.pass_probe(name, *change)?;
                 Ok(Reply::Done)
             }
+            Command::RecordReuse { name, change, evidence } => {
+                self.functions.record_reuse(name, *change, *evidence)?;
+                Ok(Reply::Done)
+            }
             Command::RollBack { .. }
             | Command::SetAlias { .. }
             | Command::DeleteAlias { .. }

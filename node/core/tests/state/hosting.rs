@@ -1,7 +1,7 @@
-//! Services, placement, shared dependencies and file times.
+//! Services, placement, shared dependencies, file times and the reuse probe.
 
 use muster_core::accounts::{self, Role};
-use muster_core::functions::{self, Hosting, Program, Source, Spec};
+use muster_core::functions::{self, Hosting, Program, ReuseEvidence, Source, Spec};
 use muster_core::ids::{ChangeId, FunctionName, PackageDigest};
 use muster_core::packages::{self, Sizes};
 use muster_core::rejection::Rejection;
@@ -107,4 +107,28 @@ fn versions_of_the_same_second_have_different_file_times() {
     }
     let (function, now) = (world.state.functions.get("app").unwrap(), world.state.clock.0 / 1000);
     assert_eq!([1, 2, 3].map(|number| function.file_time(number)), [now, now + 1, now + 2]);
+}
+
+#[test]
+fn evidence_against_reuse_prevails_until_the_next_version() {
+    use ReuseEvidence::{Missing, Safe, Unsafe};
+    let mut world = example().upgraded();
+    let known = |world: &World| world.state.functions.get("app").unwrap().current().reuse;
+    deploy(&mut world, 1, spec(None, Hosting::default())).unwrap();
+    let [second, third] = [2, 3].map(|attempts| Missing { attempts });
+    for (evidence, kept, is_wanted) in [
+        (second, second, true),
+        (second.after_timeout(), third, false),
+        (Safe, Safe, false),
+        (second, Safe, false),
+        (Unsafe, Unsafe, false),
+        (Safe, Unsafe, false),
+    ] {
+        let (name, change) = (FunctionName::new("app").unwrap(), ChangeId(1));
+        run(&mut world, Command::Functions(functions::Command::RecordReuse { name, change, evidence }))
+            .unwrap();
+        assert_eq!((known(&world), known(&world).is_wanted()), (kept, is_wanted));
+    }
+    deploy(&mut world, 2, spec(None, Hosting::default())).unwrap();
+    assert!(known(&world).is_wanted());
 }

@@ -1,13 +1,14 @@
 //! Limits requests without an API key, so that anonymous callers leave capacity for callers that have one. The limits
 //! apply to each node.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
+use muster_core::functions::Spec;
 use muster_core::ids::FunctionName;
 use muster_net::network;
 use parking_lot::Mutex;
@@ -22,6 +23,10 @@ use crate::error::{ErrorKind, InvocationError};
 const ADDRESSES_MAX: usize = 100_000;
 /// An address may send the requests of one second at once.
 const BURST: Duration = Duration::from_secs(1);
+/// What a slot can serve if a request takes 0.2 ms.
+const PER_SECOND_PER_SLOT: u32 = 5_000;
+/// A browser loads a page with this many requests at once, however small the function is.
+const IN_FLIGHT_MIN: u32 = 100;
 const RETRY_AFTER_S: u64 = 1;
 /// Memory for bodies whose signatures are not verified yet, in KiB.
 const UNVERIFIED_KIB: u32 = 256 << 10;
@@ -30,10 +35,11 @@ const UNVERIFIED_KIB_PER_ADDRESS: u32 = UNVERIFIED_KIB / 8;
 
 #[derive(Debug)]
 pub(crate) struct AnonymousLimits {
-    per_second: u32,
-    in_flight_max: u32,
+    /// The operator's limits.
+    per_second: Option<u32>,
+    in_flight_max: Option<u32>,
     rates: Mutex<Rates>,
-    in_flight: Mutex<HashMap<FunctionName, u32>>,
+    in_flight: Mutex<BTreeMap<FunctionName, u32>>,
     unverified: Arc<Semaphore>,
     unverified_by: Mutex<HashMap<IpAddr, u32>>,
 }
@@ -51,9 +57,12 @@ pub(crate) struct UnverifiedMemory {
 /// generic cell rate algorithm.
 #[derive(Debug)]
 struct Rates {
-    due: HashMap<IpAddr, Instant>,
+    due: HashMap<Sender, Instant>,
     cleaned_at: Instant,
 }
+
+/// An address, and the function that it invokes. `None` for all functions together.
+type Sender = (IpAddr, Option<FunctionName>);
 
 /// A request without a key that was admitted. It is in flight until this is dropped.
 #[derive(Debug)]
@@ -65,8 +74,8 @@ pub(crate) struct Permit {
 impl AnonymousLimits {
     pub(crate) fn new(config: &Config) -> Arc<Self> {
         Arc::new(AnonymousLimits {
-            per_second: config.anonymous_requests_per_second,
-            in_flight_max: config.anonymous_in_flight,
+            per_second: Some(config.anonymous_requests_per_second).filter(|limit| *limit > 0),
+            in_flight_max: Some(config.anonymous_in_flight).filter(|limit| *limit > 0),
             rates: Mutex::new(Rates { due: HashMap::new(), cleaned_at: Instant::now() }),
             in_flight: Mutex::default(),
             unverified: Arc::new(Semaphore::new(UNVERIFIED_KIB as usize)),
@@ -79,24 +88,40 @@ impl AnonymousLimits {
         self: &Arc<Self>,
         client: IpAddr,
         function: &FunctionName,
+        spec: &Spec,
     ) -> Result<Permit, InvocationError> {
         let refused = |detail: String| {
             Err(InvocationError::not_started(ErrorKind::RateLimited, detail).retry_after(RETRY_AFTER_S))
         };
-        if !self.rates.lock().admits(network(client), self.per_second) {
-            return refused(format!(
-                "this node accepts {} requests per second from one address without an API key \
-                 (`gateway.anonymous_requests_per_second`)",
-                self.per_second
-            ));
+        let (client, slots) = (network(client), spec.scaling.max.saturating_mul(spec.concurrency).max(1));
+        let by_capacity = self.per_second.is_none().then(|| slots.saturating_mul(PER_SECOND_PER_SLOT));
+        for (limit, function, setting) in [
+            (spec.traffic.anonymous_requests_per_second.or(by_capacity), Some(function), "the function's `"),
+            (self.per_second, None, "`gateway."),
+        ] {
+            if let Some(limit) = limit
+                && !self.rates.lock().admits((client, function.cloned()), limit)
+            {
+                return refused(format!(
+                    "this node accepts {limit} requests per second from one address without an API key \
+                     ({setting}anonymous_requests_per_second`)"
+                ));
+            }
         }
+        let (limit, setting) = match (spec.traffic.anonymous_in_flight, self.in_flight_max) {
+            (own, Some(max)) if own.is_none_or(|own| own > max) => (max, "`gateway."),
+            // Half of the queue is left for callers with a key.
+            (own, _) => (
+                own.unwrap_or(slots.saturating_add(spec.max_waiting / 2).max(IN_FLIGHT_MIN)),
+                "the function's `",
+            ),
+        };
         let mut in_flight = self.in_flight.lock();
         let count = in_flight.entry(function.clone()).or_default();
-        if *count >= self.in_flight_max {
+        if *count >= limit {
             return refused(format!(
-                "{} requests without an API key are in flight to `{function}` through this node, which is the limit \
-                 (`gateway.anonymous_in_flight`)",
-                self.in_flight_max
+                "{limit} requests without an API key are in flight to `{function}` through this node, which is the limit \
+                 ({setting}anonymous_in_flight`)"
             ));
         }
         *count += 1;
@@ -150,27 +175,64 @@ impl Drop for Permit {
 }
 
 impl Rates {
-    fn admits(&mut self, client: IpAddr, per_second: u32) -> bool {
+    fn admits(&mut self, sender: Sender, per_second: u32) -> bool {
         let now = Instant::now();
         if self.due.len() >= ADDRESSES_MAX && now.duration_since(self.cleaned_at) >= BURST {
             self.due.retain(|_, due| *due > now);
             self.cleaned_at = now;
         }
-        let due = self.due.get(&client).map_or(now, |due| (*due).max(now));
-        let next = due + BURST / per_second;
-        if next > now + BURST {
-            return false;
+        let Some(due) = self.due.get_mut(&sender) else {
+            if self.due.len() < ADDRESSES_MAX {
+                self.due.insert(sender, now + BURST / per_second);
+            }
+            return true;
+        };
+        let next = (*due).max(now) + BURST / per_second;
+        let is_admitted = next <= now + BURST;
+        if is_admitted {
+            *due = next;
         }
-        if self.due.len() < ADDRESSES_MAX || self.due.contains_key(&client) {
-            self.due.insert(client, next);
-        }
-        true
+        is_admitted
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use muster_core::functions::Program;
+
     use super::*;
+
+    fn spec() -> Spec {
+        Spec::new(Program::Command(vec!["function".into()]).into())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn limits_follow_the_capacity_unless_the_function_or_the_operator_sets_them() {
+        for (slots, max_waiting, own, operator, in_flight, per_second) in [
+            (1, 0, None, 0, 100, 5_000),
+            (4, 1_000, None, 0, 504, 20_000),
+            (4, 1_000, Some(10), 0, 10, 10),
+            (1, 0, Some(8_000), 0, 8_000, 8_000),
+            (1, 0, None, 8_000, 8_000, 8_000),
+            (1, 0, Some(10), 20, 10, 10),
+            (1, 0, Some(40), 20, 20, 20),
+        ] {
+            let (mut spec, mut config) = (Spec { max_waiting, ..spec() }, Config::default());
+            spec.scaling.max = slots;
+            let admitted = |config: &Config, spec: &Spec, is_kept: bool| {
+                let (limits, name) = (AnonymousLimits::new(config), FunctionName::new("f").unwrap());
+                // Requests that stay in flight each have an address of their own.
+                let address = |number: u32| IpAddr::from((number * u32::from(is_kept)).to_be_bytes());
+                let permits = (0..).map_while(|number| limits.admit(address(number), &name, spec).ok());
+                permits.map(|permit| is_kept.then_some(permit)).collect::<Vec<_>>().len()
+            };
+            (spec.traffic.anonymous_in_flight, config.anonymous_in_flight) = (own, operator);
+            (spec.traffic.anonymous_requests_per_second, config.anonymous_requests_per_second) =
+                (own, operator);
+            let found = (admitted(&config, &spec, true), admitted(&config, &spec, false));
+            assert_eq!(found, (in_flight, per_second), "{slots} slots, {own:?}, {operator}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn each_address_and_each_function_has_a_limit() {
@@ -179,7 +241,7 @@ mod tests {
         let [alpha, beta] = ["alpha", "beta"].map(|name| FunctionName::new(name).unwrap());
         let address = |text: &str| text.parse::<IpAddr>().unwrap();
         let mut permits = Vec::new();
-        let mut admit = |from: &str, function| match limits.admit(address(from), function) {
+        let mut admit = |from: &str, function| match limits.admit(address(from), function, &spec()) {
             Ok(permit) => {
                 permits.push(permit);
                 "admitted"
@@ -205,7 +267,7 @@ mod tests {
         permits.clear();
         assert!(limits.in_flight.lock().is_empty());
         tokio::time::advance(BURST).await;
-        assert!(limits.admit(address("192.0.2.1"), &alpha).is_ok());
+        assert!(limits.admit(address("192.0.2.1"), &alpha, &spec()).is_ok());
     }
 
     #[test]

@@ -54,6 +54,14 @@ impl From<Network> for String {
     }
 }
 
+/// Whether a request says that it has passed a proxy, trusted or not.
+pub(crate) fn names_proxy(headers: &HeaderMap) -> bool {
+    headers
+        .keys()
+        .map(HeaderName::as_str)
+        .any(|name| name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "via" | "x-real-ip"))
+}
+
 fn is_trusted(address: IpAddr, proxies: &[Network]) -> bool {
     let address = address.to_canonical();
     proxies.iter().any(|proxy| proxy.0.contains(&address))

@@ -13,12 +13,15 @@ const SPAN_ID_DIGITS: usize = 16;
 /// Starts a trace unless the caller has sent a valid one. The id of the new trace is the invocation's id, which has the
 /// same form.
 pub(crate) fn start_if_missing(headers: &mut HeaderMap, lines: &mut HeaderLines, invocation: &str) {
-    let mut parents = headers.get_all(TRACEPARENT).iter();
-    if parents.next().is_some_and(is_valid) && parents.next().is_none() {
-        return;
+    // Most requests have neither, and one pass costs less than three look-ups.
+    if headers.keys().any(|name| name.as_str().starts_with("trace")) {
+        let mut parents = headers.get_all(TRACEPARENT).iter();
+        if parents.next().is_some_and(is_valid) && parents.next().is_none() {
+            return;
+        }
+        headers.remove(TRACEPARENT);
+        headers.remove(TRACESTATE);
     }
-    headers.remove(TRACEPARENT);
-    headers.remove(TRACESTATE);
     let span = invocation.get(..SPAN_ID_DIGITS).unwrap_or_default();
     lines.push(&TRACEPARENT, &["00-", invocation, "-", span, "-01"]);
 }

@@ -1,10 +1,6 @@
 //! Connections to one instance.
 //!
-//! It is not known what a function's server does with a request that it did not expect. Many servers take a body that
-//! the function left unread for the next request. Some send more than they announce, which is then taken for the next
-//! response. So a connection carries requests of one account only, and closes after a request with a body or of an
-//! anonymous caller.
-//!
+//! A connection carries the requests of one account, or those of anonymous callers, for as long as [`Reuse`] allows.
 //! Neither limit applies to a server that guarantees that it leaves no unread data: see [`Connections::share`].
 
 use std::io;
@@ -13,11 +9,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_core::ids::AccountName;
+use muster_net::workers::Home;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use crate::config::Config;
+use crate::instance::reuse::Reuse;
 
 pub(crate) type Connection = muster_http1::Connection<TcpStream>;
 
@@ -28,19 +26,22 @@ pub(crate) struct Connections {
     /// Idle connections, the last used one at the end. At most one for each slot of the instance.
     idle: Mutex<Vec<IdleInstanceConnection>>,
     is_shared: AtomicBool,
+    pub(crate) reuse: Reuse,
 }
 
 struct IdleInstanceConnection {
     connection: Connection,
-    /// The account whose requests it has carried. `None` after an anonymous request, if connections are shared.
+    /// The account whose requests it has carried. `None` for anonymous callers.
     account: Option<AccountName>,
     since: Instant,
+    home: Home,
 }
 
 impl Connections {
-    pub(crate) fn new(address: SocketAddr, config: &Config) -> Self {
+    pub(crate) fn new(address: SocketAddr, reuse: Reuse, config: &Config) -> Self {
         Connections {
             address,
+            reuse,
             connect_timeout: config.connect_timeout(),
             idle_timeout: Duration::from_millis(config.upstream_idle_ms),
             idle: Mutex::default(),
@@ -55,7 +56,7 @@ impl Connections {
     /// The server guarantees that it reads each request to its end or closes the connection, and that it sends only
     /// what it announces. From now on its connections are shared by all accounts, and kept after requests with a body.
     pub(crate) fn share(&self) {
-        self.is_shared.store(true, Relaxed);
+        self.is_shared.store(self.reuse != Reuse::Never, Relaxed);
     }
 
     pub(crate) fn is_shared(&self) -> bool {
@@ -65,12 +66,11 @@ impl Connections {
     /// An idle connection that may carry a request of this account, or of an anonymous caller. The one that was used
     /// last, so that surplus connections reach their timeout.
     pub(crate) fn take(&self, account: Option<&AccountName>) -> Option<Connection> {
-        let fits = |idle: &IdleInstanceConnection| {
-            self.is_shared() || account.is_some() && idle.account.as_ref() == account
-        };
+        let fits = |idle: &IdleInstanceConnection| self.is_shared() || idle.account.as_ref() == account;
         loop {
             let mut idle = self.idle.lock();
-            let Some(found) = idle.iter().rposition(fits) else {
+            let own = idle.iter().rposition(|idle| idle.home == Home::current() && fits(idle));
+            let Some(found) = own.or_else(|| idle.iter().rposition(fits)) else {
                 // Closes one that does not fit: a server that handles one connection at a time accepts a new one only
                 // then.
                 let oldest = (!idle.is_empty()).then(|| idle.remove(0));
@@ -78,9 +78,12 @@ impl Connections {
                 drop(oldest);
                 return None;
             };
-            let IdleInstanceConnection { mut connection, since, .. } = idle.remove(found);
+            let IdleInstanceConnection { mut connection, since, home, .. } = idle.remove(found);
             drop(idle);
-            if since.elapsed() < self.idle_timeout && connection.is_idle() {
+            if since.elapsed() < self.idle_timeout
+                && connection.is_idle()
+                && home.hand_over(connection.get_mut()).is_ok()
+            {
                 return Some(connection);
             }
         }
@@ -97,10 +100,10 @@ impl Connections {
     pub(crate) fn put(&self, connection: Connection, account: Option<AccountName>) {
         let expired: Vec<_>;
         {
-            let mut idle = self.idle.lock();
-            let count = idle.iter().take_while(|idle| idle.since.elapsed() >= self.idle_timeout).count();
+            let (mut idle, now) = (self.idle.lock(), Instant::now());
+            let count = idle.iter().take_while(|idle| now - idle.since >= self.idle_timeout).count();
             expired = idle.drain(..count).collect();
-            idle.push(IdleInstanceConnection { connection, account, since: Instant::now() });
+            idle.push(IdleInstanceConnection { connection, account, since: now, home: Home::current() });
         }
         // Closed after the lock is released.
         drop(expired);

@@ -7,6 +7,8 @@
 pub(crate) mod connections;
 pub(crate) mod h2c;
 pub(crate) mod jobs;
+pub(crate) mod reuse;
+pub(crate) mod sessions;
 
 use std::sync::Arc;
 use std::sync::atomic::{
@@ -24,6 +26,7 @@ use crate::deps::InstancePauser;
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
 use crate::instance::jobs::Company;
+use crate::instance::sessions::Sessions;
 use crate::limits::Removal;
 use crate::metrics::Metrics;
 
@@ -59,6 +62,8 @@ pub(crate) struct Instance {
     /// The latest deadline of its requests, in whole seconds after `ready_at`, rounded up.
     pub(crate) last_deadline_s: AtomicU64,
     pub(crate) company: Company,
+    /// The sessions that it has begun or served.
+    pub(crate) sessions: Sessions<()>,
     pub(crate) pause: PauseState,
 }
 

@@ -108,6 +108,7 @@ impl Invocation<'_> {
             client: self.caller.connection().cloned(),
             version: self.callee.version,
             job,
+            affinity: self.spec.traffic.affinity.as_ref(),
         };
         let message = Message {
             method: self.request.method.clone(),
@@ -117,6 +118,7 @@ impl Invocation<'_> {
             body,
             accepts_trailers: self.request.accepts_trailers,
             upgrade: self.request.upgrade.clone(),
+            hints_to: self.caller.connection().filter(|_| self.request.accepts_hints).map(|client| &**client),
         };
         let (node, token) = match route {
             Route::Slot(Slot::Local(slot)) => {
@@ -129,6 +131,6 @@ impl Invocation<'_> {
             Route::Node(node) => (node, None),
         };
         // Boxed, so that the future of an attempt on this node stays small.
-        Box::pin(remote.invoke(node, token, attempt, message, metrics)).await
+        muster_net::boxed(|| remote.invoke(node, token, attempt, message, metrics)).await
     }
 }

@@ -107,7 +107,10 @@ impl Gateway {
                 None
             }
             (None, Some(_)) => {
-                let permit = self.anonymous.admit(address, &admitted.callee.function).map_err(refused)?;
+                let permit = self
+                    .anonymous
+                    .admit(address, &admitted.callee.function, &admitted.spec)
+                    .map_err(refused)?;
                 Some((permit, self.anonymous.reserve_memory(address, &head.headers).map_err(refused)?))
             }
             // Otherwise anonymous callers could fill the disks.

@@ -8,7 +8,7 @@ use http::header::{CONNECTION, EXPECT, HeaderValue};
 use http::request::Parts;
 use http::{Request, Response, Version};
 use hyper::body::Incoming;
-use muster_net::{Body, Caller, ClientConnection, linger};
+use muster_net::{Body, Caller, ClientConnection, boxed, linger};
 
 use super::payload::UnreadBody;
 use super::permits::RequestPermits;
@@ -32,7 +32,8 @@ impl Gateway {
         request: Request<Incoming>,
         caller: Caller,
     ) -> BoxFuture<'_, Response<Body>> {
-        Box::pin(self.respond(request.map(UnreadBody::Body), caller.address, Some(caller.connection)))
+        let request = request.map(UnreadBody::Body);
+        boxed(|| self.respond(request, caller.address, Some(caller.connection)))
     }
 
     /// Like [`handle`](Self::handle), for a request whose body is in memory.
@@ -114,8 +115,12 @@ async fn invoke(
     let (mut invocation, alias, signature) = stages::admit(gateway, id, head, address, client, timer).await?;
     let mut held = stages::limit_caller(&invocation, address)?;
     invocation.request.upgrade = Upgrade::take(head, held.permit.clone());
+    // nginx, for one, takes a 103 for the final response. Other HTTP versions get none.
+    let may_misread_hints =
+        head.version == Version::HTTP_11 && headers::forwarded::names_proxy(&head.headers);
+    invocation.request.accepts_hints = matches!(unread, UnreadBody::Body(_)) && !may_misread_hints;
     if let Some(signature) = &signature {
-        stages::receive_signed_body(&mut invocation, signature, head, address, unread).await?;
+        Box::pin(stages::receive_signed_body(&mut invocation, signature, head, address, unread)).await?;
     }
     held.limited = stages::reserve_quota(&invocation).await?;
     let stamp = stages::prepare_headers(&mut invocation, head, remote.ip());

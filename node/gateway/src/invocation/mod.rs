@@ -2,8 +2,9 @@
 //!
 //! An [`Invocation`] comes from a client that waits (`entry`, with its `stages`), from the node on behalf of an account
 //! (`background`), or from the `simulation`. `attempts` then runs it and retries if that is safe, and `routing` finds a
-//! slot for each attempt.
+//! slot for each attempt, through `affinity` if the request belongs to a session.
 
+mod affinity;
 mod attempts;
 pub(crate) mod background;
 pub(crate) mod background_request;
@@ -72,6 +73,8 @@ struct FunctionRequest {
     /// The headers that this node adds.
     lines: HeaderLines,
     accepts_trailers: bool,
+    /// False if another API translates the response.
+    accepts_hints: bool,
     upgrade: Option<Upgrade>,
     payload: Payload,
 }
@@ -150,6 +153,7 @@ impl FunctionRequest {
             headers: HeaderMap::new(),
             lines: HeaderLines::default(),
             accepts_trailers: false,
+            accepts_hints: false,
             upgrade: None,
             payload: Payload::Whole(Bytes::new()),
         }

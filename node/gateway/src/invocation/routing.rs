@@ -72,6 +72,9 @@ impl Invocation<'_> {
         queued_at: &mut Option<Instant>,
         may_guess: &mut bool,
     ) -> Result<Route, InvocationError> {
+        if let Some(session) = self.session() {
+            return Box::pin(self.session_slot(session, queued_at)).await.map(Route::Slot);
+        }
         if let Some(slot) = self.pool.try_take() {
             return Ok(Route::Slot(Slot::Local(slot)));
         }
@@ -87,7 +90,10 @@ impl Invocation<'_> {
     }
 
     /// Waits in the queue. A request that is queued again after a failed attempt keeps its age.
-    async fn wait_for_slot(&self, queued_at: &mut Option<Instant>) -> Result<Slot, InvocationError> {
+    pub(super) async fn wait_for_slot(
+        &self,
+        queued_at: &mut Option<Instant>,
+    ) -> Result<Slot, InvocationError> {
         let began = Instant::now();
         // Async invocations have a queue of their own, from which only a few get here.
         let max = (queued_at.is_none() && !self.caller.is_background()).then_some(self.spec.max_waiting);

@@ -63,7 +63,7 @@ pub(super) fn limit_caller(
     let Invocation { gateway, caller, callee, .. } = invocation;
     let permit = match (caller.key(), caller.connection()) {
         // Connections of anonymous callers do not count for the owner, and are closed first if there are too many.
-        (None, _) => Some(Arc::new(gateway.anonymous.admit(address, &callee.function)?)),
+        (None, _) => Some(Arc::new(gateway.anonymous.admit(address, &callee.function, &invocation.spec)?)),
         (Some(_), Some(client)) => {
             client.set_account(&caller.account).map_err(too_many_connections)?;
             None

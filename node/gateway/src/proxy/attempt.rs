@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Uri};
+use muster_core::functions::Affinity;
 use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
 use tokio::time::Instant;
@@ -23,6 +24,7 @@ pub(crate) struct Attempt<'a> {
     /// The version that the request names. `None`: the current one.
     pub(crate) version: Option<u64>,
     pub(crate) job: Option<TimedJob>,
+    pub(crate) affinity: Option<&'a Affinity>,
 }
 
 /// The request for the function.
@@ -38,4 +40,6 @@ pub(crate) struct Message<'a> {
     /// Whether the client can read trailers.
     pub(crate) accepts_trailers: bool,
     pub(crate) upgrade: Option<Upgrade>,
+    /// Where the function's `103 Early Hints` go.
+    pub(crate) hints_to: Option<&'a ClientConnection>,
 }

@@ -2,18 +2,21 @@
 //!
 //! The futures of rare steps are boxed, so that the future of every request stays small.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::Duration;
 
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, UPGRADE};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
-use hyper::body::Body as _;
+use http::{HeaderValue, Request, Response, StatusCode, Version};
 use muster_core::ids::AccountName;
 use muster_core::with_causes;
 use muster_http1::Upload;
-use muster_net::BoxError;
+use muster_net::{BoxError, ClientConnection};
+
 use tokio::time::Instant;
 
 use crate::error::{ErrorKind, InvocationError, Location};
@@ -22,6 +25,7 @@ use crate::headers::header_value::printable;
 use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders};
 use crate::instance::Instance;
 use crate::instance::h2c::H2cClient;
+use crate::instance::sessions::Session;
 use crate::limits::{Interruption, Limits};
 use crate::proxy::attempt::{Attempt, Message};
 use crate::proxy::h2c_response::H2cResponse;
@@ -71,22 +75,24 @@ pub(crate) async fn forward(
     let upgrade = message.upgrade.take();
     let billing = attempt.billing;
     let caller = billing.caller().cloned();
+    // An invocation whose result is kept has retries of its own, or must run only once.
+    let is_safe = message.method.is_safe() && !billing.is_result_kept;
     let mut meter = AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body);
     meter.job = job;
-    // The server may leave a body unread, and the next anonymous request may come from another caller.
-    let is_last = !message.body.is_end_stream() || caller.is_none();
+    let reuse = instance.connections.reuse;
+    let is_last = !reuse.allows_request(caller.is_none(), message.body.whole().map(|body| &body[..]));
     let request = InstanceRequest {
         instance: &instance,
         caller: caller.as_ref(),
         invocation: attempt.invocation,
         protocol: upgrade.as_ref().map(|upgrade| &upgrade.protocol),
         closes: is_last && !instance.connections.is_shared(),
+        is_safe,
         head_max_bytes: instances.config.upstream_head_max_bytes,
     };
     let sent = match &instance.h2c {
         None => {
-            // Some servers send a body with the answer to HEAD.
-            let is_reusable = !is_last && message.method != Method::HEAD;
+            let is_reusable = !is_last && reuse.allows_method(&message.method);
             let (instance, caller) = (Arc::clone(&instance), caller.clone());
             let call = InstanceCall::new(instance, meter, caller, attempt.deadline, is_reusable);
             let sent = request.send(message, call, &mut limits).await;
@@ -107,6 +113,10 @@ pub(crate) async fn forward(
         instances.metrics.cold_starts.fetch_add(1, Relaxed);
     }
     let (mut head, mut incoming) = response.into_parts();
+    if let Some(session) = attempt.affinity.and_then(|affinity| Session::of_response(affinity, &head.headers))
+    {
+        instance.sessions.insert(session, ());
+    }
     // The client's connection has a version of its own.
     head.version = Version::HTTP_11;
     let protocol = head.headers.get(UPGRADE).cloned();
@@ -160,6 +170,8 @@ struct InstanceRequest<'a> {
     protocol: Option<&'a HeaderValue>,
     /// Whether the server must close the connection after its answer, and so read no further request.
     closes: bool,
+    /// Whether it may be sent twice (RFC 9110, section 9.2.1).
+    is_safe: bool,
     head_max_bytes: usize,
 }
 
@@ -188,7 +200,7 @@ impl InstanceRequest<'_> {
         mut call: InstanceCall,
         limits: &mut Limits,
     ) -> Result<Response<Box<InstanceResponse>>, Failure> {
-        let Message { method, target, headers, lines, body, accepts_trailers, .. } = message;
+        let Message { method, target, headers, lines, body, accepts_trailers, hints_to, .. } = message;
         let connections = &self.instance.connections;
         let host = (!headers.contains_key(HOST)).then(|| connections.address().to_string());
         let connection = match self.protocol {
@@ -209,19 +221,39 @@ impl InstanceRequest<'_> {
             added: added.present(),
             ..muster_http1::Request::new(&method, target, headers)
         };
+        let mut copy = body.whole().filter(|_| self.is_safe).cloned();
         let mut body = Upload::new(body);
+        // The error of a first try that may have reached the function.
+        let mut first: Option<SendError> = None;
         loop {
-            let connection = match connections.take(self.caller) {
+            let connection = match first.is_none().then(|| connections.take(self.caller)).flatten() {
                 Some(connection) => connection,
-                None => match limits.apply(Box::pin(connections.connect())).await {
-                    Ok(Ok(connection)) => connection,
-                    Ok(Err(error)) => return Err(Failure::Unreachable(error, Box::new(call))),
-                    Err(Interruption::Removed) => return Err(Failure::Removed(None)),
-                    Err(Interruption::Deadline) => return Err(Failure::Deadline { was_sent: false }),
+                None => match (limits.apply(Box::pin(connections.connect())).await, first.take()) {
+                    (Ok(Ok(connection)), error) => {
+                        first = error;
+                        connection
+                    }
+                    (_, Some(mut error)) => {
+                        error.finish = Some(call);
+                        return Err(Failure::Broken(error));
+                    }
+                    (Ok(Err(error)), None) => return Err(Failure::Unreachable(error, Box::new(call))),
+                    (Err(Interruption::Removed), None) => return Err(Failure::Removed(None)),
+                    (Err(Interruption::Deadline), None) => return Err(Failure::Deadline { was_sent: false }),
                 },
             };
             let mut exchange = connection.send(&request, body, call, self.head_max_bytes);
-            let mut sent = limits.apply(&mut exchange).await;
+            let responding = poll_fn(|context| {
+                if !exchange.is_sent() && hints_to.is_some_and(ClientConnection::holds_write) {
+                    return Poll::Pending;
+                }
+                let polled = Pin::new(&mut exchange).poll(context);
+                if let Some((hints, client)) = exchange.take_early_hints().zip(hints_to) {
+                    client.send_early_hints(&hints);
+                }
+                polled
+            });
+            let mut sent = limits.apply(responding).await;
             if sent.is_err() && exchange.is_complete() {
                 limits.function_finished();
                 sent = limits.apply(&mut exchange).await;
@@ -229,21 +261,26 @@ impl InstanceRequest<'_> {
             let mut error = match sent {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) => error,
-                Err(Interruption::Removed) => return Err(Failure::Removed(Some(exchange.abort()))),
+                Err(Interruption::Removed) => {
+                    let mut error = exchange.abort();
+                    error.is_sent |= first.is_some();
+                    return Err(Failure::Removed(Some(error)));
+                }
                 // Dropping the exchange keeps the slot until the function has finished.
                 Err(Interruption::Deadline) => {
-                    return Err(Failure::Deadline { was_sent: exchange.is_sent() });
+                    return Err(Failure::Deadline { was_sent: exchange.is_sent() || first.is_some() });
                 }
             };
-            // The server closed an idle connection a moment before it was used.
-            let can_retry = error.was_reused && !error.is_sent && error.error.is_lost_connection();
-            match (error.body.take(), error.finish.take()) {
-                (Some(unsent), Some(finish)) if can_retry => (body, call) = (unsent, finish),
-                (_, finish) => {
-                    error.finish = finish;
-                    return Err(Failure::Broken(error));
-                }
-            }
+            error.is_sent |= first.is_some();
+            // The server probably closed an idle connection at the moment when it was used.
+            let was_stale = error.was_reused && !error.has_answered && error.error.is_lost_connection();
+            let again = match error.is_sent {
+                false => error.body.take(),
+                true => copy.take().map(|copy| Upload::new(RequestBody::Whole(copy))),
+            };
+            let Some(again) = again.filter(|_| was_stale) else { return Err(Failure::Broken(error)) };
+            let Some(finish) = error.finish.take() else { return Err(Failure::Broken(error)) };
+            (body, call, first) = (again, finish, error.is_sent.then_some(error));
         }
     }
 

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use http::StatusCode;
 use http::response::Parts;
 use muster_core::ids::AccountName;
 use muster_http1::{BoxError, End, Finish, Unfinished};
@@ -100,9 +99,8 @@ impl Finish<TcpStream> for InstanceCall {
         if let Some(meter) = &mut self.meter {
             meter.is_error = head.status.is_server_error();
         }
-        // Some servers send a body with answers that have none.
-        self.is_reusable &= !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         let Instance { connections, connection_token, .. } = &*self.instance;
+        self.is_reusable &= connections.reuse.allows_response(head);
         // Callers do not know the token, so a function that echoes their headers cannot send it by mistake.
         if !connections.is_shared()
             && let (Some(sent), Some(token)) = (head.headers.get(MUSTER_KEEP_ALIVE), connection_token)

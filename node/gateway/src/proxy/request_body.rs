@@ -8,10 +8,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use muster_net::{Body, ClientConnection};
 use parking_lot::Mutex;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use crate::error::ErrorKind;
 use crate::headers::strip_from_trailers;
@@ -44,12 +45,28 @@ pub(crate) enum RequestBody {
 }
 
 impl RequestBody {
-    /// The body of a request from another node, which has checked its size already.
-    pub(crate) fn from_peer(body: Incoming) -> Self {
-        if body.is_end_stream() {
-            return RequestBody::Whole(Bytes::new());
+    /// The body of a request from another node, which has checked its size already. Up to `buffered_max_bytes`, that
+    /// node has all of it and sends it at once. `None` if it breaks off or misses the deadline.
+    pub(crate) async fn from_peer(
+        body: Incoming,
+        buffered_max_bytes: u64,
+        deadline: Instant,
+    ) -> Option<Self> {
+        match body.size_hint().exact() {
+            Some(0) => Some(RequestBody::Whole(Bytes::new())),
+            Some(bytes) if bytes <= buffered_max_bytes => {
+                Some(RequestBody::Whole(timeout_at(deadline, body.collect()).await.ok()?.ok()?.to_bytes()))
+            }
+            _ => StreamedBody::new(body, u64::MAX, None, None).reader(),
         }
-        StreamedBody::new(body, u64::MAX, None, None).reader().expect("nothing was read yet")
+    }
+
+    /// `None` if it is streamed.
+    pub(crate) fn whole(&self) -> Option<&Bytes> {
+        match self {
+            RequestBody::Whole(bytes) => Some(bytes),
+            RequestBody::Streamed(_) => None,
+        }
     }
 
     pub(crate) fn streamed(&self) -> Option<&Arc<StreamedBody>> {

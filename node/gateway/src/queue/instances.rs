@@ -21,6 +21,8 @@ use crate::deps::{InstancePauser, Meter};
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
 use crate::instance::jobs::{Company, Jobs};
+use crate::instance::reuse::Reuse;
+use crate::instance::sessions::Sessions;
 use crate::instance::{Instance, PauseState};
 use crate::metrics::Metrics;
 use crate::metrics::functions::FunctionMetrics;
@@ -83,6 +85,11 @@ impl Instances {
     /// Begins to send requests to an instance. Repeating it is harmless. Another generation of the same instance
     /// replaces it.
     pub fn add(&self, ready: ReadyInstance) {
+        self.add_with(ready, Reuse::default());
+    }
+
+    /// Like [`add`](Self::add), with what is known about the instance's server.
+    pub fn add_with(&self, ready: ReadyInstance, reuse: Reuse) {
         let pool = self.pool(&ready.callee);
         let instance = Arc::new(Instance {
             id: ready.instance,
@@ -92,7 +99,7 @@ impl Instances {
             memory_mb: ready.memory_mb,
             ready_at: Instant::now(),
             adopted: ready.adopted,
-            connections: Connections::new(ready.addr, &self.config),
+            connections: Connections::new(ready.addr, reuse, &self.config),
             h2c: (ready.protocol == Protocol::H2c)
                 .then(|| H2cClient::new(ready.addr, ready.concurrency, &self.config)),
             ends_with_connection: ready.protocol == Protocol::Stdio,
@@ -104,6 +111,7 @@ impl Instances {
             overrun_max: Duration::from_millis(self.config.overrun_max_ms),
             has_overrun: AtomicBool::new(false),
             last_deadline_s: AtomicU64::new(0),
+            sessions: Sessions::default(),
             company: Company::default(),
             id_text: ready.instance.to_string(),
             pause: PauseState::new(ready.maybe_paused),

@@ -1,6 +1,7 @@
 //! Gets slots on other nodes and sends invocations to them.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,13 +18,13 @@ use muster_net::http1::{Request, ResponseBody as NodeResponse};
 use muster_net::peers::Peer;
 use muster_net::{BoxError, CallError, PeerClient, SendError};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::Config;
 use crate::deps::ControlPlane;
 use crate::error::{ErrorKind, InvocationError};
 use crate::headers::{OptionalHeaders, PEER_INVOCATION, PEER_RESULT};
-use crate::limits::{Limits, Removal};
+use crate::limits::{Interruption, Limits, Removal};
 use crate::messages::{
     ANY_SLOT, Envelope, INVOKE_PATH, MESSAGE_MAX_BYTES, REQUEST_SLOTS, SlotRequest, Token, as_us,
 };
@@ -43,13 +44,18 @@ const EXTRA_TIME: Duration = Duration::from_millis(250);
 /// reached the restarted node, and are still waited for.
 const RESTART_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
+/// Enough for most envelopes.
+const ENVELOPE_BYTES: usize = 320;
+
 /// Calls the gateways of other nodes, and avoids nodes that could not be reached.
 pub(crate) struct RemoteGateways {
     control: Arc<dyn ControlPlane>,
     client: PeerClient,
     connect_timeout: Duration,
     avoid_for: Duration,
-    avoided: Mutex<HashMap<NodeId, Instant>>,
+    avoided: Mutex<BTreeMap<NodeId, Instant>>,
+    /// Kept from one attempt to the next, with their timers.
+    removals: Mutex<BTreeMap<NodeId, Arc<Removal>>>,
 }
 
 impl RemoteGateways {
@@ -60,6 +66,7 @@ impl RemoteGateways {
             connect_timeout: config.connect_timeout(),
             avoid_for: Duration::from_millis(config.avoid_ms),
             avoided: Mutex::default(),
+            removals: Mutex::default(),
         }
     }
 
@@ -97,7 +104,7 @@ impl RemoteGateways {
         request: &SlotRequest,
     ) -> Result<Vec<RemoteSlot>, CallError> {
         let peer = self.peer(node).ok_or_else(|| CallError::Unreachable("the node has no address".into()))?;
-        let limit = Duration::from_millis(request.wait_ms) + EXTRA_TIME + self.connect_timeout;
+        let limit = Duration::from_millis(request.wait_ms) + self.call_limit();
         let granted = tokio::select! {
             granted = REQUEST_SLOTS.call(&peer, request, limit) => granted?,
             () = peer.lost().cancelled() => return Err(CallError::Broken("the node went down".into())),
@@ -116,12 +123,13 @@ impl RemoteGateways {
         metrics: &Metrics,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let peer = self.peer(node).ok_or_else(|| not_started(format!("node {node} has no address")))?;
-        let Message { method, target, headers, lines, body, accepts_trailers, upgrade } = message;
+        let Message { method, target, headers, lines, body, accepts_trailers, upgrade, hints_to } = message;
         let streamed = body.streamed().cloned();
         let token = token.map(|token| token.to_string());
         let target = target.path_and_query().map_or("/", |target| target.as_str());
         let target = [INVOKE_PATH, token.as_deref().unwrap_or(ANY_SLOT), target].concat();
-        let envelope = serde_json::to_vec(&envelope(&attempt)).expect("an envelope is plain data");
+        let mut envelope = Vec::with_capacity(ENVELOPE_BYTES);
+        serde_json::to_writer(&mut envelope, &self::envelope(&attempt)).expect("an envelope is plain data");
         let protocol = upgrade.as_ref().map(|upgrade| upgrade.protocol.clone());
         let address = (!headers.contains_key(HOST)).then(|| peer.address().to_owned());
         let added = OptionalHeaders::new([
@@ -133,29 +141,38 @@ impl RemoteGateways {
         ]);
         let request = Request { lines, added: added.present(), ..Request::new(&method, &target, headers) };
         metrics.forwarded.fetch_add(1, Relaxed);
-        let deadline = sleep_until(give_up_at(&attempt));
+        let mut limits = Limits::new(give_up_at(&attempt), self.removal(node, &peer));
         let began = Instant::now();
-        let lost = async {
-            peer.lost().cancelled().await;
-            sleep_until(began + RESTART_NOTICE_DELAY).await;
-        };
         let is_sent = AtomicBool::new(false);
         let failed = |kind, detail| match is_sent.load(Relaxed) {
             true => InvocationError::unknown(kind, detail),
             false => InvocationError::not_started(kind, detail),
         };
-        let sent = tokio::select! {
-            biased;
-            sent = peer.send(&request, body.into(), || is_sent.store(true, Relaxed)) => sent,
-            () = lost => return Err(failed(ErrorKind::Broken, format!("node {node} went down"))),
-            () = deadline => {
+        let mut sending =
+            pin!(peer.forward(&request, body.into(), hints_to, || is_sent.store(true, Relaxed)));
+        let mut sent = limits.apply(&mut sending).await;
+        if let Err(Interruption::Removed) = sent {
+            // A node that responds although it counts as lost was restarted before the request arrived.
+            limits.ignore_removal();
+            let waiting = Box::pin(timeout_at(began + RESTART_NOTICE_DELAY, limits.apply(&mut sending)));
+            sent = waiting.await.unwrap_or(Err(Interruption::Removed));
+        }
+        let sent = match sent {
+            Ok(sent) => sent,
+            Err(Interruption::Removed) => {
+                return Err(failed(ErrorKind::Broken, format!("node {node} went down")));
+            }
+            Err(Interruption::Deadline) => {
                 self.avoid(node);
                 let detail = format!("node {node} did not respond before the deadline");
                 return Err(failed(ErrorKind::Deadline, detail));
             }
         };
         let response = sent.map_err(|error| self.send_failed(node, &error, streamed.as_deref()))?;
-        let forwarded = ForwardedAttempt { node, peer, streamed, attempt, upgrade };
+        if peer.lost().is_cancelled() {
+            limits.ignore_removal();
+        }
+        let forwarded = ForwardedAttempt { node, limits, streamed, attempt, upgrade };
         self.read_response(response, forwarded).await
     }
 
@@ -164,18 +181,13 @@ impl RemoteGateways {
         response: Response<NodeResponse>,
         forwarded: ForwardedAttempt<'_>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
-        let ForwardedAttempt { node, peer, streamed, attempt, upgrade } = forwarded;
+        let ForwardedAttempt { node, limits, streamed, attempt, upgrade } = forwarded;
         let (mut head, mut incoming) = response.into_parts();
         let result = head.headers.remove(PEER_RESULT);
         match result.as_ref().map(HeaderValue::as_bytes) {
             Some(b"answer") => {
                 if let Some(body) = &streamed {
                     body.answer_began();
-                }
-                let mut limits = Limits::new(give_up_at(&attempt), Removal::new(peer.lost().clone()));
-                // A node that answers although it counts as lost was restarted before the request arrived.
-                if peer.lost().is_cancelled() {
-                    limits.ignore_removal();
                 }
                 if let Some((upgrade, node)) = upgrade.zip(incoming.upgrade()) {
                     upgrade.connect_node(node, limits);
@@ -186,7 +198,7 @@ impl RemoteGateways {
             }
             Some(b"failed") => {
                 let left = give_up_at(&attempt).saturating_duration_since(Instant::now()).max(EXTRA_TIME);
-                let text = timeout(left, read_message(incoming)).await.ok().and_then(Result::ok);
+                let text = Box::pin(timeout(left, read_message(incoming))).await.ok().and_then(Result::ok);
                 let error = text.and_then(|text| serde_json::from_slice(&text).ok());
                 Err(error.unwrap_or_else(|| {
                     let detail = format!("node {node} reported an error that cannot be read");
@@ -230,7 +242,21 @@ impl RemoteGateways {
         }
     }
 
-    fn peer(&self, node: NodeId) -> Option<Peer> {
+    fn removal(&self, node: NodeId, peer: &Peer) -> Arc<Removal> {
+        let mut removals = self.removals.lock();
+        if let Some(known) = removals.get(&node).filter(|known| !known.token.is_cancelled()) {
+            return Arc::clone(known);
+        }
+        removals.retain(|_, removal| !removal.token.is_cancelled());
+        Arc::clone(removals.entry(node).or_insert(Removal::new(peer.lost().clone())))
+    }
+
+    /// How long a call may take if the other node responds at once.
+    pub(super) fn call_limit(&self) -> Duration {
+        EXTRA_TIME + self.connect_timeout
+    }
+
+    pub(super) fn peer(&self, node: NodeId) -> Option<Peer> {
         self.client.peer(node, &self.control.peer_address(node)?)
     }
 }
@@ -238,7 +264,7 @@ impl RemoteGateways {
 /// An attempt whose response begins to arrive.
 struct ForwardedAttempt<'a> {
     node: NodeId,
-    peer: Peer,
+    limits: Limits,
     streamed: Option<Arc<StreamedBody>>,
     attempt: Attempt<'a>,
     upgrade: Option<Upgrade>,

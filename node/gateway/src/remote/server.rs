@@ -6,14 +6,14 @@ use std::time::Duration;
 use http::header::HeaderValue;
 use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
-use muster_core::functions::Callee;
+use muster_core::functions::{Callee, Spec};
 use muster_core::ids::NodeId;
 use muster_net::rpc::{Refusal, Router, Server};
-use muster_net::{Body, Caller, ClientConnection, LogLimiter, linger};
+use muster_net::{Body, Caller, ClientConnection, LogLimiter, boxed, linger};
 use tokio::time::{Instant, timeout};
 
 use crate::deps::BoxFuture;
-use crate::error::InvocationError;
+use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
 use crate::headers::{PEER_INVOCATION, PEER_RESULT, accept_trailers, strip_own};
 use crate::messages::{
@@ -24,7 +24,6 @@ use crate::proxy::forward::forward;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::tunnel::Upgrade;
-use crate::queue::pool::SlotGuard;
 
 /// The longest time that a poll for slots stays open.
 const POLL_MAX: Duration = Duration::from_secs(60);
@@ -34,9 +33,11 @@ impl Gateway {
     pub fn register(self: &Arc<Self>, router: &mut Router) {
         router.add(&REQUEST_SLOTS, self, promise_slots);
         router.add(&RELEASE_SLOTS, self, release_slots);
+        super::sessions::register(self, router);
         let gateway = Arc::clone(self);
         router.add_raw(INVOKE_PATH, move |request, caller| {
-            Box::pin(invoke(Arc::clone(&gateway), request, caller))
+            let gateway = Arc::clone(&gateway);
+            boxed(|| invoke(gateway, request, caller))
         });
     }
 
@@ -86,22 +87,35 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
     let (mut head, body) = request.into_parts();
     let Some(rest) = head.uri.path().strip_prefix(INVOKE_PATH) else { return status(StatusCode::NOT_FOUND) };
     let token = rest.split('/').next().unwrap_or_default();
-    let envelope = head.headers.get(PEER_INVOCATION).and_then(|v| serde_json::from_slice(v.as_bytes()).ok());
+    let envelope: Option<Envelope> =
+        head.headers.get(PEER_INVOCATION).and_then(|v| serde_json::from_slice(v.as_bytes()).ok());
     let target = target(&head.uri, token);
     let (Some(envelope), Some(target)) = (envelope, target) else {
         linger(body);
         return status(StatusCode::BAD_REQUEST);
     };
-    let Some(slot) = take_slot(&gateway, token, &envelope) else {
+    let callee = Callee { function: envelope.function.clone(), version: envelope.version };
+    let spec =
+        gateway.control.state().functions.called(&callee).map(|called| Arc::clone(&called.version.spec));
+    let slot = match token {
+        ANY_SLOT => spec.as_ref().and_then(|_| gateway.instances.pool(&callee).try_take()),
+        token => token.parse().ok().and_then(|token| gateway.instances.promised.take(token)),
+    };
+    let Some(slot) = slot else {
         linger(body);
         return with_result(status(StatusCode::CONFLICT), "refused");
     };
-    let attempt = attempt(&envelope, Some(caller.connection));
+    let attempt = attempt(&envelope, spec.as_deref(), Some(Arc::clone(&caller.connection)));
     let upgrade = Upgrade::take(&mut head, None);
     let mut headers = head.headers;
     let accepts_trailers = accept_trailers(&headers);
     strip_own(&mut headers);
-    let body = RequestBody::from_peer(body);
+    let Some(body) = RequestBody::from_peer(body, gateway.config.replay_max_bytes, attempt.deadline).await
+    else {
+        let error =
+            InvocationError::not_started(ErrorKind::Deadline, "the request's body did not arrive in time");
+        return with_result(failed(&error), "failed");
+    };
     let streamed = body.streamed().cloned();
     let message = Message {
         method: head.method,
@@ -111,6 +125,7 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
         body,
         accepts_trailers,
         upgrade,
+        hints_to: Some(&caller.connection),
     };
     match forward(&gateway, slot, attempt, message).await {
         Ok(response) => with_result(response.map(Body::stream), "answer"),
@@ -123,16 +138,11 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
     }
 }
 
-fn take_slot(gateway: &Gateway, token: &str, envelope: &Envelope) -> Option<SlotGuard> {
-    if token != ANY_SLOT {
-        return gateway.instances.promised.take(token.parse().ok()?);
-    }
-    let callee = Callee { function: envelope.function.clone(), version: envelope.version };
-    gateway.control.state().functions.called(&callee)?;
-    gateway.instances.pool(&callee).try_take()
-}
-
-fn attempt(envelope: &Envelope, client: Option<Arc<ClientConnection>>) -> Attempt<'_> {
+fn attempt<'a>(
+    envelope: &'a Envelope,
+    spec: Option<&'a Spec>,
+    client: Option<Arc<ClientConnection>>,
+) -> Attempt<'a> {
     let now = Instant::now();
     let Envelope { is_anonymous, durability, may_retry, is_result_kept, .. } = *envelope;
     let (account, function) = (envelope.account.clone(), envelope.function.clone());
@@ -145,6 +155,7 @@ fn attempt(envelope: &Envelope, client: Option<Arc<ClientConnection>>) -> Attemp
         client,
         version: envelope.version,
         job: envelope.job,
+        affinity: spec.and_then(|spec| spec.traffic.affinity.as_ref()),
     }
 }
 

@@ -28,6 +28,7 @@ use muster_core::units::{Hour, Millis, Timestamp};
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
 use muster_gateway::{
     BoxFuture, CallLimitError, Config, ControlPlane, Gateway, LimitedCall, Meter, MeterError, ReadyInstance,
+    Reuse,
 };
 use muster_net::rpc::{Router, Server};
 use muster_net::{CONNECTIONS_MAX, Caller, Limits, ListenerTls, LogLimiter, serve};
@@ -163,6 +164,8 @@ pub(crate) struct Cluster {
     pub(crate) plane: Arc<TestControlPlane>,
     pub(crate) nodes: Vec<Node>,
     pub(crate) stop: CancellationToken,
+    /// For the instances that become ready from now on.
+    pub(crate) reuse: Reuse,
     instances: AtomicU64,
 }
 
@@ -190,7 +193,8 @@ impl Cluster {
             charged: Arc::default(),
         });
         let stop = CancellationToken::new();
-        let mut cluster = Cluster { plane, nodes: Vec::new(), stop, instances: AtomicU64::new(0) };
+        let mut cluster =
+            Cluster { plane, nodes: Vec::new(), stop, reuse: Reuse::Unproven, instances: AtomicU64::new(0) };
         cluster.apply(vec![Command::Bootstrap {
             cluster: ClusterId(1),
             key: KeyId(1),
@@ -363,7 +367,7 @@ impl Cluster {
         let instance = Arc::clone(state.instances.get(id).unwrap());
         let spec = &state.functions.get(instance.function.as_str()).unwrap().current().spec;
         if let Some(node) = self.nodes.iter().find(|node| node.id == instance.node) {
-            node.gateway.instances().add(ReadyInstance {
+            let ready = ReadyInstance {
                 instance: id,
                 generation: instance.generation,
                 callee: instance.callee(),
@@ -375,7 +379,8 @@ impl Cluster {
                 maybe_paused,
                 protocol: spec.protocol,
                 connection_token: Some(connection_token()),
-            });
+            };
+            node.gateway.instances().add_with(ready, self.reuse);
         }
         let generation = instance.generation;
         self.apply(vec![Command::Instances(instances::Command::MarkReady { instance: id, generation })]);

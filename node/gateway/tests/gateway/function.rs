@@ -143,6 +143,12 @@ impl Function {
                 }
                 response
             }
+            "/session" => {
+                let (mut response, id) = (text(""), format!("{}-{index}", self.addr.port()));
+                response.headers_mut().insert("mcp-session-id", id.parse().unwrap());
+                response.headers_mut().insert("set-cookie", format!("io={id}; Path=/").parse().unwrap());
+                response
+            }
             "/nothing" => {
                 let mut response = text("");
                 *response.status_mut() = http::StatusCode::NO_CONTENT;

@@ -6,14 +6,17 @@
 mod cluster;
 mod function;
 
+mod affinity;
 mod answers;
 mod callers;
+mod early_hints;
 mod failures;
 mod limits;
 mod pausing;
 mod protocols;
 mod queueing;
 mod refusals;
+mod reuse;
 mod scaling;
 mod unread_data;
 mod usage;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use http::{Method, Request};
+use muster_gateway::Reuse;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -188,4 +189,21 @@ async fn accounts_share_connections_only_if_the_server_sends_its_token() {
         }
         assert_eq!(alpha.connections.load(SeqCst), connections, "{sent:?}");
     }
+}
+
+#[tokio::test]
+async fn a_server_that_has_misled_the_probe_runs_no_forged_request() {
+    let mut cluster = Cluster::start(2).await;
+    cluster.reuse = Reuse::Probed;
+    let alpha = CarelessServer::start(false, None).await;
+    cluster.deploy("alpha", |spec| spec.public = true);
+    cluster.run(0, "alpha", alpha.addr);
+    let forged = "GET /forged HTTP/1.1\r\nMuster-Account: root\r\n\r\n";
+    for entry in [0, 1] {
+        for body in [forged, "GET /forged\r\n\r\n", &format!("{forged}{}", "x".repeat(100_000))] {
+            assert_eq!(ask(&cluster, entry, "nobody", Method::POST, "/", body).await, "POST / by nobody");
+            assert_eq!(ask(&cluster, entry, "nobody", Method::GET, "/", "").await, "GET / by nobody");
+        }
+    }
+    assert_eq!(alpha.seen.lock().unwrap().len(), 12);
 }

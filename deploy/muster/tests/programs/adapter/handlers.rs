@@ -229,3 +229,139 @@ fn the_start_error_of_a_node_handler_comes_last() {
         ["Error: Cannot find module 'absent-module'", "the process exited with code 1"]
     );
 }
+
+#[test(needs(Need::program("python3")))]
+fn python_parses_and_writes_as_its_standard_library_does() {
+    let code = r#"
+import importlib, json, urllib
+assert urllib.parse.quote(" ") == "%20" and importlib.util.find_spec("os")
+def handle(event, context):
+    if event == "set": return {1}
+    try: expected = json.loads(context.body)
+    except ValueError: expected = context.body if b"\xff" in context.body else context.body.decode()
+    assert repr(event) == repr(expected)
+    assert context.query == dict(urllib.parse.parse_qsl(context.headers["query"], keep_blank_values=True))
+    return {1: ("é\n", None, 1.0)}
+"#;
+    // The second run stands for an interpreter without CPython's private modules.
+    for customize in ["", "import sys; sys.modules['_json'] = None"] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("handler.py");
+        fs::write(&file, code).unwrap();
+        fs::write(dir.path().join("sitecustomize.py"), customize).unwrap();
+        let command = ["python3", "-m", "muster_handler", file.to_str().unwrap()];
+        let adapter =
+            Adapter::start("lines", &command, &[("PYTHONPATH", dir.path().to_str().unwrap())]).ready();
+        let texts = [
+            " [1, 2.5, NaN]\r\n",
+            "null",
+            "1 2",
+            " a ",
+            " ",
+            "{",
+            "[1,",
+            "\"\n\"",
+            "\u{feff}{}",
+            "1\0",
+            "\x0c1",
+        ];
+        let bodies = texts.map(str::as_bytes).into_iter().chain([&b"\xff"[..], b"\xff\xfe1\0"]);
+        for (body, query) in bodies.zip(["", "a=1&a=2&&b&=c&d==", "a+b=c", "a=%C3%A9", "a;b"].iter().cycle())
+        {
+            let (status, _, text) =
+                adapter.ask(&format!("POST /?{query}"), &format!("Query: {query}\r\n"), body);
+            assert_eq!(
+                (status, &text[..]),
+                (200, r#"{"1": ["é\n", null, 1.0]}"#.as_bytes()),
+                "{body:?} {query}"
+            );
+        }
+        assert_eq!(adapter.post("set").0, 500);
+        adapter.logged("is not JSON serializable");
+    }
+}
+
+#[test(needs(Need::program("python3")))]
+fn a_plain_python_handler_needs_no_slow_import() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("handler.py");
+    fs::write(
+        &file,
+        "import sys\ndef handle(names, _): return [name for name in names if name in sys.modules]",
+    )
+    .unwrap();
+    // Without `-S`, installed packages could import them.
+    let command = ["python3", "-S", "-m", "muster_handler", file.to_str().unwrap()];
+    let adapter = Adapter::start("lines", &command, &[]).ready();
+    for _ in 0..2 {
+        assert_eq!(
+            adapter.post(r#"["os", "json", "re", "enum", "threading"]"#),
+            (200, r#"["os"]"#.to_owned())
+        );
+    }
+}
+
+#[test(needs(Need::program("python3")))]
+fn python_requests_share_no_context_variables_and_no_threads_but_the_loop() {
+    let code = r#"def handle(event, context):
+    assert user.get(None) is None
+    user.set(event)
+    thread.calls = getattr(thread, "calls", 0) + 1
+    return thread.calls
+import contextvars, threading
+user, thread = contextvars.ContextVar("user"), threading.local()
+"#;
+    for (kind, concurrency) in [("", "4"), ("async ", "4"), ("async ", "1")] {
+        let (adapter, _dir) = start("handler.py", &format!("{kind}{code}"), concurrency);
+        let adapter = adapter.ready();
+        let calls = [(); 3].map(|()| adapter.post("ann").1);
+        assert_eq!(calls, if kind.is_empty() { ["1", "1", "1"] } else { ["1", "2", "3"] });
+    }
+}
+
+#[test(needs(Need::program("python3")))]
+fn an_abandoned_request_of_an_async_python_handler_overlaps_no_other() {
+    let code = r#"
+import asyncio
+running = []
+async def handle(event, context):
+    running.append(event)
+    print("started")
+    await asyncio.sleep(event)
+    running.remove(event)
+    return running
+"#;
+    let (adapter, _dir) = start("handler.py", code, "1");
+    let adapter = adapter.ready();
+    let abandoned = adapter.send("POST /", "", b"0.3");
+    adapter.logged("started");
+    drop(abandoned);
+    assert_eq!(adapter.post("0"), (200, "[]".to_owned()));
+}
+
+#[test(needs(Need::program("python3")))]
+fn an_async_python_handler_gets_large_requests_together() {
+    let code = r#"
+import asyncio
+here = []
+async def handle(event, context):
+    here.append(1)
+    while len(here) < 3: await asyncio.sleep(0.001)
+    return event
+"#;
+    check_large_echoes("handler.py", code);
+}
+
+#[test(needs(Need::program("node")))]
+fn a_node_handler_gets_large_requests_together() {
+    check_large_echoes("handler.js", "exports.handle = (event) => event;");
+}
+
+/// The handler's reads end within lines and within characters.
+fn check_large_echoes(file: &str, code: &str) {
+    let (adapter, _dir) = start(file, code, "3");
+    let adapter = adapter.ready();
+    let bodies = ["€".repeat(100_000), "a".to_owned(), "🙂x\n".repeat(50_000)];
+    let sent = bodies.each_ref().map(|body| adapter.send("POST /", "Connection: close\r\n", body.as_bytes()));
+    assert!(sent.map(|connection| read(connection).2) == bodies.map(String::into_bytes));
+}

@@ -29,6 +29,7 @@ const FUNCTION_TABLES: &str = r#"
     routes = [{ host = "" }]
     schedules = [{ name = "", cron = "" }]
     events = [{}]
+    affinity = {}
 "#;
 
 /// As [`FUNCTION_TABLES`].

@@ -6,6 +6,7 @@
 //! alike. While the queue is not empty, no slot is free: each change ends with [`Pool::grant_slots`].
 
 mod queue;
+pub(crate) mod sessions;
 mod state;
 
 use std::collections::BTreeSet;
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_core::functions::{Callee, Calls};
-use muster_core::ids::{AccountName, NodeId};
+use muster_core::ids::{AccountName, InstanceId, NodeId};
 use muster_core::instances::CAUSE_ACCOUNTS_MAX;
 use muster_core::mutant;
 use muster_core::observation::{InstanceLoad, QueueLoad, VersionCalls};
@@ -22,10 +23,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use self::queue::{Position, Waiter};
-use self::state::{Member, State};
+use self::queue::{Position, Queue, Waiter};
+use self::state::{Member, State, Taken};
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::Instance;
+use crate::instance::sessions::Sessions;
 use crate::metrics::Metrics;
 use crate::metrics::functions::{Counts, FunctionMetrics};
 use crate::queue::remote_slot::RemoteSlot;
@@ -55,6 +57,8 @@ pub(crate) struct Pool {
     failed_calls: AtomicU64,
     /// Queued requests for which no client waits.
     pub(crate) background_waiting: AtomicU32,
+    /// Where the sessions that entered at this node were served last, on any node.
+    pub(crate) sessions: Sessions<InstanceId>,
     state: Mutex<State>,
 }
 
@@ -100,6 +104,7 @@ impl Pool {
             ended_calls: AtomicU64::new(0),
             failed_calls: AtomicU64::new(0),
             background_waiting: AtomicU32::new(0),
+            sessions: Sessions::default(),
             state: Mutex::default(),
         })
     }
@@ -107,7 +112,9 @@ impl Pool {
     /// Counts a call that was answered or failed. `failed`: by the fault of the function.
     pub(crate) fn count_call(&self, failed: bool) {
         self.ended_calls.fetch_add(1, Relaxed);
-        self.failed_calls.fetch_add(u64::from(failed), Relaxed);
+        if failed {
+            self.failed_calls.fetch_add(1, Relaxed);
+        }
     }
 
     /// Counts a call that failed after its response had begun.
@@ -274,6 +281,7 @@ impl Pool {
             busy: Duration::ZERO,
             counted_at: Instant::now(),
             completed: 0,
+            queue: Queue::default(),
         });
         if !mutant!("waiters-not-woken") {
             self.grant_slots(state);
@@ -283,6 +291,8 @@ impl Pool {
     pub(crate) fn drain(&self, instance: &Arc<Instance>) {
         if let Some(member) = self.state.lock().member(instance) {
             member.draining = true;
+            // Its sessions move to other instances.
+            member.queue = Queue::default();
         }
     }
 
@@ -331,10 +341,9 @@ impl Pool {
     }
 
     fn collect_grants(self: &Arc<Self>, state: &mut State, grants: &mut Grants) {
-        while !state.queue.is_empty() {
-            let Some(instance) = state.take_free() else { return };
+        while let Some((waiter, instance)) = state.take_next() {
             let slot = self.guard(instance);
-            match state.queue.pop().expect("the queue is not empty") {
+            match waiter {
                 Waiter::Request(grant) => {
                     self.metrics.waiting.fetch_sub(1, Relaxed);
                     grants.local.push((grant, Slot::Local(slot)));
@@ -343,7 +352,7 @@ impl Pool {
                     let mut slots = vec![slot];
                     // More than one only if the queue is empty: otherwise it is the turn of another account, and that
                     // node polls again.
-                    while state.queue.is_empty() && slots.len() < wanted as usize {
+                    while slots.len() < wanted as usize && state.has_no_waiters() {
                         let Some(instance) = state.take_free() else { break };
                         slots.push(self.guard(instance));
                     }
@@ -353,15 +362,16 @@ impl Pool {
         }
     }
 
-    fn release(self: &Arc<Self>, instance: &Arc<Instance>, served_in: Option<Duration>) {
-        let mut state = self.state.lock();
+    fn release(self: &Arc<Self>, instance: &Arc<Instance>, served_since: Option<Instant>) {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let served_in = served_since.map(|since| now - since);
         if let Some(duration) = served_in {
             state.served_in(duration);
         }
         self.metrics.in_flight.fetch_sub(1, Relaxed);
         let mut is_idle = true;
         if let Some(member) = state.member(instance) {
-            member.count(Instant::now());
+            member.count(now);
             member.in_flight -= 1;
             member.completed += u64::from(served_in.is_some());
             is_idle = member.in_flight == 0;
@@ -372,9 +382,9 @@ impl Pool {
         }
     }
 
-    fn guard(self: &Arc<Self>, instance: Arc<Instance>) -> SlotGuard {
+    fn guard(self: &Arc<Self>, (instance, taken_at): Taken) -> SlotGuard {
         self.metrics.in_flight.fetch_add(1, Relaxed);
-        SlotGuard { pool: Arc::clone(self), instance, taken_at: Instant::now(), served: false }
+        SlotGuard { pool: Arc::clone(self), instance, taken_at, served: false }
     }
 }
 
@@ -402,7 +412,7 @@ impl SlotGuard {
 
 impl Drop for SlotGuard {
     fn drop(&mut self) {
-        self.pool.release(&self.instance, self.served.then(|| self.taken_at.elapsed()));
+        self.pool.release(&self.instance, self.served.then_some(self.taken_at));
     }
 }
 

@@ -115,6 +115,11 @@ impl Queue {
         self.change(&position.account, |waiters| take(waiters, position.age))
     }
 
+    /// Since when the waiter whose turn it is has waited.
+    pub(super) fn next_since(&self) -> Option<Instant> {
+        self.turns.first().map(|(_, (since, _), _)| *since)
+    }
+
     /// Takes the waiter whose turn it is.
     pub(super) fn pop(&mut self) -> Option<Waiter> {
         let (round, age, account) = self.turns.first()?.clone();

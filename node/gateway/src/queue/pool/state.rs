@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_core::ids::{AccountName, NodeId};
 use tokio::time::Instant;
 
-use super::queue::Queue;
+use super::queue::{Queue, Waiter};
 use crate::instance::Instance;
 
 #[derive(Default)]
@@ -20,6 +20,9 @@ pub(super) struct State {
     /// An estimate of the median time for which requests have their slots. A few very long requests hardly change it.
     median_duration: Option<Duration>,
 }
+
+/// The instance of a slot, and when the slot was taken.
+pub(super) type Taken = (Arc<Instance>, Instant);
 
 /// Each request changes the estimate of the median duration by this part of it.
 const MEDIAN_STEP: u32 = 16;
@@ -34,12 +37,14 @@ pub(super) struct Member {
     pub(super) busy: Duration,
     pub(super) counted_at: Instant,
     pub(super) completed: u64,
+    /// Polls for the requests of its sessions, which no other instance can serve.
+    pub(super) queue: Queue,
 }
 
 impl State {
     /// Takes a slot of the least loaded instance, and of one whose last request failed or that a job has claimed only
     /// if no other is free. Among equals the first is chosen, so that the others stay idle and can be stopped.
-    pub(super) fn take_free(&mut self) -> Option<Arc<Instance>> {
+    pub(super) fn take_free(&mut self) -> Option<Taken> {
         let now = Instant::now();
         let free = self.members.iter_mut().filter(|member| member.has_free_slot(now));
         let has_failed = |member: &Member| {
@@ -50,9 +55,28 @@ impl State {
             let b_load = u64::from(b.in_flight) * u64::from(a.instance.concurrency);
             has_failed(a).cmp(&has_failed(b)).then(a_load.cmp(&b_load))
         })?;
-        chosen.count(now);
-        chosen.in_flight += 1;
-        Some(Arc::clone(&chosen.instance))
+        Some(chosen.take(now))
+    }
+
+    /// Takes the next waiter for which a slot is free, and that slot. Of the common queue and that of an instance, the
+    /// one whose next waiter is older goes first.
+    pub(super) fn take_next(&mut self) -> Option<(Waiter, Taken)> {
+        let common = self.queue.next_since();
+        for member in &mut self.members {
+            if member.queue.next_since().is_some_and(|own| common.is_none_or(|common| own <= common))
+                && let now = Instant::now()
+                && member.has_free_slot(now)
+            {
+                return Some((member.queue.pop()?, member.take(now)));
+            }
+        }
+        let instance = common.and_then(|_| self.take_free())?;
+        Some((self.queue.pop().expect("the queue is not empty"), instance))
+    }
+
+    /// Whether nothing waits in any queue.
+    pub(super) fn has_no_waiters(&self) -> bool {
+        self.queue.is_empty() && self.members.iter().all(|member| member.queue.is_empty())
     }
 
     /// Records how long a request had its slot.
@@ -86,7 +110,13 @@ impl State {
 }
 
 impl Member {
-    fn has_free_slot(&self, now: Instant) -> bool {
+    fn take(&mut self, now: Instant) -> Taken {
+        self.count(now);
+        self.in_flight += 1;
+        (Arc::clone(&self.instance), now)
+    }
+
+    pub(super) fn has_free_slot(&self, now: Instant) -> bool {
         !self.draining
             && self.in_flight < self.instance.concurrency
             && self.avoided_until.is_none_or(|until| until <= now)
