@@ -83,7 +83,7 @@ class Project:
             arguments = ["-m", "uvicorn", "asgi:app", "--no-access-log", "--lifespan=off", "--port"]
         scope.start(self.name, [self.interpreter, *arguments, port], cwd=self.folder, env={"PYTHONPATH": server})
         wait_for("the server responds", lambda: answers(f"127.0.0.1:{port}", "/"))
-        address, _ = proxies.start_nginx(scope, f"127.0.0.1:{port}", os.cpu_count(), "root")
+        address, _ = proxies.start_nginx(scope, port, os.cpu_count(), account="root")
         return f"http://{address}/"
 
     def wait_until_cold(self) -> None:

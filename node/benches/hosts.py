@@ -60,8 +60,8 @@ class Cluster:
         self.scope.callback(kill, self.learners[node])
 
     def hosts(self, condition: str, via: int = 1) -> dict[int, str]:
-        """The hosts in a condition, and since when they are in it."""
-        nodes = self.voters.api(via).json("GET", "/v1/nodes")
+        """The hosts in a condition, and since when they are in it. It needs no quorum, which starting hosts can starve."""
+        nodes = self.voters.api(via).json("GET", "/v1/nodes?consistency=local")
         return {node["id"]: node["changed_at"] for node in nodes if node["condition"] == condition}
 
     def idle_cores(self, seconds: int) -> dict[str, float]:
