@@ -2,8 +2,6 @@
 //!
 //! Failures during a fault and shortly after it are allowed, and while the machine is too slow. If a function could not be
 //! launched because of a fault, it may also fail until the end of its documented back-off (`docs/operations/cluster.md`).
-//! A run gives Docker longer to start a container than an invocation waits, because Docker is slow while it removes others.
-//! So an invocation may time out while its container starts. `liveness` checks that the container does start.
 
 use super::super::catalog::{ACCOUNTS, ACKNOWLEDGED, COLD, IDEMPOTENT, INTERVAL, REPLICATED};
 use super::super::disturbance::Spans;
@@ -11,7 +9,6 @@ use super::super::evidence::{Evidence, Window};
 use super::super::faults::Layer;
 use super::super::op::{Mode, Op, Verdict};
 use super::{Finding, Invariant};
-use crate::Engine;
 
 /// Functions that work correctly.
 const SOUND: [&str; 5] = [ACKNOWLEDGED, REPLICATED, INTERVAL, COLD, IDEMPOTENT];
@@ -20,8 +17,6 @@ const GRACE_US: u64 = 5_000_000;
 /// The longest back-off after failed launches, and the error that callers get meanwhile.
 const LAUNCH_PAUSE_US: u64 = 60_000_000;
 const FAILS_TO_START: &str = "Function fails to start";
-/// In the error for an invocation that timed out during a cold start.
-const STILL_STARTING: &str = "is still starting";
 
 pub(super) struct Service;
 
@@ -49,9 +44,6 @@ impl Invariant for Service {
                 continue;
             }
             if outcome.detail.starts_with(FAILS_TO_START) && long_ago.touch(entry.begin_us, *end_us) {
-                continue;
-            }
-            if run.plan.engine == Engine::Docker && outcome.detail.contains(STILL_STARTING) {
                 continue;
             }
             finding.examined += 1;
@@ -101,23 +93,6 @@ mod tests {
             assert_eq!(Service.check(&run).holds(), good, "{name}, long after a fault");
             run.stalls.push((19_000_000, 20_001_000));
             assert!(Service.check(&run).holds(), "{name}, and the machine stood still");
-        }
-    }
-
-    #[test]
-    fn only_a_container_may_start_for_longer_than_an_invocation_waits() {
-        let starting = "Deadline passed: function `replicated` is still starting: 7.9 s so far";
-        for (engine, detail, good) in [
-            (Engine::Docker, starting, true),
-            (Engine::Docker, "Deadline passed: no instance had room", false),
-            (Engine::Sandbox, starting, false),
-            (Engine::Process, starting, false),
-        ] {
-            let mut run = evidence();
-            run.plan.engine = engine;
-            let outcome = Outcome::new(Verdict::Refused).status(504).detail(detail);
-            push(&mut run, 20_000, Some((28_000, outcome)), invoke("replicated", "user-a"));
-            assert_eq!(Service.check(&run).holds(), good, "{engine:?}, {detail}");
         }
     }
 
