@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The nightly tests: chaos runs with all faults, alone and combined, with new seeds; then simulated clusters, a rolling
-# upgrade from the last release, and then all mutants (seeded bugs).
+# upgrade from the last release, the package on hosts in QEMU, and then all mutants (seeded bugs).
 #
 #     chaos-tests/nightly.sh [--hours H] [--seconds S] [--seed N] [--simulate M] [--no-mutants]
 #
@@ -94,6 +94,13 @@ chaos-tests/interop/run.sh -m slow | tee "$reports/interop.txt" || deployed=no
 upgraded=yes
 chaos-tests/releases/rolling_upgrade.py 2>&1 | tee "$reports/upgrade.txt" || upgraded=no
 
+hosted=yes
+if [ "$(id -u)" -eq 0 ] && command -v qemu-system-x86_64 >/dev/null && command -v mmdebstrap >/dev/null; then
+    chaos-tests/hosts/run.sh 2>&1 | tee "$reports/hosts.txt" || hosted=no
+else
+    hosted=skipped
+fi
+
 survivors=no
 if [ "$mutants" = yes ]; then
     target/debug/muster-mutants | tee "$reports/mutants.md" || survivors=yes
@@ -107,4 +114,7 @@ for command in "${failures[@]}"; do echo "  failed:       $command"; done
 [ "$simulated" = yes ] || echo "a simulated cluster violated an invariant: see above"
 [ "$deployed" = yes ] || echo "a slow interoperability test failed: see above"
 [ "$upgraded" = yes ] || echo "the rolling upgrade failed: see above"
-[ ${#failures[@]} -eq 0 ] && [ "$deployed" = yes ] && [ "$upgraded" = yes ] && [ "$survivors" = no ] && [ "$simulated" = yes ]
+[ "$hosted" != no ] || echo "a check of a host in QEMU failed: see above"
+[ "$hosted" != skipped ] || echo "the hosts in QEMU were skipped: they need root, qemu-system-x86 and mmdebstrap"
+[ ${#failures[@]} -eq 0 ] && [ "$deployed" = yes ] && [ "$upgraded" = yes ] && [ "$survivors" = no ] && [ "$simulated" = yes ] \
+    && [ "$hosted" != no ]

@@ -1,0 +1,150 @@
+"""What must hold on each host. guest/setup.sh has the addresses and names of the stand-ins."""
+
+import difflib
+from collections.abc import Callable
+from pathlib import PurePosixPath
+
+from guest import ADDRESS, check, until
+from node import HERE, MEMORY_MAX_MB, Node
+
+# Tests of other engines, and of the sources, which the guest does not have.
+NOT_OF_SANDBOXES = ["docker::", "process::", "processes", "containers", "images::", "all_tests_are_registered"]
+
+
+def install(node: Node) -> None:
+    """The package installs without iptables, and checking the host changes nothing."""
+    guest = node.guest
+    guest.run("test $(stat -fc %T /sys/fs/cgroup) = cgroup2fs")
+    node.host_before = node.host_state()
+    guest.run("dpkg --install /mnt/muster_*.deb; ! command -v iptables")
+    report = guest.run("muster-node check-sandbox")
+    check(report == "sandboxes work", f"check-sandbox finds something:\n{report}")
+    print(guest.run(f"muster-node install --address {ADDRESS}"))
+    check_host_is_as_before(node)
+    node.start()
+
+
+def doctor(node: Node) -> None:
+    """`doctor` reaches the uplink from a sandbox, and notices a closed port."""
+    report = node.guest.run("muster-node doctor --lookup one.example.com --connect 198.51.100.1:80")
+    print(report)
+    check(not findings(report, "firewall") + findings(report, "engine"), "doctor finds a fault that this host does not have")
+    if node.variant == "firewalld":
+        close, reopen = "firewall-cmd --remove-port 9081/tcp", "firewall-cmd --add-port 9081/tcp"
+    else:
+        change = "nft {} element inet filter open '{{ 9081 }}'"
+        close, reopen = change.format("delete"), change.format("add")
+    node.guest.run(close)
+    report = node.guest.attempt("muster-node doctor")[1]
+    node.guest.run(reopen)
+    check(any("9081" in line for line in findings(report, "firewall")), f"doctor misses the closed port 9081:\n{report}")
+
+
+def cgroups(node: Node) -> None:
+    """Sandboxes are in a unit of the node, whose `MemoryMax=` covers them and limits the capacity."""
+    node.probe("started")
+    own = PurePosixPath(node.guest.run("cut -d: -f3 /proc/$(pgrep -of 'python3 [p]robe.py')/cgroup"))
+    # Before version 254, systemd cannot restart a unit that has processes left in cgroups with limits.
+    version = int(node.guest.run("systemctl --version").split()[1])
+    unit = "/system.slice/muster.service" if version >= 254 else "/system.slice/muster-sandboxes.service"
+    check(own.is_relative_to(unit), f"a sandbox is in {own}, outside of {unit}")
+    limits = node.guest.run(f"cd /sys/fs/cgroup{own}; until [ $PWD = /sys/fs/cgroup ]; do cat memory.max || true; cd ..; done")
+    wanted = {str(128 << 20), str(MEMORY_MAX_MB << 20)}
+    check(wanted <= set(limits.split()), f"{own} lacks the limit of its function or of its node:\n{limits}")
+    capacity_mb = node.api("nodes")[0]["capacity"]["memory_mb"]
+    check(MEMORY_MAX_MB / 2 < capacity_mb <= MEMORY_MAX_MB, f"a node with {MEMORY_MAX_MB} MiB offers {capacity_mb}")
+
+
+def restart(node: Node) -> None:
+    """An instance outlives a restart of its node, and still resolves names."""
+    started = node.probe("started")
+    node.guest.run("systemctl restart muster")
+    node.await_ready()
+    node.expect("started", "", started)
+    until("the instance reaches the uplink", lambda: node.probe("fetch", "one.example.com:80") == "hello")
+    restarts = node.guest.run("systemctl show --value --property NRestarts muster")
+    check(restarts == "0", f"the unit failed {restarts} times")
+
+
+def names(node: Node) -> None:
+    """Names resolve through a resolver on loopback, and through /etc/hosts."""
+    node.guest.run("grep -qx 'nameserver 127.0.0.53' /etc/resolv.conf")
+    node.expect("resolve", "one.example.com", "198.51.100.1")
+    node.expect("resolve", "in-hosts-file", "198.51.100.2")
+    node.expect("resolve", "unknown.example.com", "failed: [Errno -2]")
+
+
+def outgoing(node: Node) -> None:
+    """Sandboxes reach the uplink with its MTU, also after a reload of the firewall."""
+    node.expect("fetch", "198.51.100.1:80", "hello")
+    node.expect("mtu", "198.51.100.1", "1400")
+    node.reload_firewall()
+    until("the instance reaches the uplink again", lambda: node.request("/function/probe/fetch?one.example.com:80") == (200, "hello"))
+    ports(node)
+
+
+def ports(node: Node) -> None:
+    """The node's ports are open in the host's firewall, but not to sandboxes."""
+    listeners = [(ADDRESS, 8081), (ADDRESS, 9081), ("192.0.2.2", 8081), (node.probe("gateway"), 8081)]
+    for address, port in listeners:
+        node.guest.run(f"busybox nc {address} {port} -e true")
+        node.expect("connect", f"{address}:{port}", "failed")
+
+
+def reach(node: Node) -> None:
+    """A function with `services`, `egress` and `calls` reaches these, and nothing else."""
+    node.cli("service", "set", "db", "127.0.0.1:5432")
+    function = node.copy(HERE / "probe")
+    keys = 'name = "limited"\nservices = ["db"]\negress = ["one.example.com:80"]\ncalls = ["probe"]'
+    (function / "function.toml").write_text((HERE / "probe/function.toml").read_text().replace('name = "probe"', keys))
+    node.cli("up", function)
+    node.expect("fetch", "db.internal:5432", "hello", "limited")
+    node.expect("fetch", "one.example.com:80", "hello", "limited")
+    node.expect("invoke", "probe/started", node.probe("started"), "limited")
+    node.expect("fetch", "two.example.com:80", "failed", "limited")
+    node.expect("fetch", "two.example.com:80", "hello")
+    node.expect("fetch", "db.internal:5432", "failed")
+    node.cli("delete", "limited", "--force")
+
+
+def gallery(node: Node) -> None:
+    """Applications from runtime/examples deploy and serve."""
+    for name in ["flask", "fastapi"]:
+        node.cli("up", node.copy(HERE.parents[1] / "runtime/examples" / name))
+        page = node.get(f"/function/{name}/")
+        check("Hello" in page, f"{name} responds with {page}")
+        node.cli("delete", name, "--force")
+
+
+def removal(node: Node) -> None:
+    """Removing the package ends all sandboxes, and restores the firewall, forwarding and cgroups."""
+    node.probe("started")
+    check(node.host_state() != node.host_before, "the node has changed nothing that could be restored")
+    node.guest.run("dpkg --remove muster")
+    node.guest.run("! pgrep -af 'python3 [p]robe.py|[m]uster-'")
+    check_host_is_as_before(node)
+
+
+def conformance(node: Node) -> None:
+    """The engine's tests of sandboxes pass. A test that would be ignored for lack of sandboxes fails."""
+    skips = " ".join(f"--skip {name}" for name in NOT_OF_SANDBOXES)
+    node.guest.run("tar -xf /mnt/conformance.tar -C / --no-overwrite-dir")
+    # A scope is what a login shell has. The guest agent's own unit is no place for the tests' cgroups.
+    tests = f"systemd-run --quiet --scope /mnt/conformance --test-threads 2 {skips}"
+    print(node.guest.run(f"MUSTER_TEST_REQUIRE=sandbox,netns {tests}", deadline_s=3600))
+
+
+def findings(report: str, topic: str) -> list[str]:
+    """The warnings and failures of one topic in a report of `doctor`."""
+    return [line for line in report.splitlines() if line.lower().split()[:2] in (["warn", topic], ["fail", topic])]
+
+
+def check_host_is_as_before(node: Node) -> None:
+    changes = difflib.unified_diff(node.host_before.splitlines(), node.host_state().splitlines(), "before", "now", lineterm="")
+    text = "\n".join(changes)
+    check(not text, f"the host has changed:\n{text}")
+
+
+# In the order in which they run. These need `install` first.
+OF_NODE: list[Callable[[Node], None]] = [doctor, cgroups, names, ports, outgoing, reach, restart, gallery, removal]
+ALL = [install, *OF_NODE, conformance]

@@ -1,0 +1,13 @@
+#!/bin/sh
+# Prints what a node may change on its host, and must restore.
+set -eu
+
+nft --stateless list ruleset
+grep . /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv4/conf/*/forwarding /proc/sys/net/ipv6/conf/*/forwarding
+ip -brief link | cut -d ' ' -f 1
+ip -4 route
+find /sys/fs/cgroup -mindepth 1 -type d \( -path '*muster*' -o ! -path '/sys/fs/cgroup/*.*' \) | sort
+find /etc/firewalld /etc/nftables.conf -type f ! -name '*.old' -exec md5sum {} + | sort
+if systemctl is-active --quiet firewalld; then
+    firewall-cmd --get-active-zones
+fi
