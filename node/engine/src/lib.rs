@@ -14,15 +14,18 @@
 //! repeats its calls.
 
 mod adapter;
+mod cgroup;
 mod credentials;
 mod docker;
 mod engine;
 pub mod error;
+mod finding;
 mod firewall;
 pub mod images;
 pub mod instance;
 pub mod listening;
 pub mod logs;
+mod names;
 mod output;
 pub mod package;
 mod process;
@@ -31,10 +34,14 @@ pub mod readiness;
 mod reuse_probe;
 mod sandbox;
 mod secrets;
+mod tools;
 
+pub use cgroup::{CgroupLimits, cgroup_limits};
 pub use docker::{DockerEngine, PREPARED_MAX, docker_answers};
 pub use engine::{Engine, OUTPUT_MAX};
 pub use error::{Cause, EngineError};
+pub use finding::Finding;
+pub use firewall::restore_host;
 pub use images::{ImageRules, WantedImage};
 pub use instance::{CallCredentials, Exit, Launch, LocalInstance, Progress, RunState};
 pub use logs::{LogRead, LogStream, Origin};
@@ -42,5 +49,5 @@ pub use muster_image::build_image;
 pub use muster_util::disk;
 pub use process::ProcessEngine;
 pub use reach::Reach;
-pub use sandbox::{SandboxEngine, SandboxNetwork, SandboxSettings};
+pub use sandbox::{Diagnosis, Probes, blocked_ports, host_addresses, SandboxEngine, SandboxNetwork, SandboxSettings};
 pub use secrets::{SecretValue, SecretValues};

@@ -13,6 +13,7 @@
 //! **Invariant.** No process enters a sandbox after the function has started, and no mount follows a path that an image or a
 //! function controls.
 
+pub mod devices;
 mod disk;
 mod init;
 mod netlink;

@@ -1,5 +1,5 @@
 //! Requests to the kernel's routing service, as rtnetlink(7) describes them. The libraries for it need an async runtime or
-//! take long to compile, and sandboxes send only five fixed messages and read no data.
+//! take long to compile, and Muster sends only a few fixed messages.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -14,6 +14,8 @@ pub(crate) struct Netlink(File);
 pub(crate) const CREATE: libc::c_int = libc::NLM_F_CREATE | libc::NLM_F_EXCL;
 /// `struct nlmsghdr`.
 const HEADER_BYTES: usize = 16;
+/// The kernel discards the rest of a longer answer.
+const ANSWER_MAX_BYTES: usize = 4096;
 
 impl Netlink {
     pub(crate) fn open() -> io::Result<Netlink> {
@@ -28,19 +30,45 @@ impl Netlink {
 
     /// Sends a request and waits for its acknowledgement.
     pub(crate) fn request(&mut self, kind: u16, flags: libc::c_int, parts: &[Vec<u8>]) -> io::Result<()> {
+        self.exchange(kind, flags | libc::NLM_F_ACK, parts).map(drop)
+    }
+
+    /// Asks for one object.
+    pub(crate) fn ask(&mut self, kind: u16, parts: &[Vec<u8>]) -> io::Result<Vec<u8>> {
+        self.exchange(kind, 0, parts)
+    }
+
+    /// Returns the answer without its header.
+    fn exchange(&mut self, kind: u16, flags: libc::c_int, parts: &[Vec<u8>]) -> io::Result<Vec<u8>> {
         let body = parts.concat();
         let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?;
-        let flags = u16::try_from(flags | libc::NLM_F_REQUEST | libc::NLM_F_ACK).map_err(io::Error::other)?;
+        let flags = u16::try_from(flags | libc::NLM_F_REQUEST).map_err(io::Error::other)?;
         self.0.write_all(
             &[&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], &body].concat(),
         )?;
-        // The kernel discards the rest of the answer, which repeats the request.
-        let mut answer = [0; HEADER_BYTES + 4];
-        self.0.read_exact(&mut answer)?;
-        match i32::from_ne_bytes(*answer.last_chunk().expect("it is long enough")) {
-            0 => Ok(()),
-            error => Err(io::Error::from_raw_os_error(-error)),
+        let mut answer = [0; ANSWER_MAX_BYTES];
+        let length = self.0.read(&mut answer)?;
+        let (header, body) =
+            answer[..length].split_at_checked(HEADER_BYTES).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let is_status = libc::c_int::from(u16::from_ne_bytes([header[4], header[5]])) == libc::NLMSG_ERROR;
+        match body.first_chunk().filter(|_| is_status).map(|code| i32::from_ne_bytes(*code)) {
+            None | Some(0) => Ok(body.to_vec()),
+            Some(error) => Err(io::Error::from_raw_os_error(-error)),
         }
+    }
+}
+
+/// The value of the first attribute of a kind.
+pub(crate) fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+    loop {
+        let &[a, b, c, d] = attributes.first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes([a, b]));
+        let value = attributes.get(4..length)?;
+        // The two highest bits are flags.
+        if u16::from_ne_bytes([c, d]) & 0x3fff == kind {
+            return Some(value);
+        }
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
     }
 }
 

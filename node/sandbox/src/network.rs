@@ -19,33 +19,14 @@ use crate::protocol::Link;
 const DEVICE: &str = "eth0";
 const HARDWARE_ADDRESS: [u8; 6] = *b"\x02mustr";
 const VETH_INFO_PEER: u16 = 1;
-const AF_INET: u8 = 2;
+pub(crate) const AF_INET: u8 = 2;
 
-/// Creates a device that has the host's address in the sandboxes' network, unless it exists. Packets for sandboxes that are
-/// gone end there, and do not leave the host.
+/// Moves this thread into a new network namespace with a link to the host. The kernel removes the link with the namespace.
 ///
 /// # Errors
-/// If the kernel refuses it.
-pub fn create_host_device(name: &str, address: Ipv4Addr, prefix_length: u8) -> io::Result<()> {
-    let unless_there = |result: io::Result<()>| match result {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        other => other,
-    };
-    let mut host = Netlink::open()?;
-    let kind = attribute(libc::IFLA_LINKINFO, attribute(libc::IFLA_INFO_KIND, "bridge"));
-    unless_there(host.request(RTM_NEWLINK, CREATE, &[device(name, IFF_UP), kind]))?;
-    unless_there(add_address(&mut host, name, address, prefix_length))
-}
-
-/// # Errors
-/// If there is no such device, or the kernel refuses it.
-pub fn remove_host_device(name: &str) -> io::Result<()> {
-    Netlink::open()?.request(libc::RTM_DELLINK, 0, &[device(name, 0)])
-}
-
-/// Moves this process into a new network namespace with a link to the host. The kernel removes the link with the namespace.
-pub(crate) fn connect(link: &Link) -> io::Result<()> {
-    let namespace = || File::open("/proc/self/ns/net");
+/// If the kernel refuses a step, for example because the link's name or address is taken.
+pub fn connect(link: &Link) -> io::Result<()> {
+    let namespace = || File::open("/proc/thread-self/ns/net");
     let outside = namespace()?;
     unshare(CloneFlags::CLONE_NEWNET)?;
     let inside = namespace()?;
@@ -58,7 +39,9 @@ pub(crate) fn connect(link: &Link) -> io::Result<()> {
         // With more queues than it uses, a new device waits for the kernel to free the others.
         let queues = [libc::IFLA_NUM_TX_QUEUES, libc::IFLA_NUM_RX_QUEUES]
             .map(|kind| attribute(kind, 1_u32.to_ne_bytes()));
-        [device(name, IFF_NOARP), attribute(libc::IFLA_ADDRESS, HARDWARE_ADDRESS), queues.concat()].concat()
+        let mtu = link.mtu.map(|mtu| attribute(libc::IFLA_MTU, mtu.to_ne_bytes())).unwrap_or_default();
+        [device(name, IFF_NOARP), attribute(libc::IFLA_ADDRESS, HARDWARE_ADDRESS), queues.concat(), mtu]
+            .concat()
     };
     let peer = attribute(
         VETH_INFO_PEER,
@@ -89,7 +72,7 @@ fn disable_ipv6(device: &str) -> io::Result<()> {
 }
 
 /// `struct ifinfomsg` that sets some flags, and the device's name.
-fn device(name: &str, flags: libc::c_int) -> Vec<u8> {
+pub(crate) fn device(name: &str, flags: libc::c_int) -> Vec<u8> {
     [
         &[0; 8][..],
         &flags.to_ne_bytes(),
@@ -99,7 +82,12 @@ fn device(name: &str, flags: libc::c_int) -> Vec<u8> {
     .concat()
 }
 
-fn add_address(netlink: &mut Netlink, device: &str, address: Ipv4Addr, prefix_length: u8) -> io::Result<()> {
+pub(crate) fn add_address(
+    netlink: &mut Netlink,
+    device: &str,
+    address: Ipv4Addr,
+    prefix_length: u8,
+) -> io::Result<()> {
     // `struct ifaddrmsg`.
     let head = [[AF_INET, prefix_length, 0, libc::RT_SCOPE_UNIVERSE], if_nametoindex(device)?.to_ne_bytes()]
         .concat();

@@ -47,6 +47,8 @@ pub struct Link {
     pub device: String,
     pub address: Ipv4Addr,
     pub host_address: Ipv4Addr,
+    /// `None`: the kernel's default.
+    pub mtu: Option<u32>,
 }
 
 /// What runs in the sandbox. Paths in the sandbox are absolute and have no `..`.

@@ -135,6 +135,8 @@ fn request(cluster: ClusterId) -> NetworkCreateRequest {
     let options = [
         ("com.docker.network.bridge.enable_icc", "false".to_owned()),
         ("com.docker.network.bridge.name", device(cluster)),
+        // dockerd's own setting applies only to its default network.
+        ("com.docker.network.driver.mtu", muster_sandbox::devices::Uplink::find().mtu.to_string()),
     ];
     NetworkCreateRequest {
         name: name(cluster),

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use muster_core::functions::Spec;
 use serde::{Deserialize, Serialize};
 
-const MOUNT: &str = "/sys/fs/cgroup";
+use super::cgroup_home::{self, Home, is_writable};
+use crate::cgroup::{self, MOUNT};
+
 /// The parent of all sandboxes. Together they get the share of one process, so they cannot starve their node.
 const PARENT: &str = "muster";
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
@@ -29,26 +31,17 @@ pub(super) struct Cgroups {
 
 impl Cgroups {
     /// Finds or creates the parent of all sandboxes.
-    pub(super) fn parent() -> Cgroups {
-        let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let own = |controller: &str| {
-            let mut lines = memberships.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
-            let path = lines.find(|(names, _)| names.split(',').any(|name| name == controller))?.1;
-            let top = Path::new(MOUNT).join(controller);
-            // A container without a cgroup namespace has its own cgroup mounted at the top.
-            Some(if top.join(path).exists() { top.join(path) } else { top })
+    pub(super) async fn parent() -> Cgroups {
+        let is_v2 = cgroup::is_v2();
+        let home = Home::find().filter(|_| is_v2);
+        let within = match &home {
+            Some(home) => home.prepare().await.ok(),
+            None => None,
         };
-        let is_v2 = Path::new(MOUNT).join("cgroup.controllers").exists();
-        if is_v2 && own("").is_some_and(|own| own == Path::new(MOUNT)) {
-            let _reported_as_missing = leave_top();
-        }
         let folder = |controller: &str| match is_v2 {
-            false => create_parent(&own(controller)?),
-            // A cgroup with processes cannot have children with limits. So this takes the highest one that the user owns.
+            false => create_parent(&cgroup::own(controller)?),
             true => {
-                let own = own("")?;
-                let above: Vec<&Path> = own.ancestors().take_while(|path| path.starts_with(MOUNT)).collect();
-                let parent = above.into_iter().rev().find_map(create_parent)?;
+                let parent = create_parent(within.as_ref()?)?;
                 let enable = |folder: &Path| {
                     fs::write(folder.join("cgroup.subtree_control"), format!("+{controller}"))
                 };
@@ -56,7 +49,39 @@ impl Cgroups {
             }
         };
         let folders = CONTROLLERS.iter().filter_map(|name| Some(((*name).to_owned(), folder(name)?)));
-        Cgroups { is_v2, folders: folders.collect() }
+        let cgroups = Cgroups { is_v2, folders: folders.collect() };
+        if let Some((home, parent)) = home.zip(cgroups.folders.values().next()) {
+            home.copy_limits(parent);
+        }
+        cgroups
+    }
+
+    /// The limits that [`Cgroups::parent`] would lack. Changes nothing.
+    pub(super) fn would_miss() -> Vec<&'static str> {
+        let is_v2 = cgroup::is_v2();
+        let offered = Home::find().filter(|_| is_v2).map(|home| home.controllers()).unwrap_or_default();
+        let folder = |controller: &str| match is_v2 {
+            false => cgroup::own(controller).filter(|own| is_writable(own)),
+            true => cgroup::own("").filter(|_| offered.split_whitespace().any(|it| it == controller)),
+        };
+        let folders = CONTROLLERS.iter().filter_map(|name| Some(((*name).to_owned(), folder(name)?)));
+        let mut missing = Cgroups { is_v2, folders: folders.collect() }.missing();
+        // The node's own cgroup may not have the controller's files yet.
+        missing.retain(|limit| !is_v2 || *limit != "swap");
+        missing
+    }
+
+    /// Removes the parent of all sandboxes, unless another node has some in it.
+    pub(super) async fn remove_parent(&self) {
+        if self.remove().is_ok()
+            && let Some(parent) = self.folders.values().next()
+        {
+            cgroup_home::release(parent).await;
+        }
+    }
+
+    pub(super) fn is_gone(&self) -> bool {
+        self.folders.values().any(|folder| !folder.exists())
     }
 
     /// The limits that cannot be set.
@@ -78,7 +103,8 @@ impl Cgroups {
     /// Returns the files through which a process with one thread joins. `tasks` avoids a lock that takes milliseconds.
     pub(super) fn create(&self) -> io::Result<Vec<PathBuf>> {
         let create = |folder: PathBuf| {
-            fs::create_dir_all(&folder)?;
+            // A parent that another node has removed needs its settings again, so this does not create it.
+            fs::create_dir(&folder).or_else(|error| if folder.exists() { Ok(()) } else { Err(error) })?;
             fs::set_permissions(&folder, Permissions::from_mode(0o755))?;
             Ok(folder.join(if self.is_v2 { "cgroup.procs" } else { "tasks" }))
         };
@@ -146,18 +172,6 @@ impl Cgroups {
 }
 
 fn create_parent(within: &Path) -> Option<PathBuf> {
-    nix::unistd::access(&within.join("cgroup.procs"), nix::unistd::AccessFlags::W_OK).ok()?;
     let parent = within.join(PARENT);
-    fs::create_dir_all(&parent).ok().map(|()| parent)
-}
-
-/// In a container, the highest cgroup is not that of the host, so it must have no processes of its own.
-fn leave_top() -> io::Result<()> {
-    let top = Path::new(MOUNT);
-    // The host's root cgroup has no such file.
-    top.join("cgroup.type").metadata()?;
-    fs::create_dir_all(top.join("node"))?;
-    fs::read_to_string(top.join("cgroup.procs"))?
-        .lines()
-        .try_for_each(|pid| fs::write(top.join("node/cgroup.procs"), pid))
+    (is_writable(within) && fs::create_dir_all(&parent).is_ok()).then_some(parent)
 }

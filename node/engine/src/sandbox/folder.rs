@@ -56,6 +56,15 @@ impl Folder {
         fs::read_dir(engine.join(PARENT))?.map(|entry| Ok(open(entry?.path()))).collect()
     }
 
+    /// Records the parent of an engine's cgroups, for [`Folder::remove_parent`].
+    pub(super) fn record_parent(engine: &Path, parent: &Cgroups) -> io::Result<()> {
+        fs::write(engine.join(CGROUPS), json!(parent).to_string())
+    }
+
+    pub(super) async fn remove_parent(engine: &Path) {
+        read::<Cgroups>(&engine.join(CGROUPS)).unwrap_or_default().remove_parent().await;
+    }
+
     /// Chooses the path and cgroups of a new sandbox, without creating them.
     pub(super) fn new(engine: &Path, cgroups: &Cgroups) -> Folder {
         let name = format!("{:08x}{:08x}", random(), random());

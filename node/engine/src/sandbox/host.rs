@@ -21,14 +21,16 @@ use tokio::time::{sleep, timeout};
 use super::SandboxSettings;
 use super::cgroups::Cgroups;
 use super::folder::{Folder, Outputs};
-use super::network::{self, Network};
-use super::steps::{STEP_LIMIT, blocking, random, refused};
+use super::network::Network;
+use super::remedies;
+use super::steps::{STEP_LIMIT, blocking, refused};
+use super::user_ids::UserIds;
 use crate::error::EngineError;
+use crate::finding::Finding;
+use crate::names::Resolver;
 
-/// Each sandbox has a user of its own on the host, from this number on. systemd leaves this range unused.
-const FIRST_USER: u32 = 0x7000_0000;
 /// Attempts to prepare a sandbox. Its random address may be taken.
-const ATTEMPTS: usize = 5;
+const ATTEMPTS: usize = 8;
 /// Sandboxes that are built at the same time. More would only wait for locks in the kernel.
 const BUILDING_MAX: usize = 8;
 /// A used sandbox is replaced after this time, so that the work does not slow down the cold start.
@@ -38,10 +40,12 @@ const REPLACE_AFTER: Duration = Duration::from_millis(30);
 pub(super) struct Host {
     pub(super) settings: SandboxSettings,
     pub(super) network: Option<Network>,
-    pub(super) limitations: Vec<String>,
+    pub(super) limitations: Vec<Finding>,
     /// Whether an image gets a range of user ids.
     pub(super) has_many_users: bool,
     cgroups: Cgroups,
+    /// `None` if the node is not root.
+    user_ids: Option<UserIds>,
     /// A sealed copy of the program, if the node is not root. Functions then run as the node's user, who may own the
     /// file.
     copy: Option<File>,
@@ -58,60 +62,51 @@ pub(super) struct PreparedSandbox {
     pub(super) outputs: Outputs,
     /// `None` in the host's network.
     pub(super) address: Option<Ipv4Addr>,
+    pub(super) resolver: Option<Resolver>,
+    mtu: Option<u32>,
     socket: UnixStream,
 }
 
 impl Host {
-    pub(super) async fn examine(settings: &SandboxSettings) -> io::Result<Host> {
+    /// A trial creates no cgroups. Its caller provides a network namespace that may be changed.
+    pub(super) async fn examine(settings: &SandboxSettings, is_trial: bool) -> Result<Host, Finding> {
+        let failed = |error| remedies::of_failure(&error, remedies::kernel_setting);
         let is_root = nix::unistd::geteuid().is_root();
-        let network = if is_root {
-            Network::open(settings.network, &settings.folder).await
+        let (user_ids, network, mut limitations) = if is_root {
+            let user_ids = UserIds::available().ok_or_else(remedies::without_user_ids)?;
+            let opened = Network::open(settings.network, &settings.folder, is_trial).await;
+            let (network, obstacles) = opened.map_err(|why| remedies::without_firewall(&why))?;
+            (Some(user_ids), Some(network), obstacles)
         } else {
-            Err(io::Error::other("the node is not root"))
+            (None, None, vec![remedies::without_root()])
         };
-        let cgroups = Cgroups::parent();
-        let mut limitations = Vec::new();
-        match &network {
-            Ok(_) if network::name_servers().is_none() => {
-                limitations
-                    .push("sandboxes cannot look up names: the host's name servers are local".to_owned());
-            }
-            Ok(_) => {}
-            Err(why) if is_root => {
-                return Err(io::Error::other(format!(
-                    "cannot isolate their network, which needs iptables: {why}"
-                )));
-            }
-            Err(why) => limitations.push(format!("sandboxes share the host's network: {why}")),
-        }
-        if let missing @ [_, ..] = &cgroups.missing()[..] {
-            limitations.push(format!(
-                "sandboxes have no limit on {}: the node may not use these cgroups",
-                missing.join(", ")
-            ));
-        }
+        let cgroups = if is_trial { Cgroups::default() } else { Cgroups::parent().await };
+        Folder::record_parent(&settings.folder, &cgroups).map_err(failed)?;
+        let missing = if is_trial { Cgroups::would_miss() } else { cgroups.missing() };
+        limitations.extend((!missing.is_empty()).then(|| remedies::without_cgroups(&missing)));
         let mut host = Host {
-            copy: if is_root { None } else { Some(sealed_copy(&settings.program)?) },
+            copy: if is_root { None } else { Some(sealed_copy(&settings.program).map_err(failed)?) },
             settings: settings.clone(),
-            network: network.ok(),
+            network,
             limitations,
             has_many_users: false,
             cgroups,
+            user_ids,
             spawner: Mutex::default(),
             prepared: Mutex::default(),
             taken: Notify::new(),
             building: Semaphore::new(BUILDING_MAX),
         };
-        host.try_plan(&super::plan::empty()).await?;
-        if is_root {
-            let layer = tempfile::tempdir_in(&settings.folder)?;
+        host.try_plan(&super::plan::empty()).await.map_err(failed)?;
+        if host.user_ids.as_ref().is_some_and(UserIds::are_few) {
+            host.limitations.push(remedies::with_one_user("the node's user namespace has too few ids"));
+        } else if is_root {
+            let layer = tempfile::tempdir_in(&settings.folder).map_err(failed)?;
             let plan =
                 Plan { layers: vec![layer.path().to_owned()], has_many_users: true, ..super::plan::empty() };
             match host.try_plan(&plan).await {
                 Ok(()) => host.has_many_users = true,
-                Err(why) => host.limitations.push(format!(
-                    "images have one user, who can write only to /tmp and volumes (more need Linux 5.19): {why}"
-                )),
+                Err(why) => host.limitations.push(remedies::with_one_user(&why.to_string())),
             }
         }
         Ok(host)
@@ -133,8 +128,9 @@ impl Host {
         self.taken.notify_one();
         loop {
             let Some(sandbox) = self.prepared.lock().pop() else { break };
-            // It may have been killed while it waited.
+            // It may have been killed while it waited, and the uplink may have changed.
             if sandbox.socket.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+                && sandbox.mtu == self.network.as_ref().map(Network::mtu)
             {
                 return Ok(sandbox);
             }
@@ -177,6 +173,10 @@ impl Host {
             attempts += 1;
             if built.is_err() {
                 folder.remove().await;
+                // Another node has removed the parent while it was empty.
+                if self.cgroups.is_gone() {
+                    Cgroups::parent().await;
+                }
             }
             if built.is_ok() || attempts == ATTEMPTS {
                 return built;
@@ -185,13 +185,12 @@ impl Host {
     }
 
     async fn build(&self, folder: Folder) -> io::Result<PreparedSandbox> {
-        let link = self.network.as_ref().map(Network::new_link);
-        let address = link.as_ref().map(|link| link.address);
+        let isolation = self.network.as_ref().zip(self.user_ids.as_ref());
+        let link = isolation.map(|(network, ids)| network.new_link(ids.count()));
+        let (address, mtu) =
+            (link.as_ref().map(|link| link.address), link.as_ref().and_then(|link| link.mtu));
         // No other sandbox of this host has the same address.
-        let host_user = self
-            .copy
-            .is_none()
-            .then(|| FIRST_USER + address.map_or_else(random, Ipv4Addr::to_bits) % (1 << 24));
+        let host_user = self.user_ids.as_ref().zip(address).map(|(ids, address)| ids.of(address.to_bits()));
         let (socket, theirs) = std::os::unix::net::UnixStream::pair()?;
         let (mut sandbox, [stdout, stderr]) = blocking(move || {
             folder.create()?;
@@ -200,13 +199,18 @@ impl Host {
                 Setup { folder: folder.path.clone(), cgroups: folder.cgroups.create()?, host_user, link };
             io::Write::write_all(&mut &socket, &line(&setup)?)?;
             socket.set_nonblocking(true)?;
-            Ok((PreparedSandbox { folder, outputs, address, socket: UnixStream::from_std(socket)? }, writers))
+            let socket = UnixStream::from_std(socket)?;
+            Ok((PreparedSandbox { folder, outputs, address, resolver: None, mtu, socket }, writers))
         })
         .await?;
         self.spawn([theirs.as_fd(), stdout.as_fd(), stderr.as_fd()])?;
         drop((theirs, stdout, stderr));
         match sandbox.answer().await?.as_str() {
-            "\n" => Ok(sandbox),
+            "\n" if address.is_none() => Ok(sandbox),
+            "\n" => {
+                let resolver = Some(Resolver::start(&sandbox.folder.network().await?).await?);
+                Ok(PreparedSandbox { resolver, ..sandbox })
+            }
             "" => Err(io::Error::other("the sandbox exited before its setup was complete")),
             failure => Err(io::Error::other(serde_json::from_str::<Failure>(failure)?.reason)),
         }

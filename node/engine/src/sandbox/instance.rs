@@ -1,7 +1,7 @@
 //! A sandbox in which a function runs, or has run.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -13,12 +13,14 @@ use tokio::time::timeout;
 
 use super::folder::{Folder, Occupant, Outputs};
 use super::gate::Gate;
+use super::network::Network;
 use super::steps::{STEP_LIMIT, refused};
 use crate::engine::OUTPUT_MAX;
 use crate::error::EngineError;
 use crate::instance::{Exit, Launch, LocalInstance, RunState};
 use crate::listening::{self, ListeningPorts};
 use crate::logs::{Origin, Writer};
+use crate::names::Resolver;
 use crate::output::{Copier, Tail};
 use crate::reach::Reach;
 
@@ -33,10 +35,17 @@ pub(super) struct Instance {
     exit: watch::Sender<Option<Exit>>,
     /// `None` if it needs none, and until it is first set after a restart of the node.
     gate: tokio::sync::Mutex<Option<Gate>>,
+    /// `None` in the host's network.
+    _resolver: Option<Resolver>,
 }
 
 impl Instance {
-    pub(super) fn new(folder: Folder, occupant: Occupant, gate: Option<Gate>) -> Self {
+    pub(super) fn new(
+        folder: Folder,
+        occupant: Occupant,
+        gate: Option<Gate>,
+        resolver: Option<Resolver>,
+    ) -> Self {
         Instance {
             is_paused: folder.paused_marker().exists().into(),
             is_paced: true.into(),
@@ -45,6 +54,7 @@ impl Instance {
             tail: Mutex::new(Tail::new(OUTPUT_MAX)),
             exit: watch::Sender::new(None),
             gate: gate.into(),
+            _resolver: resolver,
         }
     }
 
@@ -85,13 +95,12 @@ impl Instance {
         self.exit.borrow().clone().map_or(Ok(self.occupant.address), |exit| Err(EngineError::Exited { exit }))
     }
 
-    /// `host`: the host's address in the sandbox's network.
-    pub(super) async fn set_reach(&self, reach: &Reach, host: Ipv4Addr) -> io::Result<()> {
+    pub(super) async fn set_reach(&self, reach: &Reach, network: &Network) -> io::Result<()> {
         let mut gate = self.gate.lock().await;
         match &mut *gate {
             _ if self.exit.borrow().is_some() => Ok(()),
             Some(gate) => gate.set(reach).await,
-            None => gate.insert(Gate::open(&self.folder, host).await?).set(reach).await,
+            None => gate.insert(Gate::open(&self.folder, network).await?).set(reach).await,
         }
     }
 

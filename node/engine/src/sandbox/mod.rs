@@ -3,9 +3,11 @@
 //! [`host`] finds out what this host allows, and prepares sandboxes with [`cgroups`] and a [`network`]. A launch takes one and
 //! gives it a [`plan`]. From then on it is an [`instance`]. All that a restarted node needs is in the sandbox's [`folder`].
 //! [`store`] keeps images and packages as unpacked [`layer`]s, and [`registry`] pulls images. A [`gate`] has the
-//! `services` and `egress` of an instance, and [`scratch`] its `disk_mb`.
+//! `services` and `egress` of an instance, and [`scratch`] its `disk_mb`. [`diagnosis`] checks a host by a [`trial`].
 
+mod cgroup_home;
 mod cgroups;
+mod diagnosis;
 mod folder;
 mod gate;
 mod host;
@@ -14,10 +16,13 @@ mod layer;
 mod network;
 mod plan;
 mod registry;
+mod remedies;
 mod scratch;
 mod settings;
 mod steps;
 mod store;
+mod trial;
+mod user_ids;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -36,25 +41,28 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub use self::diagnosis::{Diagnosis, Probes};
 use self::folder::{Folder, Occupant};
 use self::gate::Gate;
 use self::host::Host;
 use self::instance::Instance;
-pub use self::network::SandboxNetwork;
+pub use self::network::{SandboxNetwork, host_addresses};
 use self::plan::Planner;
 pub use self::settings::SandboxSettings;
 use self::steps::{blocking, refused};
 use self::store::{ImageStore, Key};
+pub use self::trial::blocked_ports;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::images::{ImageRules, WantedImage};
 use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
+use crate::names::Resolver;
 use crate::package::StoredPackage;
 use crate::reach::Reach;
 
-/// The most instances, including ended ones. Each takes three files of the node.
+/// The most instances, including ended ones. Each takes five files of the node.
 const SANDBOXES_MAX: usize = 4096;
 /// How long the start waits to learn which sandboxes have ended since the last run. The others are noticed later.
 const NOTICE_LIMIT: Duration = Duration::from_secs(2);
@@ -88,7 +96,7 @@ impl SandboxEngine {
     pub async fn start(settings: SandboxSettings, logs: Store) -> Result<SandboxEngine, EngineError> {
         let failed = refused("start the sandbox engine");
         let earlier = Folder::all(&settings.folder).map_err(failed)?;
-        let host = Host::examine(&settings).await.map_err(failed)?;
+        let host = Host::examine(&settings, false).await.map_err(io::Error::other).map_err(failed)?;
         let store = ImageStore::open(settings.folder.join("images"), logs.disk(), host.has_many_users)
             .map_err(failed)?;
         let inner = Arc::new(Inner {
@@ -106,7 +114,9 @@ impl SandboxEngine {
             match folder.occupant().zip(folder.outputs().ok()) {
                 Some((occupant, outputs)) => {
                     let writer = inner.logs.resume(occupant.origin.clone()).await;
-                    inner.add(Instance::new(folder, occupant, None), outputs, writer);
+                    let (own, is_isolated) = (folder.clone(), !occupant.address.ip().is_loopback());
+                    let resolver = is_isolated.then(|| Resolver::resume(async move { own.network().await }));
+                    inner.add(Instance::new(folder, occupant, None, resolver), outputs, writer);
                 }
                 None => folder.remove().await,
             }
@@ -125,26 +135,15 @@ impl SandboxEngine {
         Ok(SandboxEngine { _running: inner.dropped.clone().drop_guard(), inner })
     }
 
-    /// Returns the protections that sandboxes lack on this host. Leaves nothing behind.
-    ///
-    /// # Errors
-    /// If this host allows no sandboxes.
-    pub async fn check() -> io::Result<Vec<String>> {
-        let folder = tempfile::tempdir()?;
-        Folder::all(folder.path())?;
-        let limitations =
-            Host::examine(&SandboxSettings::new(folder.path().to_owned())).await.map(|host| host.limitations);
-        SandboxEngine::remove_all(folder.path()).await?;
-        limitations
-    }
-
-    /// Kills the sandboxes of an engine that does not run, and removes their cgroups and network.
+    /// Kills the sandboxes of an engine that does not run, and removes their cgroups and network. After the host's last engine,
+    /// it also restores the host's settings.
     ///
     /// # Errors
     /// If the folder cannot be read.
     pub async fn remove_all(folder: &Path) -> io::Result<()> {
         futures_util::future::join_all(Folder::all(folder)?.iter().map(Folder::remove)).await;
         network::remove(folder).await;
+        Folder::remove_parent(folder).await;
         Ok(())
     }
 }
@@ -210,7 +209,7 @@ impl Inner {
         match started.await {
             Ok((occupant, gate)) => {
                 let (address, writer) = (occupant.address, self.logs.begin(occupant.origin.clone()));
-                self.add(Instance::new(sandbox.folder, occupant, gate), sandbox.outputs, writer);
+                self.add(Instance::new(sandbox.folder, occupant, gate, sandbox.resolver), sandbox.outputs, writer);
                 Ok(address)
             }
             Err(error) => {
@@ -245,7 +244,7 @@ impl Inner {
         };
         let (host, mut gate) = (network.host_address(), None);
         if !reach.is_usual() {
-            gate.insert(Gate::open(folder, host).await?).set(reach).await?;
+            gate.insert(Gate::open(folder, network).await?).set(reach).await?;
         }
         let names = gate::names(reach, host);
         let services = names.services.iter().map(|(address, name)| (*address, format!("{name}{DOMAIN}")));
@@ -287,7 +286,7 @@ impl Engine for SandboxEngine {
     }
 
     fn limitations(&self) -> Vec<String> {
-        self.inner.host.limitations.clone()
+        self.inner.host.limitations.iter().map(ToString::to_string).collect()
     }
 
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
@@ -401,7 +400,7 @@ impl Engine for SandboxEngine {
             return Ok(());
         };
         instance
-            .set_reach(reach, network.host_address())
+            .set_reach(reach, network)
             .await
             .map_err(refused("apply `services` and `egress`"))
     }

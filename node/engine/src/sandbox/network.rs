@@ -1,26 +1,32 @@
-//! The network of an engine's sandboxes: their addresses, their firewall and their name servers.
+//! The network of an engine's sandboxes: their addresses, their MTU and their firewall.
 
+use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
-use std::{fs, io};
+use std::time::{Duration, Instant};
 
 use ipnet::Ipv4Net;
 use muster_core::ids::PackageDigest;
 use muster_sandbox::Link;
-use muster_sandbox::network::{create_host_device, remove_host_device};
+use muster_sandbox::devices::{self, Uplink};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::gate::NAMED_MAX;
 use super::steps::random;
-use crate::firewall::Firewall;
+use crate::finding::Finding;
+use crate::firewall::{self, Firewall, Tool};
+
+/// How long the uplink's MTU is remembered.
+const MTU_VALID: Duration = Duration::from_secs(1);
 
 /// The addresses of sandboxes. All nodes can have the same ones, because they do not leave their host.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub struct SandboxNetwork(Ipv4Net);
+pub struct SandboxNetwork(pub(super) Ipv4Net);
 
 /// The range for tests of network devices (RFC 2544), which company networks rarely use.
 impl Default for SandboxNetwork {
@@ -53,62 +59,86 @@ pub(super) struct Network {
     range: Ipv4Net,
     device: String,
     pub(super) firewall: Arc<Firewall>,
+    pub(super) tool: Tool,
+    mtu: Mutex<(u32, Instant)>,
     _watching: AbortOnDropHandle<()>,
 }
 
 impl Network {
-    pub(super) async fn open(SandboxNetwork(range): SandboxNetwork, folder: &Path) -> io::Result<Network> {
+    /// Also returns the firewalls of the host that block sandboxes.
+    pub(super) async fn open(
+        SandboxNetwork(range): SandboxNetwork,
+        folder: &Path,
+        is_trial: bool,
+    ) -> io::Result<(Network, Vec<Finding>)> {
         let device = device(folder);
-        let firewall = Arc::new(Firewall::routed(device.clone(), range));
-        let network = Network { range, device, _watching: firewall.watch(), firewall };
-        create_host_device(&network.device, network.host_address(), range.prefix_len())?;
-        network.firewall.install().await.map_err(io::Error::other)?;
-        Ok(network)
+        let firewall = Arc::new(Firewall::routed(device.clone(), range, is_trial));
+        devices::create_host_device(&device, host_address(range), range.prefix_len())?;
+        let (tool, obstacles) = firewall.install().await.map_err(io::Error::other)?;
+        let mtu = Mutex::new((Uplink::find().mtu, Instant::now()));
+        Ok((Network { range, device, tool, mtu, _watching: firewall.watch(), firewall }, obstacles))
     }
 
     pub(super) fn host_address(&self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.range.network().to_bits() + 1)
+        host_address(self.range)
     }
 
-    /// A random address, so that a new sandbox rarely gets the address of one that has just ended.
-    pub(super) fn new_link(&self) -> Link {
-        const FIRST: u32 = 2 + NAMED_MAX;
-        let number = FIRST + random() % (self.range.hostmask().to_bits() - FIRST);
-        let address = Ipv4Addr::from_bits(self.range.network().to_bits() + number);
-        Link { device: format!("{}{number:05x}", self.device), address, host_address: self.host_address() }
+    pub(super) fn mtu(&self) -> u32 {
+        let mut known = self.mtu.lock();
+        if known.1.elapsed() > MTU_VALID {
+            *known = (Uplink::find().mtu, Instant::now());
+        }
+        known.0
     }
+
+    /// A random one of the first `among` addresses, so that a new sandbox rarely gets that of one that has just ended.
+    pub(super) fn new_link(&self, among: u32) -> Link {
+        const FIRST: u32 = 2 + NAMED_MAX;
+        let number = FIRST + random() % (self.range.hostmask().to_bits().min(among) - FIRST);
+        Link {
+            device: format!("{}{number:05x}", self.device),
+            address: Ipv4Addr::from_bits(self.range.network().to_bits() + number),
+            host_address: self.host_address(),
+            mtu: Some(self.mtu()),
+        }
+    }
+}
+
+fn host_address(range: Ipv4Net) -> Ipv4Addr {
+    Ipv4Addr::from_bits(range.network().to_bits() + 1)
 }
 
 /// Removes the device and the firewall of the engine with this folder.
 pub(super) async fn remove(folder: &Path) {
     let device = device(folder);
-    if remove_host_device(&device).is_ok() {
-        crate::firewall::remove_device(&device).await;
+    if devices::remove(&device).is_ok() {
+        // The kernel would remove the links of sandboxes only a moment after their end.
+        devices::names()
+            .iter()
+            .filter(|name| name.starts_with(&device))
+            .for_each(|link| _ = devices::remove(link));
+        firewall::remove(&device).await;
+        firewall::restore_host().await;
     }
+}
+
+/// The addresses at which other hosts may reach this one.
+pub fn host_addresses() -> Vec<Ipv4Addr> {
+    // Kubernetes binds the addresses of all its services to this device.
+    let is_local =
+        |device: &str| devices::is_of_engine(device) || ["docker0", "kube-ipvs0"].contains(&device);
+    let all = devices::addresses().into_iter();
+    all.filter(|(device, address)| !address.is_loopback() && !is_local(device))
+        .map(|(_, address)| address)
+        .collect()
 }
 
 /// The names of the sandboxes' devices begin with this name, and have the 15 characters that Linux allows.
 fn device(folder: &Path) -> String {
     let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
-    format!("mus{:.7}", PackageDigest(Sha256::digest(folder.as_os_str().as_encoded_bytes()).into()).hex())
-}
-
-/// The host's `resolv.conf` without the servers that sandboxes cannot reach. `None` if no server is left.
-pub(super) fn name_servers() -> Option<String> {
-    let is_reachable = |server: &str| {
-        server.trim().parse::<Ipv4Addr>().is_ok_and(|ip| !ip.is_loopback() && !ip.is_link_local())
-    };
-    ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"].into_iter().find_map(|file| {
-        let text = fs::read_to_string(file).ok()?;
-        let kept: String = text
-            .split_inclusive('\n')
-            .filter(|line| line.strip_prefix("nameserver").is_none_or(is_reachable))
-            .collect();
-        kept.lines().any(|line| line.starts_with("nameserver")).then_some(kept)
-    })
-}
-
-pub(super) fn name_server_addresses() -> Vec<Ipv4Addr> {
-    let text = name_servers().unwrap_or_default();
-    text.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok()).collect()
+    format!(
+        "{}{:.7}",
+        devices::SANDBOXES,
+        PackageDigest(Sha256::digest(folder.as_os_str().as_encoded_bytes()).into()).hex()
+    )
 }

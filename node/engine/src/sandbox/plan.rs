@@ -16,10 +16,10 @@ use tokio::sync::OnceCell;
 
 use super::cgroups::Cgroups;
 use super::host::Host;
+use super::layer;
 use super::settings::SandboxSettings;
 use super::steps::{blocking, refused};
 use super::store::{Image, ImageStore};
-use super::{layer, network};
 use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::EngineError;
@@ -278,18 +278,18 @@ pub(super) fn complete(
     let bind = if ip.is_loopback() { ip } else { [0; 4].into() };
     plan.command = launch.expand(&plan.command, (bind, address.port()).into());
     plan.volume_mb = Some(muster_image::start::volume_mb(launch.spec.memory_mb));
-    let name_servers = if ip.is_loopback() {
+    let (resolv_conf, of_host) = if ip.is_loopback() {
         // Connections from elsewhere would bypass the API keys.
         plan.env.insert("MUSTER_BIND_ADDRESS".into(), ip.to_string());
-        fs::read_to_string("/etc/resolv.conf").ok()
+        ["/etc/resolv.conf", "/etc/hosts"].map(|file| fs::read_to_string(file).unwrap_or_default()).into()
     } else {
-        network::name_servers()
+        (crate::names::HostNames::current().resolv_conf(), String::new())
     };
-    plan.files.insert("/etc/resolv.conf".into(), name_servers.unwrap_or_default().into());
+    plan.files.insert("/etc/resolv.conf".into(), resolv_conf.into());
     let names: String = names.iter().map(|(address, name)| format!("{address} {name}\n")).collect();
     plan.files.insert(
         "/etc/hosts".into(),
-        format!("127.0.0.1 localhost\n::1 localhost\n{ip} {name}\n{names}").into(),
+        format!("127.0.0.1 localhost\n::1 localhost\n{ip} {name}\n{names}{of_host}").into(),
     );
     plan.files.insert("/etc/hostname".into(), format!("{name}\n").into());
     plan.host_name = name;

@@ -10,7 +10,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::settings::SandboxSettings;
 use super::steps::blocking;
 use crate::disk::Disk;
-use crate::firewall::run;
+use crate::tools::run;
 
 /// The file is needed only until the sandbox runs.
 pub(super) async fn create(size_mb: u32, settings: &SandboxSettings, disk: &Disk) -> io::Result<File> {

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::bench::{Bench, get, until};
-use crate::needs::{NETNS, SANDBOX};
+use crate::needs::{IPTABLES, NETNS, SANDBOX};
 use crate::stand_in::StandIn;
 
 fn iptables(arguments: &str) -> Output {
@@ -80,7 +80,7 @@ async fn the_rules_block_link_local_addresses_for_containers() {
     assert_link_local_is_blocked(addr, &device).await;
 }
 
-#[test(needs(SANDBOX, NETNS))]
+#[test(needs(SANDBOX, IPTABLES, NETNS))]
 async fn the_rules_block_link_local_addresses_for_sandboxes() {
     let bench = Bench::sandbox().await;
     let (_, addr) = bench.serving("serve").await;
@@ -98,7 +98,7 @@ async fn lost_rules_of_containers_are_restored() {
         .await;
 }
 
-#[test(needs(SANDBOX))]
+#[test(needs(SANDBOX, IPTABLES))]
 async fn lost_rules_of_sandboxes_are_restored() {
     let bench = Bench::sandbox().await;
     let (_, addr) = bench.serving("serve").await;

@@ -23,9 +23,11 @@ use tokio::time::timeout;
 use self::relay::{Log, Relay};
 use self::rules::Rules;
 use super::folder::Folder;
-use super::{network, scratch};
-use crate::firewall::{LOCK_SECS, run};
+use super::network::Network;
+use crate::firewall::{Tool, iptables_restore, nft_apply};
+use crate::names::HostNames;
 use crate::reach::Reach;
+use crate::tools::{block_on, in_network};
 
 /// The addresses after the host's that no sandbox has, because names get them.
 pub(super) const NAMED_MAX: u32 = 254;
@@ -55,6 +57,7 @@ pub(super) struct Gate {
     namespace: File,
     stderr: PathBuf,
     host: Ipv4Addr,
+    tool: Tool,
     relays: BTreeMap<String, Relay>,
     /// The last addresses that each host name had, the one in use first.
     resolved: BTreeMap<String, Vec<Ipv4Addr>>,
@@ -63,13 +66,13 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// `host`: the host's address in the sandbox's network.
-    pub(super) async fn open(folder: &Folder, host: Ipv4Addr) -> io::Result<Gate> {
+    pub(super) async fn open(folder: &Folder, network: &Network) -> io::Result<Gate> {
         let (namespace, stderr) = (folder.network().await?, folder.path.join(OUTPUTS[1]));
         Ok(Gate {
             namespace,
             stderr,
-            host,
+            host: network.host_address(),
+            tool: network.tool,
             relays: BTreeMap::new(),
             resolved: BTreeMap::new(),
             installed: None,
@@ -112,15 +115,18 @@ impl Gate {
                 .iter()
                 .map(|(address, name)| (name.as_str(), (*address, &self.resolved[name][..])))
                 .collect(),
-            name_servers: network::name_server_addresses(),
+            name_servers: HostNames::current().ipv4_servers(),
         };
-        let script = rules.script(false);
+        let script = rules.script(self.tool, false);
         if self.installed.as_ref() != Some(&script) {
-            let enter = format!("--net={}", scratch::path_of(&self.namespace).display());
-            let arguments = [enter.as_str(), "iptables-restore", "--noflush", "--wait", LOCK_SECS];
-            run("nsenter", &arguments, &rules.script(self.installed.is_none()))
-                .await
-                .map_err(io::Error::other)?;
+            let (tool, input) = (self.tool, rules.script(self.tool, self.installed.is_none()));
+            let setting = async move {
+                match tool {
+                    Tool::Iptables => iptables_restore(&input).await,
+                    Tool::Nftables => nft_apply(&input).await,
+                }
+            };
+            in_network(&self.namespace, || block_on(setting)?.map_err(io::Error::other)).await?;
             self.installed = Some(script);
         }
         Ok(())

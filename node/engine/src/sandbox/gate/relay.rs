@@ -9,12 +9,12 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use muster_core::services::Endpoint;
-use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::tools::in_network;
 
 /// Connections of one instance to one service. Each takes two files of the node; more wait.
 const CONNECTIONS_MAX: usize = 128;
@@ -55,14 +55,8 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) async fn start(namespace: &File, port: u16, to: Endpoint, log: Log) -> io::Result<Relay> {
-        let (namespace, (done, bound)) = (namespace.try_clone()?, oneshot::channel());
-        // A socket stays in the namespace of the thread that has created it.
-        std::thread::Builder::new().spawn(move || {
-            let entered = setns(namespace, CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
-            let _gone =
-                done.send(entered.and_then(|()| std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))));
-        })?;
-        let listener = bound.await.map_err(io::Error::other)??;
+        let listener =
+            in_network(namespace, move || std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))).await?;
         listener.set_nonblocking(true)?;
         let task = tokio::spawn(serve(TcpListener::from_std(listener)?, to.clone(), log));
         Ok(Relay { to, port, task: AbortOnDropHandle::new(task) })

@@ -1,11 +1,14 @@
-//! The `iptables` rules in a sandbox's own network namespace.
+//! The firewall rules in a sandbox's own network namespace.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use muster_core::functions::{EgressRule, EgressTarget};
 
-const CHAIN: &str = "muster";
+use crate::firewall::Tool;
+
+/// The chain for `iptables`, and the table for `nft`.
+const NAME: &str = "muster";
 
 pub(super) struct Rules<'a> {
     /// The host's address. Its own firewall decides about connections to it.
@@ -15,14 +18,17 @@ pub(super) struct Rules<'a> {
     pub(super) egress: Option<&'a [EgressRule]>,
     /// For each host name, its address in the sandbox and its real ones.
     pub(super) hosts: BTreeMap<&'a str, (Ipv4Addr, &'a [Ipv4Addr])>,
+    /// Sandboxes that an older release has started ask these directly.
     pub(super) name_servers: Vec<Ipv4Addr>,
 }
 
 impl Rules<'_> {
-    /// Input for `iptables-restore` that replaces the chains. `with_jumps`: also sends packets to them.
-    pub(super) fn script(&self, with_jumps: bool) -> String {
-        let redirect = |(address, port, relay): &(_, _, _)| {
-            format!("-d {address} -p tcp --dport {port} -j REDIRECT --to-ports {relay}")
+    /// Input for the tool that replaces the rules. `with_jumps`: also sends packets to the chains of `iptables`.
+    pub(super) fn script(&self, tool: Tool, with_jumps: bool) -> String {
+        let pick = |iptables, nftables| if tool == Tool::Iptables { iptables } else { nftables };
+        let redirect = |(address, port, relay): &(Ipv4Addr, u16, u16)| {
+            let to = &matches(tool, address, Some(*port))[0];
+            format!("{to} {}{relay}", pick("-j REDIRECT --to-ports ", "redirect to :"))
         };
         let (mut nat, mut filter): (Vec<String>, _) =
             (self.relays.iter().map(redirect).collect(), Vec::new());
@@ -31,37 +37,58 @@ impl Rules<'_> {
                 EgressTarget::Network(address, length) => vec![format!("{address}/{length}")],
                 EgressTarget::Name(name) => {
                     let (own, real) = self.hosts[name.as_str()];
-                    let rewrite = |to| {
-                        matches(own, *port).map(move |rule| format!("{rule} -j DNAT --to-destination {to}"))
-                    };
-                    nat.extend(real.first().into_iter().flat_map(rewrite));
+                    if let Some(to) = real.first() {
+                        let rewrite = pick("-j DNAT --to-destination", "dnat to");
+                        nat.extend(
+                            matches(tool, own, *port).iter().map(|rule| format!("{rule} {rewrite} {to}")),
+                        );
+                    }
                     real.iter().map(Ipv4Addr::to_string).collect()
                 }
             };
-            filter.extend(targets.iter().flat_map(|target| matches(target, *port)));
+            filter.extend(targets.iter().flat_map(|target| matches(tool, target, *port)));
         }
-        filter.extend(self.name_servers.iter().flat_map(|server| matches(server, Some(53))));
-        filter.extend(
-            ["-o lo", "-d 127.0.0.0/8", "-m conntrack --ctstate ESTABLISHED,RELATED"].map(str::to_owned),
+        filter.extend(self.name_servers.iter().flat_map(|server| matches(tool, server, Some(53))));
+        filter.push(pick("-o lo", "oifname \"lo\"").to_owned());
+        filter.push(
+            pick("-m conntrack --ctstate ESTABLISHED,RELATED", "ct state established,related").to_owned(),
         );
-        filter.push(format!("-d {}", self.host));
-        let filter = filter.iter().map(|rule| format!("{rule} -j ACCEPT")).chain(["-j REJECT".to_owned()]);
-        let table = |name: &str, rules: Vec<String>| {
-            let rules: String = rules.iter().map(|rule| format!("-A {CHAIN} {rule}\n")).collect();
-            let jump = if with_jumps { format!("-A OUTPUT -j {CHAIN}\n") } else { String::new() };
-            format!("*{name}\n:{CHAIN} - [0:0]\n{rules}{jump}COMMIT\n")
+        filter.extend([matches(tool, "127.0.0.0/8", None), matches(tool, self.host, None)].concat());
+        let accepted = filter.iter().map(|rule| format!("{rule} {}", pick("-j ACCEPT", "accept")));
+        let filter = self
+            .egress
+            .map(|_| ("filter", accepted.chain([pick("-j REJECT", "reject").to_owned()]).collect()));
+        let chain = |(kind, rules): (&str, Vec<String>)| match tool {
+            Tool::Iptables => {
+                let rules: String = rules.iter().map(|rule| format!("-A {NAME} {rule}\n")).collect();
+                let jump = if with_jumps { format!("-A OUTPUT -j {NAME}\n") } else { String::new() };
+                format!("*{kind}\n:{NAME} - [0:0]\n{rules}{jump}COMMIT\n")
+            }
+            Tool::Nftables => {
+                let (chain, priority) =
+                    (format!("ip {NAME} {kind}_output"), if kind == "nat" { -100 } else { 0 });
+                let rules: String = rules.iter().map(|rule| format!("add rule {chain} {rule}\n")).collect();
+                format!(
+                    "add table ip {NAME}\nadd chain {chain} {{ type {kind} hook output priority {priority}; }}\n\
+                     flush chain {chain}\n{rules}"
+                )
+            }
         };
-        let filter = self.egress.map(|_| table("filter", filter.collect()));
-        filter.unwrap_or_default() + &table("nat", nat)
+        filter.into_iter().chain([("nat", nat)]).map(chain).collect()
     }
 }
 
-/// The conditions that match packets to an address, and to a port of it if there is one.
-fn matches(to: impl ToString, port: Option<u16>) -> impl Iterator<Item = String> {
-    let to = to.to_string();
-    let rules = match port {
-        Some(port) => ["tcp", "udp"].map(|protocol| format!("-d {to} -p {protocol} --dport {port}")).to_vec(),
-        None => vec![format!("-d {to}")],
-    };
-    rules.into_iter()
+/// The conditions that match packets to an address, and to a port of it if there is one. That for TCP comes first.
+fn matches(tool: Tool, to: impl std::fmt::Display, port: Option<u16>) -> Vec<String> {
+    let protocols = ["tcp", "udp"];
+    match (tool, port) {
+        (Tool::Iptables, Some(port)) => {
+            protocols.map(|by| format!("-d {to} -p {by} --dport {port}")).to_vec()
+        }
+        (Tool::Nftables, Some(port)) => {
+            protocols.map(|by| format!("ip daddr {to} {by} dport {port}")).to_vec()
+        }
+        (Tool::Iptables, None) => vec![format!("-d {to}")],
+        (Tool::Nftables, None) => vec![format!("ip daddr {to}")],
+    }
 }
