@@ -13,6 +13,7 @@ mod host_engines;
 pub mod images;
 mod instances;
 pub mod last_alive;
+mod listeners;
 pub mod logs;
 pub mod packages;
 

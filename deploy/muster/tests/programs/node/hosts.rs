@@ -1,0 +1,117 @@
+//! A node with sandboxes on hosts that are namespaces of the test.
+
+use std::fs::{self, File};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use muster_testing::{Need, ROOT, failure_of};
+
+use super::checks::{NAMESPACES, run};
+use super::common::configure;
+use super::{DEADLINE, PROGRAM};
+
+const IPTABLES: Need = Need::new("iptables", || failure_of("unshare --net iptables -S"));
+
+/// A process that keeps namespaces in existence.
+struct Host(Child);
+
+impl Host {
+    fn new(namespaces: &[&str]) -> Host {
+        let host = Host(Command::new("unshare").args(namespaces).args(["sleep", "300"]).spawn().unwrap());
+        until("the namespaces", || fs::read_to_string(host.file("comm")).unwrap() == "sleep\n");
+        host
+    }
+
+    fn file(&self, name: &str) -> String {
+        format!("/proc/{}/{name}", self.0.id())
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", self.file("ns/net")));
+        command
+    }
+
+    fn shell(&self, script: &str) -> String {
+        let (code, output) = run(self.command().args(["sh", "-ec", script]));
+        assert_eq!(code, 0, "{script}: {output}");
+        output
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).unwrap();
+    }
+}
+
+fn until(what: &str, condition: impl Fn() -> bool) {
+    let end = Instant::now() + DEADLINE;
+    while !condition() {
+        assert!(Instant::now() < end, "waited too long for {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test(needs(ROOT, NAMESPACES, IPTABLES))]
+fn check_sandbox_changes_nothing() {
+    let host = Host::new(&["--net"]);
+    host.shell("echo 0 >/proc/sys/net/ipv4/ip_forward");
+    let state =
+        || host.shell("iptables-save | grep -v '^#' || true; cat /proc/sys/net/ipv4/ip_forward; ip link");
+    let before = state();
+    let (code, report) = run(host.command().args([PROGRAM, "check-sandbox"]));
+    assert!(code == 0 && report.starts_with("sandboxes work"), "{report}");
+    assert_eq!(state(), before);
+}
+
+#[test(needs(ROOT, NAMESPACES, IPTABLES))]
+fn sandboxes_work_in_an_unprivileged_container() {
+    for (map, expected) in
+        [("0 100000 65536", "sandboxes work"), ("0 100000 1000", "65,536 user and group ids")]
+    {
+        let host = Host::new(&["--user", "--net", "--mount"]);
+        for file in ["uid_map", "gid_map"] {
+            fs::write(host.file(file), map).unwrap();
+        }
+        // The container's root may not enter the folders above the program.
+        let mut command = host.command();
+        command.args(
+            [("user", "user"), ("mount", "mnt")]
+                .map(|(kind, name)| format!("--{kind}={}", host.file(&format!("ns/{name}")))),
+        );
+        command.args(["/proc/self/fd/0", "check-sandbox"]).env("TMPDIR", "/tmp");
+        let output = command.stdin(File::open(PROGRAM).unwrap()).output().unwrap();
+        let report = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(report.contains(expected), "{map}: {report}");
+    }
+}
+
+#[test(needs(ROOT, NAMESPACES, IPTABLES))]
+fn the_ports_of_a_node_are_closed_at_all_its_addresses() {
+    let (host, dir) = (Host::new(&["--net"]), tempfile::tempdir().unwrap());
+    host.shell("ip link set lo up; ip link add lan type bridge; ip address add 10.77.1.1/24 dev lan");
+    let (file, _, peer) = configure(dir.path(), "advertise = \"PEER\"", "");
+    let text = fs::read_to_string(&file).unwrap().replace("PEER", &peer.to_string());
+    let text =
+        text.replace(&format!("listen = \"{peer}\""), &format!("listen = \"0.0.0.0:{}\"", peer.port()));
+    fs::write(&file, text + "[engine]\nkind = \"sandbox\"\n").unwrap();
+    let node = Host(
+        host.command()
+            .args([PROGRAM, "--config"])
+            .arg(&file)
+            .stderr(std::process::Stdio::null())
+            .spawn()
+            .unwrap(),
+    );
+    let is_closed = |address| {
+        let rule = format!("-d {address}/32 -p tcp -m tcp --dport {} -j REJECT", peer.port());
+        host.shell("iptables -S").contains(&rule)
+    };
+    until("the rule for the first address", || is_closed("10.77.1.1"));
+    host.shell("ip address add 10.77.2.1/24 dev lan");
+    until("the rule for the new address", || is_closed("10.77.2.1"));
+    drop(node);
+    assert_eq!(run(host.command().args([PROGRAM, "remove-sandboxes", "--config"]).arg(&file)).0, 0);
+    assert!(!host.shell("iptables -S").contains("mus"));
+}
