@@ -35,6 +35,7 @@ pub struct Engine {
     /// this beside other entries, add one with the pattern `*/*`.
     pub registries: Vec<muster_engine::images::RegistryRule>,
     pub images: Vec<muster_engine::images::ImageRule>,
+    pub registry_hosts: Vec<muster_engine::images::RegistryHost>,
     /// The path of `muster-adapter`, which runs functions with the protocols `stdio`, `lines` and `lambda`. If absent,
     /// it is next to the `muster-node` binary.
     pub adapter: Option<PathBuf>,
@@ -49,11 +50,25 @@ pub struct Engine {
 }
 
 impl Engine {
+    /// Checks `registry_hosts`. It reads each `ca_file`, so the paths must be resolved.
+    ///
+    /// # Errors
+    /// A message for the operator.
+    pub fn check_registry_hosts(&self) -> Result<(), String> {
+        if !self.registry_hosts.is_empty() && matches!(self.kind, EngineChoice::Docker | EngineChoice::Both) {
+            return Err("`engine.registry_hosts` applies only to the sandbox engine. For Docker, set `registry-mirrors` \
+                        and `insecure-registries` in its daemon.json, and put CAs in /etc/docker/certs.d"
+                .to_owned());
+        }
+        muster_engine::images::RegistryHost::check_all(&self.registry_hosts)
+    }
+
     pub(crate) fn image_rules(&self) -> muster_engine::ImageRules {
         muster_engine::ImageRules {
             registries: self.registries.clone(),
             images: self.images.clone(),
             admins_auth_file: self.registry_auth_file.clone(),
+            hosts: self.registry_hosts.clone(),
         }
     }
 }
@@ -70,6 +85,7 @@ impl Default for Engine {
             registry_auth_file: None,
             registries: Vec::new(),
             images: Vec::new(),
+            registry_hosts: Vec::new(),
             adapter: None,
             sandbox_network: muster_engine::SandboxNetwork::default(),
             host_paths: Vec::new(),

@@ -1,4 +1,8 @@
 //! The operator's rules for images: which accounts may use and pull which images on a host, and with which credentials.
+//! `hosts` says how registries are reached, and `failure` when a failed pull is worth repeating.
+
+mod failure;
+mod hosts;
 
 use std::path::{Path, PathBuf};
 
@@ -6,6 +10,11 @@ use muster_core::accounts::glob;
 use muster_core::functions::{ImageRef, PinnedImage, is_registry};
 use muster_core::ids::AccountName;
 use serde::Deserialize;
+
+pub use self::failure::PullFailure;
+pub(crate) use self::failure::RegistryError;
+pub(crate) use self::hosts::{DEFAULT_REGISTRY, Endpoint, endpoints, is_loopback, read_ca_file};
+pub use self::hosts::{RegistryHost, registry_of};
 
 /// The image of a function, and the account that must be allowed to use it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +105,7 @@ pub struct ImageRules {
     pub images: Vec<ImageRule>,
     /// Credentials for images of admins, if no entry of `registries` has any.
     pub admins_auth_file: Option<PathBuf>,
+    pub hosts: Vec<RegistryHost>,
 }
 
 /// The permission to pull an image, with the file for its credentials.

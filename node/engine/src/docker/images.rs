@@ -12,7 +12,7 @@ use super::DockerEngine;
 use super::api::{READ_DEADLINE, docker_status, within};
 use crate::credentials;
 use crate::error::EngineError;
-use crate::images::WantedImage;
+use crate::images::{PullFailure, WantedImage};
 use crate::instance::Progress;
 
 /// Comes before the manifest's digest in the name of a pulled image.
@@ -81,7 +81,7 @@ impl DockerEngine {
         };
         let manifest = match wanted.pinned.and_then(|pinned| pinned.manifest).or(image.digest()) {
             Some(manifest) => Some(manifest),
-            None => self.manifest_of(&image, credentials.clone()).await,
+            None => self.manifest_of(&image, credentials.clone()).await?,
         };
         // By its digest, so that the pull neither creates nor moves a tag on this host.
         let exact = manifest.map_or_else(|| image.clone(), |manifest| image.at(manifest));
@@ -109,19 +109,20 @@ impl DockerEngine {
     }
 
     /// The manifest that the registry has for a tag now. `None` if the lookup fails. The pull will then return the
-    /// error.
+    /// error, except that of a rate limit, after which the registry must get no more requests.
     async fn manifest_of(
         &self,
         image: &ImageRef,
         credentials: Option<DockerCredentials>,
-    ) -> Option<ImageDigest> {
+    ) -> Result<Option<ImageDigest>, EngineError> {
         let (operation, name) = ("ask the registry for the image", image.to_string());
         let asked = self.docker.inspect_registry_image(&name, credentials);
         match within(operation, READ_DEADLINE, asked).await {
-            Ok(found) => found.descriptor.digest?.parse().ok(),
+            Ok(found) => Ok(found.descriptor.digest.and_then(|digest| digest.parse().ok())),
+            Err(error) if PullFailure::of(&error) == PullFailure::RateLimited => Err(error),
             Err(error) => {
                 tracing::debug!(image = name, reason = error.reason(), "the registry returned no manifest");
-                None
+                Ok(None)
             }
         }
     }

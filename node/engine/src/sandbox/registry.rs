@@ -1,32 +1,42 @@
-//! Pulls images from registries into the store.
+//! Pulls images from registries into the store (the OCI distribution specification).
+//!
+//! A pull tries the mirrors and then the registry, each in a [`session`], which has the [`http`] client and does the
+//! [`auth`]entication. It finds the [`manifest`] and fetches each [`blob`]. Later pulls get what it has left in the
+//! [`downloads`], and obey the [`throttle`]s that it has met.
 
-use std::io::{self, Seek};
-use std::net::Ipv4Addr;
+mod auth;
+mod blob;
+mod downloads;
+mod http;
+mod manifest;
+mod session;
+mod throttle;
+
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::SystemTime;
 
-use futures_util::TryStreamExt;
-use muster_core::functions::{ImageDigest, PinnedImage};
+use muster_core::functions::{ImageDigest, ImageRef, PinnedImage};
+use muster_core::with_causes;
 use muster_image::image_archive::{LAYERS_MAX, TEXT_MAX, uncompressed};
-use muster_image::tarball::{UNPACKED_BYTES_MAX, UnpackedSize};
-use oci_client::client::{ClientConfig, ClientProtocol};
-use oci_client::manifest::OciDescriptor;
-use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, Reference};
-use sha2::{Digest, Sha256};
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use muster_image::program_image::architecture;
+use muster_image::tarball::{PackageError, UNPACKED_BYTES_MAX, UnpackedSize};
 
+use self::downloads::Arrived;
+pub(super) use self::downloads::Downloads;
+use self::manifest::{Descriptor, Document, Manifests};
+use self::session::Session;
+pub(super) use self::throttle::Throttles;
 use super::steps::{blocking, refused};
 use super::store::{Image, ImageStore, Key};
-use crate::credentials;
 use crate::error::EngineError;
-use crate::images::{ImageRules, WantedImage};
+use crate::images::{self, DEFAULT_REGISTRY, Endpoint, ImageRules, RegistryError, WantedImage};
 use crate::instance::Progress;
 
 const OPERATION: &str = "pull the image";
-/// If a registry sends nothing for this long, it hangs.
-const STALL_LIMIT: Duration = Duration::from_secs(60);
+/// The most documents on the way to an image: an index of indexes, an index, and a manifest.
+const LEVELS_MAX: usize = 3;
 
 /// An image that was pulled before. A tag is always looked up in the registry, because it may have moved.
 pub(super) fn find(
@@ -34,21 +44,11 @@ pub(super) fn find(
     rules: &ImageRules,
     wanted: &WantedImage,
 ) -> Result<PinnedImage, EngineError> {
-    let (reference, _) = permitted(rules, wanted)?;
-    let own = repository_of(&reference);
-    let pinned = |image: &Image| match image.key {
-        Key::Pulled { ref repository, id, manifest } if *repository == own => {
-            Some(PinnedImage { id, manifest: Some(manifest) })
-        }
-        _ => None,
-    };
+    let repository = repository_of(&permitted(rules, wanted)?.0);
     let is_wanted = |found: PinnedImage| {
         wanted.pinned.map_or(found.manifest == wanted.image.digest(), |it| it.is_same(&found))
     };
-    let found = store.find(|image| pinned(image).is_some_and(is_wanted));
-    found
-        .as_deref()
-        .and_then(pinned)
+    find_in(store, &repository, is_wanted)
         .ok_or_else(|| EngineError::NoSuchImage { image: wanted.image.to_string() })
 }
 
@@ -58,178 +58,267 @@ pub(super) async fn pull(
     wanted: &WantedImage,
     on_progress: &(dyn Fn(Progress) + Send + Sync),
 ) -> Result<PinnedImage, EngineError> {
-    let (name, failed) = (wanted.image.to_string(), refused(OPERATION));
-    let (reference, auth_file) = permitted(rules, wanted)?;
-    let repository = repository_of(&reference);
-    let registry = Registry::connect(reference, auth_file).await.map_err(failed)?;
-    let (manifest, config, blobs) = registry.describe().await.map_err(failed)?;
-    let pinned = PinnedImage { id: ImageDigest(Sha256::digest(&config).into()), manifest: Some(manifest) };
-    if wanted.pinned.is_some_and(|wanted| !wanted.is_same(&pinned)) {
-        return Err(EngineError::OtherImage { image: name });
+    let (exact, auth_file) = permitted(rules, wanted)?;
+    let endpoints =
+        images::endpoints(&rules.hosts, images::registry_of(&exact)).map_err(RegistryError::permanent)?;
+    let pull = Pull { store, wanted, repository: repository_of(&exact), exact, auth_file, on_progress };
+    let pulled = pull.try_each(endpoints).await;
+    if pulled.is_err() {
+        // What this pull leaves must be within the limits too.
+        let store = Arc::clone(store);
+        let _swept_later = blocking(move || store.downloads.sweep(0, SystemTime::now())).await;
     }
-    let image =
-        Image::new(Key::Pulled { repository: repository.clone(), id: pinned.id, manifest }, &name, &config)?;
-    let bad = |problem: String| EngineError::BadImage { image: name.clone(), problem };
-    let mut progress = Progress { done: 0, all: blobs.iter().map(size_of).fold(0, u64::saturating_add) };
-    if blobs.len() != image.layers.len() || blobs.len() > LAYERS_MAX || progress.all > UNPACKED_BYTES_MAX {
-        return Err(bad(format!(
-            "it must have at most {LAYERS_MAX} layers with 8 GiB, and a digest for each"
-        )));
+    pulled
+}
+
+/// Why a pull from one server has ended.
+enum Stop {
+    /// Another server may do better.
+    Here(RegistryError),
+    /// The fault is in the image or on this host.
+    Everywhere(EngineError),
+}
+
+impl From<RegistryError> for Stop {
+    fn from(error: RegistryError) -> Self {
+        Stop::Here(error)
+    }
+}
+
+impl From<EngineError> for Stop {
+    fn from(error: EngineError) -> Self {
+        Stop::Everywhere(error)
+    }
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Self {
+        Stop::Everywhere(refused(OPERATION)(error))
+    }
+}
+
+struct Pull<'a> {
+    store: &'a Arc<ImageStore>,
+    wanted: &'a WantedImage,
+    /// The wanted image, by its digest if that is known.
+    exact: ImageRef,
+    repository: String,
+    auth_file: Option<&'a Path>,
+    on_progress: &'a (dyn Fn(Progress) + Send + Sync),
+}
+
+impl Pull<'_> {
+    async fn try_each(&self, endpoints: Vec<Endpoint>) -> Result<PinnedImage, EngineError> {
+        let mut failures = Vec::new();
+        for endpoint in endpoints {
+            let is_mirror = endpoint.mirror_of.is_some();
+            match self.run(endpoint).await {
+                Ok(pinned) => return Ok(pinned),
+                Err(Stop::Everywhere(error)) => return Err(error),
+                Err(Stop::Here(error)) => {
+                    if is_mirror {
+                        tracing::info!(image = %self.wanted.image, why = error.message, "a mirror has failed");
+                    }
+                    failures.push(error);
+                }
+            }
+        }
+        Err(failures
+            .into_iter()
+            .reduce(RegistryError::and)
+            .expect("the registry itself is an endpoint")
+            .into())
     }
 
-    let _arriving = store.arriving.read().await;
-    let mut total = UnpackedSize::default();
-    for (blob, &layer) in blobs.iter().zip(&image.layers) {
-        // Only from the same repository: the account may have no right to the others.
-        let is_related =
-            |known: &Image| matches!(&known.key, Key::Pulled { repository: from, .. } if *from == repository);
-        if store.find(|known| is_related(known) && known.layers.contains(&layer)).is_some() {
-            progress.done += size_of(blob);
-            continue;
+    async fn run(&self, endpoint: Endpoint) -> Result<PinnedImage, Stop> {
+        let path = self.exact.path();
+        let mut session = Session::open(endpoint, path, self.auth_file, &self.store.throttles).await?;
+        let manifests = Manifests { downloads: &self.store.downloads, repository: &self.repository };
+        // After the path come `:` and the tag, or `@` and the digest.
+        let manifest = manifests.resolve(&mut session, &self.exact.image_path()[path.len() + 1..]).await?;
+        if let Some(found) = find_in(self.store, &self.repository, |found| found.manifest == Some(manifest)) {
+            return Ok(self.if_wanted(found)?);
         }
-        store
-            .disk
-            .room_for(size_of(blob))
-            .map_err(|source| EngineError::NoRoom { image: name.clone(), source })?;
-        let mut file = tokio::fs::File::from(tempfile::tempfile_in(&store.folder).map_err(failed)?);
-        let arrived = |bytes| {
-            progress.done += bytes;
-            on_progress(progress);
-        };
-        registry.download(blob, &mut file, arrived).await.map_err(failed)?;
-        let (store, mut file) = (Arc::clone(store), file.into_std().await);
-        let unpack = move || {
-            file.rewind()?;
-            // Takes the lock again, because this continues if the pull is cancelled.
-            let _arriving = store.arriving.blocking_read();
-            uncompressed(file)
-                .and_then(|tar| store.add_layer(tar, Some(layer), &mut total))
-                .map_err(io::Error::other)?;
-            Ok(total)
-        };
-        total = blocking(unpack).await.map_err(failed)?;
+
+        let (config, blobs) = self.describe(&mut session, &manifests, manifest).await?;
+        if config.size > TEXT_MAX {
+            return Err(self.bad("its configuration is too large".to_owned()).into());
+        }
+        let pinned = self.if_wanted(PinnedImage { id: config.digest()?, manifest: Some(manifest) })?;
+        let config = self.fetch(&mut session, &config, &drop).await?;
+        let key = Key::Pulled { repository: self.repository.clone(), id: pinned.id, manifest };
+        let image = Image::new(key, &self.wanted.image.to_string(), &config.read()?)?;
+        let all = blobs.iter().map(|blob| blob.size).fold(0, u64::saturating_add);
+        if blobs.len() != image.layers.len() || blobs.len() > LAYERS_MAX || all > UNPACKED_BYTES_MAX {
+            let problem =
+                format!("it must have at most {LAYERS_MAX} layers with 8 GiB, and a digest for each");
+            return Err(self.bad(problem).into());
+        }
+
+        // The store keeps the images that are held here, and so their layers.
+        let (mut related, mut layers, mut done) = (Vec::new(), Vec::new(), 0);
+        for (blob, &layer) in blobs.iter().zip(&image.layers) {
+            // Only from the same repository: the account may have no right to the others.
+            let has_it =
+                |known: &Image| pinned_in(known, &self.repository).is_some() && known.layers.contains(&layer);
+            if let Some(known) = self.store.find(has_it) {
+                related.push(known);
+            } else {
+                let on_progress = move |bytes| (self.on_progress)(Progress { done: done + bytes, all });
+                layers.push((layer, self.fetch(&mut session, blob, &on_progress).await?));
+            }
+            done += blob.size;
+        }
+        session.close();
+
+        let store = Arc::clone(self.store);
+        let adding = blocking(move || {
+            let _related = related;
+            Ok(add(&store, image, config, layers))
+        });
+        match adding.await? {
+            Ok(()) => Ok(pinned),
+            Err(PackageError::Io(error)) if is_of_this_host(&error) => Err(error.into()),
+            Err(error) => Err(self.bad(with_causes(&error)).into()),
+        }
     }
-    let adding = Arc::clone(store);
-    blocking(move || adding.add(image)).await.map_err(failed)?;
-    Ok(pinned)
+
+    /// The configuration and the layers for this host's platform.
+    async fn describe(
+        &self,
+        session: &mut Session<'_>,
+        manifests: &Manifests<'_>,
+        mut digest: ImageDigest,
+    ) -> Result<(Descriptor, Vec<Descriptor>), Stop> {
+        for _ in 0..LEVELS_MAX {
+            match manifests.read(session, digest).await? {
+                Document { config: Some(config), layers, .. } => {
+                    return Ok((config, layers.unwrap_or_default()));
+                }
+                Document { manifests: Some(index), .. } => {
+                    let entry = manifest::for_this_host(&index).map_err(|image_platform| {
+                        let (image, host_platform) =
+                            (self.wanted.image.to_string(), format!("linux/{}", architecture()));
+                        EngineError::WrongPlatform { image, image_platform, host_platform }
+                    });
+                    digest = entry?.digest()?;
+                }
+                _ => break,
+            }
+        }
+        Err(self.bad("its manifest is neither in the OCI format nor in Docker's schema 2".to_owned()).into())
+    }
+
+    async fn fetch(
+        &self,
+        session: &mut Session<'_>,
+        blob: &Descriptor,
+        on_progress: &(dyn Fn(u64) + Sync),
+    ) -> Result<Arrived, Stop> {
+        let mut download = self.store.downloads.begin(&self.repository, blob.digest()?).await?;
+        let (store, missing) = (Arc::clone(self.store), blob.size.saturating_sub(download.bytes()));
+        let room = blocking(move || Ok(store.downloads.make_room(missing))).await?;
+        room.map_err(|source| EngineError::NoRoom { image: self.wanted.image.to_string(), source })?;
+        blob::fetch(session, &mut download, blob.size, on_progress).await?;
+        on_progress(blob.size);
+        Ok(download.finish().await)
+    }
+
+    fn if_wanted(&self, found: PinnedImage) -> Result<PinnedImage, EngineError> {
+        match self.wanted.pinned {
+            Some(pinned) if !pinned.is_same(&found) => {
+                Err(EngineError::OtherImage { image: self.wanted.image.to_string() })
+            }
+            _ => Ok(found),
+        }
+    }
+
+    fn bad(&self, problem: String) -> EngineError {
+        EngineError::BadImage { image: self.wanted.image.to_string(), problem }
+    }
+}
+
+/// Unpacks the layers and adds the image. The downloads stay if this fails, so that the next attempt needs none.
+fn add(
+    store: &ImageStore,
+    image: Image,
+    config: Arrived,
+    layers: Vec<(ImageDigest, Arrived)>,
+) -> Result<(), PackageError> {
+    let _arriving = store.arriving.blocking_read();
+    let mut total = UnpackedSize::default();
+    for (layer, blob) in &layers {
+        store.add_layer(uncompressed(blob.reader()?)?, Some(*layer), &mut total)?;
+    }
+    store.add(image)?;
+    layers.into_iter().map(|(_, blob)| blob).chain([config]).for_each(|blob| store.downloads.discard(blob));
+    Ok(())
+}
+
+/// Whether an error comes from the disk rather than from the content of a layer.
+fn is_of_this_host(error: &io::Error) -> bool {
+    error.raw_os_error().is_some() || error.kind() == io::ErrorKind::StorageFull
 }
 
 /// The exact reference and the file with credentials, if the account may pull the image.
 fn permitted<'r>(
     rules: &'r ImageRules,
     wanted: &WantedImage,
-) -> Result<(Reference, Option<&'r Path>), EngineError> {
+) -> Result<(ImageRef, Option<&'r Path>), EngineError> {
     let WantedImage { image, account, is_admin, pinned } = wanted;
-    let exact = pinned
-        .and_then(|pinned| pinned.manifest)
-        .map_or_else(|| image.clone(), |manifest| image.at(manifest));
-    let invalid = |_| EngineError::BadImageName { image: image.to_string(), rule: "no registry accepts it" };
-    let reference: Reference = exact.to_string().parse().map_err(invalid)?;
-    let plain = if is_default_registry(&reference) { image.in_default_registry() } else { image.clone() };
-    // The rules and the client must agree on the registry.
-    let is_same =
-        plain.registry().map_or(is_default_registry(&reference), |named| named == reference.registry());
-    let pull = rules.pull(&plain, account, *is_admin).filter(|_| is_same);
-    let pull = pull
+    let registry = images::registry_of(image);
+    if !registry.contains(['.', ':']) && registry != "localhost" {
+        return Err(EngineError::BadImageName { image: image.to_string(), rule: "no registry accepts it" });
+    }
+    let plain = if registry == DEFAULT_REGISTRY { image.in_default_registry() } else { image.clone() };
+    let pull = rules
+        .pull(&plain, account, *is_admin)
         .ok_or_else(|| EngineError::ImageNotAllowed { image: image.to_string(), account: account.clone() })?;
-    Ok((reference, pull.auth_file))
+    let exact = pinned.and_then(|pinned| pinned.manifest).map(|manifest| plain.at(manifest));
+    Ok((exact.unwrap_or(plain), pull.auth_file))
 }
 
-fn is_default_registry(reference: &Reference) -> bool {
-    "name".parse::<Reference>().is_ok_and(|default| default.registry() == reference.registry())
+fn repository_of(image: &ImageRef) -> String {
+    format!("{}/{}", images::registry_of(image), image.path())
 }
 
-fn repository_of(reference: &Reference) -> String {
-    format!("{}/{}", reference.registry(), reference.repository())
+fn find_in(
+    store: &ImageStore,
+    repository: &str,
+    is_wanted: impl Fn(PinnedImage) -> bool,
+) -> Option<PinnedImage> {
+    let found = store.find(|image| pinned_in(image, repository).is_some_and(&is_wanted))?;
+    pinned_in(&found, repository)
 }
 
-fn size_of(blob: &OciDescriptor) -> u64 {
-    blob.size.unsigned_abs()
-}
-
-struct Registry {
-    client: Client,
-    reference: Reference,
-    auth: RegistryAuth,
-}
-
-impl Registry {
-    /// A new client for each pull, because it remembers tokens, which belong to the credentials of one account.
-    async fn connect(reference: Reference, auth_file: Option<&Path>) -> io::Result<Registry> {
-        let server = reference.resolve_registry();
-        let entry =
-            if is_default_registry(&reference) { format!("https://{server}/v1/") } else { server.to_owned() };
-        let login = match auth_file {
-            Some(file) => {
-                credentials::find(file, &entry).await.map_err(io::Error::other)?.unwrap_or_default()
-            }
-            None => Default::default(),
-        };
-        if login.identitytoken.is_some() {
-            return Err(io::Error::other(
-                "the sandbox engine cannot use an identity token: log in with a password",
-            ));
+fn pinned_in(image: &Image, wanted: &str) -> Option<PinnedImage> {
+    match image.key {
+        Key::Pulled { ref repository, id, manifest } if repository == wanted => {
+            Some(PinnedImage { id, manifest: Some(manifest) })
         }
-        let auth = login
-            .username
-            .zip(login.password)
-            .map_or(RegistryAuth::Anonymous, |(name, word)| RegistryAuth::Basic(name, word));
-        let host = server.split(':').next().unwrap_or_default();
-        let is_local = host == "localhost" || host.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback());
-        let config = ClientConfig {
-            protocol: if is_local { ClientProtocol::Http } else { ClientProtocol::Https },
-            connect_timeout: Some(STALL_LIMIT),
-            read_timeout: Some(STALL_LIMIT),
-            ..ClientConfig::default()
-        };
-        let _installed_before = rustls::crypto::ring::default_provider().install_default();
-        Ok(Registry {
-            client: blocking(|| config.try_into().map_err(io::Error::other)).await?,
-            reference,
-            auth,
-        })
+        _ => None,
     }
+}
 
-    /// The digest of the manifest for all architectures, and the configuration and layers for this one.
-    async fn describe(&self) -> io::Result<(ImageDigest, Vec<u8>, Vec<OciDescriptor>)> {
-        let Registry { client, reference, auth } = self;
-        let (_, digest) = client.pull_manifest(reference, auth).await.map_err(io::Error::other)?;
-        let parsed = digest.parse().map_err(|_| io::Error::other("the manifest's digest is not SHA-256"))?;
-        let (manifest, _) = client
-            .pull_image_manifest(&reference.clone_with_digest(digest), auth)
-            .await
-            .map_err(io::Error::other)?;
-        if size_of(&manifest.config) > TEXT_MAX {
-            return Err(io::Error::other("the image's configuration is too large"));
-        }
-        let mut config = Vec::new();
-        self.download(&manifest.config, &mut config, drop).await?;
-        Ok((parsed, config, manifest.layers))
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    async fn download(
-        &self,
-        blob: &OciDescriptor,
-        to: &mut (impl AsyncWrite + Unpin),
-        mut arrived: impl FnMut(u64),
-    ) -> io::Result<()> {
-        // By its digest alone: the URLs in a descriptor could lead to the node's own network.
-        let digest: ImageDigest =
-            blob.digest.parse().map_err(|_| io::Error::other("a digest is not SHA-256"))?;
-        let mut chunks = self
-            .client
-            .pull_blob_stream(&self.reference, digest.to_string().as_str())
-            .await
-            .map_err(io::Error::other)?;
-        let mut left = size_of(blob);
-        while let Some(chunk) = chunks.try_next().await? {
-            let bytes = chunk.len() as u64;
-            left = left
-                .checked_sub(bytes)
-                .ok_or_else(|| io::Error::other("a layer is larger than its manifest says"))?;
-            to.write_all(&chunk).await?;
-            arrived(bytes);
+    /// The store's index has these names.
+    #[test]
+    fn all_spellings_of_the_default_registry_are_one_repository() {
+        for (name, repository) in [
+            ("alpha", Some("docker.io/library/alpha")),
+            ("docker.io/alpha:1", Some("docker.io/library/alpha")),
+            ("index.docker.io/team/alpha", Some("docker.io/team/alpha")),
+            ("localhost:5000/alpha", Some("localhost:5000/alpha")),
+            ("Team/alpha", None),
+        ] {
+            let (image, account) = (name.parse().unwrap(), "root".parse().unwrap());
+            let (rules, wanted) =
+                (ImageRules::default(), WantedImage { image, account, is_admin: true, pinned: None });
+            let found = permitted(&rules, &wanted).ok().map(|(exact, _)| repository_of(&exact));
+            assert_eq!(found.as_deref(), repository, "{name}");
         }
-        to.flush().await
     }
 }

@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use muster_core::functions::{ImageDigest, Source};
 use muster_core::ids::PackageDigest;
@@ -21,6 +22,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::RwLock;
 
 use super::layer::Unpacker;
+use super::registry::{Downloads, Throttles};
 use crate::disk::Disk;
 use crate::error::EngineError;
 use crate::instance::Launch;
@@ -28,6 +30,9 @@ use crate::package::StoredPackage;
 
 /// The file with the id of the host's boot and all [`Image`]s. The number is the version of its format.
 const INDEX: &str = "index-1.json";
+/// What pulls leave for later pulls. Both are beside the store's folder.
+const DOWNLOADS: &str = "downloads";
+const THROTTLES: &str = "throttles-1.json";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Key {
@@ -82,6 +87,8 @@ impl Image {
 pub(super) struct ImageStore {
     pub(super) folder: PathBuf,
     pub(super) disk: Disk,
+    pub(super) downloads: Downloads,
+    pub(super) throttles: Throttles,
     keeps_owners: bool,
     boot: String,
     images: Mutex<BTreeMap<Key, Arc<Image>>>,
@@ -102,6 +109,8 @@ impl ImageStore {
             Mutex::new(images.into_iter().map(|image| (image.key.clone(), Arc::new(image))).collect());
         let store = ImageStore {
             disk: disk.of(&folder),
+            downloads: Downloads::open(folder.with_file_name(DOWNLOADS), disk)?,
+            throttles: Throttles::open(folder.with_file_name(THROTTLES)),
             folder,
             keeps_owners,
             boot,
@@ -247,7 +256,7 @@ impl ImageStore {
         self.save(&images)
     }
 
-    /// Removes the other images, and the layers that no image needs. Does nothing while layers arrive.
+    /// Removes the other images, the layers that no image needs, and old downloads. Does nothing while layers arrive.
     pub(super) fn retain(&self, is_wanted: impl Fn(&Key) -> bool) -> io::Result<()> {
         let Ok(_alone) = self.arriving.try_write() else { return Ok(()) };
         let mut images = self.images.lock();
@@ -268,7 +277,7 @@ impl ImageStore {
                 fs::rename(path, &removed).and_then(|()| fs::remove_dir_all(removed))?;
             }
         }
-        Ok(())
+        self.downloads.sweep(0, SystemTime::now())
     }
 
     fn save(&self, images: &BTreeMap<Key, Arc<Image>>) -> io::Result<()> {

@@ -37,7 +37,7 @@ const NODE_TABLES: &str = r#"
     data_dir = ""
     http = { listen = "127.0.0.1:1", tls = { certificate_file = "", key_file = "" } }
     peer = { listen = "127.0.0.1:1" }
-    engine = { registries = [{ pattern = "*" }], images = [{ pattern = "*", accounts = [] }] }
+    engine = { registries = [{ pattern = "*" }], images = [{ pattern = "*", accounts = [] }], registry_hosts = [{ host = "" }] }
     telemetry = { traces = { url = "" }, logs = { loki = { url = "" } } }
     acme = { directory = "", listen = "127.0.0.1:1" }
     oidc = [{ issuer = "", rules = [{}] }]
