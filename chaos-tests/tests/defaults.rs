@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -309,4 +311,42 @@ async fn a_node_pulls_an_image_before_the_first_invocation() {
     };
     timeout(SOON, asked_for_the_manifest).await.expect("the node asks for the image");
     assert_eq!(cluster.instances_ever("boxed").await.unwrap(), []);
+}
+
+#[test(needs(SANDBOX))]
+async fn launches_do_not_repeat_a_failed_pull_until_the_next_deployment() {
+    let settings = Settings::shipped().nodes(1).engine(Engine::Sandbox).with_own_registry();
+    let cluster = Cluster::start(settings).await.unwrap();
+    let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut spec = functions::faulty_image(&format!("{}/absent:1", registry.local_addr().unwrap()), "echo");
+    spec.scaling.min = 1;
+    let lookups = AtomicU64::new(0);
+    let serving = async {
+        loop {
+            let mut lines = BufReader::new(registry.accept().await.unwrap().0).lines();
+            while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty()) {
+                assert!(!line.starts_with("GET /v2/absent/"), "{line}");
+                lookups.fetch_add(line.starts_with("HEAD /v2/absent/manifests/1 ").into(), Relaxed);
+            }
+            let response = b"HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+            lines.get_mut().write_all(response).await.unwrap();
+        }
+    };
+    let deploying = async {
+        let began = Instant::now();
+        cluster.client().put_function("boxed", &spec).await.unwrap();
+        let launched = || async {
+            ensure!(cluster.instances_ever("boxed").await?.len() > 3);
+            Ok(())
+        };
+        until("three launches have failed", SOON, launched).await.unwrap();
+        let before = lookups.load(Relaxed);
+        assert!((1..=1 + began.elapsed().as_secs() / 30).contains(&before), "{before} lookups");
+        let warning = cluster.client().put_function("boxed", &spec).await.unwrap().1.warning.unwrap();
+        assert!(warning.contains("404 Not Found") && lookups.load(Relaxed) > before, "{warning}");
+    };
+    tokio::select! {
+        () = serving => {}
+        () = deploying => {}
+    }
 }

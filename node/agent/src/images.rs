@@ -2,7 +2,9 @@
 //!
 //! All instances of a function's version run the same image, even if the image's name refers to another one later: the
 //! first node that resolves the name commits the image's digest. Missing images are pulled when a function is deployed,
-//! and when a launch needs them.
+//! and when a launch needs them. After a failure, both wait for the [`backoff`].
+
+mod backoff;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +17,14 @@ use muster_consensus::Consensus;
 use muster_core::functions::{self, Function, ImageDigest, PinnedImage, Source, Spec, Version};
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::{ClusterState, Command};
+use muster_engine::images::PullFailure;
 use muster_engine::{Engine, EngineError, Progress, WantedImage};
 use muster_net::tasks::{Next, Retry, Tasks, on_change};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+
+use self::backoff::{Asker, Backoff, Pause};
 
 /// The most images that are pulled at the same time ahead of a launch.
 const PULLS_MAX: usize = 2;
@@ -30,8 +35,10 @@ const CHECK_PAUSE: Duration = Duration::from_millis(200);
 const CHECK_EVERY: Duration = Duration::from_secs(30);
 /// How often pulled images that no function needs are removed.
 const REMOVE_EVERY: Duration = Duration::from_secs(600);
-/// The pause before a failed pull is repeated. It doubles with each failure, up to the maximum.
+/// The pause before an image is checked again after a failure other than that of a pull.
 const RETRY: Retry = Retry::doubling(Duration::from_secs(5), Duration::from_secs(300));
+/// How often a paused pull is checked, which asks no registry. A deployment on another node may have ended its pause.
+const PAUSED_CHECK_EVERY: Duration = Duration::from_secs(5);
 /// How often the progress of a pull is logged.
 const LOG_EVERY: Duration = Duration::from_secs(5);
 /// How long a deployment waits for the engine to resolve an image's name. If only the image may have changed, it also waits
@@ -47,6 +54,8 @@ pub struct Images {
     engine: Arc<OnceLock<(Arc<dyn Engine>, bool)>>,
     /// The running pulls. The key includes the account, because accounts may pull different images.
     pulls: Arc<Mutex<BTreeMap<WantedImage, watch::Receiver<Pull>>>>,
+    /// Locked after `pulls`.
+    backoff: Arc<Mutex<Backoff>>,
 }
 
 /// The state of a pull.
@@ -54,7 +63,7 @@ pub struct Images {
 struct Pull {
     progress: Progress,
     /// The result, once the pull has ended.
-    ended: Option<Result<PinnedImage, String>>,
+    ended: Option<Result<PinnedImage, Pause>>,
 }
 
 /// The image of a function that is being deployed.
@@ -79,9 +88,34 @@ impl From<String> for ProvisionError {
     }
 }
 
+/// Why an image is not on this host.
+enum Missing {
+    /// A pull has failed, now or earlier.
+    Paused(Pause),
+    Other(ProvisionError),
+}
+
+impl From<String> for Missing {
+    fn from(why: String) -> Self {
+        Missing::Other(why.into())
+    }
+}
+
+impl From<Missing> for ProvisionError {
+    fn from(missing: Missing) -> Self {
+        match missing {
+            Missing::Paused(Pause { until, why }) => {
+                let seconds = until.saturating_duration_since(Instant::now()).as_secs() + 1;
+                format!("{why} (next attempt in {seconds} s)").into()
+            }
+            Missing::Other(error) => error,
+        }
+    }
+}
+
 impl Images {
     pub fn new(consensus: Consensus) -> Images {
-        Images { consensus, engine: Arc::default(), pulls: Arc::default() }
+        Images { consensus, engine: Arc::default(), pulls: Arc::default(), backoff: Arc::default() }
     }
 
     /// Sets the engine that runs images. Called once.
@@ -112,9 +146,11 @@ impl Images {
             // The spec is unchanged, so this deployment is for a new image behind the same name. Only the registry
             // knows it.
             Ok(Err(EngineError::NoSuchImage { .. })) if repeated => {
-                match timeout(REGISTRY_LIMIT, self.obtain(&wanted)).await {
+                match timeout(REGISTRY_LIMIT, self.obtain(&wanted, None)).await {
                     Ok(Ok(image)) => ImageLookup { image: Some(image), warning: None },
-                    Ok(Err(why)) => ImageLookup { image: None, warning: Some(why) },
+                    Ok(Err(missing)) => {
+                        ImageLookup { image: None, warning: Some(ProvisionError::from(missing).why) }
+                    }
                     Err(_elapsed) => {
                         let why =
                             "the image is still being pulled. If it is a new one, deploy again to run it";
@@ -135,32 +171,43 @@ impl Images {
         name: &FunctionName,
         version: u64,
     ) -> Result<Option<ImageDigest>, ProvisionError> {
+        Ok(self.find_or_pull(name, version).await?)
+    }
+
+    async fn find_or_pull(&self, name: &FunctionName, version: u64) -> Result<Option<ImageDigest>, Missing> {
         let (engine, _) = self.engine.get().ok_or_else(|| "this host has no engine for images".to_owned())?;
         loop {
             let found = self.consensus.with_state(|state| {
                 let function = state.functions.get(name.as_str())?;
                 let version = function.versions().iter().find(|known| known.number == version)?;
-                Some((version.change, wanted_by(state, function, version)?))
+                let asker =
+                    Asker { change: version.change, is_failing: function.health.consecutive_failures > 0 };
+                Some((asker, wanted_by(state, function, version)?))
             });
-            let (change, wanted) =
+            let (asker, wanted) =
                 found.ok_or_else(|| "the function or its version was deleted".to_owned())?;
             let found = match engine.find_image(&wanted).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(found)) => found,
-                Err(EngineError::NoSuchImage { .. }) => self.obtain(&wanted).await?,
+                Err(EngineError::NoSuchImage { .. }) => self.obtain(&wanted, Some(asker)).await?,
                 Err(error) => {
-                    return Err(ProvisionError { why: error.reason(), may_retry: error.may_retry() });
+                    return Err(Missing::Other(ProvisionError {
+                        why: error.reason(),
+                        may_retry: error.may_retry(),
+                    }));
                 }
             };
             if wanted.pinned.is_some() {
                 return Ok(Some(found.id));
             }
             // Another node may have committed another image first. The next round uses the committed one.
-            let pin = functions::Command::Pin { name: name.clone(), change, image: found };
+            let pin = functions::Command::Pin { name: name.clone(), change: asker.change, image: found };
             match self.consensus.propose(Command::Functions(pin)).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(rejection)) => return Err(rejection.to_string().into()),
-                Err(error) => return Err(ProvisionError { why: error.to_string(), may_retry: true }),
+                Err(error) => {
+                    return Err(Missing::Other(ProvisionError { why: error.to_string(), may_retry: true }));
+                }
             }
         }
     }
@@ -179,25 +226,32 @@ impl Images {
     }
 
     /// Pulls an image, or waits for a running pull of it. The pull continues if the caller stops waiting. The error is
-    /// shown to the function's users. Only admins see the registry's answer.
-    async fn obtain(&self, wanted: &WantedImage) -> Result<PinnedImage, String> {
+    /// shown to the function's users. Only admins see the registry's answer. During a pause it is that of the last pull.
+    async fn obtain(&self, wanted: &WantedImage, asker: Option<Asker>) -> Result<PinnedImage, Missing> {
         let image = &wanted.image;
         let Some((engine, true)) = self.engine.get() else {
-            return Err(format!("the image `{image}` is not on this host, and `engine.pull_images` is off"));
+            return Err(
+                format!("the image `{image}` is not on this host, and `engine.pull_images` is off").into()
+            );
         };
-        let mut pull = match self.pulls.lock().entry(wanted.clone()) {
-            // A pull whose task has panicked is replaced.
-            Entry::Occupied(running) if running.get().has_changed().is_ok() => running.get().clone(),
-            entry => {
-                let (sender, pull) = watch::channel(Pull::default());
-                entry.insert_entry(pull.clone());
-                tokio::spawn(self.clone().pull(Arc::clone(engine), wanted.clone(), sender));
-                pull
+        let mut pull = {
+            let mut pulls = self.pulls.lock();
+            let pause = self.backoff.lock().pause(wanted, asker, Instant::now());
+            match (pulls.entry(wanted.clone()), pause) {
+                // A pull whose task has panicked is replaced.
+                (Entry::Occupied(running), _) if running.get().has_changed().is_ok() => running.get().clone(),
+                (_, Some(pause)) => return Err(Missing::Paused(pause)),
+                (entry, None) => {
+                    let (sender, pull) = watch::channel(Pull::default());
+                    entry.insert_entry(pull.clone());
+                    tokio::spawn(self.clone().pull(Arc::clone(engine), wanted.clone(), sender));
+                    pull
+                }
             }
         };
         match pull.wait_for(|pull| pull.ended.is_some()).await {
-            Ok(pull) => pull.ended.clone().expect("the pull has ended"),
-            Err(_dropped) => Err("the node is stopping".into()),
+            Ok(pull) => pull.ended.clone().expect("the pull has ended").map_err(Missing::Paused),
+            Err(_dropped) => Err("the node is stopping".to_owned().into()),
         }
     }
 
@@ -226,16 +280,21 @@ impl Images {
         let done = match engine.pull(&wanted, &on_progress).await {
             Ok(found) => {
                 tracing::info!(%image, seconds = began.elapsed().as_secs_f32(), "an image was pulled");
+                self.backoff.lock().succeeded(&wanted, Instant::now());
                 Ok(found)
             }
             Err(error) => {
-                let why = error.reason();
-                tracing::warn!(%image, %account, why, "an image could not be pulled");
-                Err(match error {
+                let (why, failure) = (error.reason(), PullFailure::of(&error));
+                tracing::warn!(%image, %account, why, ?failure, "an image could not be pulled");
+                let why = match error {
                     EngineError::ImageNotAllowed { .. } | EngineError::OtherImage { .. } => why,
                     _ if wanted.is_admin => format!("the image `{image}` could not be pulled: {why}"),
+                    _ if matches!(failure, PullFailure::Throttled(_) | PullFailure::RateLimited) => {
+                        format!("the image `{image}` could not be pulled: its registry has asked for a pause")
+                    }
                     _ => format!("the image `{image}` could not be pulled"),
-                })
+                };
+                Err(self.backoff.lock().failed(&wanted, failure, why, Instant::now()))
             }
         };
         self.pulls.lock().remove(&wanted);
@@ -244,15 +303,17 @@ impl Images {
 
     /// Pulls the images of functions before a launch needs them, until stopped.
     async fn pull_ahead(self) {
-        let (mut schedule, mut removed_at) = (BTreeMap::new(), Instant::now());
+        let (mut schedule, mut removed_at) = (BTreeMap::<_, (Instant, Retry)>::new(), Instant::now());
         on_change(self.consensus.changes(), async move || {
             self.pull_due(&mut schedule).await;
             if removed_at.elapsed() >= REMOVE_EVERY {
+                self.forget_failures();
                 self.remove_unneeded().await;
                 removed_at = Instant::now();
             }
             sleep(CHECK_PAUSE).await;
-            Next::ChangeOr(CHECK_EVERY)
+            let next = schedule.values().map(|(at, _)| at.saturating_duration_since(Instant::now())).min();
+            Next::ChangeOr(next.map_or(CHECK_EVERY, |next| next.min(CHECK_EVERY)))
         })
         .await;
     }
@@ -273,14 +334,28 @@ impl Images {
         let is_due = |change: &ChangeId| schedule.get(change).is_none_or(|(at, _)| *at <= now);
         let due: Vec<_> = served.into_iter().filter(|(change, _)| is_due(change)).collect();
         let mut done = stream::iter(due)
-            .map(|(change, (name, version))| async move { (change, self.provide(&name, version).await) })
+            .map(|(change, (name, version))| async move { (change, self.find_or_pull(&name, version).await) })
             .buffer_unordered(PULLS_MAX);
         while let Some((change, provided)) = done.next().await {
             let mut retry =
                 schedule.get(&change).filter(|_| provided.is_err()).map_or(RETRY, |(_, retry)| *retry);
-            let pause = if provided.is_ok() { CHECK_EVERY } else { retry.fail() };
+            let pause = match provided {
+                Ok(_) => CHECK_EVERY,
+                Err(Missing::Paused(pause)) => {
+                    pause.until.saturating_duration_since(Instant::now()).min(PAUSED_CHECK_EVERY)
+                }
+                Err(Missing::Other(_)) => retry.fail(),
+            };
             schedule.insert(change, (Instant::now() + pause, retry));
         }
+    }
+
+    /// Forgets the failed pulls for versions that were deleted.
+    fn forget_failures(&self) {
+        let existing: BTreeSet<ChangeId> = self.consensus.with_state(|state| {
+            state.functions.iter().flat_map(|(_, function)| function.versions()).map(|it| it.change).collect()
+        });
+        self.backoff.lock().retain(|change| existing.contains(change), Instant::now());
     }
 
     /// Removes pulled images that no version of a function uses. If a new image is removed before its digest was
