@@ -9,4 +9,7 @@ pub struct Callbacks {
     /// Whether callbacks may go to addresses that are not public, such as `10.0.0.1` or `localhost`. Any account that
     /// may invoke a function can then send requests to services in the nodes' network.
     pub allow_private: bool,
+    /// Whether the proxy in `HTTP_PROXY` or `HTTPS_PROXY` resolves the host names of callbacks. It must then refuse
+    /// private addresses itself. Otherwise the node resolves them, and asks the proxy for a tunnel to a public address.
+    pub trust_proxy: bool,
 }

@@ -8,7 +8,7 @@
 //! * `memory` limits the bodies that an account has in a node's memory.
 //! * `contents` keeps requests and answers, in the format of `message`.
 //! * `usage_events` runs on the leader too: it sends usage to the receiver outside of the cluster, if there is one.
-//! * `webhook` sends callbacks and usage, to `public_address`es only.
+//! * `webhook` sends callbacks and usage, to `public_address`es only. `egress` connects, perhaps through a proxy.
 
 mod accept;
 mod attempts;
@@ -19,6 +19,7 @@ mod contents;
 mod cron;
 mod delay;
 mod dispatcher;
+mod egress;
 mod ending;
 mod entry;
 mod error;
@@ -48,7 +49,6 @@ use muster_gateway::Gateway;
 use muster_net::rpc::Router;
 use muster_net::tasks::Tasks;
 use muster_net::{Body, PeerClient};
-use muster_tls::WebTls;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -68,6 +68,7 @@ use muster_storage::blobs::Files;
 use muster_util::random;
 
 use attempts::Attempts;
+use egress::Egress;
 use memory::{LONG_WAIT, Memory, PerAccount, ReadError, SHORT_WAIT};
 use message::decode;
 
@@ -129,8 +130,7 @@ pub struct Calls {
     pub attempts: Arc<Attempts>,
     peers: PeerClient,
     last_id: Arc<Mutex<CallId>>,
-    allow_private: bool,
-    tls: WebTls,
+    egress: Egress,
     /// Requests that clients send.
     incoming: Memory,
     /// Requests of running calls.
@@ -162,8 +162,7 @@ impl Calls {
             last_id: Arc::new(Mutex::new(CallId(0))),
             consensus,
             gateway,
-            allow_private: settings.allow_private,
-            tls: WebTls::default(),
+            egress: Egress::new(*settings),
             incoming: Memory::new(LONG_WAIT),
             running: Memory::new(SHORT_WAIT),
             answers: Memory::new(SHORT_WAIT),
@@ -193,7 +192,7 @@ impl Calls {
     /// Refuses a URL to which nothing would be sent, as far as that is known now.
     pub async fn check_receiver(&self, url: &str) -> Result<(), String> {
         let url: Uri = url.parse().map_err(|_| format!("`{url}` is not a URL"))?;
-        public_address::check(url.host().unwrap_or_default(), self.allow_private).await
+        self.egress.check(url.host().unwrap_or_default()).await
     }
 
     /// Greater than the earlier ids of this node in the same millisecond, so that the events of a batch sort by id.

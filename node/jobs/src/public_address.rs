@@ -34,17 +34,30 @@ const SPECIAL_V4: [(Ipv4Addr, u32); 16] = [
 /// Connects to the first address of a host that may be used. The address that was checked is the one that is connected to,
 /// so a name server cannot answer differently in between.
 pub(super) async fn connect(host: &str, port: u16, allow_private: bool) -> Result<TcpStream, String> {
-    let host = without_brackets(host);
-    let found = lookup_host((host, port)).await.map_err(|error| format!("cannot find `{host}`: {error}"))?;
-    let usable = |address: &SocketAddr| allow_private || is_public(address.ip());
-    let mut problem = not_public(host);
-    for address in found.filter(usable) {
+    let mut problem = String::new();
+    for address in usable(host, find(host, port).await?, allow_private)? {
         match TcpStream::connect(address).await {
             Ok(stream) => return Ok(stream),
             Err(error) => problem = format!("cannot connect to {address}: {error}"),
         }
     }
     Err(problem)
+}
+
+pub(super) async fn find(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+    let host = without_brackets(host);
+    let found = lookup_host((host, port)).await.map_err(|error| format!("cannot find `{host}`: {error}"))?;
+    Ok(found.collect())
+}
+
+/// Those addresses of a host that may be used. There is at least one.
+pub(super) fn usable(
+    host: &str,
+    mut found: Vec<SocketAddr>,
+    allow_private: bool,
+) -> Result<Vec<SocketAddr>, String> {
+    found.retain(|address| allow_private || is_public(address.ip()));
+    if found.is_empty() { Err(not_public(without_brackets(host))) } else { Ok(found) }
 }
 
 /// Refuses a host to which [`connect`] would not connect now. A name that cannot be found may get an address later.
@@ -58,7 +71,7 @@ pub(super) async fn check(host: &str, allow_private: bool) -> Result<(), String>
 }
 
 /// `url` writes IPv6 addresses in brackets.
-fn without_brackets(host: &str) -> &str {
+pub(super) fn without_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 

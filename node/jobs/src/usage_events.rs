@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::Calls;
-use super::webhook::{post, signed};
+use super::webhook::{post, refusal, signed};
 
 /// The most events in one request.
 const BATCH_MAX: usize = 500;
@@ -96,11 +96,11 @@ impl Calls {
         let secrets = std::iter::once(receiver.secret);
         let mut headers = signed(&batch.id, &batch.body, secrets);
         headers.insert(CONTENT_TYPE, CONTENT);
-        let posting = post(&receiver.url, headers, batch.body.clone(), &self.tls, self.allow_private);
+        let posting = post(&receiver.url, headers, batch.body.clone(), &self.egress);
         let response = posting.await.map_err(|problem| (problem, None))?;
         match response.status() {
             status if status.is_success() => Ok(()),
-            status => Err((format!("the receiver returned {status}"), retry_after(response.headers()))),
+            status => Err((refusal(&receiver.url, status), retry_after(response.headers()))),
         }
     }
 }

@@ -4,22 +4,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use http::header::{HOST, HeaderValue, USER_AGENT};
+use http::header::{HOST, HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
 use http::uri::{Authority, Scheme};
-use http::{HeaderMap, HeaderName, Method, Request, Response, Uri};
+use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use muster_core::calls::WebhookSecret;
 use muster_core::with_causes;
 use muster_net::Body;
-use muster_tls::WebTls;
+use muster_outbound::Proxy;
 use ring::hmac;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
-use tokio_util::either::Either;
 
-use super::public_address::connect;
+use super::egress::{Connection, Egress, Server};
 
 /// How long a receiver may take.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -69,23 +68,15 @@ pub(super) async fn post(
     url: &str,
     headers: HeaderMap,
     body: Bytes,
-    tls: &WebTls,
-    allow_private: bool,
+    egress: &Egress,
 ) -> Result<Response<Incoming>, String> {
     let posting = async {
         let uri: Uri = url.parse().map_err(|_| format!("`{url}` is not a URL"))?;
         let host = uri.host().ok_or("the URL has no host")?;
         let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-        let stream = connect(host, port, allow_private).await?;
-        let stream = match is_secure {
-            true => {
-                let name = host.trim_start_matches('[').trim_end_matches(']');
-                let stream = tls.connect(name, stream).await;
-                Either::Left(stream.map_err(|error| with_causes(&error))?)
-            }
-            false => Either::Right(stream),
-        };
+        let proxy = muster_outbound::rule().proxy_for(url);
+        let Connection { stream, forwarder } = egress.connect(Server { host, port, is_secure }, proxy).await?;
         let (reader, writer) = tokio::io::split(stream);
         let stream = TokioIo::new(tokio::io::join(reader.take(READ_MAX_BYTES), writer));
         let (mut sender, connection) =
@@ -97,15 +88,25 @@ pub(super) async fn post(
         *request.headers_mut() = headers;
         // `to_string` adds the slash that a URL without a path lacks.
         let target = uri.path_and_query().map_or("/".to_owned(), ToString::to_string);
-        *request.uri_mut() = target.parse().map_err(|_| format!("`{url}` is not a URL"))?;
         let authority = uri.authority().map_or(host, Authority::as_str);
         let authority = authority.rsplit('@').next().unwrap_or(authority);
+        let target = if forwarder.is_some() { format!("http://{authority}{target}") } else { target };
+        *request.uri_mut() = target.parse().map_err(|_| format!("`{url}` is not a URL"))?;
+        if let Some(credentials) = forwarder.and_then(Proxy::authorization) {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, credentials);
+        }
         let authority = HeaderValue::try_from(authority).map_err(|_| format!("`{url}` is not a URL"))?;
         request.headers_mut().insert(HOST, authority);
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("muster"));
         sender.send_request(request).await.map_err(|error| with_causes(&error))
     };
-    timeout(LIMIT, posting).await.unwrap_or_else(|_| Err(format!("no response within {} s", LIMIT.as_secs())))
+    let late = |_| Err(format!("no response within {} s", LIMIT.as_secs()));
+    timeout(LIMIT, posting).await.unwrap_or_else(late).map_err(|why| muster_outbound::rule().explain(url, why))
+}
+
+/// Why a response that is not a success is a failure. It may be a proxy's own.
+pub(super) fn refusal(url: &str, status: StatusCode) -> String {
+    muster_outbound::rule().explain(url, format_args!("the receiver returned {status}"))
 }
 
 #[cfg(test)]
@@ -129,8 +130,8 @@ mod tests {
             stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
             stream
         };
-        let tls = WebTls::default();
-        let posting = post(&url, HeaderMap::new(), vec![0; BYTES].into(), &tls, true);
+        let egress = Egress::new(crate::Callbacks { allow_private: true, trust_proxy: false });
+        let posting = post(&url, HeaderMap::new(), vec![0; BYTES].into(), &egress);
         let (answer, mut stream) = tokio::join!(posting, receiving);
         assert_eq!(answer.unwrap().status(), 204);
         stream.read_exact(&mut vec![0; BYTES]).await.unwrap();

@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::ending::Attempt;
 use super::memory::{Memory, ReadError};
 use super::message::{AnswerHead, Headers, RequestHead, decode, encode};
-use super::webhook::{post, signed};
+use super::webhook::{post, refusal, signed};
 use super::{AnswerWithStream, BODY_MAX, CallResponse, Calls, ContentError};
 
 /// The pause before the end of an attempt is proposed again.
@@ -249,13 +249,13 @@ impl Calls {
             signed(&id.to_string(), &body, secrets.into_iter().flat_map(|secrets| secrets.valid(now)))
         }));
         let _turn = self.deliveries.acquire(&call.account, 1).await;
-        let response = match post(&head.target, headers, body, &self.tls, self.allow_private).await {
+        let response = match post(&head.target, headers, body, &self.egress).await {
             Ok(response) => response,
             Err(problem) => return Attempt::failed(problem),
         };
         let retry_after = retry_after(response.headers());
         let status = response.status();
-        let problem = (!status.is_success()).then(|| format!("the receiver returned {status}"));
+        let problem = (!status.is_success()).then(|| refusal(&head.target, status));
         // What receivers write is not kept.
         let head = AnswerHead { status: status.as_u16(), headers: Headers::default(), is_cut: false };
         Attempt {

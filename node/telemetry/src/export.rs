@@ -63,8 +63,8 @@ impl Receiver {
         for (name, value) in &endpoint.headers {
             headers.insert(HeaderName::try_from(name)?, value.parse()?);
         }
-        let client =
-            muster_net::web_client::builder(endpoint.ca_file.as_deref())?.default_headers(headers).build()?;
+        let client = muster_net::web_client::builder(endpoint.ca_file.as_deref())?;
+        let client = muster_outbound::rule().apply(client).default_headers(headers).build()?;
         Ok(Receiver { url: endpoint.url.parse()?, client, connection: None })
     }
 
@@ -124,6 +124,7 @@ impl Receiver {
                 return true;
             };
             if !was_failing {
+                let why = muster_outbound::rule().explain(self.url.as_str(), why);
                 tracing::warn!(receiver, "telemetry cannot be delivered: {why}");
             }
             let Some(asked) = retry_after.filter(|_| attempt < ATTEMPTS) else { break };

@@ -38,7 +38,8 @@ pub(super) struct Orders {
 impl Orders {
     pub(super) fn new(config: AcmeConfig, consensus: Consensus, secrets: Secrets) -> anyhow::Result<Self> {
         let client = muster_net::web_client::builder(config.ca_file.as_deref()).context("`acme.ca_file`")?;
-        Ok(Orders { client: client.timeout(REQUEST_LIMIT).build()?, config, consensus, secrets })
+        let client = muster_outbound::rule().apply(client).timeout(REQUEST_LIMIT).build()?;
+        Ok(Orders { client, config, consensus, secrets })
     }
 
     /// Never returns.
@@ -199,12 +200,16 @@ impl HttpClient for AcmeHttpClient {
         request: http::Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
         let (client, (head, body)) = (self.0.clone(), request.into_parts());
+        let url = head.uri.to_string();
         let exchange = async move {
             let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
             anyhow::Ok(
                 http::Response::<reqwest::Body>::from(client.execute(request.try_into()?).await?).into(),
             )
         };
-        Box::pin(async move { exchange.await.map_err(|error| instant_acme::Error::Other(error.into())) })
+        let explained = move |error: anyhow::Error| {
+            instant_acme::Error::Other(muster_outbound::rule().explain(&url, format_args!("{error:#}")).into())
+        };
+        Box::pin(async move { exchange.await.map_err(explained) })
     }
 }

@@ -123,7 +123,7 @@ impl ProviderConfig {
 }
 
 /// Whether a URL is on this host, so that requests cannot be changed in transit.
-pub(crate) fn is_on_this_host(url: &str) -> bool {
+fn is_on_this_host(url: &str) -> bool {
     let host = url.parse::<http::Uri>().ok().and_then(|url| Some(url.host()?.to_owned()));
     host.is_some_and(|host| matches!(host.as_str(), "localhost" | "127.0.0.1" | "[::1]"))
 }

@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use tokio::time::Instant;
 
 use super::IdentityError;
-use super::config::{Identity, ProviderConfig, is_on_this_host};
+use super::config::{Identity, ProviderConfig};
 use super::tokens::OneOrMany;
 
 /// How long the provider may take for an answer.
@@ -189,7 +189,7 @@ impl Provider {
             code_verifier: &code.verifier,
             client_secret: self.client_secret.as_deref(),
         };
-        let tokens: Tokens = self.read(self.http.post(endpoint).form(&form)).await?;
+        let tokens: Tokens = self.read(endpoint, self.http.post(endpoint).form(&form)).await?;
         Ok(tokens.id_token)
     }
 
@@ -234,19 +234,20 @@ impl Provider {
     async fn discover(&self) -> Result<ProviderMetadata, IdentityError> {
         let issuer = &self.config.issuer;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let document: Discovery = self.read(self.http.get(url)).await?;
+        let document: Discovery = self.read(&url, self.http.get(&url)).await?;
         if document.issuer != *issuer {
             let other = &document.issuer;
             return Err(IdentityError::Unavailable(format!("{issuer} says that its issuer is `{other}`")));
         }
-        let JwkSet { keys } = self.read(self.http.get(&document.jwks_uri)).await?;
+        let JwkSet { keys } = self.read(&document.jwks_uri, self.http.get(&document.jwks_uri)).await?;
         Ok(ProviderMetadata { document, keys, read_at: Instant::now() })
     }
 
-    async fn read<T: DeserializeOwned>(&self, request: reqwest::RequestBuilder) -> Result<T, IdentityError> {
+    async fn read<T: DeserializeOwned>(&self, url: &str, request: reqwest::RequestBuilder) -> Result<T, IdentityError> {
         let issuer = &self.config.issuer;
         let unavailable = |error: &dyn std::fmt::Display| {
-            IdentityError::Unavailable(format!("the identity provider {issuer} cannot be read: {error}"))
+            let why = muster_outbound::rule().explain(url, error);
+            IdentityError::Unavailable(format!("the identity provider {issuer} cannot be read: {why}"))
         };
         let broken = |error: reqwest::Error| unavailable(&with_causes(&error.without_url()));
         let mut response = request.send().await.map_err(broken)?;
@@ -258,7 +259,7 @@ impl Provider {
             }
             text.extend_from_slice(&part);
         }
-        if status.is_client_error() {
+        if status.is_client_error() && status != http::StatusCode::PROXY_AUTHENTICATION_REQUIRED {
             let reported = String::from_utf8_lossy(&text).chars().take(200).collect::<String>();
             return Err(IdentityError::Refused(format!(
                 "{issuer} refused the request ({status}): {reported}"
@@ -283,8 +284,7 @@ fn read_secret(file: &Path) -> anyhow::Result<String> {
 
 fn http_client(config: &ProviderConfig) -> anyhow::Result<reqwest::Client> {
     let client = muster_net::web_client::builder(config.ca_file.as_deref())?.timeout(ANSWER_LIMIT);
-    // Requests to this host must not leave it.
-    let client = if is_on_this_host(&config.issuer) { client.no_proxy() } else { client };
+    let client = muster_outbound::rule().apply(client);
     let _valid: Url = config.issuer.parse().context("`issuer` is not a URL")?;
     client.build().context("cannot create an HTTP client")
 }
