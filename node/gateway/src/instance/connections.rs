@@ -90,9 +90,8 @@ impl Connections {
     }
 
     pub(crate) async fn connect(&self) -> io::Result<Connection> {
-        let connecting = timeout(self.connect_timeout, TcpStream::connect(self.address));
+        let connecting = timeout(self.connect_timeout, super::socket::connect(self.address));
         let stream = connecting.await.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))??;
-        stream.set_nodelay(true)?;
         Ok(Connection::new(stream))
     }
 

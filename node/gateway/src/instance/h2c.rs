@@ -14,7 +14,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use muster_net::{Body, BoxError};
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -111,8 +110,7 @@ impl H2cClient {
             return Ok(sender.clone());
         }
         let connecting = async {
-            let stream = TcpStream::connect(self.address).await?;
-            stream.set_nodelay(true)?;
+            let stream = super::socket::connect(self.address).await?;
             let mut http = http2::Builder::new(TokioExecutor::new());
             http.timer(TokioTimer::new())
                 .initial_stream_window_size(STREAM_WINDOW)

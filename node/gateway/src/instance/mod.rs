@@ -9,6 +9,7 @@ pub(crate) mod h2c;
 pub(crate) mod jobs;
 pub(crate) mod reuse;
 pub(crate) mod sessions;
+mod socket;
 
 use std::sync::Arc;
 use std::sync::atomic::{
