@@ -40,6 +40,7 @@ mod services;
 mod sign_in;
 mod start;
 mod statements;
+mod streams;
 mod usage;
 mod usage_webhook;
 mod versions;
@@ -131,7 +132,8 @@ pub fn router(app: App) -> Router {
         let backend = Arc::clone(&for_dashboard);
         async move { backend.answer(request).await }.boxed()
     };
-    api.merge(muster_dashboard::router(Arc::new(ask), settings)).merge(muster_compat::router(backend))
+    let others = muster_dashboard::router(Arc::new(ask), settings).merge(muster_compat::router(backend));
+    api.merge(others.layer(axum::middleware::map_response(streams::unbuffered)))
 }
 
 fn api(app: App) -> Router {

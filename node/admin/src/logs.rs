@@ -21,6 +21,7 @@ use utoipa_axum::routes;
 use super::app::App;
 use super::extract::{Caller, Consistency, Params, Path, caller_of};
 use super::functions::forbidden;
+use super::streams::with_heartbeats;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(read_logs))
@@ -46,7 +47,7 @@ struct ReadParams {
 /// The logs of the function's instances.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name. The lines of all hosts
-/// are merged by time. If a host does not respond, a line says so.
+/// are merged by time. If a host does not respond, a line says so. While no line arrives, spaces keep the connection open.
 #[utoipa::path(
     get,
     path = "/v1/functions/{name}/logs",
@@ -112,7 +113,9 @@ async fn read_logs(
             text: record.text,
         })
     });
-    let mut response = Response::new(Body::new(body_of(lines.boxed())));
+    let lines = if params.follow { with_heartbeats(lines.boxed()) } else { lines.boxed() };
+    let mut response = Response::new(Body::new(body_of(lines)));
+    muster_gateway::forbid_buffering(response.headers_mut());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(api::NDJSON));
     Ok(response)
 }

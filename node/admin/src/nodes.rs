@@ -1,14 +1,18 @@
 //! The hosts: what they offer to instances, and whether they take new ones.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use axum::extract::State;
-use http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use http::{StatusCode, header};
 use muster_api as api;
 use muster_core::accounts::Right;
 use muster_core::ids::{FunctionName, NodeId};
 use muster_core::nodes::{Command as Nodes, Condition, Node, Resources};
-use muster_core::{ClusterState, Command};
+use muster_core::{ClusterState, Command, with_causes};
+use muster_gateway::Gateway;
+use muster_net::CallError;
 use muster_problem::ApiError;
 use muster_util::time::time;
 use utoipa_axum::router::OpenApiRouter;
@@ -19,8 +23,11 @@ use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::blocked;
 use super::paging::{Page, PageParams, Paged};
 
+/// How long another node may take to send its traffic. `muster top` asks every two seconds.
+const TRAFFIC_LIMIT: Duration = Duration::from_secs(1);
+
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(list_nodes)).routes(routes!(drain_node, undrain_node))
+    OpenApiRouter::new().routes(routes!(list_nodes)).routes(routes!(drain_node, undrain_node)).routes(routes!(get_traffic))
 }
 
 /// The hosts and what they offer to instances.
@@ -42,6 +49,45 @@ async fn list_nodes(
     let published = app.consensus.state();
     let state = &published.state;
     Ok(paging.by_key(state.nodes.iter(), |(id, _)| id.0)?.map(|(id, found)| node(state, id, found)))
+}
+
+/// The invocations that have entered at a node, by function.
+///
+/// For admins, operators and auditors. Any node forwards this request. The response has the node's series of
+/// `muster_function_invocations_total`, `muster_function_duration_seconds` and `muster_function_requests_waiting`.
+#[utoipa::path(
+    get,
+    path = "/v1/nodes/{id}/traffic",
+    params(Read),
+    responses(
+        (status = 200, description = "The series, in Prometheus' text format.", body = String),
+        (status = 403),
+        (status = 404),
+    )
+)]
+async fn get_traffic(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<u64>,
+    Params(read): Params<Read>,
+) -> Result<Response, ApiError> {
+    caller.must_have(Right::ReadNodes)?;
+    read.consistency.wait_for_state(&app).await?;
+    let node = NodeId(id);
+    let text = if node == app.consensus.node() {
+        app.gateway.traffic()
+    } else {
+        let address = app.consensus.with_state(|state| Some(state.nodes.get(node)?.profile.peer.clone()));
+        let peer = address.and_then(|address| app.peers.peer(node, &address));
+        let peer = peer.ok_or_else(|| ApiError::NotFound(format!("there is no node `{node}`")))?;
+        Gateway::traffic_of(&peer, TRAFFIC_LIMIT).await.map_err(|error| match error {
+            CallError::Refused(404) => {
+                ApiError::NotFound(format!("node {node} runs an earlier release: read its `/metrics`"))
+            }
+            error => ApiError::Unavailable(format!("node {node} does not respond: {}", with_causes(&error))),
+        })?
+    };
+    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response())
 }
 
 /// Moves a node's instances to other nodes.

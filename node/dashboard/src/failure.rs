@@ -16,6 +16,8 @@ pub(crate) enum Failure {
     NeedsHttps,
     /// The node has no host name for the dashboard.
     NoHost,
+    /// A proxy has replaced the host name that the browser sent.
+    HostReplaced,
     /// What the API answered.
     Problem(Problem),
 }
@@ -56,7 +58,8 @@ impl IntoResponse for Failure {
             Failure::SignIn => return Redirect::to("/ui/sign-in").into_response(),
             Failure::NeedsHttps => {
                 let text = "The browser would send your key unencrypted. Set `http.tls` in the configuration of the nodes, or \
-                            use a proxy with a certificate that is in `gateway.trusted_proxies`.";
+                            use a proxy with a certificate that is in `gateway.trusted_proxies` and sends \
+                            `X-Forwarded-Proto`.";
                 (StatusCode::FORBIDDEN, "The dashboard needs HTTPS".to_owned(), text.to_owned())
             }
             Failure::NoHost => {
@@ -68,6 +71,11 @@ impl IntoResponse for Failure {
                     "The dashboard is not at this address".to_owned(),
                     text.to_owned(),
                 )
+            }
+            Failure::HostReplaced => {
+                let text = "The dashboard is served only under `http.dashboard_host`, and this request came through a \
+                            proxy with another `Host`. In nginx, add `proxy_set_header Host $http_host;`.";
+                (StatusCode::MISDIRECTED_REQUEST, "A proxy hides the host name".to_owned(), text.to_owned())
             }
             Failure::Problem(problem) => {
                 let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::BAD_GATEWAY);

@@ -8,7 +8,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect};
 use http::header::{AUTHORIZATION, HOST, USER_AGENT};
 use http::uri::Authority;
-use http::{HeaderMap, Method, Response, Uri};
+use http::{HeaderMap, Method, Response, Uri, Version};
 
 use crate::failure::Failure;
 
@@ -81,6 +81,11 @@ pub(crate) async fn guard(State(settings): State<Settings>, request: Request, ne
             }
             () => next.run(request).await,
         };
+    }
+    // No browser speaks HTTP/1.0, but nginx does by default, and then names the node as the host. A redirect would lead
+    // back here, or to the browser's own machine.
+    if is_browser && request.version() == Version::HTTP_10 {
+        return Failure::HostReplaced.into_response();
     }
     let scheme = if settings.is_https(headers) { "https" } else { "http" };
     let path = uri.path();

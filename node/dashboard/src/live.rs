@@ -158,7 +158,8 @@ fn lines(body: Body) -> impl Stream<Item = Vec<u8>> {
             if let Ok(data) = frame.into_data()
                 && read.len() < LINE_MAX
             {
-                read.extend_from_slice(&data);
+                // The spaces before a line are heartbeats.
+                read.extend_from_slice(if read.is_empty() { data.trim_ascii_start() } else { &data });
             }
         }
     })

@@ -153,6 +153,14 @@ async fn browsers_must_use_the_host_name_of_the_dashboard() {
 }
 
 #[tokio::test]
+async fn a_proxy_that_replaces_the_host_is_told_its_setting() {
+    let settings = Settings { host: Some("muster.example".into()), ..Settings::default() };
+    let request = Request::get("/ui/").version(http::Version::HTTP_10).header(HOST, "10.0.0.1:8081");
+    let (status, _, page) = answer(&settings, request.header("user-agent", "Mozilla/5.0"), "").await;
+    assert!(status == StatusCode::MISDIRECTED_REQUEST && page.contains("proxy_set_header Host"), "{page}");
+}
+
+#[tokio::test]
 async fn names_cannot_lead_to_other_parts_of_the_api() {
     for path in ["/ui/functions/a%2Fb", "/ui/functions/a%3Fb", "/ui/functions/..", "/ui/calls?state=x%26y"] {
         let (status, _, page) = answer(&Settings::default(), signed_in(path), "").await;

@@ -1,6 +1,7 @@
 //! Decides which headers are forwarded, to functions and to clients.
 
 pub(crate) mod api_key;
+pub(crate) mod buffering;
 pub(crate) mod forwarded;
 pub(crate) mod header_value;
 pub(crate) mod prefix;

@@ -121,6 +121,7 @@ pub(crate) async fn forward(
     head.version = Version::HTTP_11;
     let protocol = head.headers.get(UPGRADE).cloned();
     headers::strip_from_function(&mut head.headers);
+    headers::buffering::mark_stream(&mut head.headers);
     headers::announce_grpc_trailers(&mut head.headers);
     location.write_with(&instance.id_text, &mut head.headers);
     head.headers.insert(INVOCATION_ID, printable(attempt.invocation));

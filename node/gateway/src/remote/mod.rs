@@ -1,6 +1,7 @@
-//! Slots and invocations on other nodes.
+//! Slots, invocations and their counters on other nodes.
 
 pub(crate) mod client;
 pub(crate) mod polling;
 pub(crate) mod server;
 pub(crate) mod sessions;
+mod traffic;

@@ -34,6 +34,7 @@ impl Gateway {
         router.add(&REQUEST_SLOTS, self, promise_slots);
         router.add(&RELEASE_SLOTS, self, release_slots);
         super::sessions::register(self, router);
+        super::traffic::register(self, router);
         let gateway = Arc::clone(self);
         router.add_raw(INVOKE_PATH, move |request, caller| {
             let gateway = Arc::clone(&gateway);

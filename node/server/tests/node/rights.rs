@@ -121,6 +121,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("POST", "/v1/cluster/transfer", "{}", "operator admin"),
     ("DELETE", "/v1/cluster/nodes/99", "", "operator admin"),
     ("GET", "/v1/nodes", "", "operator auditor admin"),
+    ("GET", "/v1/nodes/99/traffic", "", "operator auditor admin"),
     ("PUT", "/v1/nodes/99/drain", "", "operator admin"),
     ("DELETE", "/v1/nodes/99/drain", "", "operator admin"),
 ];
