@@ -27,6 +27,10 @@ use crate::{Body, Error, Key, ResponseBody};
 /// When every node has failed, the client waits as long as `Retry-After` says, plus jitter, and tries again
 /// until [`Options::deadline`].
 ///
+/// **Proxies.** Requests follow `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, except those to this host. The
+/// error page of a proxy is an [`Error::Malformed`] that names the setting to change. 502 and 504 count as a broken
+/// connection.
+///
 /// **Newer nodes.** Unknown fields of a response are left out, and an unknown variant of an enum is replaced by a
 /// known one: [`take_unknown`](Self::take_unknown) lists them. To change a resource without losing them, use
 /// [`update_function`](Self::update_function), [`update_limits`](Self::update_limits) and

@@ -69,6 +69,12 @@ impl Client {
         Ok(String::from_utf8_lossy(&body).into_owned())
     }
 
+    /// What any node of the cluster has counted by function, in Prometheus' text format: invocations, their durations,
+    /// and waiting requests. 404 if that node or the one that responds runs an earlier release.
+    pub async fn traffic(&self, node: u64) -> Result<String, Error> {
+        self.get_text(&["v1", "nodes", &node.to_string(), "traffic"], &[]).await
+    }
+
     /// Creates a token with which one node can join. Only this response contains it. The client never retries
     /// this after sending it; an unused token expires.
     pub async fn create_join_token(&self, create: &CreateToken) -> Result<CreatedToken, Error> {

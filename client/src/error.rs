@@ -5,6 +5,8 @@ use std::time::Duration;
 use http::StatusCode;
 use muster_api::{InvocationState, Problem};
 
+use crate::proxy::named;
+
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -20,21 +22,21 @@ pub enum Error {
     #[error("cannot connect to any node: {}", list(tried))]
     Unreachable { tried: Vec<UnreachableNode> },
     /// The connection broke after the request was sent. The node may have executed it.
-    #[error("{node} closed the connection before the response was complete")]
+    #[error("{} closed the connection before the response was complete", named(node))]
     Broken {
         node: String,
         #[source]
         source: reqwest::Error,
     },
     /// The response did not arrive in time. The node may have executed the request.
-    #[error("{node} did not respond in time")]
+    #[error("{} did not respond in time", named(node))]
     Timeout {
         node: String,
         #[source]
         source: Option<reqwest::Error>,
     },
     /// A response without the JSON that the API promises. Usually a proxy or another server responded.
-    #[error("{node} returned {}: {what}", status.as_u16())]
+    #[error("{} returned {}: {what}", named(node), status.as_u16())]
     Malformed {
         node: String,
         status: StatusCode,

@@ -34,6 +34,7 @@ mod lists;
 mod logs;
 mod packages;
 mod plans;
+mod proxy;
 mod secrets;
 mod services;
 mod sign_in;

@@ -29,6 +29,7 @@ pub struct Logs {
     node: String,
     body: ResponseBody,
     text: BytesMut,
+    is_relayed: bool,
 }
 
 impl Client {
@@ -62,11 +63,18 @@ impl Client {
         if answer.status != StatusCode::OK {
             return Err(malformed(&answer.node, answer.status, "expected log lines", None));
         }
-        Ok(Logs { node: answer.node, body: answer.body, text: BytesMut::new() })
+        let is_relayed = crate::proxy::is_named_in(&answer.headers);
+        Ok(Logs { node: answer.node, body: answer.body, text: BytesMut::new(), is_relayed })
     }
 }
 
 impl Logs {
+    /// Whether a proxy relays the lines. The end of the stream then does not prove that the node has ended it: by default,
+    /// nginx cannot tell a crashed node from a complete response.
+    pub fn is_relayed(&self) -> bool {
+        self.is_relayed
+    }
+
     /// The next line, or `None` at the end.
     ///
     /// # Errors
@@ -81,12 +89,17 @@ impl Logs {
                     malformed(&self.node, StatusCode::OK, "a log line is not valid JSON", Some(error))
                 });
             }
+            // The spaces before a line are heartbeats.
+            self.text.advance(self.text.iter().take_while(|byte| **byte == b' ').count());
             if self.text.len() > LINE_MAX {
                 return Err(malformed(&self.node, StatusCode::OK, "a log line is too long", None));
             }
             match self.body.chunk().await? {
                 Some(chunk) => self.text.extend_from_slice(&chunk),
-                None => return Ok(None),
+                None if self.text.is_empty() || !self.is_relayed => return Ok(None),
+                None => {
+                    return Err(malformed(&self.node, StatusCode::OK, "the last log line is cut off", None));
+                }
             }
         }
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use http::{Method, StatusCode};
 use muster_api::{InvocationState, PROBLEM_JSON, Problem, headers};
+use muster_outbound::Proxy;
 use reqwest::Url;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,7 +16,7 @@ use serde_json::Value;
 use crate::body::COLLECTED_MAX;
 use crate::error::root_cause;
 use crate::unknown::UnknownLog;
-use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, lenient};
+use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, lenient, proxy};
 
 /// The most nodes that a client accepts: it may try each of them before it gives up.
 const NODES_MAX: usize = 256;
@@ -85,11 +86,13 @@ impl Transport {
         if !(1..=NODES_MAX).contains(&nodes.len()) {
             return Err(Error::invalid("the list of nodes", format!("expected 1 to {NODES_MAX} URLs")));
         }
-        let builder = reqwest::Client::builder();
+        let builder = muster_outbound::client();
         // The default of 30 s would cut off a long request body while its function is still starting.
         #[cfg(target_os = "linux")]
         let builder = builder.tcp_user_timeout(None);
-        let secured = nodes.iter().any(|node| node.scheme() == "https");
+        let proxy = |node: &Url| muster_outbound::rule().proxy_for(node.as_str());
+        let secured =
+            nodes.iter().any(|node| node.scheme() == "https" || proxy(node).is_some_and(Proxy::is_secure));
         let tls = crate::tls::config(options.ca_file.as_deref(), secured)?;
         let http = builder
             .tls_backend_preconfigured(tls)
@@ -98,8 +101,6 @@ impl Transport {
             .redirect(reqwest::redirect::Policy::none())
             // This module decides about retries.
             .retry(reqwest::retry::never())
-            // Through a proxy, an unreachable node would look like a bad response.
-            .no_proxy()
             .user_agent(concat!("muster/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|e| Error::invalid("the HTTP client", root_cause(&e)))?;
@@ -207,6 +208,7 @@ impl Transport {
                         cause => cause,
                     },
                 };
+                let why = muster_outbound::rule().explain(name, why);
                 Err(Failure::Refused(UnreachableNode { url: name.to_owned(), why, unknown_issuer }))
             }
             Err(error) if error.is_builder() => {
@@ -241,12 +243,18 @@ impl Response {
         let body = ResponseBody::new(node, response);
         let mut answer = Response { node: node.to_owned(), status, headers, body, unknown };
         let is_problem = status.as_u16() >= 400 && answer.is_problem_json();
-        let wanted = match (is_problem, streams && (invocation || status.is_success())) {
+        let is_from_proxy = !is_problem && proxy::is_error_page(node, status, &answer.headers);
+        let wanted = match (is_problem || is_from_proxy, streams && (invocation || status.is_success())) {
             (true, _) => PROBLEM_MAX,
             (false, true) => return Ok(answer),
             (false, false) => COLLECTED_MAX,
         };
-        let whole = answer.body.fill(wanted).await.map_err(Failure::Broken)?;
+        let filled = answer.body.fill(wanted).await;
+        // A proxy that refuses an upload may reset the connection before its page is read.
+        if is_from_proxy {
+            return Err(answer.proxy_failure());
+        }
+        let whole = filled.map_err(Failure::Broken)?;
         match answer.problem(invocation) {
             Some(problem) if is_problem && whole => {
                 let not_started = problem.invocation_state == Some(InvocationState::NotStarted);
@@ -305,11 +313,29 @@ impl Response {
         }
     }
 
+    fn proxy_failure(&self) -> Failure {
+        let advice = proxy::advice(self.status, &self.headers).unwrap_or_default();
+        match self.status {
+            StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
+                let why = muster_outbound::rule().explain(&self.node, advice);
+                Failure::Refused(UnreachableNode { url: self.node.clone(), why, unknown_issuer: false })
+            }
+            StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
+                Failure::Broken(self.malformed(&advice, None))
+            }
+            _ => self.refusal(self.malformed(&advice, None), false),
+        }
+    }
+
     /// The error for a response that is neither a success nor a problem document.
     fn unexpected(&self) -> Error {
         let text = String::from_utf8_lossy(self.body.peek());
         let quoted: String = text.trim().chars().take(QUOTED_MAX).collect();
-        self.malformed(&format!("expected a problem document, got `{quoted}`"), None)
+        let advice = proxy::advice(self.status, &self.headers).map(|advice| format!("; {advice}"));
+        self.malformed(
+            &format!("expected a problem document, got `{quoted}`{}", advice.unwrap_or_default()),
+            None,
+        )
     }
 
     fn malformed(&self, what: &str, source: Option<serde_json::Error>) -> Error {

@@ -221,6 +221,60 @@ async fn problem_documents_and_unexpected_responses() {
 }
 
 #[tokio::test]
+async fn the_error_page_of_a_proxy_names_its_setting() {
+    for (status, server, named, unnamed) in [
+        (413, Some("nginx/1.22.1"), "raise `client_max_body_size` in nginx", "Caddy"),
+        (413, Some("openresty"), "`client_max_body_size`", "Caddy"),
+        (413, Some("Caddy"), "`request_body max_size`", "nginx"),
+        (502, Some("Caddy"), "`reverse_proxy`", "nginx"),
+        (504, Some("nginx"), "`proxy_read_timeout`", "HAProxy"),
+        // HAProxy does not name itself.
+        (503, None, "`server` in HAProxy", "<html>"),
+        (504, None, "`timeout server` in HAProxy", "<html>"),
+    ] {
+        let proxy = FakeNode::new(move |_, _| match server {
+            Some(server) => Reply::raw(status, "").with("server", server),
+            None => Reply::raw(status, "<html>").with("content-type", "text/html"),
+        });
+        let client = client(&[&proxy.url]);
+        let invoked = client.invoke("alpha", Request::post("x")).await.unwrap_err();
+        assert_eq!(proxy.lines().len(), 1, "an invocation may have run, so it is not repeated");
+        for error in [invoked, client.functions().await.unwrap_err()] {
+            let text = error.to_string();
+            assert!(
+                error.status() == Some(status) && text.contains(named) && !text.contains(unnamed),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_proxy_without_a_node_is_skipped_but_a_functions_own_502_is_returned() {
+    let page = || Reply::raw(502, "").with("server", "nginx");
+    let proxy = FakeNode::new(move |_, _| page());
+    let node = FakeNode::new(move |seen, _| match seen.target.as_str() {
+        "/v1/functions" => functions(),
+        _ => page().with("muster-invocation-id", "inv-7"),
+    });
+    let client = client(&[&proxy.url, &node.url]);
+    assert_eq!(client.functions().await.unwrap().len(), 1);
+    assert_eq!(client.invoke("alpha", Request::get()).await.unwrap().status, 502);
+}
+
+#[tokio::test]
+async fn logs_skip_heartbeats_and_report_a_line_that_a_proxy_has_cut_off() {
+    let line = json!({"time": fake::THEN, "node": 1, "instance": "i-1", "stream": "stderr", "text": "a b"});
+    for (end, is_whole) in [("  ", true), (" {", false)] {
+        let text = format!("{}{line}\n{end}", " ".repeat(1 << 20));
+        let proxy = FakeNode::new(move |_, _| Reply::raw(200, text.clone()).with("server", "nginx"));
+        let mut logs = client(&[&proxy.url]).logs("alpha", &Default::default()).await.unwrap();
+        assert_eq!(logs.next().await.unwrap().unwrap().text, "a b");
+        assert_eq!(matches!(logs.next().await, Ok(None)), is_whole);
+    }
+}
+
+#[tokio::test]
 async fn a_functions_own_problem_document_is_not_an_error() {
     let node = FakeNode::new(|seen, _| match seen.target.as_str() {
         "/function/alpha/own?x=1" => Reply::problem(404, "Its own", "problem")

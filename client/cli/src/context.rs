@@ -9,7 +9,7 @@ use muster_client::{Client, Consistency, Key, Options};
 
 use super::failure::Failure;
 use super::logins::Logins;
-use super::output::{Format, Output};
+use super::output::{Format, Output, note};
 use super::shell::ShellAccess;
 
 pub(super) const DEFAULT_URL: &str = "http://127.0.0.1:8081";
@@ -108,6 +108,9 @@ pub(super) fn context(global: &GlobalOptions) -> Result<Context, Failure> {
     let client = Client::with_options(&urls, key.clone(), options.clone())
         .map_err(|error| Failure::Usage(error.to_string()))?
         .with_consistency(consistency);
+    if let Some(fault) = muster_outbound::rule().fault_for(client.node()) {
+        note(&format!("warning: {fault}"));
+    }
     let (output, access) = (Output::new(global.output), ShellAccess::new(global));
     Ok(Context { client, urls, key, options, timeout: global.timeout, output, access })
 }

@@ -12,6 +12,7 @@ use super::output::printable;
 use super::similar;
 
 const UNKNOWN_OUTCOME: &str = "it may have taken effect: check before you retry the command";
+const NO_PROXY: &str = "to reach the cluster without the proxy, add its hosts to NO_PROXY";
 
 #[derive(Debug)]
 pub(super) enum Failure {
@@ -88,7 +89,7 @@ pub(super) fn exit(result: Result<(), Failure>, with_key: bool) -> ExitCode {
         Err(Failure::Request { what, changes, error }) => {
             let code = if matches!(error, Error::Invalid { .. }) { 2 } else { 1 };
             let hint = match error.status() {
-                Some(403) => Some(permission_hint(&error, &what)),
+                Some(403) if error.problem().is_some() => Some(permission_hint(&error, &what)),
                 _ => hint(&error, with_key, changes).map(str::to_owned),
             };
             let hint = hint.map(|hint| format!("\n  {hint}")).unwrap_or_default();
@@ -122,11 +123,15 @@ fn permission_hint(error: &Error, what: &str) -> String {
 
 /// What the user can do about it.
 fn hint(error: &Error, with_key: bool, changes: bool) -> Option<&'static str> {
+    let has_proxy = |url: &str| muster_outbound::proxy_for(url).is_some();
     match (error, error.status()) {
         (Error::Unreachable { tried }, _) if tried.iter().any(|node| node.unknown_issuer) => Some(
             "if you trust the node, use --ca-file or MUSTER_CA_FILE with the PEM file of its certificate or of the \
              authority that signed it",
         ),
+        (Error::Unreachable { tried }, _) if tried.iter().any(|node| has_proxy(&node.url)) => Some(NO_PROXY),
+        (Error::Malformed { .. }, Some(502 | 504)) if changes => Some(UNKNOWN_OUTCOME),
+        (Error::Malformed { node, .. }, Some(403 | 502..=504)) if has_proxy(node) => Some(NO_PROXY),
         (Error::Unreachable { .. }, _) => {
             Some("is the cluster running? Set --url or MUSTER_URL to the addresses of its nodes")
         }

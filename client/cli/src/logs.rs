@@ -61,14 +61,25 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let mut logs = context.client.logs(&name, &query).await.doing(&doing)?;
     loop {
         let broken = match print(context, &mut logs, &mut shown).await? {
+            Ok(()) if follow && logs.is_relayed() => None,
             Ok(()) => return Ok(()),
-            Err(error) if !follow || shown.latest.is_none() => return Err(error).doing(&doing),
-            Err(error) => error,
+            Err(error) if !follow || shown.latest.is_none() && !logs.is_relayed() => {
+                return Err(error).doing(&doing);
+            }
+            Err(error) => Some(error),
         };
-        note(&format!("{broken}; continuing with another node"));
+        if let Some(broken) = &broken {
+            note(&format!("{broken}; continuing with another node"));
+        }
         tokio::time::sleep(PAUSE).await;
         query.since = shown.since().or(query.since);
-        logs = context.client.logs(&name, &query).await.doing(&doing)?;
+        logs = match context.client.logs(&name, &query).await {
+            // So the node did end the stream: the function is deleted, or the permission is gone.
+            Err(error) if broken.is_none() && matches!(error.status(), Some(401 | 403 | 404)) => {
+                return Ok(());
+            }
+            opened => opened.doing(&doing)?,
+        };
     }
 }
 

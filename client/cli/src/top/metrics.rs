@@ -17,9 +17,9 @@ pub(super) struct Counters {
     pub(super) waiting: u64,
 }
 
-/// Whether the node has heard from a majority of the cluster lately.
-pub(super) fn has_quorum(text: &str) -> bool {
-    text.lines().any(|line| line == "muster_quorum 1")
+/// Whether the node has heard from a majority of the cluster lately. `None` if the text does not say.
+pub(super) fn has_quorum(text: &str) -> Option<bool> {
+    text.lines().find_map(|line| Some(line.strip_prefix("muster_quorum ")? == "1"))
 }
 
 /// Reads the metrics by function from Prometheus' text format.
@@ -120,7 +120,7 @@ muster_quorum 1
 
     #[test]
     fn counters_are_read_and_compared() {
-        assert!(has_quorum(TEXT) && !has_quorum("muster_quorum 0"));
+        assert_eq!([TEXT, "muster_quorum 0", ""].map(has_quorum), [Some(true), Some(false), None]);
         let read = parse(TEXT);
         assert_eq!(read.keys().collect::<Vec<_>>(), ["(other)", "a"]);
         let a = &read["a"];

@@ -24,7 +24,7 @@ use screen::Screen;
 const EVERY: Duration = Duration::from_secs(2);
 /// The time that `--once` measures.
 const ONCE: Duration = Duration::from_secs(1);
-/// How long one node may take to answer. A node that is down must not block the refresh.
+/// How long a node that is asked directly may take to answer. A node that is down must not block the refresh.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Show what functions, instances, queues and nodes do now, until q is pressed

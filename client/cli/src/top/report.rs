@@ -1,18 +1,21 @@
 //! What the cluster did between two readings.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_client::api::{Cluster, Decision, Function, Instance, Node};
 use muster_client::{Client, Error};
 use serde::Serialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::super::failure::{ErrorContext, Failure};
 use super::metrics::{self, Counters};
 
 /// The most decisions in a report.
 const DECISIONS_MAX: usize = 20;
+/// A node waits a second for another one. The rest is for the way to the cluster.
+const TRAFFIC_WITHIN: Duration = Duration::from_millis(1500);
 
 /// The state of the cluster and its counters at one time.
 #[derive(Clone)]
@@ -62,7 +65,8 @@ pub(super) struct NodeRow {
 }
 
 impl ClusterSample {
-    /// Reads everything at once. `connect` makes a client for one node. What the account may not read is left out.
+    /// Reads everything at once. `connect` makes a client for one node of an earlier release. What the account may not
+    /// read is left out.
     pub(super) async fn take(
         client: &Client,
         connect: impl Fn(&str) -> Option<Client>,
@@ -81,14 +85,17 @@ impl ClusterSample {
         let alive = nodes.iter().filter(|node| node.condition != "down");
         let connect = &connect;
         let counters = join_all(alive.map(|node| async move {
-            let text = connect(&node.address)?.metrics().await.ok()?;
+            let text = match timeout(TRAFFIC_WITHIN, client.traffic(node.id)).await.ok()? {
+                Err(error) if error.status() == Some(404) => connect(&node.address)?.metrics().await.ok()?,
+                forwarded => forwarded.ok()?,
+            };
             Some((node.address.clone(), text))
         }));
         let texts: Vec<(String, String)> = counters.await.into_iter().flatten().collect();
         Ok(ClusterSample {
             // A node of an earlier release reports the quorum only in its metrics. If none can be read, assume one.
             has_quorum: cluster.as_ref().and_then(|cluster| cluster.quorum).unwrap_or_else(|| {
-                texts.is_empty() || texts.iter().any(|(_, text)| metrics::has_quorum(text))
+                texts.iter().filter_map(|(_, text)| metrics::has_quorum(text)).max().unwrap_or(true)
             }),
             counters: texts.into_iter().map(|(address, text)| (address, metrics::parse(&text))).collect(),
             at: Instant::now(),
