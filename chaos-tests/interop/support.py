@@ -38,7 +38,7 @@ def lacks(need, reason):
 
 def tool(name):
     """The path of a program. Skips the test if it is not installed."""
-    return shutil.which(name, path=f"{Path(sys.executable).parent}:{os.environ['PATH']}") or lacks(name, "it is not installed")
+    return shutil.which(name, path=f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin") or lacks(name, "it is not installed")
 
 
 def need_docker():
