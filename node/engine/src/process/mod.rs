@@ -51,7 +51,7 @@ const KILL_DEADLINE: Duration = Duration::from_secs(10);
 /// node's working folder. Relative paths in arguments are relative to the instance's working folder.
 ///
 /// If the node ends for any reason, the kernel kills its instances. Processes that an instance has started end with the
-/// instance, also in groups of their own, but may survive if the node is killed.
+/// instance or the node, also in groups and sessions of their own.
 #[derive(Debug)]
 pub struct ProcessEngine {
     cluster: ClusterId,
@@ -73,7 +73,7 @@ struct Table {
     /// The program that serves HTTP for functions without a server.
     adapter: OnceLock<PathBuf>,
     /// Gets the instances that have ended.
-    ended: mpsc::Sender<InstanceId>,
+    ended: mpsc::Sender<strays::Ended>,
 }
 
 impl Table {
@@ -150,7 +150,7 @@ impl Drop for ProcessEngine {
         for child in children.values() {
             child.signal(Signal::SIGKILL);
         }
-        strays::kill_all(children.keys().copied());
+        strays::kill_all(children.iter().map(|(instance, child)| (*instance, child.mark)));
     }
 }
 

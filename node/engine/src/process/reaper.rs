@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use muster_core::ids::{InstanceId, PackageDigest};
+use muster_core::ids::PackageDigest;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
@@ -20,6 +20,7 @@ use tokio::net::unix::pipe;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
 
+use super::strays::{Ended, Mark};
 use crate::engine::OUTPUT_MAX;
 use crate::instance::{Exit, Launch};
 use crate::listening::{open_sockets, sockets};
@@ -37,6 +38,7 @@ pub(super) struct Child {
     pub addr: SocketAddr,
     /// The package whose folder it runs in.
     pub package: Option<PackageDigest>,
+    pub mark: Mark,
     /// The process, which leads a group with the same id. `None` once it was reaped.
     leader: Mutex<Option<Pid>>,
     paused: AtomicBool,
@@ -45,11 +47,12 @@ pub(super) struct Child {
 }
 
 impl Child {
-    pub(super) fn new(launch: &Launch, addr: SocketAddr, pid: Pid) -> Self {
+    pub(super) fn new(launch: &Launch, addr: SocketAddr, pid: Pid, mark: Mark) -> Self {
         Child {
             origin: Origin::from(launch),
             addr,
             package: launch.spec.source.package,
+            mark,
             leader: Mutex::new(Some(pid)),
             paused: AtomicBool::new(false),
             output: Mutex::new(Tail::new(OUTPUT_MAX)),
@@ -125,7 +128,7 @@ pub(super) async fn follow(
     outputs: [pipe::Receiver; 2],
     writer: Writer,
     mut ends: tokio::signal::unix::Signal,
-    (changes, ended): (Arc<Notify>, mpsc::Sender<InstanceId>),
+    (changes, ended): (Arc<Notify>, mpsc::Sender<Ended>),
 ) {
     let mut output = Copier::new(&writer, &child.output);
     let mut read_all = false;
@@ -141,7 +144,7 @@ pub(super) async fn follow(
         }
         let mut exit = child.reap();
         // This fails only if the engine has been dropped, which kills them too.
-        let _dropped = ended.send(child.origin.instance).await;
+        let _dropped = ended.send((child.origin.instance, child.mark)).await;
         if !read_all {
             let _ = timeout(DRAIN_DEADLINE, reading).await;
         }

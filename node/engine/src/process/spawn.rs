@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use muster_core::functions::EngineKind;
 use nix::errno::Errno;
-use nix::libc::{PR_CAPBSET_DROP, prctl};
+use nix::libc::{PR_CAP_AMBIENT, PR_CAP_AMBIENT_LOWER, PR_CAPBSET_DROP, c_ulong, prctl};
 use nix::sys::prctl::{set_pdeathsig, set_thp_disable};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
@@ -24,6 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 
 use super::reaper::{self, Child};
+use super::strays::{Mark, Marks};
 use super::{PROCESSES_MAX, Table};
 use crate::adapter;
 use crate::engine::OPEN_FILES_MAX;
@@ -53,14 +54,15 @@ pub(super) fn start_thread(table: Arc<Table>, mut queue: mpsc::Receiver<Request>
     let runtime = Handle::current();
     let serve = move || {
         let _entered = runtime.enter();
+        let mut marks = Marks::new();
         while let Some(request) = queue.blocking_recv() {
-            let _ = request.reply.send(launch(&table, &request.launch));
+            let _ = request.reply.send(launch(&table, &request.launch, marks.next()));
         }
     };
     std::thread::Builder::new().name("muster-spawner".into()).spawn(serve).map(drop)
 }
 
-fn launch(table: &Arc<Table>, launch: &Launch) -> Result<SocketAddr, EngineError> {
+fn launch(table: &Arc<Table>, launch: &Launch, mark: Mark) -> Result<SocketAddr, EngineError> {
     let source = &launch.spec.source;
     let Some(words) = source.command() else {
         return Err(EngineError::WrongEngine { engine: EngineKind::Process });
@@ -84,7 +86,7 @@ fn launch(table: &Arc<Table>, launch: &Launch) -> Result<SocketAddr, EngineError
         return Err(EngineError::NoSuchPackage { package: package.to_string() });
     }
     let secrets = table.secrets.write(launch.instance, &launch.secrets)?;
-    let child = spawn(table, launch, (package.as_deref(), secrets.as_deref()), words);
+    let child = spawn(table, launch, (package.as_deref(), secrets.as_deref()), words, mark);
     let child = child.map_err(|error| {
         table.secrets.remove(launch.instance);
         explain(program, error)
@@ -113,6 +115,7 @@ fn spawn(
     launch: &Launch,
     (package, secrets): (Option<&Path>, Option<&Path>),
     words: &[String],
+    mark: Mark,
 ) -> io::Result<Arc<Child>> {
     let addr = free_address(table)?;
     let words = launch.expand(words, addr);
@@ -147,7 +150,7 @@ fn spawn(
         .stderr(stderr)
         .stdout(stdout)
         .process_group(0);
-    prepare_child(&mut command);
+    prepare_child(&mut command, mark);
     let spawned = spawn_once_written(&mut command).map_err(|error| {
         match muster_files::program::problem(&path).filter(|_| path.is_absolute()) {
             Some(problem) => io::Error::new(io::ErrorKind::NotFound, problem),
@@ -159,7 +162,7 @@ fn spawn(
         let _ = std::fs::remove_dir_all(&folder);
     }
     let pid = Pid::from_raw(i32::try_from(spawned?.id()).expect("Linux process ids fit an i32"));
-    let child = Arc::new(Child::new(launch, addr, pid));
+    let child = Arc::new(Child::new(launch, addr, pid, mark));
     let writer = table.logs.begin(child.origin.clone());
     let ended = table.ended.clone();
     tokio::spawn(reaper::follow(child.clone(), outputs, writer, ends, (table.changes.clone(), ended)));
@@ -181,14 +184,16 @@ fn spawn_once_written(command: &mut Command) -> io::Result<std::process::Child> 
 }
 
 /// The capability to write to files whose modes forbid it (`linux/capability.h`).
-const CAP_DAC_OVERRIDE: nix::libc::c_ulong = 1;
+const CAP_DAC_OVERRIDE: c_ulong = 1;
+/// `CAP_DAC_READ_SEARCH` and `CAP_SYS_ADMIN`, which the unit passes to a node that also runs Docker's containers.
+const CAPS_FOR_DOCKER: [c_ulong; 2] = [2, 21];
 
-/// Makes the child end with this thread, limits its open files, disables core dumps, and makes the modes of files hold for it
+/// Marks the child, makes it end with this thread, limits its open files, disables core dumps, and makes the modes of files hold for it
 /// also if it is root: its package is read-only. There are no other limits:
 /// RLIMIT_AS counts address space, which breaks runtimes that reserve far more than they use (Go, Java, V8), and
 /// RLIMIT_NPROC counts all processes of a user.
-#[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it makes seven system calls")]
-fn prepare_child(command: &mut Command) {
+#[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it only makes system calls")]
+fn prepare_child(command: &mut Command, mark: Mark) {
     let parent = Pid::this();
     let in_child = move || {
         set_pdeathsig(Signal::SIGKILL)?;
@@ -196,6 +201,7 @@ fn prepare_child(command: &mut Command) {
         if getppid() != parent {
             return Err(Errno::ESRCH.into());
         }
+        mark.apply();
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         let most = hard.min(OPEN_FILES_MAX);
         setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
@@ -205,6 +211,11 @@ fn prepare_child(command: &mut Command) {
         set_thp_disable(false)?;
         // SAFETY: it only changes an attribute of this process. Without root it fails and changes nothing.
         let _was_root = unsafe { prctl(PR_CAPBSET_DROP, CAP_DAC_OVERRIDE, 0, 0, 0) };
+        for capability in CAPS_FOR_DOCKER {
+            let (lower, unused): (c_ulong, c_ulong) = (PR_CAP_AMBIENT_LOWER.unsigned_abs().into(), 0);
+            // SAFETY: as above.
+            let _is_supported = unsafe { prctl(PR_CAP_AMBIENT, lower, capability, unused, unused) };
+        }
         Ok(())
     };
     // SAFETY: between fork and exec only async-signal-safe calls are allowed, since another thread may

@@ -1,9 +1,15 @@
-//! Kills processes that have left the group of their instance, for example with `setsid`, when the instance has ended. They
-//! are found by the instance's id in their environment.
+//! Kills the processes that an instance leaves behind, also those outside of its group, and all of them if the node is killed.
+//!
+//! They are found by a [`Mark`]. The instance's id in their environment is a second sign, but not enough: nginx and
+//! PostgreSQL overwrite the environment with their title, and `env -i` drops it. A cgroup would need rights that this
+//! engine does not have.
 
 use std::collections::BTreeSet;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
 
 use muster_core::ids::InstanceId;
+use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::mpsc;
@@ -12,12 +18,86 @@ use super::PROCESSES_MAX;
 
 /// The variable that has the instance's id.
 const VARIABLE: &str = "MUSTER_INSTANCE=";
+/// The line of `/proc/PID/limits` that has the mark.
+const LIMIT: &str = "Max file locks";
 /// The most searches. Processes may start new ones while they are being killed.
 const ROUNDS: usize = 10;
+/// A mark has nine digits for its engine, and nine for its instance.
+const NINE_DIGITS: u64 = 1_000_000_000;
 
-/// Starts the task that gets the instances that have ended. It looks for the processes of several at once, since it reads a
-/// file of each process of the host. It ends when the sender is dropped.
-pub(super) fn start() -> mpsc::Sender<InstanceId> {
+/// The number of an instance, which its processes carry as their limit of file locks. Linux does not enforce that limit,
+/// keeps it across `fork`, `exec`, `setsid` and `setuid`, and shows it to everyone.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mark(u64);
+
+/// An instance whose processes are to be killed.
+pub(super) type Ended = (InstanceId, Mark);
+
+/// Hands out the marks of an engine. It has a shell that kills all their processes when this is dropped or the node ends.
+#[derive(Debug)]
+pub(super) struct Marks {
+    engine: u64,
+    count: u64,
+    guard: Option<Child>,
+}
+
+impl Mark {
+    /// Marks this process, with one system call. Under a lower hard limit it fails, and only the environment is left.
+    pub(super) fn apply(self) {
+        let _limit_is_lower = setrlimit(Resource::RLIMIT_LOCKS, self.0, self.0);
+    }
+}
+
+impl Marks {
+    pub(super) fn new() -> Self {
+        let smallest = NINE_DIGITS / 10;
+        Marks {
+            engine: smallest + muster_util::random::id() % (NINE_DIGITS - smallest),
+            count: 0,
+            guard: None,
+        }
+    }
+
+    pub(super) fn next(&mut self) -> Mark {
+        if self.guard.as_mut().is_none_or(|guard| !matches!(guard.try_wait(), Ok(None))) {
+            self.guard = self.start_guard();
+        }
+        self.count += 1;
+        Mark(self.engine * NINE_DIGITS + self.count % NINE_DIGITS)
+    }
+
+    fn start_guard(&self) -> Option<Child> {
+        // The kernel closes the pipe when the node ends. A signal that stops the whole service must not end the shell first.
+        let script = format!(
+            r#"trap '' HUP INT TERM; read -r _; round=0
+            while [ $((round += 1)) -le {ROUNDS} ] && found=$(grep -ls '^{LIMIT}  *{engine}[0-9]\{{9\}} ' /proc/[0-9]*/limits || :) && [ "$found" ]
+            do for file in $found; do pid=${{file#/proc/}}; kill -KILL "${{pid%/limits}}"; done; done"#,
+            engine = self.engine
+        );
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", &script]).env_clear().env("PATH", "/usr/bin:/bin").current_dir("/");
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+        let started = shell.spawn();
+        started
+            .inspect_err(
+                |error| tracing::warn!(%error, "workers of instances survive if this node is killed"),
+            )
+            .ok()
+    }
+}
+
+impl Drop for Marks {
+    fn drop(&mut self) {
+        if let Some(guard) = &mut self.guard {
+            // This closes its stdin first.
+            let _killed_all = guard.wait();
+        }
+    }
+}
+
+/// Starts the task that gets the instances that have ended. It looks for the processes of several at once, since it reads
+/// files of each process of the host. It ends when the sender is dropped.
+pub(super) fn start() -> mpsc::Sender<Ended> {
     let (sender, mut ended) = mpsc::channel(PROCESSES_MAX);
     tokio::spawn(async move {
         let mut instances = Vec::new();
@@ -32,27 +112,40 @@ pub(super) fn start() -> mpsc::Sender<InstanceId> {
 }
 
 /// Kills all processes of these instances.
-pub(super) fn kill_all(instances: impl IntoIterator<Item = InstanceId>) {
-    let instances: BTreeSet<String> = instances.into_iter().map(|id| format!("{VARIABLE}{id}")).collect();
-    if instances.is_empty() {
+pub(super) fn kill_all(instances: impl IntoIterator<Item = Ended>) {
+    let (variables, marks): (BTreeSet<String>, BTreeSet<u64>) =
+        instances.into_iter().map(|(id, mark)| (format!("{VARIABLE}{id}"), mark.0)).unzip();
+    if marks.is_empty() {
         return;
     }
     let belongs = |pid: &Pid| {
-        let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        let mut variables =
-            environment.split(|byte| *byte == 0).filter_map(|one| std::str::from_utf8(one).ok());
-        variables.any(|variable| variable.starts_with(VARIABLE) && instances.contains(variable))
+        let has_variable = || {
+            let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+            let mut all =
+                environment.split(|byte| *byte == 0).filter_map(|one| std::str::from_utf8(one).ok());
+            all.any(|variable| variable.starts_with(VARIABLE) && variables.contains(variable))
+        };
+        mark_of(*pid).is_some_and(|mark| marks.contains(&mark)) || has_variable()
     };
+    // A process keeps its mark until it is reaped.
+    let mut killed = BTreeSet::new();
     for _ in 0..ROUNDS {
         let Ok(processes) = std::fs::read_dir("/proc") else { return };
         let pids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        let strays: Vec<Pid> = pids.map(Pid::from_raw).filter(belongs).collect();
+        let strays: Vec<Pid> =
+            pids.map(Pid::from_raw).filter(|pid| !killed.contains(pid) && belongs(pid)).collect();
         if strays.is_empty() {
             return;
         }
         for pid in strays {
             // This fails only if the process has just ended.
             let _ended = kill(pid, Signal::SIGKILL);
+            killed.insert(pid);
         }
     }
+}
+
+fn mark_of(pid: Pid) -> Option<u64> {
+    let limits = std::fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
+    limits.lines().find_map(|line| line.strip_prefix(LIMIT))?.split_whitespace().next()?.parse().ok()
 }

@@ -134,6 +134,34 @@ async fn processes_with_a_session_of_their_own_end_with_their_instance() {
 
 #[test]
 #[tokio::main(flavor = "current_thread")]
+async fn daemons_without_an_environment_end_with_their_instance_and_no_other() {
+    let bench = Bench::process();
+    let mut daemons = Vec::new();
+    for name in ["first", "second"] {
+        let file = bench.folder().join(name);
+        let launch = bench.launch_of(with_daemon(&file), "serve");
+        bench.engine.launch(&launch).await.unwrap();
+        daemons.push((launch.instance, pid_in(&file).await));
+    }
+    for (instance, daemon) in daemons {
+        assert!(is_alive(daemon));
+        bench.engine.stop(instance, NO_GRACE).await.unwrap();
+        until("the end of the daemon", async || (!is_alive(daemon)).then_some(())).await;
+    }
+}
+
+/// A program that starts a daemon by a double fork, in a new session and without variables. It writes its id to `file`.
+fn with_daemon(file: &std::path::Path) -> Source {
+    let script = r#"(env -i setsid sh -c 'echo $$ >"$0"; exec sleep 60' "$0" &); exec sleep 60"#;
+    Program::Command(["sh", "-c", script, file.to_str().unwrap()].map(str::to_owned).to_vec()).into()
+}
+
+async fn pid_in(file: &std::path::Path) -> u32 {
+    until("the daemon", async || std::fs::read_to_string(file).ok()?.strip_suffix('\n')?.parse().ok()).await
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn instances_end_with_the_engine() {
     let mut bench = Bench::process();
     let (_, addr) = bench.serving("stubborn").await;
@@ -162,6 +190,7 @@ async fn instances_die_with_a_killed_node() {
     for addr in &addrs {
         get(*addr, "/hello").await;
     }
+    let daemon = pid_in(&folder.path().join("daemon")).await;
     owner.kill().unwrap();
     owner.wait().unwrap();
     let deadline = Instant::now() + DEADLINE;
@@ -181,6 +210,7 @@ async fn instances_die_with_a_killed_node() {
         let _ = try_get(*addr, "/exit").await;
     }
     assert_eq!(survivors, [], "instances still run after their node was killed");
+    until("the end of the daemon", async || (!is_alive(daemon)).then_some(())).await;
 }
 
 #[test]
@@ -192,6 +222,7 @@ async fn owns_instances_until_killed() {
     bench.engine = std::sync::Arc::new(
         ProcessEngine::new(bench.cluster, NODE, folder.join("node"), logs_in(&folder)).unwrap(),
     );
+    bench.engine.launch(&bench.launch_of(with_daemon(&folder.join("daemon")), "serve")).await.unwrap();
     let mut report = String::new();
     for behaviour in ["serve", "stubborn", "serve"] {
         let (_, addr) = bench.serving(behaviour).await;
