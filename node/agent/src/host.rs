@@ -1,10 +1,15 @@
 //! This host's memory and processors.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use anyhow::Context;
-use muster_core::nodes::{Profile, Resources};
+use muster_core::functions::EngineKind;
+use muster_core::nodes::{LABELS_MAX, Profile, Resources};
 use muster_core::state::COST_LABEL;
+use muster_engine::{CgroupLimits, cgroup_limits};
+use nix::sched::{CpuSet, sched_getaffinity};
+use nix::unistd::Pid;
 
 use crate::config::Capacity;
 use crate::engines::Engines;
@@ -16,6 +21,8 @@ pub struct Description {
     pub http: String,
     /// `host:port` at which other nodes reach it.
     pub peer: String,
+    /// The addresses that its listeners bind.
+    pub listeners: Vec<SocketAddr>,
     pub capacity: Capacity,
     pub labels: BTreeMap<String, String>,
     pub cost_per_hour: Option<String>,
@@ -23,16 +30,14 @@ pub struct Description {
 
 /// What the node registers about itself.
 pub fn profile(config: Description, engines: &Engines) -> anyhow::Result<Profile> {
-    let capacity = Resources {
-        memory_mb: match config.capacity.memory_mb {
-            Some(memory_mb) => memory_mb,
-            None => total_memory_mb().context("cannot read the host's memory: set `capacity.memory_mb`")?,
-        },
-        cpu_millis: match config.capacity.cpu_millis {
-            Some(cpu_millis) => cpu_millis,
-            None => cpu_millis().context("cannot count the host's cores: set `capacity.cpu_millis`")?,
-        },
-    };
+    // Docker's containers run outside of the node's cgroup.
+    let is_confined = engines.keys().any(|kind| *kind != EngineKind::Docker);
+    let limits =
+        if is_confined { cgroup_limits() } else { CgroupLimits { memory_bytes: None, cpu_millis: None } };
+    for problem in excess(config.capacity, &limits) {
+        tracing::warn!("{problem}");
+    }
+    let capacity = resources(config.capacity, &limits)?;
     let mut labels = config.labels;
     labels.extend(config.cost_per_hour.map(|cost| (COST_LABEL.to_owned(), cost)));
     let limitations: Vec<String> = engines.values().flat_map(|engine| engine.limitations()).collect();
@@ -42,6 +47,9 @@ pub fn profile(config: Description, engines: &Engines) -> anyhow::Result<Profile
     labels.extend(
         (!limitations.is_empty()).then(|| (muster_api::LIMITATIONS_LABEL.to_owned(), limitations.join("; "))),
     );
+    if labels.len() < LABELS_MAX {
+        labels.extend(crate::listeners::label(&config.listeners));
+    }
     let cpu_overcommit = config.capacity.cpu_overcommit;
     Ok(Profile {
         http: config.http,
@@ -54,8 +62,43 @@ pub fn profile(config: Description, engines: &Engines) -> anyhow::Result<Profile
     })
 }
 
+/// Describes each configured capacity that is above the limit of the node's cgroup.
+pub fn excess(capacity: Capacity, limits: &CgroupLimits) -> Vec<String> {
+    let describe = |(key, set, limit): (&str, Option<u64>, Option<u64>)| {
+        let (set, limit) = set.zip(limit).filter(|(set, limit)| set > limit)?;
+        Some(format!("`capacity.{key}` is {set}, but the node's cgroup allows only {limit}"))
+    };
+    let memory = ("memory_mb", capacity.memory_mb, limits.memory_bytes.map(|bytes| bytes >> 20));
+    [memory, ("cpu_millis", capacity.cpu_millis, limits.cpu_millis)]
+        .into_iter()
+        .filter_map(describe)
+        .collect()
+}
+
+fn resources(capacity: Capacity, limits: &CgroupLimits) -> anyhow::Result<Resources> {
+    Ok(Resources {
+        memory_mb: match capacity.memory_mb {
+            Some(memory_mb) => memory_mb,
+            None => total_memory_mb()
+                .context("cannot read the host's memory: set `capacity.memory_mb`")?
+                .min(limits.memory_bytes.map_or(u64::MAX, |bytes| bytes >> 20)),
+        },
+        cpu_millis: match capacity.cpu_millis {
+            Some(cpu_millis) => cpu_millis,
+            None => cpu_millis()
+                .context("cannot count the host's cores: set `capacity.cpu_millis`")?
+                .min(limits.cpu_millis.unwrap_or(u64::MAX)),
+        },
+    })
+}
+
+/// The cores that the node may run on. The standard library's count is the second choice, because it rounds a quota down.
 fn cpu_millis() -> std::io::Result<u64> {
-    Ok(std::thread::available_parallelism()?.get() as u64 * 1000)
+    let cores = match sched_getaffinity(Pid::this()) {
+        Ok(allowed) => (0..CpuSet::count()).filter(|core| allowed.is_set(*core) == Ok(true)).count(),
+        Err(_too_many_cores) => std::thread::available_parallelism()?.get(),
+    };
+    Ok(cores as u64 * 1000)
 }
 
 fn total_memory_mb() -> anyhow::Result<u64> {
@@ -72,6 +115,22 @@ fn parse_memory_mb(meminfo: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_capacity_is_at_most_the_limit_of_the_cgroup() {
+        let host = (total_memory_mb().unwrap(), cpu_millis().unwrap());
+        let set = Capacity { memory_mb: Some(900), cpu_millis: Some(100), ..Capacity::default() };
+        for (capacity, memory_bytes, cpu_millis, want, warnings) in [
+            (Capacity::default(), None, None, host, 0),
+            (Capacity::default(), Some(u64::MAX), Some(u64::MAX), host, 0),
+            (Capacity::default(), Some(64 << 20), Some(500), (64, 500), 0),
+            (set, Some(64 << 20), Some(500), (900, 100), 1),
+        ] {
+            let limits = CgroupLimits { memory_bytes, cpu_millis };
+            let got = resources(capacity, &limits).unwrap();
+            assert_eq!(((got.memory_mb, got.cpu_millis), excess(capacity, &limits).len()), (want, warnings));
+        }
+    }
 
     #[test]
     fn memory_is_read_from_meminfo() {
