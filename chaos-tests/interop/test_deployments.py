@@ -51,7 +51,7 @@ def programs(tmp_path_factory):
     folder = tmp_path_factory.mktemp("programs")
     if not run("docker", "images", "-q", DEBIAN):
         mirror = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian").split()[0]
-        run(tool("debootstrap"), "--variant=minbase", "--include=systemd,iptables,python3,tini,ca-certificates", "bookworm",
+        run(tool("debootstrap"), "--variant=minbase", "--include=systemd,iptables,nftables,python3,tini,ca-certificates", "bookworm",
             folder / "root", mirror)
         run("sh", "-ec", f"tar -C root -c . | docker import - {DEBIAN}; rm -r --one-file-system root", cwd=folder)
     for name in ("muster", "muster-node", "muster-adapter"):

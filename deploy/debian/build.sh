@@ -27,13 +27,15 @@ Maintainer: ${DEBFULLNAME:-Muster} <${DEBEMAIL:-root@localhost}>
 Section: net
 Priority: optional
 Installed-Size: $(du -sk "$tree" | cut -f1)
-Depends: iptables, passwd
-Recommends: ca-certificates, e2fsprogs
+Depends: nftables | iptables, passwd
+Recommends: ca-certificates, e2fsprogs, nftables
 Description: self-hosted serverless cluster
  Muster runs functions on a few identical nodes, starts more instances
  under load, and stops them when they are idle.
 CONTROL
 package=$2/muster_${version}_$architecture.deb
 mkdir -p "$2"
-dpkg-deb --root-owner-group -Zgzip -z3 --build "$tree" "$package" >/dev/null
+compression=(-Zgzip -z3)
+[ -z "${DPKG_DEB_COMPRESSOR_TYPE:-}" ] || compression=()
+dpkg-deb --root-owner-group "${compression[@]}" --build "$tree" "$package" >/dev/null
 echo "$package"

@@ -18,6 +18,9 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::stat::{Mode, umask};
 use tracing_subscriber::EnvFilter;
 
+use crate::doctor::Doctor;
+use crate::install::Install;
+use crate::install::uninstall::{Uninstall, remove_sandboxes};
 use crate::offline::{self, StoppedNode};
 use crate::{Config, Node, admin_key, config, signals};
 
@@ -40,11 +43,21 @@ struct Arguments {
     command: Option<Command>,
 }
 
-/// Commands that work on a node's data. The node must be stopped, except for `admin-key`.
+/// Commands that set up a host, check it, or work on the data of a stopped node.
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Set up this host: a user, directories, a configuration and systemd units
-    Install(crate::install::Install),
+    Install(Install),
+    /// Stop the node, remove its units and sandboxes, and restore the host's firewall. Data and keys stay
+    Uninstall(Uninstall),
+    /// Check this host and a configuration without changing either, and print a remedy for each finding
+    Doctor(Doctor),
+    /// Check a configuration and the files that it names, as a start would. Creates and binds nothing
+    CheckConfig {
+        /// The node's configuration
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
     /// Check whether this host and user can run sandboxes, and print what they would lack
     CheckSandbox,
     /// Stop the sandboxes of a stopped node, and remove their network and firewall rules
@@ -177,6 +190,7 @@ fn execute(arguments: Arguments, log: &LogOutput) -> anyhow::Result<()> {
         .build()
         .context("cannot start the async runtime")?;
     let done = match (arguments.command, arguments.config) {
+        (Some(Command::Doctor(doctor)), _) => runtime.block_on(doctor.run()),
         (Some(command), _) => runtime.block_on(run_command(command)).and_then(|report| {
             writeln!(std::io::stdout(), "{report}")
                 .context("the command succeeded, but its report cannot be written to stdout")
@@ -222,7 +236,13 @@ async fn run_command(command: Command) -> anyhow::Result<String> {
         Command::Recover { node, accept_data_loss, paused } => {
             offline::recover(&node.stopped_node()?, accept_data_loss, paused).await
         }
-        Command::Install(install) => install.run(),
+        Command::Install(install) => install.run().await,
+        Command::Uninstall(uninstall) => uninstall.run().await,
+        Command::Doctor(_) => unreachable!("it prints its report itself, also if it fails"),
+        Command::CheckConfig { config } => {
+            config::preflight::check(&Config::load(&config)?, &config)?;
+            Ok(format!("{} is valid", config.display()))
+        }
         Command::CheckSandbox => {
             let limitations = SandboxEngine::check().await.context("this host cannot run sandboxes")?;
             Ok(["sandboxes work".to_owned()]
@@ -232,13 +252,7 @@ async fn run_command(command: Command) -> anyhow::Result<String> {
                 .join("\nbut "))
         }
         Command::RemoveSandboxes { config } => {
-            let data_dir = config::data_dir_in(&config)?;
-            let is_running = muster_storage::is_in_use(&data_dir);
-            anyhow::ensure!(!is_running, "a node still uses {}: stop it first", data_dir.display());
-            let sandbox_dir = data_dir.join(muster_agent::SANDBOX_DIR);
-            if sandbox_dir.exists() {
-                SandboxEngine::remove_all(&sandbox_dir).await?;
-            }
+            remove_sandboxes(&config::data_dir_in(&config)?).await?;
             Ok("the node has no sandboxes now".to_owned())
         }
         Command::Verify { archive, packages } => offline::verify(&archive, &packages),
@@ -277,6 +291,9 @@ fn claim_versions(mut config: Config) -> anyhow::Result<Config> {
 
 async fn run_node(config: Config) -> anyhow::Result<()> {
     let stop = signals::listen().context("cannot listen for signals")?;
+    for fault in muster_outbound::faults() {
+        tracing::warn!("{fault}");
+    }
     let node = tokio::select! {
         started = Node::start(config) => started?,
         // The start may wait for a cluster to join. It can be interrupted: the data on disk is always consistent.

@@ -1,6 +1,8 @@
 //! A node's configuration: one struct per component, each with its defaults. Unknown keys are refused.
 
 pub(crate) mod addresses;
+mod lines;
+pub(crate) mod preflight;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -196,18 +198,34 @@ const SECRET_MIN_CHARS: usize = 32;
 
 /// Reads only `data_dir` from a configuration. So cleaning up after a node works also if other settings are invalid.
 pub(crate) fn data_dir_in(path: &Path) -> anyhow::Result<PathBuf> {
+    Ok(folder_of(path)?.join(written_data_dir(path)?))
+}
+
+/// Like [`data_dir_in`], but the path may be relative.
+pub(crate) fn written_data_dir(path: &Path) -> anyhow::Result<PathBuf> {
     #[derive(Deserialize)]
     struct File {
         data_dir: PathBuf,
     }
-    let File { data_dir } = parse_file(path)?;
-    Ok(folder_of(path)?.join(data_dir))
+    Ok(deserialize::<File>(&read(path)?, path)?.data_dir)
 }
 
-fn parse_file<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
-    let text = muster_files::text::read(path)
-        .with_context(|| format!("cannot read the configuration {}", path.display()))?;
-    toml::from_str(&text).with_context(|| format!("{} is not a valid configuration", path.display()))
+fn read(path: &Path) -> anyhow::Result<String> {
+    muster_files::text::read(path)
+        .with_context(|| format!("cannot read the configuration {}", path.display()))
+}
+
+fn deserialize<T: DeserializeOwned>(text: &str, path: &Path) -> anyhow::Result<T> {
+    toml::from_str(text).map_err(|error| {
+        let key = error.span().filter(|span| span.end > 0).and_then(|span| lines::key_at(text, span.start));
+        let key = key.map(|key| format!(": `{key}`")).unwrap_or_default();
+        anyhow::Error::new(error).context(format!("{} is not a valid configuration{key}", path.display()))
+    })
+}
+
+/// Adds the file and the line to an error that names a key.
+fn invalid(path: &Path, text: &str, error: anyhow::Error) -> anyhow::Error {
+    lines::locate(text, error).context(format!("{} is not a valid configuration", path.display()))
 }
 
 /// The folder to which the paths in a configuration file are relative.
@@ -218,17 +236,25 @@ fn folder_of(path: &Path) -> anyhow::Result<PathBuf> {
 
 impl Config {
     pub fn load(path: &Path) -> anyhow::Result<Self> {
-        let mut config: Config = parse_file(path)?;
-        config.validate().with_context(|| format!("{} is not a valid configuration", path.display()))?;
-        config.resolve_paths(&folder_of(path)?);
+        let text = read(path)?;
+        let mut config = Config::parse(&text, path)?;
+        config.engine.check_registry_hosts().map_err(|why| invalid(path, &text, anyhow::Error::msg(why)))?;
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         config.telemetry.complete(variables.collect())?;
-        config.telemetry.validate()?;
-        ensure!(
-            !config.secrets.key_file.as_ref().is_some_and(|file| file.starts_with(&config.data_dir)),
-            "`secrets.key_file` must be outside of `data_dir`, so that a copy of the data reveals no secret"
-        );
+        config.telemetry.validate().map_err(|error| lines::locate(&text, error))?;
+        Ok(config)
+    }
+
+    /// The configuration of a file with this text, without what the environment adds.
+    pub(crate) fn parse(text: &str, path: &Path) -> anyhow::Result<Self> {
+        let mut config: Config = deserialize(text, path)?;
+        config.validate().map_err(|error| invalid(path, text, error))?;
+        config.resolve_paths(&folder_of(path)?);
+        if config.secrets.key_file.as_ref().is_some_and(|file| file.starts_with(&config.data_dir)) {
+            let why = "`secrets.key_file` must be outside of `data_dir`, so that a copy of the data reveals no secret";
+            return Err(invalid(path, text, anyhow::Error::msg(why)));
+        }
         Ok(config)
     }
 
@@ -248,6 +274,8 @@ impl Config {
             join.as_mut().and_then(|join| join.token_file.as_mut()),
         ];
         let registries = engine.registries.iter_mut().filter_map(|registry| registry.auth_file.as_mut());
+        let registries =
+            registries.chain(engine.registry_hosts.iter_mut().filter_map(|host| host.ca_file.as_mut()));
         let providers =
             oidc.iter_mut().flat_map(|provider| [&mut provider.client_secret_file, &mut provider.ca_file]);
         let receivers = telemetry
@@ -342,6 +370,22 @@ impl Config {
         self.http.advertise.clone().unwrap_or_else(|| self.http.listen.to_string())
     }
 
+    /// The addresses at which the node listens from its start, with their keys.
+    pub(crate) fn listeners(&self) -> Vec<(&'static str, SocketAddr)> {
+        let plain = self.acme.iter().map(|acme| ("acme.listen", acme.listen));
+        [("http.listen", self.http.listen), ("peer.listen", self.peer.listen)]
+            .into_iter()
+            .chain(plain)
+            .collect()
+    }
+
+    /// Whether it is certain that no node has run on the data directory.
+    pub(crate) fn is_new(&self) -> bool {
+        [self.data_dir.join("format"), self.credentials_dir()]
+            .iter()
+            .all(|path| matches!(path.try_exists(), Ok(false)))
+    }
+
     /// Whether the public listener speaks TLS.
     pub(crate) fn is_https(&self) -> bool {
         self.http.tls.is_some() || self.acme.is_some()
@@ -377,6 +421,7 @@ impl Config {
         muster_agent::host::Description {
             http: self.http_address(),
             peer: self.peer_address(),
+            listeners: self.listeners().into_iter().map(|(_, address)| address).collect(),
             capacity: self.capacity,
             labels: self.labels.clone(),
             cost_per_hour: self.cost_per_hour.clone(),
@@ -405,7 +450,7 @@ impl Config {
         let secret = text.trim();
         if secret.len() < SECRET_MIN_CHARS || !secret.bytes().all(|b| b.is_ascii_graphic()) {
             bail!(
-                "{}: the peer secret must be at least {SECRET_MIN_CHARS} printable characters",
+                "`peer.secret_file` {}: the peer secret must be at least {SECRET_MIN_CHARS} printable characters",
                 path.display()
             );
         }

@@ -1,40 +1,41 @@
-//! `muster-node install`: sets up a host, with the files of `deploy/systemd`.
+//! `muster-node install`: sets up a host. `units` writes the files for systemd, and `uninstall` removes them.
+
+mod tree;
+pub(crate) mod uninstall;
+pub(crate) mod units;
 
 use std::fs::{self, Permissions};
 use std::net::{IpAddr, Ipv6Addr};
-use std::os::unix::fs::{PermissionsExt, lchown};
+use std::os::unix::fs::{PermissionsExt, chown, lchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
+use clap::{Args, FromArgMatches};
+use muster_agent::config::EngineChoice;
 use muster_util::random;
 use nix::unistd::{User, geteuid};
 
-use crate::Config;
+use crate::config::{self, Config};
+use crate::doctor::{self, Origin, Peer, Subject};
+use tree::Tree;
 
-const UNIT: &str = include_str!("../../../deploy/systemd/muster.service");
-const BACKUP_UNIT: &str = include_str!("../../../deploy/systemd/muster-backup.service");
-const BACKUP_TIMER: &str = include_str!("../../../deploy/systemd/muster-backup.timer");
-const FOR_DOCKER: &str = include_str!("../../../deploy/systemd/docker.conf");
-const FOR_SANDBOX: &str = include_str!("../../../deploy/systemd/sandbox.conf");
-
-const USER: &str = "muster";
-const CONFIG: &str = "/etc/muster/node.toml";
+pub(crate) const USER: &str = "muster";
+pub(crate) const CONFIG: &str = "/etc/muster/node.toml";
 const SECRET: &str = "/etc/muster/peer.secret";
 const TOKEN: &str = "/etc/muster/join.token";
-const STATE: &str = "/var/lib/muster";
-/// Where the Debian package has the program. It also has the units.
-const PACKAGED: &str = "/usr/bin/muster-node";
+pub(crate) const STATE: &str = "/var/lib/muster";
 
-#[derive(clap::Args, Debug)]
+#[derive(Args, Debug)]
 #[command(after_help = "Examples:
   muster-node install --address 10.0.0.1
+  muster-node install --address 10.0.0.1 --data-dir /srv/muster
   muster-node install --address 10.0.0.2 --join 10.0.0.1 --token-file join.token
   muster-node install --address 10.0.0.1 --members 10.0.0.1,10.0.0.2,10.0.0.3 --secret-file peer.secret")]
 pub(crate) struct Install {
     /// This host's IP address or name, as the other nodes reach it
-    #[arg(long, value_name = "HOST")]
-    address: String,
+    #[arg(long, value_name = "HOST", required_unless_present = "keep_config")]
+    address: Option<String>,
     /// All hosts that found the cluster, in the same order on each of them [default: this host alone]
     #[arg(
         long,
@@ -62,6 +63,15 @@ pub(crate) struct Install {
     /// The port for other nodes
     #[arg(long, default_value_t = 9081, value_name = "PORT")]
     peer_port: u16,
+    /// The directory for the node's data. Keys stay in /var/lib/muster [default: that of the present configuration, or
+    /// /var/lib/muster/data]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Keep the present configuration, and write the units for it: after an upgrade, or a change of `data_dir` or the engine
+    #[arg(long, conflicts_with_all = [
+        "address", "members", "secret_file", "join", "token_file", "engine", "http_port", "peer_port", "data_dir", "force", "print"
+    ])]
+    keep_config: bool,
     /// Replace a configuration or secret that differs
     #[arg(long)]
     force: bool,
@@ -74,66 +84,86 @@ pub(crate) struct Install {
 }
 
 impl Install {
-    /// Returns what the operator has to do next.
-    pub(crate) fn run(self) -> anyhow::Result<String> {
-        let given = self.secret_file.as_ref().or(self.token_file.as_ref());
+    /// Returns the findings of `doctor`, and what the operator has to do next.
+    pub(crate) async fn run(self) -> anyhow::Result<String> {
+        let tree = Tree(std::path::absolute(&self.root).context("`--root` must name a directory")?);
+        let present = present_data_dir(&tree).filter(|_| !self.print);
+        let data_dir = self.data_dir.clone().or(present.clone()).unwrap_or_else(default_data_dir);
+        let given = self.secret_file.as_deref().or(self.token_file.as_deref());
         let copy = if self.join.is_empty() { SECRET } else { TOKEN };
-        let config = self.config(given.filter(|_| self.print).map_or(Path::new(copy), PathBuf::as_path))?;
-        toml::from_str::<Config>(&config)?.validate()?;
-        if self.print {
-            return Ok(config);
-        }
-        let is_this_host = self.root == Path::new("/");
-        ensure!(!is_this_host || geteuid().is_root(), "only root can install a node: use sudo");
-        let credential = match given {
-            Some(file) => {
-                muster_files::text::read(file).with_context(|| format!("cannot read {}", file.display()))?
-            }
-            None => muster_files::text::read(self.path(SECRET))
-                .unwrap_or_else(|_| data_encoding::HEXLOWER.encode(&random::bytes::<32>())),
+        let text = if self.keep_config {
+            muster_files::text::read(tree.path(CONFIG))
+                .with_context(|| format!("`--keep-config` cannot read {}", tree.path(CONFIG).display()))?
+        } else {
+            check_data_dir(&data_dir).context("`--data-dir` cannot be used")?;
+            self.config(given.filter(|_| self.print).unwrap_or(Path::new(copy)), &data_dir)?
         };
-        ensure!(credential.trim().len() >= 32, "the secret or token must have at least 32 characters");
-        for (path, text) in [(CONFIG, &config), (copy, &credential)] {
+        let config = Config::parse(&text, Path::new(CONFIG))?;
+        if self.print {
+            return Ok(text);
+        }
+        ensure!(!tree.is_this_host() || geteuid().is_root(), "only root can install a node: use sudo");
+        check_data_dir(&config.data_dir).context("`data_dir` cannot be used")?;
+        let files = match self.keep_config {
+            true => Vec::new(),
+            false => vec![(CONFIG, text), (copy, credential(&tree, given)?)],
+        };
+        for (path, text) in &files {
             let differs =
-                muster_files::text::read(self.path(path)).is_ok_and(|present| present.trim() != text.trim());
+                muster_files::text::read(tree.path(path)).is_ok_and(|present| present.trim() != text.trim());
             ensure!(
-                self.force || !differs || path == TOKEN,
-                "{} exists with other content: `--force` replaces it",
-                self.path(path).display()
+                self.force || !differs || *path == TOKEN,
+                "{} exists with other content: `--force` replaces it, and `--keep-config` only writes the units",
+                tree.path(path).display()
             );
         }
 
         // The host's tools and the new folders need the usual modes. Private files get theirs before their content.
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
-        let user = if is_this_host && self.engine != "sandbox" { Some(service_user()?) } else { None };
-        for (path, text) in [(CONFIG, &config), (copy, &credential)] {
-            self.write(path, text.as_bytes(), 0o640)?;
-            lchown(self.path(path), None, user.as_ref().map(|user| user.gid.as_raw()))?;
+        let needs_user = tree.is_this_host() && config.engine.kind != EngineChoice::Sandbox;
+        let user = needs_user.then(service_user).transpose()?;
+        create_directories(&tree, &config.data_dir, user.as_ref())?;
+        for (path, text) in &files {
+            tree.write(path, text.as_bytes(), 0o640)?;
         }
-        fs::create_dir_all(self.path(STATE))?;
-        fs::set_permissions(self.path(STATE), Permissions::from_mode(0o700))?;
-        // If it has data, systemd gives all of it to the unit's user.
-        if let Some(user) = user.filter(|_| !self.path(STATE).join("data").exists()) {
-            lchown(STATE, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
+        for path in [CONFIG, SECRET, TOKEN].map(|path| tree.path(path)).iter().filter(|path| path.exists()) {
+            lchown(path, None, user.as_ref().map(|user| user.gid.as_raw()))?;
         }
-        self.install_units()?;
-        let config = self.path(CONFIG).display().to_string();
-        Ok(format!(
-            "The configuration is in {config}. Start the node with:\n\n    \
-             systemctl daemon-reload && systemctl enable muster && systemctl restart muster\n\n\
-             When a majority runs, the cluster's first host writes the admin key to {STATE}/root.key.\n\
-             For daily backups, put the key of an operator in /etc/muster/backup.key and enable muster-backup.timer."
-        ))
+        units::install(&tree, &config)?;
+
+        let left = present.filter(|dir| *dir != config.data_dir && tree.path(dir).join("format").exists());
+        let left = left.map(|dir| {
+            format!(
+                "The data in {} was not moved. Stop the node and move it, or the node starts empty.\n",
+                dir.display()
+            )
+        });
+        let next = next_steps(&tree, &config);
+        let findings = doctor::after_install(self.subject(&tree, config)).await;
+        Ok(format!("{findings}\n\n{}{next}", left.unwrap_or_default()))
+    }
+
+    /// What `doctor` checks. Only the first host has the other founders in its configuration.
+    fn subject(&self, tree: &Tree, mut config: Config) -> Subject {
+        let founders = self.members.iter().filter(|host| Some(*host) != self.address.as_ref());
+        let founders = founders
+            .map(|host| Peer { address: at(host, &self.peer_port), http: Some(at(host, &self.http_port)) });
+        let peers = if self.members.is_empty() { Peer::all_in(&config) } else { founders.collect() };
+        let root_key = config.bootstrap.as_mut().map(|bootstrap| &mut bootstrap.root_key_file);
+        for path in root_key.into_iter().chain(&mut config.secrets.key_file).chain([&mut config.data_dir]) {
+            *path = tree.path(&*path);
+        }
+        Subject {
+            config,
+            peers,
+            origin: if tree.is_this_host() { Origin::Installed } else { Origin::Staged },
+        }
     }
 
     /// `credential`: the file with the secret or the token.
-    fn config(&self, credential: &Path) -> anyhow::Result<String> {
+    fn config(&self, credential: &Path, data_dir: &Path) -> anyhow::Result<String> {
         let Install { address, engine, http_port, peer_port, .. } = self;
-        let at = |host: &str, port: &u16| match host.parse::<Ipv6Addr>() {
-            Ok(_) => format!("[{host}]:{port}"),
-            Err(_) if host.contains(':') => host.to_owned(),
-            Err(_) => format!("{host}:{port}"),
-        };
+        let address = address.as_ref().context("give --address")?;
         let members = if self.members.is_empty() { std::slice::from_ref(address) } else { &self.members };
         if let Some(host) = members.iter().find(|host| at(host, http_port) == **host) {
             bail!("`{host}` must have no port or scheme: use --http-port and --peer-port");
@@ -143,8 +173,9 @@ impl Install {
         let any = if matches!(address.parse(), Ok(IpAddr::V6(_))) { "::" } else { "0.0.0.0" };
         let listener = |port| format!("listen = {:?}\nadvertise = {:?}\n", at(any, port), at(address, port));
         let (http, peer) = (listener(http_port), listener(peer_port));
+        let data_dir = toml::Value::from(data_dir.to_string_lossy().into_owned());
         let common = format!(
-            "data_dir = \"{STATE}/data\"\n\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n\n\
+            "data_dir = {data_dir}\n\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n\n\
              [http]\n{http}\n[peer]\n{peer}"
         );
         if !self.join.is_empty() {
@@ -165,57 +196,100 @@ impl Install {
         }
         Ok(config)
     }
+}
 
-    /// Programs outside of `/usr` are copied there, because the unit hides home folders and `/tmp`.
-    fn install_units(&self) -> anyhow::Result<()> {
-        let mut program = std::env::current_exe()?;
-        if !program.starts_with("/usr") {
-            for name in ["muster-node", "muster-adapter", "muster"] {
-                let content = fs::read(program.with_file_name(name))
-                    .with_context(|| format!("{name} must be next to this binary"))?;
-                self.write(&format!("/usr/local/bin/{name}"), &content, 0o755)?;
-            }
-            program = "/usr/local/bin/muster-node".into();
+/// The configuration that `install` writes without options.
+pub(crate) fn default_config() -> anyhow::Result<Config> {
+    let command = Install::augment_args(clap::Command::new("install"));
+    let install =
+        Install::from_arg_matches(&command.try_get_matches_from(["install", "--address=127.0.0.1"])?)?;
+    Config::parse(&install.config(Path::new(SECRET), &default_data_dir())?, Path::new(CONFIG))
+}
+
+fn default_data_dir() -> PathBuf {
+    Path::new(STATE).join("data")
+}
+
+/// That of the installed configuration, as the host sees it.
+fn present_data_dir(tree: &Tree) -> Option<PathBuf> {
+    let written = config::written_data_dir(&tree.path(CONFIG)).ok()?;
+    Some(Path::new(CONFIG).parent()?.join(written))
+}
+
+fn check_data_dir(dir: &Path) -> anyhow::Result<()> {
+    units::quote(dir)?;
+    ensure!(
+        ![STATE, CONFIG, "/usr/bin"].iter().any(|kept| Path::new(kept).starts_with(dir)),
+        "{} contains the node's keys, configuration or binaries: name a directory for the data alone",
+        dir.display()
+    );
+    Ok(())
+}
+
+fn at(host: &str, port: &u16) -> String {
+    match host.parse::<Ipv6Addr>() {
+        Ok(_) => format!("[{host}]:{port}"),
+        Err(_) if host.contains(':') => host.to_owned(),
+        Err(_) => format!("{host}:{port}"),
+    }
+}
+
+/// The secret or token in the given file. Without one, the present secret or a new one.
+fn credential(tree: &Tree, given: Option<&Path>) -> anyhow::Result<String> {
+    let credential = match given {
+        Some(file) => {
+            muster_files::text::read(file).with_context(|| format!("cannot read {}", file.display()))?
         }
-        let cli = format!("{} ", program.with_file_name("muster").display());
-        for (name, unit) in [
-            ("muster.service", UNIT.replace(PACKAGED, &program.to_string_lossy())),
-            ("muster-backup.service", BACKUP_UNIT.replace("/usr/bin/muster ", &cli)),
-            ("muster-backup.timer", BACKUP_TIMER.to_owned()),
-        ] {
-            if program != Path::new(PACKAGED) || !self.path("/lib/systemd/system").join(name).exists() {
-                self.write(&format!("/etc/systemd/system/{name}"), unit.as_bytes(), 0o644)?;
-            }
-        }
-        let loopback = if self.address.parse::<Ipv6Addr>().is_ok() { "[::1]" } else { "127.0.0.1" };
-        let for_backups = format!("[Service]\nEnvironment=MUSTER_URL=http://{loopback}:{}\n", self.http_port);
-        self.write("/etc/systemd/system/muster-backup.service.d/node.conf", for_backups.as_bytes(), 0o644)?;
-        let for_engine = match self.engine.as_str() {
-            "sandbox" => FOR_SANDBOX,
-            "docker" => FOR_DOCKER,
-            _ => "# The process engine needs no further rights.\n",
-        };
-        self.write("/etc/systemd/system/muster.service.d/engine.conf", for_engine.as_bytes(), 0o644)
-    }
+        None => muster_files::text::read(tree.path(SECRET))
+            .unwrap_or_else(|_| data_encoding::HEXLOWER.encode(&random::bytes::<32>())),
+    };
+    ensure!(credential.trim().len() >= 32, "the secret or token must have at least 32 characters");
+    Ok(credential)
+}
 
-    fn path(&self, absolute: &str) -> PathBuf {
-        self.root.join(absolute.trim_start_matches('/'))
+/// Creates the directories that the unit may write to. The node creates the default data directory itself.
+fn create_directories(tree: &Tree, data_dir: &Path, user: Option<&User>) -> anyhow::Result<()> {
+    let (uid, gid) = user.map(|user| (user.uid.as_raw(), user.gid.as_raw())).unzip();
+    let create =
+        |dir: &Path| fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()));
+    let (state, is_default, data_dir) =
+        (tree.path(STATE), data_dir == default_data_dir(), tree.path(data_dir));
+    create(&state)?;
+    fs::set_permissions(&state, Permissions::from_mode(0o700))?;
+    // If it has data, systemd gives all of it to the unit's user.
+    if !state.join("data").exists() && !state.join("secrets.key").exists() {
+        lchown(&state, uid, gid)?;
     }
+    if is_default {
+        return Ok(());
+    }
+    create(&data_dir)?;
+    // A directory with files may be somebody else's, so it keeps its owner. `doctor` reports a wrong one.
+    if fs::read_dir(&data_dir)?.flatten().all(|entry| entry.file_name() == "lost+found") {
+        fs::set_permissions(&data_dir, Permissions::from_mode(0o700))
+            .and_then(|()| chown(&data_dir, uid, gid))
+            .with_context(|| format!("cannot make {} private", data_dir.display()))?;
+    }
+    Ok(())
+}
 
-    /// Replaces a file in one step, also that of a running program.
-    fn write(&self, path: &str, content: &[u8], mode: u32) -> anyhow::Result<()> {
-        let path = self.path(path);
-        let write = || {
-            let folder = path.parent().unwrap_or(&self.root);
-            fs::create_dir_all(folder)?;
-            let file =
-                tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(folder)?;
-            fs::write(&file, content)?;
-            file.as_file().sync_all()?;
-            anyhow::Ok(file.persist(&path)?)
-        };
-        write().map(drop).with_context(|| format!("cannot write {}", path.display()))
-    }
+fn next_steps(tree: &Tree, config: &Config) -> String {
+    let key = config.bootstrap.as_ref().map(|bootstrap| bootstrap.root_key_file.display().to_string());
+    let (then, key) = match key {
+        Some(key) => ("When a majority runs, this host has the admin key", key),
+        None => ("With an admin key, such as root.key of the cluster's first host", "root.key".to_owned()),
+    };
+    format!(
+        "The configuration is in {}. `muster-node doctor` repeats these checks.\n\
+         For daily backups, put the key of an operator in /etc/muster/backup.key and enable muster-backup.timer.\n\n\
+         Start the node with:\n\n    \
+         systemctl daemon-reload && systemctl enable muster && systemctl restart muster\n\n\
+         {then}:\n\n    \
+         export MUSTER_URL={} MUSTER_KEY_FILE={key}\n    \
+         muster cluster status",
+        tree.path(CONFIG).display(),
+        units::local_url(config),
+    )
 }
 
 fn service_user() -> anyhow::Result<User> {

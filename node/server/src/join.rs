@@ -204,7 +204,7 @@ async fn ask(
     None
 }
 
-fn read_token(file: Option<&Path>) -> anyhow::Result<Token> {
+pub(crate) fn read_token(file: Option<&Path>) -> anyhow::Result<Token> {
     let (text, from) = match file {
         Some(file) => {
             let text = muster_files::text::read(file);

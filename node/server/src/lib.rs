@@ -9,8 +9,8 @@
 //! * `copies` keeps packages, request bodies and keys for secrets on every voter.
 //! * `disk` and `open_files` reserve resources for the node itself.
 //!
-//! [`command_line`] is the entry point of `muster-node`. `install` sets up a host. `offline` and `admin_key` implement the
-//! commands that work on a node's data.
+//! [`command_line`] is the entry point of `muster-node`. `install` sets up a host, and `doctor` checks one. `offline` and
+//! `admin_key` implement the commands that work on a node's data.
 
 mod admin_key;
 mod bootstrap;
@@ -21,6 +21,7 @@ mod copies;
 mod credentials;
 mod decommission;
 mod disk;
+mod doctor;
 mod environment;
 mod function_calls;
 mod install;

@@ -33,13 +33,8 @@ impl OpenFiles {
             setrlimit(Resource::RLIMIT_NOFILE, hard, hard).context("cannot raise the limit of open files")?;
         }
         let files = OpenFiles::of_process();
-        anyhow::ensure!(
-            files.0 >= MIN,
-            "the limit of open files is {}, and a node needs {MIN}: raise it \
-             (`LimitNOFILE=` for systemd, `ulimit -n` in a shell)",
-            files.0
-        );
-        if files.public_connections() < FEW_CONNECTIONS {
+        files.check()?;
+        if files.allows_few_connections() {
             tracing::warn!(
                 open_files = files.0,
                 client_connections = files.public_connections(),
@@ -47,6 +42,28 @@ impl OpenFiles {
             );
         }
         Ok(files)
+    }
+
+    /// # Errors
+    /// If the limit is too low for a node.
+    pub(crate) fn check(self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.0 >= MIN,
+            "the limit of open files is {}, and a node needs {MIN}: raise it \
+             (`LimitNOFILE=` for systemd, `ulimit -n` in a shell)",
+            self.0
+        );
+        Ok(())
+    }
+
+    pub(crate) fn allows_few_connections(self) -> bool {
+        self.public_connections() < FEW_CONNECTIONS
+    }
+
+    /// The limit that [`OpenFiles::raise`] would set.
+    pub(crate) fn allowed() -> Self {
+        let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| hard);
+        OpenFiles(usize::try_from(limit).unwrap_or(usize::MAX))
     }
 
     /// The present limit.

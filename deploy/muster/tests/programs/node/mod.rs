@@ -1,7 +1,10 @@
-//! The program `muster-node`: signals, log, core dumps, metrics, and the command `admin-key`.
+//! The program `muster-node`: signals, log, core dumps, metrics, and its commands.
 
+mod checks;
 #[path = "../../../../../node/server/tests/node/common.rs"]
 mod common;
+mod hosts;
+mod install;
 mod prometheus;
 
 use std::fs::{self, File};

@@ -1,0 +1,125 @@
+//! The commands `install` and `uninstall`.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use muster_testing::{Need, ROOT};
+
+use super::PROGRAM;
+use super::checks::{NAMESPACES, assert_says, run};
+
+const UNITS: &str = "etc/systemd/system";
+const DROP_IN: &str = "etc/systemd/system/muster.service.d/data.conf";
+const CONFIG: &str = "etc/muster/node.toml";
+
+fn below(root: &Path, arguments: &[&str]) -> (i32, String) {
+    run(Command::new(PROGRAM).args(arguments).arg("--root").arg(root))
+}
+
+fn install(root: &Path, options: &[&str]) -> String {
+    let (code, text) = below(root, &[&["install"], options].concat());
+    assert_eq!(code, 0, "{text}");
+    text
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn install_reports_findings_and_ends_with_the_next_commands() {
+    let (root, other) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let port = other.local_addr().unwrap().port().to_string();
+    let text = install(root.path(), &["--address=127.0.0.1", "--http-port", &port]);
+    assert_says(&text, "FAIL", &format!("port {port} (`http.listen`) is in use"));
+    let commands = format!(
+        "MUSTER_URL=http://127.0.0.1:{port} MUSTER_KEY_FILE=/var/lib/muster/root.key\n    muster cluster status\n"
+    );
+    assert!(text.contains("systemctl enable muster") && text.ends_with(&commands), "{text}");
+    assert!(!root.path().join(DROP_IN).exists() && !root.path().join("var/lib/muster/data").exists());
+}
+
+#[test(needs(Need::program("systemd-analyze")))]
+#[tokio::main(flavor = "current_thread")]
+async fn the_unit_follows_the_data_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let (root, dir) = (root.path(), "/home/ada/100% fast");
+    let read = |file| fs::read_to_string(root.join(file)).unwrap();
+    install(root, &["--address=127.0.0.1", "--engine=docker", "--data-dir", dir]);
+    assert_eq!(fs::metadata(root.join(&dir[1..])).unwrap().permissions().mode() & 0o777, 0o700);
+    install(root, &["--address=127.0.0.1", "--engine=docker", "--force"]);
+    assert_eq!(read(CONFIG).parse::<toml::Table>().unwrap()["data_dir"].as_str(), Some(dir));
+
+    // At this level, systemd prints the unit as it has understood it.
+    let script = "SYSTEMD_LOG_LEVEL=debug systemd-analyze verify --root \"$0\" muster.service";
+    let (_, understood) = run(Command::new("sh").args(["-c", script]).arg(root));
+    for setting in ["ReadWritePaths: ", "RequiresMountsFor: ", "BindPaths: "] {
+        assert!(understood.contains(&format!("{setting}{dir}")), "{setting}in {understood}");
+    }
+
+    let edited = read(CONFIG).replace(dir, "/srv/other") + "\n[labels]\ndisk = \"ssd\"\n";
+    fs::write(root.join(CONFIG), &edited).unwrap();
+    install(root, &["--keep-config"]);
+    assert_eq!(read(CONFIG), edited);
+    assert!(read(DROP_IN).ends_with("ReadWritePaths=/srv/other\n"), "{}", read(DROP_IN));
+
+    fs::write(root.join("srv/other/format"), "").unwrap();
+    let text = install(root, &["--address=127.0.0.1", "--force", "--data-dir=/var/lib/muster/data"]);
+    assert!(text.contains("The data in /srv/other was not moved") && !root.join(DROP_IN).exists(), "{text}");
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn an_unusable_data_directory_is_refused_before_anything_is_written() {
+    let root = tempfile::tempdir().unwrap();
+    for dir in ["data", "/", "/etc", "/var/lib/muster", "/srv/../etc", "/srv/a\nUser=root", "/srv/\"a"] {
+        let (code, text) = below(root.path(), &["install", "--address=127.0.0.1", "--data-dir", dir]);
+        assert!(code == 1 && text.contains("`--data-dir` cannot be used"), "{dir}: {text}");
+    }
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn uninstall_removes_the_units_and_keeps_the_rest() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    install(root, &["--address=127.0.0.1", "--data-dir=/srv/muster"]);
+    let own = format!("{UNITS}/muster.service.d/own.conf");
+    for file in [own.as_str(), "srv/muster/db"] {
+        fs::write(root.join(file), "kept").unwrap();
+    }
+    for _again in 0..2 {
+        let (code, text) = below(root, &["uninstall"]);
+        assert!(code == 0 && text.contains("srv/muster"), "{text}");
+    }
+    let (_, left) = run(Command::new("find").args([UNITS, "-mindepth", "1"]).current_dir(root));
+    assert_eq!(left, format!("{UNITS}/muster.service.d\n{own}\n"));
+    for file in [CONFIG, "etc/muster/peer.secret", "srv/muster/db"] {
+        assert!(root.join(file).exists(), "{file}");
+    }
+}
+
+/// On a host of namespaces, without systemd.
+#[test(needs(ROOT, NAMESPACES))]
+#[tokio::main(flavor = "current_thread")]
+async fn doctor_notices_a_data_directory_that_the_unit_may_not_write_to() {
+    let script = r#"
+        ip link set lo up
+        for dir in /run /var/lib /srv /usr/local/bin; do mount -t tmpfs none $dir; done
+        mkdir /run/upper /run/work
+        mount -t overlay none -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
+        rm -rf /etc/muster /etc/systemd/system/muster*
+        "$0" install --address 127.0.0.1 --engine process >/dev/null
+        sed -i s,/var/lib/muster/data,/srv/data, /etc/muster/node.toml
+        "$0" doctor || echo refused
+        "$0" install --keep-config
+        "$0" doctor >/dev/null
+        stat -c 'owner %U' /srv/data
+        "$0" uninstall
+        test ! -e /etc/systemd/system/muster.service"#;
+    let (code, text) = run(Command::new("unshare").args(["--net", "--mount", "sh", "-ec", script, PROGRAM]));
+    assert!(code == 0 && text.contains("\nrefused\n") && text.contains("owner muster"), "{text}");
+    assert_says(&text, "FAIL", "the unit may not write to /srv/data");
+    assert_says(&text, "ok", "the unit may write to /srv/data");
+}

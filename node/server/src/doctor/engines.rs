@@ -1,0 +1,124 @@
+//! Whether the engine can run instances, and what they can reach.
+
+use futures_util::future::join_all;
+use muster_agent::SANDBOX_DIR;
+use muster_agent::config::EngineChoice;
+use muster_engine::{Diagnosis, Probes, SandboxEngine, SandboxSettings};
+
+use super::peers::{connect, resolve};
+use super::{Origin, Outcome, Subject};
+
+/// What the operator wants instances to reach.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    pub(super) names: Vec<String>,
+    /// As `host:port`.
+    pub(super) servers: Vec<String>,
+}
+
+pub(super) async fn check(subject: &Subject, requests: &Requests) -> Vec<Outcome> {
+    let engine = &subject.config.engine;
+    let defaults = SandboxSettings::new(subject.config.data_dir.join(SANDBOX_DIR));
+    let adapter = engine.adapter.clone().unwrap_or_else(|| defaults.adapter.clone());
+    let mut outcomes = Vec::new();
+    if let Some(problem) = if adapter.exists() {
+        muster_files::program::problem(&adapter)
+    } else {
+        Some("it does not exist".into())
+    } {
+        outcomes.push(Outcome::warning(
+            format!("functions without a server need {}, but {problem}", adapter.display()),
+            "Install `muster-adapter` beside `muster-node`, or set `engine.adapter`",
+        ));
+    }
+    match engine.kind {
+        EngineChoice::Sandbox => {
+            let (network, host_paths) = (engine.sandbox_network, engine.host_paths.clone());
+            let settings = SandboxSettings { adapter, network, host_paths, ..defaults };
+            outcomes.extend(sandboxes(subject, settings, requests).await);
+            return outcomes;
+        }
+        EngineChoice::Docker | EngineChoice::Both => outcomes.push(docker(subject).await),
+        EngineChoice::Process => {
+            outcomes.push(Outcome::Passed(
+                "processes need no sandbox or cgroup, and use the host's DNS and network".into(),
+            ));
+        }
+    }
+    outcomes.extend(from_host(requests).await);
+    outcomes
+}
+
+async fn sandboxes(subject: &Subject, settings: SandboxSettings, requests: &Requests) -> Vec<Outcome> {
+    let (mut outcomes, mut probes) =
+        (Vec::new(), Probes { names: requests.names.clone(), ..Probes::default() });
+    for resolved in join_all(requests.servers.iter().map(|server| resolve(server))).await {
+        match resolved {
+            // Sandboxes have IPv4 only.
+            Ok(addresses) => {
+                probes.targets.extend(addresses.iter().find(|it| it.is_ipv4()).or(addresses.first()))
+            }
+            Err(unresolved) => outcomes.push(unresolved),
+        }
+    }
+    if subject.needs_root() {
+        outcomes.push(Outcome::Skipped(
+            "an installed node runs sandboxes as root: the following holds for this user".into(),
+        ));
+    }
+    match SandboxEngine::diagnose(settings, &probes).await {
+        Ok(Diagnosis { passed, findings }) => {
+            outcomes.extend(passed.into_iter().map(Outcome::Passed));
+            outcomes.extend(findings.into_iter().map(Outcome::Warning));
+        }
+        Err(finding) if subject.needs_root() => outcomes.push(Outcome::Warning(finding)),
+        Err(finding) => outcomes.push(Outcome::Failure(finding)),
+    }
+    outcomes
+}
+
+async fn docker(subject: &Subject) -> Outcome {
+    let socket = subject.config.engine.docker_socket.as_deref();
+    if muster_engine::docker_answers(socket).await {
+        return Outcome::Passed("the Docker Engine responds".into());
+    }
+    let user = if subject.origin == Origin::File {
+        "add this user to the group `docker`"
+    } else {
+        "run `doctor` as root"
+    };
+    Outcome::finding(
+        !subject.needs_root(),
+        format!("no Docker Engine responds at {}", socket.unwrap_or("its default socket")),
+        format!("Install and start Docker, {user}, or correct `engine.docker_socket`"),
+    )
+}
+
+/// Processes share the host's network. For containers, it is the closest that can be tried without creating one.
+async fn from_host(requests: &Requests) -> Vec<Outcome> {
+    let lookups = requests.names.iter().map(async |name| {
+        let found = resolve(&format!("{name}:53")).await;
+        found.map_or_else(
+            |_| {
+                Outcome::warning(
+                    format!("{name} does not resolve on the host"),
+                    "Correct the name, or check /etc/resolv.conf",
+                )
+            },
+            |_| Outcome::Passed(format!("{name} resolves on the host")),
+        )
+    });
+    let connections = requests.servers.iter().map(async |server| match resolve(server).await {
+        Ok(addresses) => match connect(&addresses).await {
+            Ok(_) => Outcome::Passed(format!("the host reaches {server}")),
+            Err(error) => Outcome::warning(
+                format!("the host does not reach {server}: {error}"),
+                "Check that the server runs, the route, and the firewalls on the way",
+            ),
+        },
+        Err(unresolved) => unresolved,
+    });
+    let (mut outcomes, connections) = tokio::join!(join_all(lookups), join_all(connections));
+    outcomes.extend(connections);
+    outcomes
+}

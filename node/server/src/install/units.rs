@@ -1,0 +1,206 @@
+//! The systemd units of a node, from the files of `deploy/systemd`, and their drop-ins.
+
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Component, Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use muster_agent::config::EngineChoice;
+
+use super::STATE;
+use super::tree::Tree;
+use crate::Config;
+
+const UNITS: [(&str, &str); 3] = [
+    ("muster.service", include_str!("../../../../deploy/systemd/muster.service")),
+    ("muster-backup.service", include_str!("../../../../deploy/systemd/muster-backup.service")),
+    ("muster-backup.timer", include_str!("../../../../deploy/systemd/muster-backup.timer")),
+];
+const FOR_DOCKER: &str = include_str!("../../../../deploy/systemd/docker.conf");
+const FOR_SANDBOX: &str = include_str!("../../../../deploy/systemd/sandbox.conf");
+
+const SYSTEM: &str = "/etc/systemd/system";
+pub(crate) const DROP_INS: &str = "/etc/systemd/system/muster.service.d";
+const ENGINE_DROP_IN: &str = "/etc/systemd/system/muster.service.d/engine.conf";
+const DATA_DROP_IN: &str = "/etc/systemd/system/muster.service.d/data.conf";
+const BACKUP_DROP_INS: &str = "/etc/systemd/system/muster-backup.service.d";
+const BACKUP_DROP_IN: &str = "/etc/systemd/system/muster-backup.service.d/node.conf";
+/// Where the Debian package has the program. It also has the units.
+const PACKAGED: &str = "/usr/bin/muster-node";
+/// Where programs from outside of `/usr` are copied, because the unit hides home folders and `/tmp`.
+pub(super) const COPIES: &str = "/usr/local/bin";
+
+/// With it, the node can keep sandboxes inside of its unit. Earlier releases of systemd warn about the key.
+const SUBGROUP: &str = "DelegateSubgroup=node\n";
+const SUBGROUP_SINCE: u32 = 254;
+
+/// What `ProtectHome=` hides.
+const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
+/// What `PrivateTmp=` hides.
+const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
+
+pub(super) fn install(tree: &Tree, config: &Config) -> anyhow::Result<()> {
+    let mut program = std::env::current_exe()?;
+    if !program.starts_with("/usr") {
+        for name in ["muster-node", "muster-adapter", "muster"] {
+            let content = fs::read(program.with_file_name(name))
+                .with_context(|| format!("{name} must be next to this binary"))?;
+            tree.write(&format!("{COPIES}/{name}"), &content, 0o755)?;
+        }
+        program = Path::new(COPIES).join("muster-node");
+    }
+    let cli = format!("{} ", program.with_file_name("muster").display());
+    for (name, unit) in UNITS {
+        if program != Path::new(PACKAGED) || !tree.path("/lib/systemd/system").join(name).exists() {
+            let unit = unit.replace("/usr/bin/muster ", &cli).replace(PACKAGED, &program.to_string_lossy());
+            tree.write(&format!("{SYSTEM}/{name}"), unit.as_bytes(), 0o644)?;
+        }
+    }
+    let for_backups = format!("[Service]\nEnvironment=MUSTER_URL={}\n", local_url(config));
+    tree.write(BACKUP_DROP_IN, for_backups.as_bytes(), 0o644)?;
+    let for_engine = match config.engine.kind {
+        EngineChoice::Sandbox if tree.is_this_host() && systemd_release() >= Some(SUBGROUP_SINCE) => {
+            &format!("{FOR_SANDBOX}{SUBGROUP}")
+        }
+        EngineChoice::Sandbox => FOR_SANDBOX,
+        EngineChoice::Docker | EngineChoice::Both => FOR_DOCKER,
+        EngineChoice::Process => "# The process engine needs no further rights.\n",
+    };
+    tree.write(ENGINE_DROP_IN, for_engine.as_bytes(), 0o644)?;
+    let real = config.data_dir.canonicalize().ok().filter(|_| tree.is_this_host());
+    let mut dirs: Vec<&Path> = [&*config.data_dir].into_iter().chain(real.as_deref()).collect();
+    dirs.dedup();
+    match dirs == [Path::new(STATE).join("data")] {
+        true => tree.remove(DATA_DROP_IN),
+        false => tree.write(DATA_DROP_IN, for_data(&dirs, config.engine.kind)?.as_bytes(), 0o644),
+    }
+}
+
+/// Removes what [`install`] wrote, except for the programs. Units and drop-ins of the operator stay.
+pub(super) fn remove(tree: &Tree) -> anyhow::Result<()> {
+    for (name, unit) in UNITS {
+        let path = format!("{SYSTEM}/{name}");
+        // The first line is a comment, and the same in all releases.
+        if fs::read_to_string(tree.path(&path)).is_ok_and(|text| text.lines().next() == unit.lines().next()) {
+            tree.remove(&path)?;
+        }
+        for target in ["multi-user", "timers"] {
+            tree.remove(&format!("{SYSTEM}/{target}.target.wants/{name}"))?;
+        }
+    }
+    [ENGINE_DROP_IN, DATA_DROP_IN, BACKUP_DROP_IN].into_iter().try_for_each(|file| tree.remove(file))?;
+    for folder in [DROP_INS, BACKUP_DROP_INS] {
+        let _has_other_files = fs::remove_dir(tree.path(folder));
+    }
+    Ok(())
+}
+
+/// The URL at which programs of this host reach the node.
+pub(super) fn local_url(config: &Config) -> String {
+    let ip = match config.http.listen.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
+    match config.is_https() {
+        // No certificate names a loopback address.
+        true => format!("https://{}", config.http_address()),
+        false => format!("http://{}", SocketAddr::new(ip, config.http.listen.port())),
+    }
+}
+
+pub(crate) fn is_in_home(path: &Path) -> bool {
+    HOMES.iter().any(|home| path.starts_with(home))
+}
+
+/// The paths of all `ReadWritePaths=` in the text of a unit.
+pub(crate) fn writable_paths(unit: &str) -> Vec<PathBuf> {
+    let lists = unit.lines().filter_map(|line| line.trim().strip_prefix("ReadWritePaths="));
+    let words =
+        lists.flat_map(|list| list.split('"').enumerate()).flat_map(|(index, part)| match index % 2 {
+            0 => part.split_whitespace().collect(),
+            _ => vec![part],
+        });
+    words
+        .map(|word| word.trim_start_matches(['-', '+']).replace("%%", "%").into())
+        .filter(|path: &PathBuf| path.is_absolute())
+        .collect()
+}
+
+/// A path as one word of a unit.
+///
+/// # Errors
+/// If systemd would refuse it, or if its releases read it differently.
+pub(super) fn quote(path: &Path) -> anyhow::Result<String> {
+    let is_plain = path.is_absolute() && path.components().all(|part| part != Component::ParentDir);
+    ensure!(is_plain, "{} must be an absolute path without `..`", path.display());
+    let text = path.to_str().filter(|text| !text.contains(|c: char| c.is_control() || c == '"' || c == '\\'));
+    let text = text.with_context(|| format!("{path:?} must have no `\"`, `\\` or control character"))?;
+    let is_one_word = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-%".contains(c));
+    let text = text.replace('%', "%%");
+    Ok(if is_one_word { text } else { format!("\"{text}\"") })
+}
+
+/// From a line such as `systemd 252 (252.38-1~deb12u1)`.
+fn systemd_release() -> Option<u32> {
+    let output = Command::new("systemctl").arg("--version").output().ok()?;
+    String::from_utf8_lossy(&output.stdout).split_whitespace().nth(1)?.parse().ok()
+}
+
+/// The drop-in for a data directory. `dirs` has its path, and its real path if that is another.
+fn for_data(dirs: &[&Path], engine: EngineChoice) -> anyhow::Result<String> {
+    let all = dirs.iter().map(|dir| quote(dir)).collect::<anyhow::Result<Vec<_>>>()?.join(" ");
+    let mut text = format!(
+        "# For `data_dir`. After changing that, run `muster-node install --keep-config`.\n\
+         [Unit]\nRequiresMountsFor={all}\n\n[Service]\nReadWritePaths={all}\n"
+    );
+    for dir in dirs {
+        // With sandboxes, the unit shows home directories. Otherwise nothing can be mounted below them unless they are a tmpfs.
+        let is_hidden_home = is_in_home(dir) && engine != EngineChoice::Sandbox;
+        if is_hidden_home {
+            text += "ProtectHome=tmpfs\n";
+        }
+        if is_hidden_home || TEMPORARY.iter().any(|hidden| dir.starts_with(hidden)) {
+            text += &format!("BindPaths={}\n", quote(dir)?);
+        }
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hidden_directories_are_mounted_into_the_unit() {
+        for (dir, engine, want) in [
+            ("/srv/a", EngineChoice::Process, "ReadWritePaths=/srv/a\n"),
+            ("/homes/a", EngineChoice::Process, "ReadWritePaths=/homes/a\n"),
+            ("/srv/a b/9%", EngineChoice::Process, "ReadWritePaths=\"/srv/a b/9%%\"\n"),
+            ("/home/a", EngineChoice::Sandbox, "ReadWritePaths=/home/a\n"),
+            (
+                "/home/a",
+                EngineChoice::Docker,
+                "ReadWritePaths=/home/a\nProtectHome=tmpfs\nBindPaths=/home/a\n",
+            ),
+            ("/var/tmp/a:b", EngineChoice::Sandbox, "\nBindPaths=\"/var/tmp/a:b\"\n"),
+        ] {
+            let text = for_data(&[Path::new(dir)], engine).unwrap();
+            assert!(text.ends_with(want), "{text}");
+        }
+    }
+
+    #[test]
+    fn every_path_is_refused_or_read_back_unchanged() {
+        let pieces = ["a", " ", "%", "%%", "'", ":", "-", "#", "ü", "/b", "\"", "\\", "\n", "/../"];
+        for (a, b, c) in
+            pieces.iter().flat_map(|a| pieces.iter().flat_map(move |b| pieces.map(|c| (a, b, c))))
+        {
+            let dir = format!("/srv/{a}{b}{c}");
+            let is_refused = ["\"", "\\", "\n", "/../"].iter().any(|piece| dir.contains(piece));
+            let read = for_data(&[Path::new(&dir)], EngineChoice::Process).map(|text| writable_paths(&text));
+            assert_eq!(read.ok(), (!is_refused).then(|| vec![PathBuf::from(&dir)]), "{dir:?}");
+        }
+    }
+}
