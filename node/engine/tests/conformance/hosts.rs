@@ -50,28 +50,23 @@ fn trial_settings() -> SandboxSettings {
 
 #[test(needs(SANDBOX))]
 fn names_are_looked_up_wherever_the_hosts_server_is() {
-    on_own_host("ip address add 10.255.255.254/32 dev lo", async || {
+    let setup = replacing("/etc/resolv.conf", "") + "ip address add 10.255.255.254/32 dev lo";
+    on_own_host(&setup, async || {
         let (mut bench, remote, link_local) =
             (Bench::sandbox().await, StandIn::remote(), StandIn::link_local());
-        let servers = ["127.0.0.53:53", "10.255.255.254:53"].map(|own| UdpSocket::bind(own).unwrap());
-        let servers: Vec<UdpSocket> = servers.into_iter().chain([link_local.udp(53)]).collect();
+        let own = ["127.0.0.53:53", "10.255.255.254:53"].map(|own| UdpSocket::bind(own).unwrap());
         let (_, instance) = bench.serving("serve").await;
         let named = format!("api.corp.example:{}", remote.address.port());
-        for server in servers {
+        for server in [link_local.udp(53)].into_iter().chain(own) {
             let address = server.local_addr().unwrap().ip();
-            shell(&replacing("/etc/resolv.conf", "nameserver 127.0.0.99\\n"));
+            shell("echo nameserver 127.0.0.99 >/etc/resolv.conf");
             assert!(!connects(instance, &named).await);
-            shell(&replacing(
-                "/etc/resolv.conf",
-                &format!("nameserver 127.0.0.99\\nnameserver {address}\\n"),
-            ));
+            shell(&format!("echo nameserver {address} >>/etc/resolv.conf"));
             serve_names(server, ipv4(&remote));
             assert!(connects(instance, &named).await, "{address}");
-            shell("umount /etc/resolv.conf; umount /etc/resolv.conf");
         }
         assert!(!connects(instance, link_local.address).await);
 
-        shell(&replacing("/etc/resolv.conf", "nameserver 127.0.0.53\\n"));
         // The node restarts.
         bench.engine = sandbox_engine(&bench.folder().join("other"), |_| ()).await;
         bench.engine = sandbox_engine(&bench.folder().join("own"), |_| ()).await;
