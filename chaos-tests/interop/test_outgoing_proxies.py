@@ -78,7 +78,14 @@ class Office:
                                 auth=("", self.key), headers=headers)
 
     def call_back(self, url):
-        return self.http("POST", "/async-function/env", **{"X-Callback-Url": url})
+        """Returns a function that tells why the callback has failed."""
+        invocation = self.http("POST", "/async-function/env", **{"X-Callback-Url": url}).headers["Muster-Invocation-Id"]
+        delivery = until(lambda: self.http("GET", f"/v1/invocations/{invocation}").json()["deliveries"])[0]
+        return lambda: self.http("GET", f"/v1/invocations/{delivery}").json().get("problem") or ""
+
+    def refuses(self, host):
+        problem = self.call_back(f"http://{host}:{self.plain}/")
+        return "no public address" in until(problem)
 
     def cli(self, url, **variables):
         env = {**os.environ, "MUSTER_URL": url, "MUSTER_KEY": self.key, "MUSTER_CA_FILE": self.ca_file, **variables}
@@ -129,8 +136,8 @@ def test_every_request_of_a_node_goes_through_the_proxy(office):
     office.http("GET", "/function/talker").raise_for_status()
     assert "_proxy=http" not in office.http("GET", "/function/env").text.lower()
     for url in (f"http://hooks.test:{office.plain}/plain?a=b", f"https://hooks.test:{office.secure}/secure"):
-        office.call_back(url).raise_for_status()
-    assert office.call_back(f"http://private.test:{office.plain}/").status_code == 400
+        office.call_back(url)
+    assert office.refuses("private.test")
     expected = {"traces.test/traces", "loki.test/loki", "127.0.0.1/local", "hooks.test/usage", "hooks.test/plain?a=b", "hooks.test/secure"}
     until(lambda: set(office.posts) == expected)
     until(lambda: office.http("GET", "/v1/domains").json()[0].get("expires_at"))
@@ -147,8 +154,8 @@ def test_errors_of_a_node_name_the_proxy_but_not_its_password(office):
     secure, plain = (f"through the proxy http://{office.proxy} ({name})" for name in ("HTTPS_PROXY", "http_proxy"))
     assert secure in office.http("GET", "/v1/sign-in").text
     office.http("PUT", "/v1/usage/webhook", {"url": f"http://hooks.test:{office.plain}", "interval_ms": 1000}).raise_for_status()
-    office.call_back(f"https://hooks.test:{office.secure}").raise_for_status()
-    for path, named in [("/v1/invocations", secure), ("/v1/usage/webhook", plain), ("/v1/domains", secure)]:
+    assert secure in until(office.call_back(f"https://hooks.test:{office.secure}"))
+    for path, named in [("/v1/usage/webhook", plain), ("/v1/domains", secure)]:
         until(lambda path=path, named=named: named in office.http("GET", path).text)
     until(lambda: f"telemetry cannot be delivered: {secure}" in (office.folder / "log").read_text())
     assert "wrongword" not in (office.folder / "log").read_text()
@@ -156,17 +163,17 @@ def test_errors_of_a_node_name_the_proxy_but_not_its_password(office):
 
 def test_by_default_the_proxy_is_asked_only_for_addresses_that_the_node_has_checked(office):
     office.start_node("")
-    for url in (f"http://public.test:{office.plain}/a", f"https://public.test:{office.secure}/b", f"http://11.0.0.1:{office.plain}/c",
-                f"http://hooks.test:{office.plain}/unknown"):
-        office.call_back(url).raise_for_status()
+    for url in (f"http://public.test:{office.plain}/a", f"https://public.test:{office.secure}/b", f"http://11.0.0.1:{office.plain}/c"):
+        office.call_back(url)
     for host in ("private.test", "10.0.0.1", "localhost"):
-        assert office.call_back(f"http://{host}:{office.plain}/").status_code == 400
+        assert office.refuses(host)
     until(lambda: set(office.posts) == {"public.test/a", "public.test/b", "11.0.0.1/c"})
-    until(lambda: "callbacks.trust_proxy" in office.http("GET", "/v1/invocations").text)
+    problem = office.call_back(f"http://hooks.test:{office.plain}/unknown")
+    assert "callbacks.trust_proxy" in until(problem)
     # The name gets a private address after the callback was accepted.
     with open(office.folder / "hosts", "a") as hosts:
         hosts.write("10.0.0.1 hooks.test\n")
-    until(lambda: "no public address" in office.http("GET", "/v1/invocations").text)
+    until(lambda: "no public address" in problem())
     assert set(office.asked) == {f"CONNECT 11.0.0.1:{office.plain}", f"CONNECT 11.0.0.1:{office.secure}",
                                  f"POST http://11.0.0.1:{office.plain}/c"}
 
