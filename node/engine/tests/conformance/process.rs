@@ -8,6 +8,7 @@ use muster_core::functions::{Program, Source};
 use muster_core::ids::{InstanceId, PackageDigest};
 use muster_engine::package::StoredPackage;
 use muster_engine::{EngineError, ProcessEngine};
+use muster_testing::Need;
 use tokio::time::Instant;
 
 use crate::bench::{Bench, DEADLINE, NO_GRACE, NODE, get, logs_in, random, try_get, until};
@@ -148,6 +149,22 @@ async fn daemons_without_an_environment_end_with_their_instance_and_no_other() {
         bench.engine.stop(instance, NO_GRACE).await.unwrap();
         until("the end of the daemon", async || (!is_alive(daemon)).then_some(())).await;
     }
+}
+
+#[test(needs(Need::program("nginx")))]
+#[tokio::main(flavor = "current_thread")]
+async fn the_master_and_the_worker_of_nginx_end_with_their_instance() {
+    let bench = Bench::process();
+    let script = r#"echo 'pid nginx.pid; events {}' >nginx.conf; nginx -e stderr -p "$PWD" -c nginx.conf; exec sleep 60"#;
+    let command = ["sh", "-c", script].map(str::to_owned).to_vec();
+    let launch = bench.launch_of(Program::Command(command).into(), "serve");
+    bench.engine.launch(&launch).await.unwrap();
+    let master = pid_in(&bench.folder().join(launch.instance.to_string()).join("nginx.pid")).await;
+    let children = format!("/proc/{master}/task/{master}/children");
+    let worker =
+        until("the worker", async || std::fs::read_to_string(&children).ok()?.trim().parse().ok()).await;
+    bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+    until("the end of nginx", async || (!is_alive(master) && !is_alive(worker)).then_some(())).await;
 }
 
 /// A program that starts a daemon by a double fork, in a new session and without variables. It writes its id to `file`.

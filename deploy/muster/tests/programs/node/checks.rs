@@ -191,7 +191,7 @@ async fn the_environment_and_the_engine_are_checked() {
             "https requests use http://127.0.0.1:1",
         ),
         ("touch $DIR/data", 1, "FAIL", "is not a directory"),
-        ("sed -i s,root.key,none/root.key, $1", 1, "FAIL", "`bootstrap.root_key_file` cannot be written"),
+        ("sed -i 's,root[.]key,none/&,' $1", 1, "FAIL", "`bootstrap.root_key_file` cannot be written"),
         (missing, 1, "FAIL", "no Docker Engine responds"),
     ] {
         let dir = tempfile::tempdir().unwrap();
