@@ -78,7 +78,7 @@ fn build(node: &UnixStream, last_filter: &BpfProgram) -> anyhow::Result<Option<i
     if setup.host_user.is_none() {
         users::enter_alone(0, 0)?;
     }
-    let ranges = users::Ranges::open();
+    let ranges = users::Ranges::open(setup.is_trial);
     if let Some(link) = &setup.link {
         network::connect(link).context("cannot connect the sandbox to its host")?;
     }

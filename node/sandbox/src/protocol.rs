@@ -38,6 +38,9 @@ pub struct Setup {
     pub host_user: Option<u32>,
     /// `None`: the function uses the host's network.
     pub link: Option<Link>,
+    /// It runs no program, and must leave nothing on the host.
+    #[serde(default)]
+    pub is_trial: bool,
 }
 
 /// A pair of virtual Ethernet devices between the host and a sandbox.

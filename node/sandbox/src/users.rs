@@ -30,8 +30,10 @@ const FILE_MAX_BYTES: u64 = 1 << 20;
 pub(crate) struct Ranges(File);
 
 impl Ranges {
-    pub(crate) fn open() -> io::Result<Ranges> {
-        File::options().create(true).append(true).mode(0o600).open(LOCKS).map(Ranges)
+    /// A trial has its locks in the current folder.
+    pub(crate) fn open(is_trial: bool) -> io::Result<Ranges> {
+        let locks = if is_trial { "users.lock" } else { LOCKS };
+        File::options().create(true).append(true).mode(0o600).open(locks).map(Ranges)
     }
 
     /// `start`: a random number.

@@ -43,7 +43,7 @@ pub(super) async fn enable(tool: Tool) -> Result<(), String> {
         }
     }
     if devices::exists(WAS_OFF) {
-        guard(tool).await?;
+        guard(tool, is_off).await?;
     }
     if is_off {
         fs::write(FORWARDING, "1").map_err(|error| format!("{FORWARDING}: {error}"))?;
@@ -52,11 +52,14 @@ pub(super) async fn enable(tool: Tool) -> Result<(), String> {
 }
 
 /// Drops forwarded packets that no container or virtual machine of this host sends or receives.
-async fn guard(tool: Tool) -> Result<(), String> {
+async fn guard(tool: Tool, is_first: bool) -> Result<(), String> {
     match tool {
         // As Docker does it.
         Tool::Iptables if iptables("-S FORWARD").await?.starts_with("-P FORWARD ACCEPT") => {
-            mark(POLICY_ACCEPTED)?;
+            // Later, it may only be in the middle of a reload.
+            if is_first {
+                mark(POLICY_ACCEPTED)?;
+            }
             iptables("-P FORWARD DROP").await?;
         }
         Tool::Iptables => {}
@@ -76,6 +79,14 @@ async fn guard(tool: Tool) -> Result<(), String> {
     Ok(())
 }
 
+/// Whether ufw is active and wants the policy DROP. It may have been enabled after the node.
+async fn ufw_drops() -> bool {
+    let settings = fs::read_to_string("/etc/default/ufw").unwrap_or_default();
+    let accepts =
+        settings.lines().any(|line| line.starts_with("DEFAULT_FORWARD_POLICY=") && line.contains("ACCEPT"));
+    !accepts && iptables("-S ufw-user-forward").await.is_ok()
+}
+
 /// Undoes [`enable`] once the host has no sandbox engine. Forwarding stays on for programs that have come to need it.
 pub(super) async fn restore() {
     let has_sandboxes = || devices::names().iter().any(|name| devices::is_of_sandboxes(name));
@@ -90,7 +101,7 @@ pub(super) async fn restore() {
         if devices::exists(REFUSED_REDIRECTS) {
             let _read_only = fs::write(REDIRECTS, "0");
         }
-        if devices::exists(POLICY_ACCEPTED) {
+        if devices::exists(POLICY_ACCEPTED) && !ufw_drops().await {
             let _uninstalled = iptables("-P FORWARD ACCEPT").await;
         }
     }

@@ -38,7 +38,7 @@ fn is_complete(policy: &Policy, table: &str, installed: &BTreeSet<String>) -> bo
         && rules.has(&port_rules(policy))
         && rules.has(&name_server_rules(policy))
         && jumps(policy).iter().all(|jump| rules.is_first(jump))
-        && routing(policy).iter().all(|rule| rules.is_reached(FORWARD, rule))
+        && routing(policy).iter().all(|rule| rules.is_last(FORWARD, rule))
 }
 
 /// Whether sandboxes have their rule in the table `nat`. Docker sets it for containers.
@@ -93,15 +93,22 @@ pub(super) async fn admit(program: &str, policy: &Policy) -> Result<(), String> 
     for rule in routing(policy) {
         let table = call(program, "-S").await?;
         let rules = Rules(&table);
-        if rules.is_reached(FORWARD, &rule) {
+        if rules.is_last(FORWARD, &rule) {
             continue;
         }
-        let _was_missing = call(program, &format!("-D {FORWARD} {rule}")).await;
+        // This deletes the first of equal rules. One that is in use goes only when the new one is there.
+        let (deletion, is_in_use) = (format!("-D {FORWARD} {rule}"), rules.is_reached(FORWARD, &rule));
+        if !is_in_use {
+            let _was_missing = call(program, &deletion).await;
+        }
         let place = match rules.catch_all(FORWARD) {
             Some(index) => format!("-I {FORWARD} {}", index + 1),
             None => format!("-A {FORWARD}"),
         };
         call(program, &format!("{place} {rule}")).await?;
+        if is_in_use {
+            call(program, &deletion).await?;
+        }
     }
     Ok(())
 }

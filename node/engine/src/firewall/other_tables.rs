@@ -91,7 +91,12 @@ fn commands(policy: &Policy, chain: &Chain, rules: &[Rule]) -> Vec<Value> {
     let outdated: Vec<&Rule> = of_chain().filter(|rule| device_of(rule).is_some_and(is_outdated)).collect();
     let reached = of_chain().take_while(|rule| Some(rule.handle) != last);
     let present = reached.filter(|rule| rule.comment.as_ref() == Some(&comment)).count();
-    if present == wanted.len() && present == outdated.len() {
+    // The operator may have appended rules since.
+    let mut later = of_chain()
+        .take_while(|rule| Some(rule.handle) != last)
+        .skip_while(|rule| rule.comment.as_ref() != Some(&comment));
+    let is_last = chain.hook.as_deref() != Some("forward") || !later.any(Rule::may_refuse);
+    if present == wanted.len() && present == outdated.len() && is_last {
         return Vec::new();
     }
     let add = |expr: Value| {

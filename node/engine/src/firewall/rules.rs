@@ -65,6 +65,14 @@ impl<'a> Rules<'a> {
         self.of(chain).into_iter().take(self.catch_all(chain).unwrap_or(usize::MAX)).any(|it| it == rule)
     }
 
+    /// Whether packets get to this rule, and no later one could have refused them.
+    pub(super) fn is_last(&self, chain: &str, rule: &str) -> bool {
+        let reached = self.of(chain).into_iter().take(self.catch_all(chain).unwrap_or(usize::MAX));
+        let is_harmless =
+            |later: &str| ["-j ACCEPT", "-j LOG", "-j MARK"].iter().any(|it| later.contains(it));
+        self.is_reached(chain, rule) && reached.skip_while(|it| *it != rule).all(is_harmless)
+    }
+
     /// The devices that have rules of Muster.
     pub(super) fn devices(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         self.0.lines().filter_map(|rule| device_of(rule, RECEIVED))

@@ -65,6 +65,13 @@ impl Chain {
     }
 }
 
+impl Rule {
+    pub(super) fn may_refuse(&self) -> bool {
+        let kinds = ["drop", "goto", "jump", "reject", "vmap"];
+        self.expr.iter().any(|part| kinds.iter().any(|kind| part.get(kind).is_some()))
+    }
+}
+
 impl Listing {
     pub(super) async fn read(words: &[&str]) -> Result<Listing, String> {
         let text = run("nft", &[&["-j"], words].concat(), "").await?;

@@ -46,6 +46,7 @@ pub(super) struct Host {
     cgroups: Cgroups,
     /// `None` if the node is not root.
     user_ids: Option<UserIds>,
+    is_trial: bool,
     /// A sealed copy of the program, if the node is not root. Functions then run as the node's user, who may own the
     /// file.
     copy: Option<File>,
@@ -92,6 +93,7 @@ impl Host {
             has_many_users: false,
             cgroups,
             user_ids,
+            is_trial,
             spawner: Mutex::default(),
             prepared: Mutex::default(),
             taken: Notify::new(),
@@ -191,12 +193,18 @@ impl Host {
             (link.as_ref().map(|link| link.address), link.as_ref().and_then(|link| link.mtu));
         // No other sandbox of this host has the same address.
         let host_user = self.user_ids.as_ref().zip(address).map(|(ids, address)| ids.of(address.to_bits()));
+        let is_trial = self.is_trial;
         let (socket, theirs) = std::os::unix::net::UnixStream::pair()?;
         let (mut sandbox, [stdout, stderr]) = blocking(move || {
             folder.create()?;
             let (outputs, writers) = folder.pipes()?;
-            let setup =
-                Setup { folder: folder.path.clone(), cgroups: folder.cgroups.create()?, host_user, link };
+            let setup = Setup {
+                folder: folder.path.clone(),
+                cgroups: folder.cgroups.create()?,
+                host_user,
+                link,
+                is_trial,
+            };
             io::Write::write_all(&mut &socket, &line(&setup)?)?;
             socket.set_nonblocking(true)?;
             let socket = UnixStream::from_std(socket)?;

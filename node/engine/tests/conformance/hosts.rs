@@ -221,3 +221,32 @@ fn a_diagnosis_finds_what_blocks_sandboxes_and_changes_nothing() {
         assert!(matches!(&blocked[..], [only] if only.problem.contains("9081")), "{blocked:?}");
     });
 }
+
+#[test(needs(SANDBOX, NFT, crate::needs::IPTABLES))]
+fn rules_that_the_operator_appends_later_apply_to_sandboxes() {
+    let in_iptables = "iptables -N later; iptables -A FORWARD -j later; iptables -A later -d TO -j REJECT";
+    for (firewall, rule) in
+        [("", in_iptables), (DROPPING, "nft add rule inet filter forward ip daddr TO reject")]
+    {
+        on_own_host(firewall, async || {
+            let (bench, denied, other) = (Bench::sandbox().await, StandIn::remote(), StandIn::remote());
+            let (_, own) = bench.serving("serve").await;
+            assert!(connects(own, denied.address).await);
+            shell(&rule.replace("TO", &ipv4(&denied).to_string()));
+            until("the rule applies", async || (!connects(own, denied.address).await).then_some(())).await;
+            assert!(connects(own, other.address).await);
+        });
+    }
+}
+
+#[test(needs(SANDBOX, crate::needs::IPTABLES))]
+fn a_policy_that_dropped_before_a_reload_is_left_in_place() {
+    on_own_host("iptables -P FORWARD DROP", async || {
+        let drops = || shell("iptables -S FORWARD").starts_with("-P FORWARD DROP");
+        let bench = Bench::sandbox().await;
+        shell("iptables -P FORWARD ACCEPT");
+        until("the policy is back", async || drops().then_some(())).await;
+        drop(bench);
+        assert!(drops());
+    });
+}
