@@ -6,9 +6,12 @@ use std::time::Duration;
 use crate::error::{Cause, EngineError, status};
 
 /// What Docker's errors say if a registry has returned 429. Docker passes on neither the status nor `Retry-After`.
-const DOCKER_RATE_LIMITED: [&str; 3] = ["toomanyrequests", "too many requests", "rate limit"];
+const DOCKER_RATE_LIMITED: [&str; 4] = ["toomanyrequests", "http 429", "too many requests", "rate limit"];
 /// What they say if the image or the permission is missing, or the image cannot be used.
-const DOCKER_PERMANENT: [&str; 10] = [
+const DOCKER_PERMANENT: [&str; 13] = [
+    "http 401",
+    "http 403",
+    "http 404",
     "manifest unknown",
     "not found",
     "denied",
@@ -113,6 +116,11 @@ mod tests {
         for (error, failure) in [
             (response(500, "toomanyrequests: You have reached your pull rate limit."), RateLimited),
             (response(429, ""), RateLimited),
+            (
+                response(500, "error parsing HTTP 429 response body: unexpected end of JSON input"),
+                RateLimited,
+            ),
+            (response(500, "error parsing HTTP 403 response body: invalid character '<'"), Permanent),
             (later("unexpected status code: 429 Too Many Requests"), RateLimited),
             (response(404, "pull access denied for a, repository does not exist"), Permanent),
             (response(500, "Head \"http://r.test/v2/a/manifests/1\": no basic auth credentials"), Permanent),

@@ -84,7 +84,9 @@ impl<'a> Session<'a> {
         }
         let mut may_authenticate = true;
         loop {
-            headers.extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
+            if let Some(value) = &self.authorization {
+                headers.insert(AUTHORIZATION, value.clone());
+            }
             let response = self.send(&method, &url, &headers).await?;
             if !std::mem::take(&mut may_authenticate) || !self.authenticate(&response, &url, true).await? {
                 return Ok(response);
