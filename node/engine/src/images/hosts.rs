@@ -99,7 +99,16 @@ pub fn registry_of(image: &ImageRef) -> &str {
 
 /// The mirrors of a registry, and then the registry itself.
 pub(crate) fn endpoints(hosts: &[RegistryHost], registry: &str) -> Result<Vec<Endpoint>, String> {
-    let entry_of = |name: &str| hosts.iter().find(|entry| normalized(&entry.host) == normalized(name));
+    let entry_of = |name: &str| {
+        // With TLS, a name is the same with and without the default port.
+        let short = |host: &str| normalized(host.trim_end_matches(":443"));
+        let is_same =
+            |entry: &&RegistryHost| entry.plain_http != Some(true) && short(&entry.host) == short(name);
+        hosts
+            .iter()
+            .find(|entry| normalized(&entry.host) == normalized(name))
+            .or_else(|| hosts.iter().find(is_same))
+    };
     let RegistryHost { mirrors, plain_http, ca_file, .. } = entry_of(registry).cloned().unwrap_or_default();
     let mut endpoints = Vec::new();
     for mirror in &mirrors {
@@ -200,6 +209,7 @@ mod tests {
             { "host": "Plain.test:5000", "plain_http": true },
             { "host": "localhost:1", "plain_http": false },
             { "host": "localhost:2", "ca_file": "ca.pem" },
+            { "host": "tls.test", "mirrors": ["http://a.test"] },
         ]));
         for (registry, expected) in [
             (
@@ -208,6 +218,7 @@ mod tests {
             ),
             ("plain.test:5000", "http://plain.test:5000/v2/"),
             ("plain.test", "https://plain.test/v2/"),
+            ("tls.test:443", "http://a.test/v2/ https://tls.test/v2/"),
             ("localhost:1", "https://localhost:1/v2/"),
             ("localhost:2", "https://localhost:2/v2/"),
             ("localhost:3", "http://localhost:3/v2/"),
