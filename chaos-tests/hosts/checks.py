@@ -7,8 +7,8 @@ from pathlib import PurePosixPath
 from guest import ADDRESS, check, until
 from node import HERE, MEMORY_MAX_MB, Node
 
-# Tests of other engines, and of the sources, which the guest does not have.
-NOT_OF_SANDBOXES = ["docker::", "process::", "processes", "containers", "images::", "all_tests_are_registered"]
+# Tests of other engines, of the registry client, and of the sources. None depends on the host.
+NOT_OF_SANDBOXES = ["docker::", "process::", "on_processes::", "registry::pulls::", "all_tests_are_registered"]
 
 
 def install(node: Node) -> None:
@@ -35,8 +35,10 @@ def doctor(node: Node) -> None:
         change = "nft {} element inet filter open '{{ 9081 }}'"
         close, reopen = change.format("delete"), change.format("add")
     node.guest.run(close)
-    report = node.guest.attempt("muster-node doctor")[1]
-    node.guest.run(reopen)
+    try:
+        report = node.guest.run("muster-node doctor")
+    finally:
+        node.guest.run(reopen)
     check(any("9081" in line for line in findings(report, "firewall")), f"doctor misses the closed port 9081:\n{report}")
 
 
@@ -97,7 +99,7 @@ def reach(node: Node) -> None:
     function = node.copy(HERE / "probe")
     keys = 'name = "limited"\nservices = ["db"]\negress = ["one.example.com:80"]\ncalls = ["probe"]'
     (function / "function.toml").write_text((HERE / "probe/function.toml").read_text().replace('name = "probe"', keys))
-    node.cli("up", function)
+    node.up(function)
     node.expect("fetch", "db.internal:5432", "hello", "limited")
     node.expect("fetch", "one.example.com:80", "hello", "limited")
     node.expect("invoke", "probe/started", node.probe("started"), "limited")
@@ -110,7 +112,7 @@ def reach(node: Node) -> None:
 def gallery(node: Node) -> None:
     """Applications from runtime/examples deploy and serve."""
     for name in ["flask", "fastapi"]:
-        node.cli("up", node.copy(HERE.parents[1] / "runtime/examples" / name))
+        node.up(node.copy(HERE.parents[1] / "runtime/examples" / name))
         page = node.get(f"/function/{name}/")
         check("Hello" in page, f"{name} responds with {page}")
         node.cli("delete", name, "--force")

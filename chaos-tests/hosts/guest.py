@@ -14,10 +14,13 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 QEMU = ["qemu-system-x86_64", "-nodefaults", "-display", "none", "-no-reboot"]
+ACCELERATED = ["-accel", "kvm", "-cpu", "host", "-smp", "2"]
+# The guest's clock advances by a nanosecond for each instruction, so its timeouts do not depend on this machine's load.
+EMULATED = ["-accel", "tcg", "-cpu", "qemu64", "-smp", "1", "-icount", "shift=0"]
 ADDRESS = "10.0.2.15"
 HTTP_PORT = 8081
 # Emulation on a busy machine is slow.
-DEADLINE_S = 600.0
+DEADLINE_S = 900.0
 
 T = TypeVar("T")
 
@@ -31,11 +34,13 @@ def check(condition: object, problem: str) -> None:
         raise Failure(problem)
 
 
-def until(what: str, probe: Callable[[], T | None], deadline_s: float = 120.0) -> T:
-    end = time.monotonic() + deadline_s
+def until(what: str, probe: Callable[[], T | None], deadline_s: float = DEADLINE_S) -> T:
+    began = time.monotonic()
     while not (found := probe()):
-        check(time.monotonic() < end, f"not within {deadline_s:.0f} s: {what}")
-        time.sleep(1)
+        waited_s = time.monotonic() - began
+        check(waited_s < deadline_s, f"not within {deadline_s:.0f} s: {what}")
+        # Each probe takes CPU from the guest.
+        time.sleep(min(0.5 + waited_s / 10, 10))
     return found
 
 
@@ -94,7 +99,7 @@ def boot(image: Path, directory: Path, console: Path, is_emulated: bool) -> Iter
     # An emulator spends most of its time on what these options turn off.
     options = "root=/dev/vda rw console=ttyS0 quiet panic=-1 net.ifnames=0 mitigations=off nokaslr init_on_alloc=0"
     options += " cryptomgr.notests audit=0 fsck.mode=skip systemd.default_timeout_start_sec=600"
-    machine = ["-accel", "tcg", "-cpu", "qemu64", "-smp", "1"] if is_emulated else ["-accel", "kvm", "-cpu", "host", "-smp", "2"]
+    machine = EMULATED if is_emulated else ACCELERATED
     (directory / "agent").unlink(missing_ok=True)
     command = [
         *QEMU, *machine, "-m", "3072", "-serial", f"file:{console}",

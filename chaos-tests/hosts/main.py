@@ -24,7 +24,7 @@ def run_variant(variant: str, selected: list[Callable[[Node], None]], work: Path
                 print(f"{variant}: {check.__name__} needs a running node")
                 continue
             passed &= run_check(check, node)
-        (reports / f"{variant}-journal.txt").write_text(guest.run("journalctl --no-pager --lines 5000"))
+        (reports / f"{variant}-journal.txt").write_text(guest.run("journalctl --no-pager | grep -v qemu-ga | tail -n 5000"))
         print(f"{variant}: {'passed' if passed else 'FAILED'} in {time.monotonic() - began:.0f} s")
         if hold:
             input(f"The guest stays until you press Enter. Run commands in it with: {Path(__file__).with_name('guest.py')} {work} COMMAND\n")
@@ -62,7 +62,7 @@ def main() -> int:
     for variant in arguments.variants.split(","):
         try:
             passed &= run_variant(variant, selected, arguments.work, arguments.reports, arguments.hold)
-        except (Failure, TimeoutError) as failure:
+        except (Failure, OSError) as failure:
             print(f"{variant}: FAILED: {failure}")
             passed = False
     print(f"The guests' consoles and journals are in {arguments.reports}")

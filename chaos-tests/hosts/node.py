@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from guest import DEADLINE_S, HTTP_PORT, Guest, check, until
+from guest import DEADLINE_S, HTTP_PORT, Failure, Guest, check, until
 
 HERE = Path(__file__).resolve().parent
 MEMORY_MAX_MB = 1536
@@ -42,7 +42,7 @@ class Node:
         self.guest.run("systemctl daemon-reload; systemctl enable --now muster")
         self.await_ready()
         self.key = self.guest.run("cat /var/lib/muster/root.key")
-        self.cli("up", self.copy(HERE / "probe"))
+        self.up(self.copy(HERE / "probe"))
 
     def await_ready(self) -> None:
         until("the node is ready", lambda: self.request("/readyz")[0] == self.request("/readyz/engine")[0] == 200)
@@ -53,8 +53,22 @@ class Node:
         shutil.rmtree(copy, ignore_errors=True)
         return shutil.copytree(function, copy)
 
+    def up(self, function: Path) -> None:
+        """The CLI waits 10 s for each response. An emulated node needs longer to unpack a package, but carries on."""
+
+        def is_deployed() -> bool:
+            try:
+                self.cli("up", function)
+            except Failure as failure:
+                if self.guest.is_emulated and "did not respond in time" in str(failure):
+                    return False
+                raise
+            return True
+
+        until(f"{function.name} is deployed", is_deployed)
+
     def cli(self, *arguments: str | Path) -> str:
-        command = [str(word) for word in [self.guest.directory / "bin/muster", *arguments]]
+        command = [str(word) for word in [self.guest.directory / "bin/muster", "--timeout", f"{DEADLINE_S:.0f}s", *arguments]]
         env = {name: value for name, value in os.environ.items() if not name.startswith("MUSTER_")}
         env |= {"MUSTER_URL": f"http://127.0.0.1:{HTTP_PORT}", "MUSTER_KEY": self.key}
         done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
@@ -63,7 +77,7 @@ class Node:
 
     def request(self, path: str) -> tuple[int, str]:
         """The status is 0 if there is no response."""
-        connection = http.client.HTTPConnection("127.0.0.1", HTTP_PORT, timeout=150)
+        connection = http.client.HTTPConnection("127.0.0.1", HTTP_PORT, timeout=DEADLINE_S)
         try:
             connection.request("GET", path, headers={"Authorization": f"Bearer {self.key}"} if self.key else {})
             response = connection.getresponse()

@@ -2,7 +2,9 @@
 # Prints what a node may change on its host, and must restore.
 set -eu
 
-nft --stateless list ruleset
+# firewalld keeps the chains of a zone that has been in use. The rules that lead to them are still compared.
+ruleset=$(nft --stateless list ruleset)
+echo "$ruleset" | sed '/chain .*_trusted.* {$/,/}$/d; /^$/d'
 grep . /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv4/conf/*/forwarding /proc/sys/net/ipv6/conf/*/forwarding
 ip -brief link | cut -d ' ' -f 1
 ip -4 route
