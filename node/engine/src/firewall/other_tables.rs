@@ -159,7 +159,7 @@ fn is_in_zone(rules: &[Rule], device: &str) -> bool {
     rules.iter().any(|rule| device_of(rule).is_none() && json!(rule.expr).to_string().contains(device))
 }
 
-/// Changes only the running firewalld, which keeps it over a reload.
+/// Changes only the running firewalld.
 async fn firewall_cmd(change: &str) -> Result<String, String> {
     run("firewall-cmd", &["--zone=trusted", change], "").await
 }
