@@ -61,7 +61,7 @@ class Upgrade:
 
             self.say("upgrade for good")
             self.roll(self.new)
-            until("the version is 5", lambda: self.versions() == {5})
+            until("the version is 6", lambda: self.versions() == {6})
             self.deploy("resilient", NEW_SPEC)
             self.await_snapshots()
             self.compare_digests()
@@ -164,7 +164,7 @@ class Upgrade:
         # It binds its port before it reads its store, so its exit would reset the connections of clients.
         with self.load.paused():
             self.start(node, self.old)
-            check(node.wait() != 0, f"{RELEASE} ran at version 5")
+            check(node.wait() != 0, f"{RELEASE} ran at version 6")
         reason = node.log.read_bytes()[logged:].decode()
         check("Rolling upgrade" in reason, f"{RELEASE} does not say why it cannot start: {reason}")
         self.start(node, self.new)

@@ -34,9 +34,9 @@ fn repair(name: &str, fields: &mut Map<String, Value>) {
                 actions.retain(|action| !is_unknown::<Action>(action));
             }
         }
-        "Scaling" if fields.get("keep_alive_ms").is_some_and(is_unknown::<KeepAlive>) => {
-            fields.remove("keep_alive_ms");
-        }
+        "Scaling" => fields.retain(|name, value| {
+            !matches!(name.as_str(), "keep_alive_ms" | "sleep_after_ms") || !is_unknown::<KeepAlive>(value)
+        }),
         // So that nobody waits for an invocation that has ended.
         "InvocationStatus"
             if fields.get("state").is_some_and(is_unknown::<muster_api::CallState>)

@@ -104,16 +104,18 @@ fn details(function: &Function) -> String {
         cores(spec.cpu_millis.into()),
         spec.concurrency
     );
+    let idle_time = |time| match time {
+        KeepAlive::Millis(millis) => duration(millis),
+        KeepAlive::Named(NamedKeepAlive::Adaptive) => "adaptive".to_owned(),
+    };
     let scaled = format!(
-        "{} to {} instances, {:.0} % utilization over {}, keep-alive {}",
+        "{} to {} instances, {:.0} % utilization over {}, keep-alive {}{}",
         scaling.min,
         scaling.max,
         scaling.target_utilization * 100.0,
         duration(scaling.window_ms),
-        match scaling.keep_alive_ms {
-            KeepAlive::Millis(millis) => duration(millis),
-            KeepAlive::Named(NamedKeepAlive::Adaptive) => "adaptive".to_owned(),
-        }
+        idle_time(scaling.keep_alive_ms),
+        scaling.sleep_after_ms.map(|time| format!(", sleep {}", idle_time(time))).unwrap_or_default(),
     );
     let callers = match (spec.public, &spec.webhook) {
         (true, _) => "anyone, without a key",

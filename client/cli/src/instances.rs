@@ -51,7 +51,7 @@ fn table(instances: &[Instance]) -> Table {
             instance.function.clone(),
             instance.version.to_string(),
             instance.node.to_string(),
-            instance.phase.clone(),
+            if instance.sleeping { format!("{}, sleeping", instance.phase) } else { instance.phase.clone() },
             instance.utilization.map(|u| format!("{:.0} %", u * 100.0)).unwrap_or_default(),
             instance.in_flight.map(|n| n.to_string()).unwrap_or_default(),
             memory(instance.memory_mb),

@@ -132,6 +132,7 @@ fn table(nodes: &[Node]) -> Table {
         "?>CORES",
         "?ENGINES",
         "?VERSION",
+        "SLEEP",
         "WHY",
     ]);
     for node in nodes {
@@ -147,9 +148,11 @@ fn table(nodes: &[Node]) -> Table {
             format!("{} of {}", cores(reserved.cpu_millis), cores(reservable)),
             node.engines.join(", "),
             node.version.clone(),
+            node.sleep.clone().unwrap_or_default(),
             // Without a problem, the reason says nothing new.
             if node.condition == "ready" { String::new() } else { node.reason.clone() },
         ]);
     }
+    table.omit_if_empty("SLEEP");
     table
 }

@@ -123,6 +123,7 @@ pub(super) fn printable(text: &str) -> String {
 pub(super) struct Table {
     table: comfy_table::Table,
     optional: Vec<usize>,
+    omitted: Vec<usize>,
     /// Left-aligned.
     texts: Vec<usize>,
 }
@@ -141,7 +142,7 @@ impl Table {
         }
         let with = |mark: char| (0..headers.len()).filter(move |column| headers[*column].contains(mark));
         let texts = (0..headers.len()).filter(|column| !headers[*column].contains('>')).collect();
-        Table { table, optional: with('?').collect(), texts }
+        Table { table, optional: with('?').collect(), omitted: Vec::new(), texts }
     }
 
     /// The fields of one object: names on the left, values on the right. Empty values are omitted.
@@ -158,6 +159,17 @@ impl Table {
         self.table.add_row(
             cells.into_iter().map(|cell| if cell.is_empty() { EMPTY.to_owned() } else { one_line(&cell) }),
         );
+    }
+
+    /// Leaves a column out if no row has a value in it.
+    pub(super) fn omit_if_empty(&mut self, header: &str) {
+        let mut headers = self.table.header().into_iter().flat_map(|row| row.cell_iter());
+        let column = headers.position(|cell| cell.content() == header);
+        let is_empty = |column: &usize| {
+            self.table.column_cells_iter(*column).flatten().all(|cell| cell.content() == EMPTY)
+        };
+        let column = column.filter(is_empty);
+        self.omitted.extend(column);
     }
 
     /// A column is never so narrow that it breaks a word, unless the word is very long.
@@ -181,8 +193,8 @@ impl Table {
                 && self.table.column_cells_iter(*column).flatten().all(|cell| cell.content() == EMPTY)
         };
         let empty = (0..widths.len()).filter(is_empty);
-        for column in empty.chain(self.optional.iter().rev().copied()) {
-            if taken(&widths) <= width {
+        for column in self.omitted.iter().copied().chain(empty).chain(self.optional.iter().rev().copied()) {
+            if taken(&widths) <= width && !self.omitted.contains(&column) {
                 break;
             }
             widths[column] = 0;

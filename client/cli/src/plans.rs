@@ -93,6 +93,7 @@ fn table(plans: &[NamedPlan]) -> Table {
         "MODEL",
         "CURRENCY",
         ">GIB-SECOND",
+        "?>SLEEP GIB-SECOND",
         "?>MILLION CALLS",
         "?>BURST GIB-SECOND",
         "?>PACKAGE GIB-MONTH",
@@ -109,6 +110,7 @@ fn table(plans: &[NamedPlan]) -> Table {
             model.to_owned(),
             plan.currency.clone(),
             plan.prices.gib_second.clone(),
+            plan.prices.sleep_gib_second.clone().unwrap_or_default(),
             plan.prices.million_invocations.clone(),
             plan.prices.burst_startup_gib_second.clone(),
             plan.prices.package_gib_month.clone(),
@@ -116,6 +118,7 @@ fn table(plans: &[NamedPlan]) -> Table {
             moment_or_none(plan.from.as_ref()),
         ]);
     }
+    table.omit_if_empty("SLEEP GIB-SECOND");
     table
 }
 

@@ -133,6 +133,7 @@ fn table(usage: &[Usage]) -> Table {
         "?>RECEIVED",
         "?>SENT",
         ">INSTANCE TIME",
+        ">SLEEP",
         "?>STARTUP",
         "?>BURST",
     ]);
@@ -149,10 +150,12 @@ fn table(usage: &[Usage]) -> Table {
             bytes(one.request_bytes),
             bytes(one.response_bytes),
             duration(one.instance_ms),
+            if one.sleep_ms == 0 { String::new() } else { duration(one.sleep_ms) },
             duration(one.startup_ms),
             duration(one.burst_startup_ms),
         ]);
     }
+    table.omit_if_empty("SLEEP");
     table
 }
 

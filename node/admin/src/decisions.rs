@@ -70,6 +70,8 @@ fn decision(at: Timestamp, decision: &Decision) -> api::Decision {
     let (action, instance, node) = match decision.action {
         DecidedAction::Launch { instance, node } => ("launch", Some(instance), Some(node)),
         DecidedAction::Drain { instance } => ("drain", Some(instance), None),
+        DecidedAction::Sleep { instance } => ("sleep", Some(instance), None),
+        DecidedAction::Wake { instance } => ("wake", Some(instance), None),
         DecidedAction::Hold => ("hold", None, None),
         DecidedAction::TakeBack => ("take_back", None, None),
     };

@@ -318,7 +318,8 @@ pub(super) fn blocked(state: &ClusterState, name: &FunctionName) -> Option<Strin
     let changed_at = state.functions.get(name.as_str())?.current().created_at;
     let callee = name.clone().into();
     let mut decisions = state.instances.decisions().iter().rev().filter(|(_, d)| d.is_about(&callee));
-    let (at, last) = decisions.find(|(_, d)| !matches!(d.action, DecidedAction::Drain { .. }))?;
+    let (at, last) = decisions
+        .find(|(_, d)| !matches!(d.action, DecidedAction::Drain { .. } | DecidedAction::Sleep { .. }))?;
     (last.action == DecidedAction::Hold && at >= changed_at).then(|| last.reason.clone())
 }
 

@@ -96,8 +96,9 @@ pub(super) fn is_of_present_function(state: &ClusterState, name: &FunctionName, 
     state.functions.get(name.as_str()).is_some_and(|function| function.created_at <= at)
 }
 
-/// `load` is absent if the leader did not hear from the instance's host lately.
+/// `load` is absent if the leader did not hear from the instance's host lately, or if the instance sleeps.
 fn instance(id: InstanceId, instance: &Instance, load: Option<&Load>) -> api::Instance {
+    let sleeping = instance.sleep.is_asleep() && !instance.phase.is_ended();
     api::Instance {
         id: id.to_string(),
         function: instance.function.to_string(),
@@ -106,7 +107,7 @@ fn instance(id: InstanceId, instance: &Instance, load: Option<&Load>) -> api::In
         generation: instance.generation.0,
         phase: instance.phase.to_string(),
         utilization: load.map(|load| f64::from(load.utilization_permille()) / 1000.0),
-        in_flight: load.map(|load| load.in_flight),
+        in_flight: load.map(|load| load.in_flight).or(sleeping.then_some(0)),
         memory_mb: instance.resources.memory_mb,
         cause: match instance.cause.trigger {
             Trigger::Minimum => "minimum",
@@ -122,5 +123,6 @@ fn instance(id: InstanceId, instance: &Instance, load: Option<&Load>) -> api::In
         ready_at: instance.ready_at.map(time),
         ended_at: instance.ended_at.map(time),
         by_version: instance.by_version,
+        sleeping,
     }
 }

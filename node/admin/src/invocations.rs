@@ -84,6 +84,7 @@ fn answer() -> ResponseBuilder {
             "The version of the function that responded. Absent if the function was not reached.",
         ),
         ("Muster-Cold-Start", "`true` for a cold start: the request waited for its instance to launch."),
+        ("Muster-Wake", "`true` if the request woke a sleeping instance. Absent otherwise."),
     ]
     .into_iter()
     .fold(answer, |answer, (name, description)| answer.header(name, header(Type::String, description)))

@@ -10,6 +10,7 @@ use muster_api as api;
 use muster_core::accounts::Right;
 use muster_core::ids::{FunctionName, NodeId};
 use muster_core::nodes::{Command as Nodes, Condition, Node, Resources};
+use muster_core::sleep::STORAGE_LABEL;
 use muster_core::{ClusterState, Command, with_causes};
 use muster_gateway::Gateway;
 use muster_net::CallError;
@@ -154,6 +155,8 @@ async fn set_condition(
 fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let draining = state.instances.on_node(id).filter(|(_, instance)| !instance.phase.is_wanted());
+    let mut labels = node.profile.labels.clone();
+    let sleep = labels.remove(STORAGE_LABEL);
     api::Node {
         id: id.0,
         address: node.profile.http.clone(),
@@ -163,7 +166,7 @@ fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
         changed_at: time(node.changed_at),
         incarnation: node.incarnation.0,
         engines: node.profile.engines.iter().map(ToString::to_string).collect(),
-        labels: node.profile.labels.clone(),
+        labels,
         version: node.profile.version.clone(),
         capacity: resources(node.profile.capacity),
         cpu_overcommit: node.profile.cpu_overcommit,
@@ -171,6 +174,7 @@ fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
         instances: count(state.instances.on_node(id).count()),
         draining_instances: count(draining.count()),
         async_invocations: count(state.background_calls_on(id)),
+        sleep,
     }
 }
 

@@ -194,6 +194,8 @@ fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> api::Plan {
             million_invocations: prices.million_invocations.price.to_string(),
             burst_startup_gib_second: prices.burst_startup_gib_second.to_string(),
             package_gib_month: prices.package_gib_month.to_string(),
+            sleep_gib_second: (!prices.sleep_gib_second.is_zero())
+                .then(|| prices.sleep_gib_second.to_string()),
         },
         free: api::Free { gib_seconds: prices.gib_second.free, invocations: prices.million_invocations.free },
         minimum: prices.minimum.to_string(),
@@ -213,8 +215,13 @@ fn from_api(plan: &api::Plan) -> Result<(Currency, Prices, Option<Timestamp>), S
     let from = parse_from(plan.from.as_deref())?;
     let currency = Currency::new(&plan.currency)
         .ok_or_else(|| format!("`currency`: `{}` is not a code like EUR", plan.currency))?;
-    let api::Prices { gib_second, million_invocations, burst_startup_gib_second, package_gib_month } =
-        &plan.prices;
+    let api::Prices {
+        gib_second,
+        million_invocations,
+        burst_startup_gib_second,
+        package_gib_month,
+        sleep_gib_second,
+    } = &plan.prices;
     let graded = |name: &str, price: &str, free: u64, tiers: &[api::Tier]| {
         let tier = |tier: &api::Tier| {
             Ok(Tier { above: tier.above, price: decimal(&format!("tiers.{name}"), &tier.price)? })
@@ -242,6 +249,7 @@ fn from_api(plan: &api::Plan) -> Result<(Currency, Prices, Option<Timestamp>), S
         package_gib_month: decimal("prices.package_gib_month", package_gib_month)?,
         memory_sizes: plan.memory_sizes.iter().map(size).collect::<Result<_, String>>()?,
         minimum: decimal("minimum", &plan.minimum)?,
+        sleep_gib_second: decimal("prices.sleep_gib_second", sleep_gib_second.as_deref().unwrap_or("0"))?,
     };
     prices.validate().map_err(|invalid| invalid.to_string())?;
     Ok((currency, prices, from))
@@ -259,7 +267,8 @@ mod tests {
 
     const PLAN: &str = r#"{ "model": "instance_time", "currency": "EUR", "from": "2026-12-01T00:00:00Z",
         "prices": {"gib_second": "0.0000166667", "million_invocations": "0.20",
-                   "burst_startup_gib_second": "0.0001", "package_gib_month": "0.10"},
+                   "burst_startup_gib_second": "0.0001", "package_gib_month": "0.10",
+                   "sleep_gib_second": "0.0000005"},
         "free": {"gib_seconds": 400000, "invocations": 1000000}, "minimum": "0",
         "tiers": {"gib_second": [{"above": 1000000, "price": "0.00001"}]},
         "memory_sizes": [{"above_mb": 1024, "gib_second": "0.00002"}] }"#;
@@ -280,6 +289,7 @@ mod tests {
         for (right, wrong, named) in [
             ("\"0.20\"", "\"-1\"", "`prices.million_invocations`: `-1`"),
             ("\"0.0000166667\"", "\"0.0000000000001\"", "`prices.gib_second`"),
+            ("\"0.0000005\"", "\"free\"", "`prices.sleep_gib_second`"),
             ("\"EUR\"", "\"eur\"", "`currency`"),
             ("2026-12-01T00:00:00Z", "soon", "`from`"),
             ("1024", "1000", "`memory_sizes`: `above_mb` must be a power of two"),

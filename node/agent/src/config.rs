@@ -1,6 +1,7 @@
 //! The sections of a node's configuration that describe its host.
 
 mod capacity;
+mod sleep;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 pub use self::capacity::Capacity;
+pub use self::sleep::{Sleep, SleepStorage};
 
 /// How this host runs instances.
 #[derive(Clone, Debug, Deserialize)]

@@ -3,6 +3,7 @@
 //! * [`Agent`] makes the instances on this host match the replicated assignment.
 //! * [`images`] and [`packages`] provide what functions are deployed from; [`logs`] reads what instances write.
 //! * [`host`] describes the host to the cluster, and [`HostEngines`] connects to its [`engines`].
+//! * [`sleep_storage`] sets up the swap for sleeping instances.
 //! * [`last_alive`] records when the node last ran.
 
 pub mod config;
@@ -16,7 +17,8 @@ pub mod last_alive;
 mod listeners;
 pub mod logs;
 pub mod packages;
+pub mod sleep_storage;
 
 pub use environment::Environment;
 pub use host_engines::{HostEngines, SANDBOX_DIR};
-pub use instances::{Agent, Context};
+pub use instances::{Agent, Context, Sleepers};

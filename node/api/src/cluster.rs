@@ -221,6 +221,9 @@ pub struct Node {
     /// The async invocations whose responses it waits for, on any node's instances. Omitted if there are none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub async_invocations: u32,
+    /// Where the memory of its sleeping instances goes, as of its start, for people. Omitted by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sleep: Option<String>,
 }
 
 fn is_zero(count: &u32) -> bool {

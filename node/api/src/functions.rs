@@ -325,17 +325,21 @@ pub struct Scaling {
     pub window_ms: u64,
     /// How long the function may be idle before it is scaled to zero, or to `min`.
     pub keep_alive_ms: KeepAlive,
+    /// How long an instance may be idle before it sleeps: it is frozen and paged out until the next request, or until
+    /// `keep_alive_ms` stops it. Instances within `min` sleep too. If absent, instances never sleep.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sleep_after_ms: Option<KeepAlive>,
 }
 
-/// How long the last instances are kept without requests.
+/// How long instances are kept without requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum KeepAlive {
     /// A fixed time in milliseconds: 0 to 2,592,000,000 (30 days).
     Millis(u64),
-    /// Learned from the function's past idle times. Instances stop when no request is expected soon, and are prewarmed
-    /// before the next one.
+    /// Learned from the function's past idle times. With sleep, the start-up time counts too. Without it, instances stop when no
+    /// request is expected soon, and are prewarmed before the next one.
     Named(NamedKeepAlive),
 }
 
@@ -398,6 +402,7 @@ impl Default for Scaling {
             target_utilization: 0.7,
             window_ms: 60_000,
             keep_alive_ms: KeepAlive::Millis(300_000),
+            sleep_after_ms: None,
         }
     }
 }
@@ -519,7 +524,7 @@ pub struct Instance {
     pub utilization: Option<f64>,
     /// The number of requests that it serves now. Absent if its host did not report recently.
     pub in_flight: Option<u32>,
-    /// The memory that is reserved for it, in mebibytes.
+    /// The memory that is reserved for it while it is awake, in mebibytes.
     pub memory_mb: u64,
     /// Why it was launched: `minimum`, `queued`, `utilization`, `rollout`, `prewarm` or `deployment`.
     pub cause: String,
@@ -534,6 +539,9 @@ pub struct Instance {
     /// Whether it serves only invocations that name its version, by its number or an alias.
     #[serde(default)]
     pub by_version: bool,
+    /// Whether it sleeps. Its phase stays `ready`. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sleeping: bool,
 }
 
 /// A decision of the leader about a function's instances.
@@ -543,7 +551,7 @@ pub struct Decision {
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub at: String,
     pub function: String,
-    /// `launch`, `drain`, `hold`, or `take_back`: an alias does not use the version any more.
+    /// `launch`, `sleep`, `wake`, `drain`, `hold`, or `take_back`: an alias does not use the version any more.
     pub action: String,
     pub instance: Option<String>,
     pub node: Option<u64>,

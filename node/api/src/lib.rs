@@ -55,6 +55,8 @@ pub mod headers {
     /// The version of the function that responded.
     pub const VERSION: &str = "muster-version";
     pub const COLD_START: &str = "muster-cold-start";
+    /// `true` if the request woke a sleeping instance. Absent otherwise.
+    pub const WAKE: &str = "muster-wake";
     /// The caller's account. The function receives it instead of the caller's credentials.
     pub const ACCOUNT: &str = "muster-account";
     /// Marks an error of the gateway, unlike one of the function. Clients of OpenFaaS know this name.

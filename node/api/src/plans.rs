@@ -43,13 +43,16 @@ pub enum Model {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Prices {
-    /// A GiB of memory for a second. `instance_time`: while an instance exists. `per_invocation`: while it serves requests.
+    /// A GiB of memory for a second. `instance_time`: while an instance is awake. `per_invocation`: while it serves requests.
     pub gib_second: String,
     pub million_invocations: String,
     /// The start-up of short-lived instances, with `per_invocation` only.
     pub burst_startup_gib_second: String,
     /// A GiB of unpacked packages for a month.
     pub package_gib_month: String,
+    /// A GiB of a sleeping instance's `memory_mb` for a second, with either model. If absent, sleep is free.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleep_gib_second: Option<String>,
 }
 
 impl Default for Prices {
@@ -59,6 +62,7 @@ impl Default for Prices {
             million_invocations: zero(),
             burst_startup_gib_second: zero(),
             package_gib_month: zero(),
+            sleep_gib_second: None,
         }
     }
 }

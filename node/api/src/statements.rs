@@ -27,7 +27,7 @@ pub struct Statement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StatementLine {
-    /// `invocations`, `busy_time`, `instance_time`, `burst_startup`, `packages`, `minimum` or `correction`.
+    /// `invocations`, `busy_time`, `instance_time`, `sleep`, `burst_startup`, `packages`, `minimum` or `correction`.
     pub item: String,
     /// `null` for charges that do not belong to one function.
     pub function: Option<String>,

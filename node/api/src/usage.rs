@@ -39,6 +39,16 @@ pub struct Usage {
     /// The start-up time of short-lived instances that were launched for bursts of requests by this account, in
     /// milliseconds.
     pub burst_startup_ms: u64,
+    /// The time that instances slept, in milliseconds. It is not part of `instance_ms`. Omitted if zero.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub sleep_ms: u64,
+    /// The time asleep multiplied by the instances' `memory_mb`. Omitted if zero.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub sleep_memory_mb_ms: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// The length of a period.

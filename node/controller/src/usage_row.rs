@@ -35,5 +35,7 @@ pub fn usage_row(
         instance_memory_mb_ms: instances.memory_mb_ms,
         startup_ms: instances.startup_millis,
         burst_startup_ms: instances.burst_startup_millis,
+        sleep_ms: instances.sleep_millis,
+        sleep_memory_mb_ms: instances.sleep_mb_ms,
     }
 }

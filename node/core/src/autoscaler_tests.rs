@@ -11,6 +11,7 @@ fn policy() -> ScalingPolicy {
         target_permille: 700,
         window: MINUTE,
         keep_alive: KeepAlive::Fixed(Millis::from_secs(300)),
+        sleep_after: None,
     }
 }
 

@@ -17,7 +17,7 @@ use crate::units::{Hour, Millis, Timestamp};
 pub const SHORT_LIVED: Millis = Millis::from_secs(300);
 
 /// The charges for an instance's time until `until`, which is its end, or now if it is still running. Time that is in
-/// the ledger already is left out.
+/// the ledger already is left out. The rest is all asleep or all awake, because each change between the two is charged.
 pub fn charges(instance: &Instance, until: Timestamp) -> Vec<Charge> {
     let payers = payers(instance);
     let weights: Vec<u64> = payers.iter().map(|(_, weight)| *weight).collect();
@@ -29,7 +29,14 @@ pub fn charges(instance: &Instance, until: Timestamp) -> Vec<Charge> {
         let startups = split(startup.0, &weights);
         for (((account, _), millis), startup_millis) in payers.iter().zip(millis).zip(startups) {
             let memory_mb_ms = millis * instance.resources.memory_mb;
-            let time = InstanceTime { millis, memory_mb_ms, startup_millis, burst_startup_millis: 0 };
+            let time = match instance.sleep.is_asleep() {
+                true => InstanceTime {
+                    sleep_millis: millis,
+                    sleep_mb_ms: memory_mb_ms,
+                    ..InstanceTime::default()
+                },
+                false => InstanceTime { millis, memory_mb_ms, startup_millis, ..InstanceTime::default() },
+            };
             charges.push(Charge { account: account.clone(), hour, time });
         }
     }

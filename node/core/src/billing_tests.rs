@@ -44,6 +44,7 @@ fn instance(placed: u64, ready: Option<u64>, payer: Payer, busy: &[(&str, u64)])
         drain_reason: None,
         by_version: false,
         charged_until: None,
+        sleep: crate::sleep::Sleep::default(),
     }
 }
 

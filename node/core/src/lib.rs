@@ -6,7 +6,8 @@
 //! * the parts of the state: [`functions`], [`packages`], [`secrets`], [`accounts`], [`nodes`], [`members`], [`instances`],
 //!   [`ledger`], [`calls`], [`certificates`], [`idle_histogram`] and [`audit`];
 //! * scaling: [`planner`] computes the leader's next commands, with [`autoscaler`] (how many instances), [`scheduler`] (on
-//!   which node) and [`window`] (utilization) from the [`observation`]s that nodes report;
+//!   which node) and [`window`] (utilization) from the [`observation`]s that nodes report; [`sleep`] has the rules for idle
+//!   instances that are frozen;
 //! * the cluster: [`membership`] computes the leader's next change to the Raft membership, and [`version`] decides when the
 //!   cluster can use a new version; [`layout`] adds fields to stored types;
 //! * [`reconcile`] computes the next actions of the agent on a node;
@@ -45,6 +46,7 @@ mod resources;
 pub mod scheduler;
 pub mod secrets;
 pub mod services;
+pub mod sleep;
 pub mod state;
 pub mod statement;
 pub mod units;

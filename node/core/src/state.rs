@@ -38,6 +38,7 @@ mod schedules;
 mod secrets;
 mod services;
 mod sessions;
+mod sleep;
 mod statements;
 mod versions;
 
@@ -171,6 +172,8 @@ pub enum Reply {
     },
 }
 
+pub(crate) type Revision = OrdMap<NodeId, (Incarnation, u64)>;
+
 pub type CommandResult = Result<Reply, Rejection>;
 
 /// The result of applying an entry.
@@ -230,6 +233,11 @@ impl ClusterState {
     pub fn has_applied(&self, proposal: ProposalId) -> bool {
         let ProposalId { node, incarnation, sequence } = proposal;
         self.proposals.get(&node).is_some_and(|last| (incarnation, sequence) <= *last)
+    }
+
+    /// Changes with each entry that is applied.
+    pub(crate) fn revision(&self) -> &Revision {
+        &self.proposals
     }
 
     fn execute(&mut self, command: &Command) -> CommandResult {

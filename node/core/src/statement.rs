@@ -66,8 +66,9 @@ pub enum Item {
     Invocations,
     /// The time in which instances served invocations.
     BusyTime,
-    /// The time of instances, from launch to end.
+    /// The time of instances, from launch to end, without their sleep.
     InstanceTime,
+    Sleep,
     BurstStartup,
     Packages,
     /// The difference to the plan's minimum.
@@ -82,6 +83,7 @@ impl Item {
             Item::Invocations => "invocations",
             Item::BusyTime => "busy_time",
             Item::InstanceTime => "instance_time",
+            Item::Sleep => "sleep",
             Item::BurstStartup => "burst_startup",
             Item::Packages => "packages",
             Item::Minimum => "minimum",
@@ -93,7 +95,7 @@ impl Item {
     pub fn unit(self) -> &'static str {
         match self {
             Item::Invocations => "invocation",
-            Item::BusyTime | Item::InstanceTime | Item::BurstStartup => "GiB-second",
+            Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => "GiB-second",
             Item::Packages => "GiB-month",
             Item::Minimum => "month",
             Item::Correction => "correction",
@@ -104,7 +106,7 @@ impl Item {
     fn priced_units(self) -> u128 {
         match self {
             Item::Invocations => MILLION,
-            Item::BusyTime | Item::InstanceTime | Item::BurstStartup => GIB_SECOND,
+            Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => GIB_SECOND,
             Item::Packages => GIB_MONTH,
             Item::Minimum | Item::Correction => 1,
         }
@@ -136,7 +138,7 @@ impl Line {
         match self.item {
             Item::Invocations | Item::Minimum | Item::Correction => self.units.to_string(),
             // A GiB-second has 2¹³ × 5³ units, so a unit has 13 decimals: 5¹⁰ / 10¹³.
-            Item::BusyTime | Item::InstanceTime | Item::BurstStartup => {
+            Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => {
                 digits(self.units * 5_u128.pow(10), 13)
             }
             Item::Packages => digits(self.units, MONTH_DECIMALS),
@@ -231,6 +233,9 @@ impl Terms<'_> {
             mb_ms += time;
             if prices.model == Model::PerInvocation && !prices.burst_startup_gib_second.is_zero() {
                 add(Item::BurstStartup, prices.burst_startup_gib_second, used.burst_mb_ms.into());
+            }
+            if !prices.sleep_gib_second.is_zero() {
+                add(Item::Sleep, prices.sleep_gib_second, used.sleep_mb_ms.into());
             }
             if !prices.package_gib_month.is_zero() {
                 add(

@@ -29,6 +29,7 @@ fn free_allowances_tiers_sizes_and_the_minimum() {
         package_gib_month: decimal("3"),
         memory_sizes: vec![crate::plans::MemorySize { above_mb: 1024, gib_second: decimal("5") }],
         minimum: decimal("100"),
+        sleep_gib_second: Decimal::ZERO,
     };
     let name = |name| Some(FunctionName::new(name).unwrap());
     let month = Month(682);

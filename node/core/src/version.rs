@@ -56,7 +56,8 @@ pub struct Range {
 /// Version 3 adds delays, abandoned attempts, more packages, and statements whose past is fixed. Version 4 adds
 /// services, what a function needs of its host, packages with dependencies, and the result of the startup probe.
 /// Version 5 adds affinity, limits on anonymous requests, and the setting and the evidence for reusing connections.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(5) };
+/// Version 6 adds sleep.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(6) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

@@ -17,6 +17,7 @@ use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin};
 use crate::package::StoredPackage;
+use crate::paging::{Pages, Processes, SwapRule};
 use crate::reach::Reach;
 use crate::readiness;
 
@@ -85,7 +86,24 @@ pub trait Engine: Send + Sync + Debug {
     /// nothing if it is paused already or does not exist.
     async fn pause(&self, instance: InstanceId) -> Result<(), EngineError>;
 
-    /// Resumes a paused instance. Does nothing if it is not paused or does not exist.
+    /// Like [`Engine::pause`], but so that the instance cannot resume itself, if the engine can do that.
+    async fn freeze(&self, instance: InstanceId) -> Result<(), EngineError> {
+        self.pause(instance).await
+    }
+
+    /// The processes of an instance. `None` if the engine cannot find them.
+    async fn processes(&self, _instance: InstanceId) -> Option<Processes> {
+        None
+    }
+
+    /// Moves the memory of a frozen instance to swap, as far as this host and `rule` allow. Returns what it still occupies, in
+    /// MiB. `None` if that is unknown.
+    async fn page_out(&self, instance: InstanceId, pages: &Arc<Pages>, rule: SwapRule) -> Option<u64> {
+        let (processes, pages) = (self.processes(instance).await?, Arc::clone(pages));
+        tokio::task::spawn_blocking(move || pages.page_out(&processes, rule)).await.ok()?
+    }
+
+    /// Resumes a paused or frozen instance. Does nothing if it is not paused or does not exist.
     async fn resume(&self, instance: InstanceId) -> Result<(), EngineError>;
 
     /// Notified when [`Engine::list`] may have changed. Notifications can be missing, so the list must also be read

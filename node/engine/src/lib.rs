@@ -8,6 +8,7 @@
 //! [`listening`] finds out why one does not,
 //! `adapter` starts programs that are not servers, [`logs`] keeps the output of instances, [`images`] has the rules for
 //! images, [`Reach`] says which services and hosts an instance may connect to, [`package`] unpacks uploaded packages, and [`disk`] reserves disk space for the node.
+//! [`paging`] moves the memory of sleeping instances to swap and back.
 //!
 //! **Invariant.** An engine makes no decisions: which instance runs, and for how long, is an argument. All its state
 //! can be rebuilt from the host by [`Engine::list`]. So after a lost reply or a restart of the node, the agent simply
@@ -28,6 +29,7 @@ pub mod logs;
 mod names;
 mod output;
 pub mod package;
+pub mod paging;
 mod process;
 mod reach;
 pub mod readiness;

@@ -70,15 +70,20 @@ pub(crate) fn sockets(pid: i64) -> Vec<Socket> {
     [table("tcp"), table("tcp6")].iter().flat_map(|text| parse(text)).collect()
 }
 
+fn names(folder: &str) -> Vec<PathBuf> {
+    std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}
+
+/// The processes of a process group.
+pub(crate) fn members(group: Pid) -> Vec<i32> {
+    let in_group = |pid: &i32| getpgid(Some(Pid::from_raw(*pid))) == Ok(group);
+    let pid = |path: &PathBuf| path.file_name()?.to_str()?.parse::<i32>().ok();
+    names("/proc").iter().filter_map(pid).filter(in_group).collect()
+}
+
 /// The inodes of all sockets that the processes of a group have open.
 pub(crate) fn open_sockets(group: Pid) -> BTreeSet<u64> {
-    let in_group = |pid: &i32| getpgid(Some(Pid::from_raw(*pid))) == Ok(group);
-    let names = |folder: &str| {
-        let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-        entries.map(|entry| entry.path()).collect::<Vec<_>>()
-    };
-    let pid = |path: &PathBuf| path.file_name()?.to_str()?.parse::<i32>().ok();
-    let members = names("/proc").iter().filter_map(pid).filter(in_group).collect::<Vec<_>>();
+    let members = members(group);
     let files = members.iter().flat_map(|pid| names(&format!("/proc/{pid}/fd")));
     let inode = |file: PathBuf| {
         let target = std::fs::read_link(file).ok()?;

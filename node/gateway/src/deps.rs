@@ -88,6 +88,22 @@ pub trait InstancePauser: Send + Sync + 'static {
 
     /// Also succeeds for an instance that is running.
     fn resume(&self, instance: InstanceId) -> BoxFuture<'_, Result<(), String>>;
+
+    /// Like [`pause`](Self::pause), for an instance that falls asleep.
+    fn freeze(&self, instance: InstanceId) -> BoxFuture<'_, Result<(), String>> {
+        self.pause(instance)
+    }
+
+    /// Whether the host has room to wake a sleeper. Called under the lock of its queue, so it must not call the gateway. After
+    /// `false`, [`Instances::offer`](crate::Instances::offer) must follow when there may be room.
+    fn may_wake(&self, _instance: InstanceId) -> bool {
+        true
+    }
+
+    /// Takes the room for a sleeper, which is resumed next. Returns false if there is none.
+    fn begin_wake(&self, _instance: InstanceId) -> bool {
+        true
+    }
 }
 
 /// Records usage.

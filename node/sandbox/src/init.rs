@@ -26,6 +26,8 @@ const CAP_KILL: u32 = 1 << 5;
 const ALL: Pid = Pid::from_raw(-1);
 /// How often to check whether the node's data was deleted, in which case no node would ever stop the sandbox.
 const CHECK_EVERY_MS: u16 = 5_000;
+/// The same while the function is paused. A host may hold thousands of sleepers.
+const CHECK_PAUSED_EVERY_MS: u16 = 30_000;
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 /// Listening sockets come first in the kernel's tables.
 const SOCKETS_MAX_BYTES: u64 = 32 << 10;
@@ -52,6 +54,7 @@ pub(crate) struct Init {
     pub(crate) files: Files,
     pub(crate) function: Pid,
     pub(crate) refusals: Option<Refusals>,
+    pub(crate) is_paused: bool,
     /// Keeps the function's user ids reserved.
     pub(crate) _ranges: io::Result<Ranges>,
 }
@@ -83,7 +86,8 @@ impl Init {
             let refusals = self.refusals.as_ref().filter(|_| !is_resting).map(Refusals::as_fd);
             let sources = [self.files.control.as_fd(), signals.as_fd()].into_iter().chain(refusals);
             let mut sources: Vec<_> = sources.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-            poll(&mut sources, if is_resting { REST_MS } else { CHECK_EVERY_MS })?;
+            let check_after_ms = if self.is_paused { CHECK_PAUSED_EVERY_MS } else { CHECK_EVERY_MS };
+            poll(&mut sources, if is_resting { REST_MS } else { check_after_ms })?;
             let [has_request, has_refusal] =
                 [0, 2].map(|at| sources.get(at).and_then(PollFd::any) == Some(true));
             if has_request {
@@ -101,8 +105,10 @@ impl Init {
                 kill(self.function, Signal::SIGTERM).and_then(|()| kill(ALL, Signal::SIGCONT))?
             }
             Request::Kill => kill(ALL, Signal::SIGKILL)?,
-            Request::Pause => kill(ALL, Signal::SIGSTOP)?,
-            Request::Resume => kill(ALL, Signal::SIGCONT)?,
+            request @ (Request::Pause | Request::Resume) => {
+                self.is_paused = matches!(request, Request::Pause);
+                kill(ALL, if self.is_paused { Signal::SIGSTOP } else { Signal::SIGCONT })?
+            }
             Request::Names(names) => {
                 if let Some(refusals) = &mut self.refusals {
                     refusals.names = names;

@@ -39,6 +39,7 @@ use seccompiler::BpfProgram;
 
 pub use protocol::*;
 pub use spawner::Spawner;
+pub use sys::{Advice, advise};
 
 /// Builds sandboxes and never returns, if this process was started as [`PROGRAM`]. Call it first in `main`: it forks, so the
 /// process must have no other threads.
@@ -95,7 +96,7 @@ fn build(node: &UnixStream, last_filter: &BpfProgram) -> anyhow::Result<Option<i
         Some(function) => {
             // The function runs without the explanations, too.
             let refusals = setup.link.as_ref().and_then(|link| refusals::Refusals::watch(link).ok());
-            Ok(Some(init::Init { files, function, refusals, _ranges: ranges }))
+            Ok(Some(init::Init { files, function, refusals, is_paused: false, _ranges: ranges }))
         }
         None => {
             drop(files);

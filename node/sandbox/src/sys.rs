@@ -149,6 +149,36 @@ pub(crate) fn reap() -> Option<(Pid, std::process::ExitStatus)> {
     (pid > 0).then(|| (Pid::from_raw(pid), std::os::unix::process::ExitStatusExt::from_raw(status)))
 }
 
+/// What [`advise`] does. Neither changes what the process reads.
+#[derive(Clone, Copy, Debug)]
+pub enum Advice {
+    PageOut,
+    Prefetch,
+}
+
+/// Moves memory of another process to swap, or from it. Each range is an address and a length; at most 1,024 of them.
+///
+/// # Errors
+/// Those of `process_madvise`, which needs `CAP_SYS_NICE`. An error after the first range ends the call without being reported.
+pub fn advise(process: BorrowedFd<'_>, ranges: &[[usize; 2]], advice: Advice) -> std::io::Result<()> {
+    let advice = match advice {
+        Advice::PageOut => libc::MADV_PAGEOUT,
+        Advice::Prefetch => libc::MADV_WILLNEED,
+    };
+    // SAFETY: the kernel only reads the slice, whose elements have the layout of `struct iovec`.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_process_madvise,
+            process.as_raw_fd(),
+            ranges.as_ptr(),
+            ranges.len(),
+            advice,
+            0_u32,
+        )
+    };
+    Ok(Errno::result(result).map(drop)?)
+}
+
 fn prctl(option: libc::c_int, value: libc::c_ulong) -> Result<()> {
     // SAFETY: the options that this module uses take no pointers.
     Errno::result(unsafe { libc::prctl(option, value, 0_usize, 0_usize, 0_usize) }).map(drop)

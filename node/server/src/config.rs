@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use muster_agent::config::{Agent, Capacity, Disk, Engine, Logs, Packages};
+use muster_agent::config::{Agent, Capacity, Disk, Engine, Logs, Packages, Sleep};
 use muster_controller::config::{Controller, Ledger};
 use muster_core::ids::NodeId;
 use muster_core::plans::Decimal;
@@ -52,6 +52,8 @@ pub struct Config {
     pub gateway: muster_gateway::Config,
     #[serde(default)]
     pub agent: Agent,
+    #[serde(default)]
+    pub sleep: Sleep,
     #[serde(default)]
     pub controller: Controller,
     #[serde(default)]

@@ -19,7 +19,7 @@ use muster_agent::engines::EngineConnector;
 use muster_agent::images::Images;
 use muster_agent::logs::Logs;
 use muster_agent::packages::Packages;
-use muster_agent::{Agent, host, last_alive};
+use muster_agent::{Agent, Sleepers, host, last_alive, sleep_storage};
 use muster_consensus::{Consensus, Identity, Member, Transport};
 use muster_controller::metering::Meter;
 use muster_controller::quotas::Quotas;
@@ -386,6 +386,7 @@ async fn host_instances(
             telemetry: config.telemetry.clone(),
         }),
         stopping: services.stopping.clone(),
+        sleepers: Sleepers::new(config.sleep),
         settings: config.agent.clone(),
     };
     Agent::new(context).run(tasks).await;
@@ -393,6 +394,7 @@ async fn host_instances(
         true => decommission::clear(&engines).await,
         false => decommission::retire(&engines).await,
     }
+    sleep_storage::release(&config.data_dir, consensus.is_removed()).await;
 }
 
 /// Creates the cluster if the configuration says so, connects to the engines, and registers this host. Each step waits
@@ -476,7 +478,8 @@ async fn register(
     engines: &BTreeMap<EngineKind, Arc<dyn Engine>>,
 ) -> anyhow::Result<()> {
     let Identity { node, store, incarnation } = identity;
-    let profile = host::profile(config.host(), engines)?;
+    let mut profile = host::profile(config.host(), engines)?;
+    sleep_storage::set_up(config.sleep, &config.data_dir, &mut profile).await;
     // The claim comes first: it fails if another store already uses this node id.
     for command in
         [nodes::Command::Claim { node, store }, nodes::Command::Register { node, incarnation, profile }]

@@ -54,10 +54,8 @@ pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
             step: spec.scaling.step,
             target_permille: permille(target),
             window: Millis(spec.scaling.window_ms),
-            keep_alive: match spec.scaling.keep_alive_ms {
-                api::KeepAlive::Millis(millis) => KeepAlive::Fixed(Millis(millis)),
-                api::KeepAlive::Named(api::NamedKeepAlive::Adaptive) => KeepAlive::Adaptive,
-            },
+            keep_alive: keep_alive_from_api(spec.scaling.keep_alive_ms),
+            sleep_after: spec.scaling.sleep_after_ms.map(keep_alive_from_api),
         },
         max_waiting: spec.queue.max_waiting,
         payer: match spec.payer {
@@ -121,6 +119,20 @@ pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
     };
     domain.validate()?;
     Ok(domain)
+}
+
+fn keep_alive_from_api(time: api::KeepAlive) -> KeepAlive {
+    match time {
+        api::KeepAlive::Millis(millis) => KeepAlive::Fixed(Millis(millis)),
+        api::KeepAlive::Named(api::NamedKeepAlive::Adaptive) => KeepAlive::Adaptive,
+    }
+}
+
+fn keep_alive_to_api(time: KeepAlive) -> api::KeepAlive {
+    match time {
+        KeepAlive::Fixed(span) => api::KeepAlive::Millis(span.0),
+        KeepAlive::Adaptive => api::KeepAlive::ADAPTIVE,
+    }
 }
 
 fn route_from_api(route: api::Route) -> Result<functions::Route, InvalidSpec> {
@@ -206,10 +218,8 @@ pub(crate) fn to_api(spec: &Spec) -> api::FunctionSpec {
             step: spec.scaling.step,
             target_utilization: ratio(spec.scaling.target_permille),
             window_ms: spec.scaling.window.0,
-            keep_alive_ms: match spec.scaling.keep_alive {
-                KeepAlive::Fixed(span) => api::KeepAlive::Millis(span.0),
-                KeepAlive::Adaptive => api::KeepAlive::ADAPTIVE,
-            },
+            keep_alive_ms: keep_alive_to_api(spec.scaling.keep_alive),
+            sleep_after_ms: spec.scaling.sleep_after.map(keep_alive_to_api),
         },
         queue: api::Queue { max_waiting: spec.max_waiting },
         payer: match spec.payer {
@@ -365,6 +375,8 @@ mod tests {
             r#"{"image":"a:b","anonymous_requests_per_second":1000000}"#,
             r#"{"image":"a:b","rate":{"requests_per_second":5}}"#,
             r#"{"image":"a:b","scaling":{"keep_alive_ms":"adaptive","step":3}}"#,
+            r#"{"image":"a:b","scaling":{"sleep_after_ms":"adaptive"}}"#,
+            r#"{"image":"a:b","scaling":{"sleep_after_ms":0}}"#,
             r#"{"image":"a:b","retry":{"attempts":2},"on_success":"b","on_failure":"https://a.example/x"}"#,
             r#"{"image":"a:b","events":[{"source":"/shop","type":"order.*"},{"subject":"a"}]}"#,
             r#"{"image":"a:b","schedules":[{"name":"a","cron":"0 * * * *"},{"name":"b","cron":"@daily","time_zone":"Europe/Berlin","body":{"a":1},"overlap":"queue","catch_up":"all"}]}"#,
@@ -402,6 +414,7 @@ mod tests {
             (r#"{"image":"a","schedules":[{"name":"a","cron":"0 0 31 2 *"}]}"#, "schedules.cron"),
             (r#"{"image":"a","schedules":[{"name":"a b","cron":"@daily"}]}"#, "schedules.name"),
             (r#"{"image":"a","scaling":{"step":0}}"#, "scaling.step"),
+            (r#"{"image":"a","scaling":{"sleep_after_ms":2592000001}}"#, "scaling.sleep_after_ms"),
             (r#"{"image":"a","scaling":{"keep_alive_ms":18446744073709551615}}"#, "scaling.keep_alive_ms"),
         ] {
             let spec: api::FunctionSpec = serde_json::from_str(json).unwrap();

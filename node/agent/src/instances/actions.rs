@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
 use super::startup::{Failure, Startup};
-use super::{probe, reach, reuse};
+use super::{probe, reach, reuse, sleep};
 use crate::images::ProvisionError;
 
 /// How long the report that an instance has ended waits for the instance's usage to be in the ledger. Later usage is
@@ -54,6 +54,8 @@ struct AdoptableInstance {
     addr: SocketAddr,
     /// The instance may still be paused.
     paused: bool,
+    /// It is neither resumed nor probed.
+    sleeps: bool,
 }
 
 pub(super) async fn run(
@@ -66,6 +68,9 @@ pub(super) async fn run(
     tracing::debug!(?action, "starting an action");
     match (action, instance) {
         (AgentAction::Launch { instance: id }, Some(instance)) => {
+            if !sleep::wait_for_room(&context, id).await {
+                return Outcome::Cancelled;
+            }
             mark(
                 &context,
                 instances::Command::MarkStarting { instance: id, generation: instance.generation },
@@ -74,13 +79,21 @@ pub(super) async fn run(
         }
         (AgentAction::Adopt { instance: id }, Some(instance)) => {
             let mut running = listed.and_then(|(kind, running)| match running.state {
-                RunState::Running { addr } => Some(AdoptableInstance { kind, addr, paused: running.paused }),
+                RunState::Running { addr } => {
+                    let sleeps = sleep::adopt(&context, id, &instance, running.paused);
+                    Some(AdoptableInstance { kind, addr, paused: running.paused, sleeps })
+                }
                 _ => None,
             });
             // It may have been paused before a restart of this node.
-            if let Some(found) = running.as_mut().filter(|found| found.paused)
+            if let Some(found) = running.as_mut().filter(|found| found.paused && !found.sleeps)
                 && let Some(engine) = engine(&context, found.kind)
             {
+                if instance.sleep.round > 0
+                    && let Some(processes) = engine.processes(id).await
+                {
+                    processes.forbid_swap();
+                }
                 match engine.resume(id).await {
                     Ok(()) => found.paused = false,
                     Err(error) => {
@@ -136,6 +149,7 @@ async fn start(
     let token = token.map(|seed| seed.connection_token(id, instance.generation));
     let limit = spec.as_ref().map_or(Millis::from_secs(60), |spec| spec.startup_timeout);
     let deadline = Instant::now() + limit.to_duration();
+    let sleeps = running.is_some_and(|found| found.sleeps);
     let startup = Startup::new(context, id, instance, spec.clone());
     let starting = async {
         let addr = match running {
@@ -155,6 +169,9 @@ async fn start(
             None => launch(context, id, instance, created_at, spec.clone(), token).await?,
         };
         startup.launched_at(addr);
+        if sleeps {
+            return Ok(addr);
+        }
         let path = spec.as_ref().and_then(|spec| spec.readiness_path.clone());
         let engine = engine(context, instance.engine)
             .ok_or("this host does not have the engine that the function needs")?;
@@ -194,7 +211,10 @@ async fn start(
                 protocol: spec.as_ref().map_or(Protocol::Http1, |spec| spec.protocol),
                 connection_token: token,
             };
-            context.gateway.instances().add_with(ready, reuse);
+            match sleeps {
+                true => context.gateway.instances().add_asleep(ready, reuse),
+                false => context.gateway.instances().add_with(ready, reuse),
+            }
             if instance.phase.is_launching() {
                 mark(
                     context,
@@ -403,11 +423,15 @@ pub(super) async fn fail(
 
 async fn remove(context: &Context, id: InstanceId, kind: Option<EngineKind>, grace: Millis) {
     context.gateway.instances().remove(id);
-    let Some(engine) = kind.and_then(|kind| engine(context, kind)) else {
-        return context.gateway.instances().has_stopped(id);
+    let has_stopped = || {
+        context.sleepers.table.lock().remove(id);
+        context.gateway.instances().has_stopped(id);
     };
+    let Some(engine) = kind.and_then(|kind| engine(context, kind)) else { return has_stopped() };
+    let grace =
+        if grace > Millis::ZERO && sleep::may_stop_gracefully(context, id) { grace } else { Millis::ZERO };
     match engine.stop(id, grace).await {
-        Ok(()) => context.gateway.instances().has_stopped(id),
+        Ok(()) => has_stopped(),
         Err(error) => {
             tracing::warn!(instance = %id, "an instance could not be removed yet: {}", error.reason())
         }

@@ -10,6 +10,7 @@ use muster_gateway::Gateway;
 use muster_identity::secrets::Secrets;
 use tokio_util::sync::CancellationToken;
 
+use super::sleepers::Sleepers;
 use crate::engines::Engines;
 use crate::environment::Environment;
 use crate::images::Images;
@@ -31,5 +32,6 @@ pub struct Context {
     pub environment: Box<dyn Environment>,
     /// Cancelled when the node begins to stop.
     pub stopping: CancellationToken,
+    pub sleepers: Sleepers,
     pub settings: crate::config::Agent,
 }

@@ -1,4 +1,4 @@
-//! Pauses idle instances, if the configuration says so.
+//! Pauses idle instances, if the configuration says so, and lets the gateway pause and resume instances.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use muster_core::ids::InstanceId;
 use muster_engine::{Engine, EngineError};
 use muster_gateway::{BoxFuture, InstancePauser};
 
-use super::actions;
 use super::context::Context;
+use super::{actions, sleep};
 
 pub(super) async fn run(context: Arc<Context>) {
     let host = context.gateway.instances();
@@ -43,5 +43,20 @@ impl InstancePauser for EnginePauser {
             let Some(engine) = self.of(instance) else { return Ok(()) };
             engine.resume(instance).await.map_err(|error: EngineError| error.reason())
         })
+    }
+
+    fn freeze(&self, instance: InstanceId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let Some(engine) = self.of(instance) else { return Ok(()) };
+            engine.freeze(instance).await.map_err(|error: EngineError| error.reason())
+        })
+    }
+
+    fn may_wake(&self, instance: InstanceId) -> bool {
+        sleep::may_wake(&self.0, instance)
+    }
+
+    fn begin_wake(&self, instance: InstanceId) -> bool {
+        sleep::begin_wake(&self.0, instance)
     }
 }

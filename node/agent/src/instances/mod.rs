@@ -17,6 +17,8 @@ mod probe;
 mod reach;
 mod report;
 mod reuse;
+mod sleep;
+mod sleepers;
 mod startup;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +40,7 @@ use tokio_util::sync::CancellationToken;
 use abandoned::AbandonedWork;
 pub use context::Context;
 use listing::{LIST_LIMIT, Listing, Listings};
+pub use sleepers::Sleepers;
 
 /// The pause before the agent asks again whether this replica is up to date.
 const RETRY: Retry = Retry::every(Duration::from_millis(100));
@@ -206,12 +209,13 @@ impl Agent {
     /// Resumes instances that are paused although they may receive requests. Docker can carry out a pause late, after
     /// the agent has given up waiting for it.
     fn resume_unexpectedly_paused(&self, kind: EngineKind) {
-        if self.context.settings.pause_idle_after_ms == 0 {
-            return;
-        }
         let host = self.context.gateway.instances();
         for (id, (listed_by, running)) in &self.listed {
             if *listed_by != kind || !running.paused || !self.served.contains(id) || host.may_be_paused(*id) {
+                continue;
+            }
+            let has_slept = self.context.sleepers.table.lock().get(*id).is_some();
+            if self.context.settings.pause_idle_after_ms == 0 && !has_slept {
                 continue;
             }
             let (context, id) = (Arc::clone(&self.context), *id);
@@ -231,6 +235,7 @@ impl Agent {
         let published = self.context.consensus.state();
         let state = &published.state;
         self.cancel_needless_launches(state);
+        sleep::reconcile(&self.context, state, &self.served);
         let found: Vec<FoundInstance> = self.listed.values().map(|(_, running)| found(running)).collect();
         let busy: BTreeSet<InstanceId> = self.busy.keys().copied().collect();
         for action in reconcile::reconcile(state, self.context.node, &found, &self.served, &busy) {

@@ -2,7 +2,8 @@
 //!
 //! The model is the same for all policies. A request takes a free slot of a ready instance: first on the node where it arrived, then
 //! on the least loaded instance, then on the oldest. Without a free slot it is queued, and the policy is called. An instance becomes
-//! ready after its start-up time. A draining instance finishes its requests. Nothing fails.
+//! ready after its start-up time. A draining instance finishes its requests. A sleeper gets a request only if no other
+//! instance has a free slot, and always has room to wake. Nothing fails.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -13,6 +14,8 @@ use crate::trace::Trace;
 
 /// The time from the first queued request until its launch, for report, plan and commit. It is the same for all policies.
 pub const REACTION_MS: u64 = 5;
+/// How long a request waits for a sleeper.
+const WAKE_MS: u64 = 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
@@ -38,9 +41,16 @@ pub struct Instance {
     pub completed: u64,
     /// When it completed its last request, or became ready.
     pub used_ms: u64,
+    pub asleep_since_ms: Option<u64>,
+    /// The time asleep before that.
+    slept_ms: u64,
 }
 
 impl Instance {
+    pub fn slept_ms(&self, now: u64) -> u64 {
+        self.slept_ms + self.asleep_since_ms.map_or(0, |since| now.saturating_sub(since))
+    }
+
     pub fn busy_ms(&self, now: u64) -> u64 {
         self.busy_ms + u64::from(self.in_flight) * (now - self.changed_ms)
     }
@@ -84,6 +94,8 @@ impl Demand {
 pub enum Change {
     Ready(u64),
     Ended(u64),
+    Asleep(u64),
+    Awake(u64),
 }
 
 /// All functions and instances at one time.
@@ -131,6 +143,8 @@ impl<'t> Fleet<'t> {
             ended_busy_ms: 0,
             completed: 0,
             used_ms: now,
+            asleep_since_ms: None,
+            slept_ms: 0,
         };
         let known = self.instances.insert(id, instance);
         assert!(known.is_none(), "an id names one instance");
@@ -146,6 +160,25 @@ impl<'t> Fleet<'t> {
         if instance.in_flight == 0 {
             self.end(id);
         }
+    }
+
+    /// Puts an instance to sleep, unless it has requests.
+    pub fn sleep(&mut self, id: u64) {
+        let Some(instance) = self.instances.get_mut(&id) else { return };
+        if instance.in_flight == 0 {
+            instance.asleep_since_ms = Some(self.now);
+        }
+        self.changes.push(if instance.in_flight == 0 { Change::Asleep(id) } else { Change::Awake(id) });
+    }
+
+    /// Returns whether the instance was asleep.
+    pub fn wake(&mut self, id: u64) -> bool {
+        let Some(instance) = self.instances.get_mut(&id).filter(|i| i.asleep_since_ms.is_some()) else {
+            return false;
+        };
+        (instance.slept_ms, instance.asleep_since_ms) = (instance.slept_ms(self.now), None);
+        self.changes.push(Change::Awake(id));
+        true
     }
 
     pub fn take_changes(&mut self) -> Vec<Change> {
@@ -191,10 +224,11 @@ impl<'t> Fleet<'t> {
             let instance = &self.instances[id];
             instance.ready_ms.is_some() && !instance.draining && instance.in_flight < slots
         });
-        match free
-            .min_by_key(|id| (self.instances[id].node != entry, self.instances[id].in_flight, **id))
-            .copied()
-        {
+        let rank = |id: &&u64| {
+            let instance = &self.instances[*id];
+            (instance.asleep_since_ms.is_some(), instance.node != entry, instance.in_flight, **id)
+        };
+        match free.min_by_key(rank).copied() {
             Some(id) => {
                 self.serve(id, invocation);
                 false
@@ -211,13 +245,16 @@ impl<'t> Fleet<'t> {
     fn serve(&mut self, id: u64, invocation: usize) {
         let now = self.now;
         let asked = self.trace.invocations[invocation];
+        let has_woken = self.wake(id);
+        self.measures.wakes += u64::from(has_woken);
+        let starts_ms = if has_woken { now + WAKE_MS } else { now };
         let instance = self.instances.get_mut(&id).expect("it is live");
         instance.change(now, instance.in_flight + 1);
         let ready_ms = instance.ready_ms.expect("only a ready instance serves");
         self.demand[asked.function].settle(now);
         self.demand[asked.function].in_flight += 1;
-        self.measures.served(invocation, now - asked.at_ms, ready_ms > asked.at_ms);
-        self.at(now + asked.duration_ms, Event::Done { instance: id });
+        self.measures.served(invocation, starts_ms - asked.at_ms, ready_ms > asked.at_ms);
+        self.at(starts_ms + asked.duration_ms, Event::Done { instance: id });
     }
 
     /// Assigns the instance's free slots to queued invocations.

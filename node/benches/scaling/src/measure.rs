@@ -3,6 +3,9 @@
 use crate::machine::Instance;
 use crate::trace::Trace;
 
+/// This many sleepers count as one instance, as in the adaptive policy.
+pub(crate) const SLEEPERS_PER_INSTANCE: u64 = 20;
+
 /// A change of the number of instances: time, function, difference.
 pub type Step = (u64, usize, i32);
 
@@ -12,7 +15,10 @@ pub struct ReplayMetrics {
     pub served: Vec<Option<(u64, bool)>>,
     left: usize,
     pub launches: u64,
-    /// The time from launch to end, within the trace.
+    /// Invocations that woke an instance.
+    pub wakes: u64,
+    pub sleep_ms: u64,
+    /// The time from launch to end, within the trace. Of `sleep_ms`, a twentieth counts.
     pub instance_ms: u64,
     pub memory_mb_ms: u64,
     pub steps: Vec<Step>,
@@ -26,6 +32,8 @@ impl ReplayMetrics {
             served: vec![None; trace.invocations.len()],
             left: trace.invocations.len(),
             launches: 0,
+            wakes: 0,
+            sleep_ms: 0,
             instance_ms: 0,
             memory_mb_ms: 0,
             steps: Vec::new(),
@@ -41,6 +49,9 @@ impl ReplayMetrics {
 
     pub(crate) fn ended(&mut self, now: u64, instance: &Instance) {
         let span = now.min(self.end_ms).saturating_sub(instance.launched_ms);
+        let slept = instance.slept_ms(now.min(self.end_ms)).min(span);
+        let span = span - slept + slept / SLEEPERS_PER_INSTANCE;
+        self.sleep_ms += slept;
         self.instance_ms += span;
         self.memory_mb_ms += span * u64::from(self.memory_mb[instance.function]);
         self.steps.push((now, instance.function, -1));

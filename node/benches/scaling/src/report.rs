@@ -12,6 +12,8 @@ pub struct Row {
     pub invocations: u64,
     pub cold_starts: u64,
     pub launches: u64,
+    pub wakes: u64,
+    pub sleep_ms: u64,
     pub instance_ms: u64,
     pub memory_mb_ms: u64,
     pub wait_p50_ms: u64,
@@ -38,6 +40,8 @@ impl Row {
             invocations: measures.served.len() as u64,
             cold_starts: measures.cold_starts(),
             launches: measures.launches,
+            wakes: measures.wakes,
+            sleep_ms: measures.sleep_ms,
             instance_ms: measures.instance_ms,
             memory_mb_ms: measures.memory_mb_ms,
             wait_p50_ms: measures.wait_ms(500),
@@ -76,8 +80,8 @@ impl Results {
             first.invocations,
             self.busy_ms as f64 / 3.6e6
         );
-        text.push_str("| policy | cold starts | of all | against fixed | instance hours | against fixed | GB hours | launches | wait p50 | wait p99 |\n");
-        text.push_str("|---|---|---|---|---|---|---|---|---|---|\n");
+        text.push_str("| policy | cold starts | of all | against fixed | instance hours | against fixed | GB hours | launches | wakes | hours asleep | wait p50 | wait p99 |\n");
+        text.push_str("|---|---|---|---|---|---|---|---|---|---|---|---|\n");
         for row in &self.rows {
             let cells = [
                 row.policy.clone(),
@@ -88,6 +92,8 @@ impl Results {
                 format!("{:.0} %", 100.0 * ratio(row.instance_ms, first.instance_ms)),
                 format!("{:.1}", row.memory_mb_ms as f64 / 3.6e6 / 1024.0),
                 row.launches.to_string(),
+                row.wakes.to_string(),
+                format!("{:.1}", row.sleep_ms as f64 / 3.6e6),
                 format!("{} ms", row.wait_p50_ms),
                 format!("{} ms", row.wait_p99_ms),
             ];

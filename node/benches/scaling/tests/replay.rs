@@ -90,6 +90,20 @@ fn calls_every_20_minutes_are_warm_after_the_fifth() {
 }
 
 #[test]
+fn sleep_avoids_cold_starts_at_a_fraction_of_the_instance_time() {
+    // Pauses of 2 to 50 minutes, without a pattern.
+    let times = (1..=30).scan(0, |at, call: u64| {
+        *at += (2 + call * 37 % 49) * 60_000;
+        Some((*at, 500))
+    });
+    let trace = calls(times, 14 * 3_600_000);
+    let sleeping = replay(&trace, &mut Muster::sleeping("sleep", &trace, ROOMY), 3);
+    let adaptive = replay(&trace, &mut Muster::new("adaptive", &trace, KeepAlive::Adaptive, ROOMY), 3);
+    assert_eq!((sleeping.cold_starts(), sleeping.wakes), (1, 29));
+    assert!(adaptive.cold_starts() > 1 && sleeping.instance_ms * 4 < adaptive.instance_ms, "{adaptive:?}");
+}
+
+#[test]
 fn replays_are_deterministic_and_serve_every_invocation() {
     for name in workloads::NAMES {
         let hours = if name == "load" { 0.02 } else { 0.3 };

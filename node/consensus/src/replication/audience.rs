@@ -44,9 +44,11 @@ fn acting_node(command: &Command, state: &ClusterState) -> Option<NodeId> {
         | Command::Members(members::Command::Remove { node, .. } | members::Command::Expel { node }) => {
             Some(*node)
         }
-        Command::Instances(instances::Command::Drain { instance, .. }) => {
-            Some(state.instances.get(*instance)?.node)
-        }
+        Command::Instances(
+            instances::Command::Drain { instance, .. }
+            | instances::Command::Sleep { instance, .. }
+            | instances::Command::Wake { instance, .. },
+        ) => Some(state.instances.get(*instance)?.node),
         Command::Calls(calls::Command::Assign { to, .. }) => Some(to.node),
         Command::Calls(calls::Command::Cancel { call } | calls::Command::End { call, .. }) => {
             let Phase::Running { on, .. } = state.calls.get_running(*call)?.phase else { return None };

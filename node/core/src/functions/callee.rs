@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Function, Functions, KEEP_ALIVE_UNKNOWN, KeepAlive, LaunchHealth, ScalingPolicy, Version};
 use crate::ids::FunctionName;
+use crate::sleep::SLEEP_AFTER_UNKNOWN;
 
 /// A function, or one version of it. Each callee has its own instances and its own queue, and is scaled by its own
 /// demand. Permissions, limits, metrics and usage belong to the function.
@@ -45,7 +46,7 @@ pub struct ResolvedCallee<'a> {
 impl ResolvedCallee<'_> {
     /// The policy of the version. If it is called by its number or an alias, there are two differences: it keeps its
     /// minimum of instances only while an alias gives it calls, because otherwise each old version would; and its
-    /// keep-alive is not adaptive, because idle times are recorded only for whole functions.
+    /// times are not adaptive, because idle times are recorded only for whole functions.
     pub fn scaling(&self) -> ScalingPolicy {
         let mut policy = self.version.spec.scaling.clone();
         if self.by_version {
@@ -54,6 +55,9 @@ impl ResolvedCallee<'_> {
             }
             if policy.keep_alive == KeepAlive::Adaptive {
                 policy.keep_alive = KeepAlive::Fixed(KEEP_ALIVE_UNKNOWN);
+            }
+            if policy.sleep_after == Some(KeepAlive::Adaptive) {
+                policy.sleep_after = Some(KeepAlive::Fixed(SLEEP_AFTER_UNKNOWN));
             }
         }
         policy

@@ -240,7 +240,7 @@ impl Function {
     }
 
     pub fn is_adaptive(&self) -> bool {
-        self.current().spec.scaling.keep_alive == KeepAlive::Adaptive
+        self.current().spec.scaling.is_adaptive()
     }
 
     /// The kept versions, oldest first.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::spec::within;
 use super::{INSTANCES_MAX, InvalidSpec};
+use crate::layout::Since;
 use crate::units::Millis;
 
 pub const WINDOW_MIN: Millis = Millis(500);
@@ -28,6 +29,9 @@ pub struct ScalingPolicy {
     /// Utilization is averaged over this time. Instances are stopped only after demand was low for as long.
     pub window: Millis,
     pub keep_alive: KeepAlive,
+    /// How long an idle instance is kept awake. `None`: instances never sleep. See [`crate::sleep`].
+    #[serde(with = "Since::<6>")]
+    pub sleep_after: Option<KeepAlive>,
 }
 
 /// How long the last instances of a function are kept without requests.
@@ -50,11 +54,17 @@ impl Default for ScalingPolicy {
             target_permille: 700,
             window: Millis(60_000),
             keep_alive: KeepAlive::Fixed(Millis(300_000)),
+            sleep_after: None,
         }
     }
 }
 
 impl ScalingPolicy {
+    /// Whether the policy needs the function's idle times.
+    pub fn is_adaptive(&self) -> bool {
+        self.keep_alive == KeepAlive::Adaptive || self.sleep_after == Some(KeepAlive::Adaptive)
+    }
+
     pub(super) fn validate(&self) -> Result<(), InvalidSpec> {
         within("scaling.max", u64::from(self.max), 1, u64::from(INSTANCES_MAX))?;
         within("scaling.min", u64::from(self.min), 0, u64::from(self.max))?;
@@ -63,6 +73,9 @@ impl ScalingPolicy {
         }
         within("scaling.target_utilization (in thousandths)", u64::from(self.target_permille), 1, 1000)?;
         within("scaling.window_ms", self.window.0, WINDOW_MIN.0, WINDOW_MAX.0)?;
+        if let Some(KeepAlive::Fixed(span)) = self.sleep_after {
+            within("scaling.sleep_after_ms", span.0, 0, KEEP_ALIVE_MAX.0)?;
+        }
         match self.keep_alive {
             KeepAlive::Fixed(span) => within("scaling.keep_alive_ms", span.0, 0, KEEP_ALIVE_MAX.0),
             KeepAlive::Adaptive => Ok(()),
@@ -82,13 +95,16 @@ mod tests {
             target_permille: 700,
             window: Millis(60_000),
             keep_alive: KeepAlive::Fixed(Millis(300_000)),
+            sleep_after: None,
         }
     }
 
     #[test]
     fn bounds() {
         type Edit = fn(&mut ScalingPolicy);
-        let rows: [(Option<&str>, Edit); 9] = [
+        let rows: [(Option<&str>, Edit); 11] = [
+            (None, |p| p.sleep_after = Some(KeepAlive::Fixed(Millis::ZERO))),
+            (Some("scaling.sleep_after_ms"), |p| p.sleep_after = Some(KeepAlive::Fixed(Millis(u64::MAX)))),
             (None, |p| p.keep_alive = KeepAlive::Adaptive),
             (None, |p| p.step = Some(1)),
             (None, |p| p.step = Some(INSTANCES_MAX)),

@@ -105,6 +105,15 @@ impl EngineKind {
             EngineKind::Process => false,
         }
     }
+
+    /// The most instances that the engine holds on one node, if it has a limit.
+    pub const fn instances_max(self) -> Option<usize> {
+        match self {
+            EngineKind::Docker => None,
+            EngineKind::Process => Some(2048),
+            EngineKind::Sandbox => Some(4096),
+        }
+    }
 }
 
 impl std::fmt::Display for EngineKind {

@@ -43,6 +43,12 @@ pub enum DecidedAction {
     Hold,
     /// An alias does not use the version any more, because it failed too often.
     TakeBack,
+    Sleep {
+        instance: InstanceId,
+    },
+    Wake {
+        instance: InstanceId,
+    },
 }
 
 /// The values on which the autoscaler decided.

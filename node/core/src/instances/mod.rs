@@ -16,8 +16,10 @@ use fair_eviction::FairEviction;
 
 use crate::functions::{Callee, EngineKind, PROVEN_AFTER, Payer};
 use crate::ids::{AccountName, FunctionName, Generation, InstanceId, NodeId, PackageDigest};
+use crate::layout::Since;
 use crate::nodes::Resources;
 use crate::rejection::{Rejection, ResourceKind};
+use crate::sleep::{Sleep, SleepState};
 use crate::units::{Millis, Timestamp};
 
 /// Ended instances that are kept for users to see, of all accounts together. Beyond that the account with the most of
@@ -73,6 +75,28 @@ pub enum Command {
         generation: Generation,
         observed: String,
     },
+    /// Begins the next [round](Sleep::round) of a ready instance that is awake.
+    Sleep {
+        instance: InstanceId,
+        round: u64,
+        /// See [`SleepState::Ordered`].
+        if_completed: Option<u64>,
+    },
+    /// Gives a sleeper its whole reservation back, so that its host wakes it. Refused if there is no room.
+    Wake {
+        instance: InstanceId,
+        round: u64,
+    },
+    MarkAsleep {
+        instance: InstanceId,
+        round: u64,
+        resident_mb: u64,
+    },
+    /// Its host has woken it for a request, or has kept it awake.
+    MarkAwake {
+        instance: InstanceId,
+        round: u64,
+    },
 }
 
 /// The calls of an account on one instance.
@@ -116,9 +140,11 @@ pub struct Instance {
     pub drain_reason: Option<DrainReason>,
     /// Whether it serves only requests that name its version or an alias of it, and not those for the function.
     pub by_version: bool,
-    /// Its time until then is in the ledger, because a month was closed, the function got another owner, or an account that
-    /// called it was deleted.
+    /// Its time until then is in the ledger, because a month was closed, the function got another owner, an account that
+    /// called it was deleted, or it fell asleep or woke.
     pub charged_until: Option<Timestamp>,
+    #[serde(with = "Since::<6>")]
+    pub sleep: Sleep,
 }
 
 impl Instance {
@@ -129,6 +155,26 @@ impl Instance {
 
     fn callee_version(&self) -> Option<u64> {
         self.by_version.then_some(self.version)
+    }
+
+    /// What it reserves on its node while it lives.
+    pub fn reserved(&self) -> Resources {
+        match self.sleep.state {
+            SleepState::Asleep { resident_mb } => {
+                Resources { memory_mb: resident_mb.min(self.resources.memory_mb), cpu_millis: 0 }
+            }
+            SleepState::Awake | SleepState::Ordered { .. } => self.resources,
+        }
+    }
+
+    /// The part of its resources that it has given up to sleep.
+    pub fn needed_to_wake(&self) -> Resources {
+        self.resources.minus(self.reserved())
+    }
+
+    /// How long it took from its placement until it was ready.
+    pub fn startup(&self) -> Option<Millis> {
+        self.ready_at.map(|ready_at| ready_at.since(self.placed_at))
     }
 
     /// The start of the time that is not in the ledger yet.
@@ -205,6 +251,10 @@ impl Instances {
         self.live_by_node.get(&node).into_iter().flatten().map(|id| (*id, &self.by_id[id]))
     }
 
+    pub fn count_on(&self, node: NodeId) -> usize {
+        self.live_by_node.get(&node).map_or(0, OrdSet::len)
+    }
+
     pub fn live(&self) -> impl Iterator<Item = (InstanceId, &Arc<Instance>)> {
         self.live_by_node.values().flatten().map(|id| (*id, &self.by_id[id]))
     }
@@ -249,14 +299,12 @@ impl Instances {
         self.last_generation
     }
 
-    /// Changes a live instance. Refused if `generation` is given and is not the present one: then the sender used an
-    /// old state.
-    pub(crate) fn update<R>(
-        &mut self,
+    /// A live instance. Refused if `generation` is given and is not the present one: then the sender used an old state.
+    pub(crate) fn live_one(
+        &self,
         id: InstanceId,
         generation: Option<Generation>,
-        change: impl FnOnce(&mut Instance) -> R,
-    ) -> Result<R, Rejection> {
+    ) -> Result<&Arc<Instance>, Rejection> {
         let current = self.by_id.get(&id).ok_or_else(|| Rejection::missing(ResourceKind::Instance, id))?;
         if let Some(generation) = generation.filter(|g| *g != current.generation) {
             return Err(Rejection::Stale(format!(
@@ -267,7 +315,17 @@ impl Instances {
         if current.phase.is_ended() {
             return Err(Rejection::Stale(format!("instance {id} has ended: {}", current.phase)));
         }
-        let mut instance = Instance::clone(current);
+        Ok(current)
+    }
+
+    /// Changes a live instance; see [`Instances::live_one`].
+    pub(crate) fn update<R>(
+        &mut self,
+        id: InstanceId,
+        generation: Option<Generation>,
+        change: impl FnOnce(&mut Instance) -> R,
+    ) -> Result<R, Rejection> {
+        let mut instance = Instance::clone(self.live_one(id, generation)?);
         let answer = change(&mut instance);
         self.by_id.insert(id, Arc::new(instance));
         Ok(answer)

@@ -11,6 +11,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountName, FunctionName};
+use crate::layout::Since;
 use crate::units::{Month, Timestamp};
 
 /// Memory sizes: `Size(n)` has the instances with more than 2ⁿ⁻¹ and at most 2ⁿ MB.
@@ -45,6 +46,9 @@ pub struct Quantities {
     pub burst_mb_ms: u64,
     /// The size of packages multiplied by time.
     pub package_byte_ms: u128,
+    /// The time asleep multiplied by memory.
+    #[serde(with = "Since::<6>")]
+    pub sleep_mb_ms: u64,
 }
 
 impl Quantities {
@@ -54,6 +58,7 @@ impl Quantities {
         self.instance_mb_ms += other.instance_mb_ms;
         self.burst_mb_ms += other.burst_mb_ms;
         self.package_byte_ms += other.package_byte_ms;
+        self.sleep_mb_ms += other.sleep_mb_ms;
     }
 }
 

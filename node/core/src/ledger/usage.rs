@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::AccountName;
+use crate::layout::Since;
 use crate::units::Hour;
 
 /// The invocations of one ledger row. All fields are sums.
@@ -38,7 +39,7 @@ impl Usage {
 /// Time for which instances existed, charged to one account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceTime {
-    /// From launch to end, including start-up.
+    /// From launch to end, including start-up but not sleep.
     pub millis: u64,
     /// `millis` multiplied by the memory of the instances.
     pub memory_mb_ms: u64,
@@ -47,6 +48,12 @@ pub struct InstanceTime {
     /// The start-up time of short-lived instances, charged to the accounts that caused them (the per-invocation
     /// model). Not part of `millis`.
     pub burst_startup_millis: u64,
+    /// The time asleep.
+    #[serde(with = "Since::<6>")]
+    pub sleep_millis: u64,
+    /// `sleep_millis` multiplied by the memory that the instances have when they are awake.
+    #[serde(with = "Since::<6>")]
+    pub sleep_mb_ms: u64,
 }
 
 impl InstanceTime {
@@ -55,6 +62,8 @@ impl InstanceTime {
         self.memory_mb_ms += other.memory_mb_ms;
         self.startup_millis += other.startup_millis;
         self.burst_startup_millis += other.burst_startup_millis;
+        self.sleep_millis += other.sleep_millis;
+        self.sleep_mb_ms += other.sleep_mb_ms;
     }
 }
 

@@ -7,7 +7,8 @@ use super::hosts::Hosts;
 use super::preemption::Victim;
 use crate::functions::{Callee, Function, Payer};
 use crate::ids::{AccountName, FunctionName, InstanceId};
-use crate::instances::{InstanceTotals, Phase};
+use crate::instances::{Instance, InstanceTotals, Phase};
+use crate::sleep::steps;
 use crate::state::ClusterState;
 use crate::units::{Millis, Timestamp};
 use crate::window::Counters;
@@ -15,6 +16,8 @@ use crate::window::Counters;
 /// An instance is idle after this time without requests. If it were shorter, a function that is called once a second
 /// would lose its instance between two calls.
 const IDLE_AFTER: Millis = Millis::from_secs(2);
+/// An instance without requests falls asleep within this time, unless its host has a problem.
+const FALLS_ASLEEP_WITHIN: Millis = Millis::from_secs(5);
 
 /// The data that the plans of all functions share.
 pub(super) struct Context<'a> {
@@ -29,6 +32,8 @@ pub(super) struct Context<'a> {
     pub idle: Option<Vec<Victim>>,
     /// The instances that this plan drains.
     pub draining: BTreeSet<InstanceId>,
+    /// The instances that this plan puts to sleep or wakes.
+    pub switched: BTreeSet<InstanceId>,
     /// The instances that this plan places, by the account whose limits they count towards.
     pub placed: BTreeMap<AccountName, InstanceTotals>,
     /// Accounts whose budget was looked up by this plan.
@@ -41,6 +46,16 @@ pub(super) struct Context<'a> {
 pub(super) struct InstanceActivity {
     pub counters: Counters,
     pub used_at: Option<Millis>,
+    /// The first and the last report about it to this leader.
+    pub known_since: Millis,
+    pub reported_at: Millis,
+}
+
+impl InstanceActivity {
+    /// The time from its last known use until `at`.
+    pub(super) fn idle_for(&self, at: Millis) -> Millis {
+        Millis(at.0.saturating_sub(self.used_at.unwrap_or(self.known_since).0))
+    }
 }
 
 impl<'a> Context<'a> {
@@ -61,29 +76,76 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// The instances that are not in use, beginning with the one that has been idle for longest. Those whose callee
-    /// has waiting requests are left out.
+    /// Whether an instance was ordered to sleep, and can be expected to do so in a moment.
+    pub(super) fn is_falling_asleep(&self, id: InstanceId, instance: &Instance) -> bool {
+        instance.sleep.is_ordered()
+            && self.now.since(instance.sleep.since) < FALLS_ASLEEP_WITHIN
+            && self.hosts.load(id, instance).is_none_or(|load| load.in_flight == 0)
+    }
+
+    /// The instances that are not in use, in the order in which they give up their room: those that can sleep instead of
+    /// stopping, sleepers that are cheapest to lose, and those that have been idle for longest. Those whose callee has waiting
+    /// requests are left out, except for sleepers that cannot wake, which come last.
     pub(super) fn idle_instances(&self, counters: &BTreeMap<InstanceId, InstanceActivity>) -> Vec<Victim> {
         // A new leader does not know yet which instances are in use, so it stops none.
         if !self.hosts.informed(self.elapsed, IDLE_AFTER) {
             return Vec::new();
         }
         let mut idle = Vec::new();
-        for (id, instance) in self.state.instances.live() {
-            let used_at = counters.get(&id).map(|known| known.used_at.unwrap_or_default());
-            let unused = used_at.filter(|at| at.0 + IDLE_AFTER.0 <= self.elapsed.0);
-            let settled = instance.ready_at.is_some_and(|at| self.now.since(at) >= IDLE_AFTER);
-            let in_flight = self.hosts.load(id, instance).map(|load| load.in_flight);
-            if let Some(used_at) = unused
-                && instance.phase == Phase::Ready
-                && settled
-                && in_flight == Some(0)
-                && !self.queues.contains_key(&instance.callee())
-            {
-                idle.push((used_at, Victim::of(id, instance, false)));
+        for (id, instance) in self.state.instances.live().filter(|(_, i)| i.phase == Phase::Ready) {
+            if let Some(rank) = self.rank(id, instance, counters.get(&id)) {
+                let may_sleep = matches!(rank, Rank::FallingAsleep | Rank::CanSleep { .. });
+                idle.push((rank, Victim { may_sleep, ..Victim::of(id, instance, false) }));
             }
         }
-        idle.sort_by_key(|(used_at, victim)| (*used_at, victim.id));
+        idle.sort_by_key(|(rank, victim)| (*rank, victim.id));
         idle.into_iter().map(|(_, victim)| victim).collect()
     }
+
+    /// `None` if the instance is in use.
+    fn rank(&self, id: InstanceId, instance: &Instance, known: Option<&InstanceActivity>) -> Option<Rank> {
+        let (callee, load) = (instance.callee(), self.hosts.load(id, instance));
+        let is_wanted = self.queues.contains_key(&callee);
+        // Its host reports a sleeper only after it has woken it.
+        if instance.sleep.is_asleep() {
+            let is_stuck = || !instance.needed_to_wake().fits(&self.hosts.free(instance.node));
+            let (startup, asleep_for) = (instance.startup()?, self.now.since(instance.sleep.since));
+            return match is_wanted {
+                _ if load.is_some() => None,
+                true => is_stuck().then_some(Rank::Stuck),
+                false => Some(Rank::Asleep {
+                    loss: steps::loss(startup, asleep_for, instance.reserved().memory_mb),
+                }),
+            };
+        }
+        if is_wanted {
+            return None;
+        }
+        if self.is_falling_asleep(id, instance) {
+            return Some(Rank::FallingAsleep);
+        }
+        let used_at = known?.used_at.unwrap_or_default();
+        let settled = instance.ready_at.is_some_and(|at| self.now.since(at) >= IDLE_AFTER);
+        if used_at + IDLE_AFTER > self.elapsed || !settled || load?.in_flight > 0 {
+            return None;
+        }
+        let sleeps = self.state.functions.called(&callee).is_some_and(|called| {
+            called.version.number == instance.version && called.version.spec.scaling.sleep_after.is_some()
+        });
+        Some(if sleeps && instance.sleep.is_awake() {
+            Rank::CanSleep { used_at }
+        } else {
+            Rank::Idle { used_at }
+        })
+    }
+}
+
+/// The order in which instances give up their room.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    FallingAsleep,
+    CanSleep { used_at: Millis },
+    Asleep { loss: u128 },
+    Idle { used_at: Millis },
+    Stuck,
 }

@@ -1,7 +1,8 @@
 //! Plans one callee: asks the autoscaler how many instances it should have, launches missing ones and drains
-//! surplus ones.
+//! surplus ones. [`sleep`] decides which of them are awake.
 
 mod preempt;
+mod sleep;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,16 +17,18 @@ use super::inventory::{Inventory, WantedInstance, count};
 use super::memory::Memory;
 use super::preemption::Preemptions;
 use crate::autoscaler::{self, Demand, ScalingReason, Supply};
-use crate::functions::{Callee, KeepAlive, ResolvedCallee, ScalingPolicy};
+use crate::functions::{Callee, EngineKind, KeepAlive, ResolvedCallee, ScalingPolicy};
 use crate::ids::{AccountName, ChangeId, InstanceId, NodeId};
 use crate::instances::{
     Command as C, DecidedAction, Decision, DrainReason, Inputs, Instance, InstanceTotals, LaunchCause, Phase,
     Trigger,
 };
 use crate::mutant;
+use crate::nodes::Resources;
 use crate::scheduler::{self, Candidate, NoSuitableNode, Requirements};
 use crate::state::Command;
 use crate::units::{Millis, Timestamp};
+use crate::window::Window;
 
 /// The minimum number of commands for a change: the change itself and the record of its reason.
 pub(super) const COMMANDS_MIN: usize = 2;
@@ -48,10 +51,20 @@ pub(super) fn plan(
     if context.is_out_of_budget(&callee.function, called.function) {
         policy = ScalingPolicy { min: 0, keep_alive: KeepAlive::Fixed(Millis::ZERO), ..policy };
     }
-    let policy = &policy;
     let inventory = Inventory::take(context, callee, called);
     let known = FunctionMemory::of(&mut memory.callees, callee, policy.window, context.elapsed);
     known.last_active = context.elapsed;
+    let history = context.state.idle_histories.get(callee.function.as_str()).filter(|_| !called.by_version);
+    let times = known.times(&policy, history, inventory.startup());
+    if let Some(times) = times {
+        policy.keep_alive = KeepAlive::Fixed(times.stop_after);
+        // Otherwise the work before the sleep would wake all instances after the next request.
+        let mut ready = inventory.staying_ready.iter().chain(&inventory.leaving_ready);
+        if inventory.ready() > 0 && ready.all(|m| m.instance.sleep.is_asleep() && m.in_flight == 0) {
+            known.window = Window::new(policy.window);
+        }
+    }
+    let policy = &policy;
     let unused = |m: &WantedInstance<'_>| {
         let young = m.instance.ready_at.is_some_and(|at| context.now.since(at) < UNUSED_GRACE);
         // An instance that was launched in advance was not launched for a request.
@@ -106,8 +119,11 @@ pub(super) fn plan(
         room,
         commands,
     };
-    let launched = planner.launch(known);
+    let launched = if planner.make_room_to_wake() { 0 } else { planner.launch(known) };
     planner.drain(launched);
+    if let Some(times) = times {
+        planner.sleep_or_wake(known, policy, times, &demand, request_pending);
+    }
     planner.commands
 }
 
@@ -119,7 +135,8 @@ pub(super) fn policy(called: ResolvedCallee<'_>, now: Timestamp) -> ScalingPolic
 }
 
 /// The number of staying instances that the function should have. If the function is idle, leaving instances are
-/// replaced only up to the minimum; but if launches fail, all that serve are kept.
+/// replaced only up to the minimum; but if launches fail, all that serve are kept. Sleepers are idle by design, so they are
+/// replaced.
 fn target(
     policy: &ScalingPolicy,
     called: ResolvedCallee<'_>,
@@ -129,6 +146,7 @@ fn target(
     decision: autoscaler::Decision,
 ) -> u32 {
     let quiet = demand.informed
+        && policy.sleep_after.is_none()
         && demand.idle_for.is_some()
         && autoscaler::needed(policy, demand, supply) == 0
         && called.health.consecutive_failures == 0;
@@ -273,7 +291,8 @@ impl FunctionPlanner<'_, '_> {
             free: host
                 .free
                 .minus(self.preemptions.reserved_for_others(self.context.state, *id, self.callee))
-                .min(owner_room),
+                .min(owner_room)
+                .min(self.room_in_engine(*id, host)),
             has_image: image
                 .as_ref()
                 .is_none_or(|image| host.latest.is_some_and(|latest| latest.report.images.contains(image))),
@@ -282,6 +301,14 @@ impl FunctionPlanner<'_, '_> {
             failures: failures.get(id).copied().unwrap_or(0),
         };
         self.context.hosts.by_id.iter().map(candidate).collect()
+    }
+
+    /// No memory if the node's engine holds no further instance, however small its sleepers are.
+    fn room_in_engine(&self, id: NodeId, host: &Host<'_>) -> Resources {
+        let limit =
+            host.node.engine_for(&self.called.version.spec.source).and_then(EngineKind::instances_max);
+        let is_full = limit.is_some_and(|max| self.context.state.instances.count_on(id) >= max);
+        Resources { memory_mb: if is_full { 0 } else { u64::MAX }, cpu_millis: u64::MAX }
     }
 
     /// The account whose limits apply to the function.
@@ -396,6 +423,8 @@ impl FunctionPlanner<'_, '_> {
             ScalingReason::Idle => DrainReason::Idle,
             ScalingReason::NotExpected => DrainReason::NotExpected,
             ScalingReason::AboveMaximum => DrainReason::AboveMaximum,
+            // They sleep instead.
+            _ if self.called.version.spec.scaling.sleep_after.is_some() => return,
             _ => DrainReason::LowUtilization,
         };
         for member in surplus {

@@ -8,8 +8,10 @@ use super::demand::Queue;
 use super::idle_recorder::{IdleRecorder, PredictionCache};
 use super::inventory::Inventory;
 use crate::autoscaler::Demand;
-use crate::functions::{Callee, KeepAlive, ResolvedCallee};
-use crate::units::Millis;
+use crate::functions::{Callee, KeepAlive, ResolvedCallee, ScalingPolicy};
+use crate::idle_histogram::IdleHistory;
+use crate::sleep::times::Times;
+use crate::units::{Millis, Timestamp};
 use crate::window::Window;
 
 /// A reason for not launching is recorded again if it has not applied for this long.
@@ -22,6 +24,10 @@ pub(super) struct FunctionMemory {
     pub window: Window,
     /// Since when fewer instances would be enough.
     calm_since: Option<Millis>,
+    /// The same for the instances that are awake.
+    awake_calm_since: Option<Millis>,
+    /// The last times of a callee that sleeps, and what they were computed from.
+    times: Option<(TimesInput, Times)>,
     /// When a request last waited or was served.
     pub last_request: Millis,
     /// When the function was last planned.
@@ -33,6 +39,9 @@ pub(super) struct FunctionMemory {
     pub recent_work: RecentWork,
     pub concurrency_histogram: ConcurrencyHistogram,
 }
+
+/// The policy's two settings, the time of the idle times, and the start-up.
+type TimesInput = (KeepAlive, KeepAlive, Option<Timestamp>, Millis);
 
 /// The last recorded reason for not launching a wanted instance.
 #[derive(Clone, Debug)]
@@ -53,6 +62,8 @@ impl FunctionMemory {
         let known = all.entry(callee.clone()).or_insert_with(|| FunctionMemory {
             window: Window::new(span),
             calm_since: None,
+            awake_calm_since: None,
+            times: None,
             last_request: elapsed,
             last_active: elapsed,
             mean_duration: None,
@@ -85,7 +96,10 @@ impl FunctionMemory {
         let at = context.elapsed;
         let name = &callee.function;
         let history = context.state.idle_histories.get(name.as_str());
-        let adaptive = called.scaling().keep_alive == KeepAlive::Adaptive;
+        let policy = called.scaling();
+        let adaptive = policy.is_adaptive();
+        // A callee that sleeps gets its keep-alive from `times`.
+        let predicts = adaptive && policy.sleep_after.is_none();
         let has_requests = queue.waiting > 0 || inventory.in_flight > 0;
         if has_requests && adaptive {
             self.idle_recorder.record(context.now, context.now, history);
@@ -99,8 +113,8 @@ impl FunctionMemory {
         };
         let idle_for = (!has_requests && !request_pending).then(idle_for);
         let prediction =
-            idle_for.filter(|_| adaptive).map(|idle_for| predictions.prediction(name, history, idle_for));
-        let kept = if adaptive { self.kept(context, called, queue, inventory, used) } else { 0 };
+            idle_for.filter(|_| predicts).map(|idle_for| predictions.prediction(name, history, idle_for));
+        let kept = if predicts { self.kept(context, called, queue, inventory, used) } else { 0 };
         self.mean_duration = self.window.mean_duration(at).or(self.mean_duration);
         Demand {
             busy_milli_slots: self.window.busy_milli_slots(at),
@@ -132,8 +146,27 @@ impl FunctionMemory {
     }
 
     pub(super) fn calm_for(&mut self, calm: bool, elapsed: Millis) -> Millis {
-        self.calm_since = if calm { self.calm_since.or(Some(elapsed)) } else { None };
-        self.calm_since.map_or(Millis::ZERO, |since| Millis(elapsed.0 - since.0))
+        lasted(&mut self.calm_since, calm, elapsed)
+    }
+
+    pub(super) fn awake_calm_for(&mut self, calm: bool, elapsed: Millis) -> Millis {
+        lasted(&mut self.awake_calm_since, calm, elapsed)
+    }
+
+    /// When instances sleep and stop. `None` if they never sleep.
+    pub(super) fn times(
+        &mut self,
+        policy: &ScalingPolicy,
+        history: Option<&IdleHistory>,
+        startup: Millis,
+    ) -> Option<Times> {
+        let sleep_after = policy.sleep_after?;
+        let input = (sleep_after, policy.keep_alive, history.map(|history| history.last_request_at), startup);
+        if self.times.is_none_or(|(known, _)| known != input) {
+            let idle = history.map(|history| &history.idle);
+            self.times = Some((input, Times::of(sleep_after, policy.keep_alive, idle, startup)));
+        }
+        self.times.map(|(_, times)| times)
     }
 
     /// Whether this reason should be recorded now.
@@ -154,4 +187,10 @@ impl FunctionMemory {
         }
         is_new
     }
+}
+
+/// How long a condition has held without interruption.
+fn lasted(since: &mut Option<Millis>, holds: bool, elapsed: Millis) -> Millis {
+    *since = if holds { since.or(Some(elapsed)) } else { None };
+    since.map_or(Millis::ZERO, |since| Millis(elapsed.0 - since.0))
 }

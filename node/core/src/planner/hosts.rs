@@ -74,6 +74,10 @@ impl<'a> Hosts<'a> {
         self.loads.get(&id).filter(|(node, _)| *node == instance.node).map(|(_, load)| *load)
     }
 
+    pub(super) fn free(&self, node: NodeId) -> Resources {
+        self.by_id.get(&node).map_or_else(Resources::default, |host| host.free)
+    }
+
     pub(super) fn is_reporting(&self, node: NodeId) -> bool {
         self.by_id.get(&node).is_some_and(|host| host.latest.is_some())
     }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::context::Context;
 use crate::autoscaler::Supply;
 use crate::functions::{Callee, ResolvedCallee};
-use crate::ids::InstanceId;
+use crate::ids::{InstanceId, NodeId};
 use crate::instances::{Command, Instance, Phase, Trigger};
-use crate::nodes::Condition;
+use crate::nodes::{Condition, Resources};
 use crate::units::Millis;
 
 /// If an agent does not report a start-up timeout within this time, the leader does.
@@ -22,7 +22,7 @@ pub(super) struct WantedInstance<'a> {
 }
 
 /// *Staying* instances have the current version and are on a node that is not draining. *Leaving* ones serve requests
-/// until they are replaced.
+/// until they are replaced. Sleepers are among the ready ones.
 #[derive(Default)]
 pub(super) struct Inventory<'a> {
     pub staying_ready: Vec<WantedInstance<'a>>,
@@ -35,6 +35,10 @@ pub(super) struct Inventory<'a> {
     /// Ready instances on reporting nodes.
     pub serving: u32,
     pub in_flight: u32,
+    /// Staying sleepers whose nodes have no room to wake them. They do not count as serving.
+    pub stuck: Vec<WantedInstance<'a>>,
+    /// What is left on each node after the other sleepers have woken.
+    room: BTreeMap<NodeId, Resources>,
     /// Commands for instances that did not become ready in time and whose agent has not reported it.
     pub overdue: Vec<Command>,
 }
@@ -72,14 +76,20 @@ impl<'a> Inventory<'a> {
         let load = context.hosts.load(id, instance);
         let in_flight = load.map_or(0, |load| load.in_flight);
         let ready = instance.phase == Phase::Ready;
+        // If a sleeper is in its host's report, the host has woken it.
+        let is_stuck =
+            ready && instance.sleep.is_asleep() && !self.take_room(context, instance) && load.is_none();
         if ready {
             self.in_flight += in_flight;
-            if context.hosts.is_reporting(instance.node) {
+            if context.hosts.is_reporting(instance.node) && !is_stuck {
                 self.serving += 1;
                 self.idle_slots += instance.concurrency.saturating_sub(in_flight);
             }
         }
         let stays = instance.version == called.version.number && condition == Condition::Ready;
+        if stays && is_stuck {
+            self.stuck.push(WantedInstance { id, instance, in_flight });
+        }
         let group = match (stays, ready) {
             (true, true) => &mut self.staying_ready,
             (true, false) => &mut self.staying_launching,
@@ -87,6 +97,22 @@ impl<'a> Inventory<'a> {
             (false, false) => &mut self.leaving_launching,
         };
         group.push(WantedInstance { id, instance, in_flight });
+    }
+
+    fn take_room(&mut self, context: &Context<'_>, sleeper: &Instance) -> bool {
+        let room = self.room.entry(sleeper.node).or_insert_with(|| context.hosts.free(sleeper.node));
+        let fits = sleeper.needed_to_wake().fits(room);
+        if fits {
+            *room = room.minus(sleeper.needed_to_wake());
+        }
+        fits
+    }
+
+    /// The start-up time of the newest ready instance. Zero if there is none.
+    pub(super) fn startup(&self) -> Millis {
+        let newest =
+            self.staying_ready.iter().chain(&self.leaving_ready).max_by_key(|m| m.instance.generation);
+        newest.and_then(|m| m.instance.startup()).unwrap_or_default()
     }
 
     pub(super) fn staying(&self) -> u32 {

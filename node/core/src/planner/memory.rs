@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::canaries::Canaries;
 use super::context::{Context, InstanceActivity};
+use super::dormant::Dormant;
 use super::function_memory::FunctionMemory;
 use super::hosts::{Limits, NodeMemory};
 use super::idle_recorder::{CHECK_EVERY, PredictionCache};
@@ -21,6 +22,10 @@ use crate::window::Counters;
 const DROP_AFTER: Millis = Millis::from_secs(600);
 /// The same, if the memory has a histogram of instances that were in use at the same time.
 const DROP_HISTOGRAM_AFTER: Millis = IDLE_MAX;
+/// Hosts do not report sleepers. If an instance that has slept was not in a report for longer than this, it was asleep.
+const REPORT_GAP_MAX: Millis = Millis::from_secs(2);
+/// The time that the first report after such a gap covers, at least.
+const WOKEN_FOR: Millis = Millis(250);
 
 /// What the leader remembers between plans. It is not replicated: a new leader begins with an empty one.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +45,7 @@ pub struct Memory {
     /// Whether the last plan has reached its limit.
     pub(super) full: bool,
     pub(super) canaries: Canaries,
+    pub(super) dormant: Dormant,
 }
 
 impl Memory {
@@ -88,13 +94,20 @@ impl Memory {
         let now = Counters::from(load);
         let at = Millis(context.elapsed.0.saturating_sub(age.0));
         let before = self.counters.get(&load.instance).copied();
-        let delta = now.since(before.map(|before| before.counters), policy.window);
+        let mut delta = now.since(before.map(|before| before.counters), policy.window);
+        let has_slept = instance.sleep.round > 0;
+        if has_slept && delta.ready_ms > REPORT_GAP_MAX.0 {
+            delta.ready_ms = delta.busy_ms.clamp(WOKEN_FOR.0, delta.ready_ms);
+        }
         known.window.add(at, delta, instance.concurrency);
-        let served = delta.busy_ms > 0 || delta.completed > 0;
+        // A new leader first hears of a sleeper when it has woken.
+        let served = delta.busy_ms > 0 || delta.completed > 0 || has_slept && before.is_none();
         let used_at = (load.in_flight > 0 || served).then_some(at);
         known.last_request = known.last_request.max(used_at.unwrap_or_default());
         let used_at = used_at.max(before.and_then(|before| before.used_at));
-        self.counters.insert(load.instance, InstanceActivity { counters: now, used_at });
+        let known_since = before.map_or(at, |before| before.known_since);
+        self.counters
+            .insert(load.instance, InstanceActivity { counters: now, used_at, known_since, reported_at: at });
         if policy.keep_alive == KeepAlive::Adaptive && delta.ready_ms > 0 {
             // The busy time is limited to that of all slots, as in the window.
             let busy_ms =
@@ -102,7 +115,7 @@ impl Memory {
             known.recent_work.add(at, busy_ms, delta.ready_ms);
         }
         // In the first report that a new leader gets, the work may have been done long ago.
-        if policy.keep_alive == KeepAlive::Adaptive && (load.in_flight > 0 || served && before.is_some()) {
+        if policy.is_adaptive() && (load.in_flight > 0 || served && before.is_some()) {
             let until = Timestamp(context.now.0.saturating_sub(age.0));
             // The request came at some time since the previous report.
             let from = Timestamp(until.0.saturating_sub(delta.ready_ms));

@@ -13,6 +13,7 @@
 //! * [`memory`] is what the leader remembers between plans, and [`function_memory`] the part of one callee. For an
 //!   adaptive keep-alive this includes its idle times ([`idle_recorder`]) and how many instances were in use at the
 //!   same time ([`concurrency_histogram`]).
+//! * [`dormant`] lets most plans skip the callees whose instances all sleep.
 //! * [`canaries`] takes versions out of aliases that fail too often.
 //! * [`context`] is the data that the plans of all callees of one run share.
 
@@ -20,6 +21,7 @@ mod canaries;
 mod concurrency_histogram;
 mod context;
 mod demand;
+mod dormant;
 mod function;
 mod function_memory;
 mod hosts;
@@ -70,47 +72,65 @@ pub fn plan(
         queues: &queues,
         idle: None,
         draining: BTreeSet::new(),
+        switched: BTreeSet::new(),
         placed: BTreeMap::new(),
         out_of_budget: BTreeMap::new(),
         ids,
     };
     memory.measure(&context);
-    commands.extend(memory.commit_idle_times(state, elapsed, now));
+    let not_dormant = memory.dormant.others(state, elapsed);
+    let plans_all = not_dormant.is_none();
+    if plans_all {
+        commands.extend(memory.commit_idle_times(state, elapsed, now));
+    }
     commands.extend(memory.canaries.judge(state, observed, now, context.ids));
     let expected = memory.predictions.expected(state, elapsed, now);
-    let mut callees = active(state, &queues, &expected, now);
+    let mut callees = active(state, not_dormant, &queues, &expected, now);
     // Callees whose requests have waited longest come first. Among equal ones, begin where the last plan stopped.
     let resume_at = memory.resume_at.take();
     callees.sort_by_key(|callee| {
         let waited = queues.get(callee).map_or(0, |queue| queue.oldest_ms);
         (Reverse(waited), resume_at.as_ref().is_some_and(|first| callee < first))
     });
-    memory.drop_unused(state, &callees, elapsed);
+    if plans_all {
+        memory.drop_unused(state, &callees, elapsed);
+        memory.dormant.begin(state, elapsed);
+    }
     memory.full = false;
     for callee in &callees {
         let room = COMMANDS_MAX.saturating_sub(commands.len()).min(COMMANDS_PER_FUNCTION_MAX);
         if room < function::COMMANDS_MIN {
             memory.resume_at = Some(callee.clone());
             memory.full = true;
+            memory.dormant.forget();
             break;
         }
         let queue = queues.get(callee).cloned().unwrap_or_default();
         let planned = function::plan(&mut context, callee, &queue, memory, room);
         memory.full |= planned.len() + function::COMMANDS_MIN > room;
+        if plans_all {
+            memory.dormant.add(state, callee, planned.is_empty() && queue.waiting == 0);
+        }
         commands.extend(planned);
     }
     commands
 }
 
 /// The callees to plan, in order: those with live instances, waiting requests, a minimum or an expected request, and
-/// those that should show whether they start.
+/// those that should show whether they start. `not_dormant`: if given, it replaces the search of the state.
 fn active(
     state: &ClusterState,
+    not_dormant: Option<Vec<Callee>>,
     queues: &BTreeMap<Callee, demand::Queue>,
     expected: &[&FunctionName],
     now: Timestamp,
 ) -> Vec<Callee> {
     let mut callees: BTreeSet<Callee> = queues.keys().cloned().collect();
+    callees.extend(expected.iter().map(|name| Callee::from((*name).clone())));
+    if let Some(not_dormant) = not_dormant {
+        callees.extend(not_dormant);
+        return callees.into_iter().collect();
+    }
     for (name, function) in state.functions.iter() {
         let versions = function.aliases().values().flat_map(|alias| alias.weights.keys().copied().map(Some));
         for version in std::iter::once(None).chain(versions) {
@@ -121,7 +141,6 @@ fn active(
     }
     let live = state.instances.live().map(|(_, instance)| instance.callee());
     callees.extend(live.filter(|callee| state.functions.called(callee).is_some()));
-    callees.extend(expected.iter().map(|name| Callee::from((*name).clone())));
     callees.into_iter().collect()
 }
 

@@ -23,7 +23,10 @@ pub(super) struct Victim {
     pub callee: Callee,
     pub node: NodeId,
     pub version: u64,
+    /// What it reserves.
     pub resources: Resources,
+    /// Whether it is put to sleep first. If that does not free enough, a later plan stops it.
+    pub may_sleep: bool,
     /// Whether it is an old version of the callee that needs the room. It still serves requests, so it is stopped
     /// only if idle instances are not enough.
     pub serves: bool,
@@ -31,8 +34,16 @@ pub(super) struct Victim {
 
 impl Victim {
     pub(super) fn of(id: InstanceId, instance: &Instance, serves: bool) -> Self {
-        let Instance { node, version, resources, .. } = *instance;
-        Victim { id, callee: instance.callee(), node, version, resources, serves }
+        let (Instance { node, version, .. }, resources) = (instance, instance.reserved());
+        Victim {
+            id,
+            callee: instance.callee(),
+            node: *node,
+            version: *version,
+            resources,
+            may_sleep: false,
+            serves,
+        }
     }
 }
 
@@ -47,6 +58,8 @@ pub(super) struct Preemption {
     replaces: bool,
     /// The new instance. If its launch fails, the room is needed again.
     placed: Option<InstanceId>,
+    /// The sleeper that gets the room, in place of a new instance.
+    wakes: Option<InstanceId>,
     free_since: Option<Millis>,
 }
 
@@ -59,6 +72,11 @@ impl Preemptions {
     pub(super) fn drop_finished(&mut self, state: &ClusterState, elapsed: Millis) {
         self.0.retain(|callee, preemption| {
             let exists = state.functions.called(callee).is_some();
+            let is_asleep =
+                |id| is_live(state, id) && state.instances.get(id).is_some_and(|i| i.sleep.is_asleep());
+            if preemption.wakes.is_some_and(|id| !is_asleep(id)) {
+                return false;
+            }
             match preemption.placed.and_then(|id| state.instances.get(id)).map(|placed| placed.phase) {
                 Some(phase) if phase.is_launching() => return exists,
                 Some(Phase::Ready | Phase::Draining | Phase::Stopped) => return false,
@@ -83,8 +101,15 @@ impl Preemptions {
     ) {
         self.0.insert(
             callee.clone(),
-            Preemption { node, need, victims, replaces, placed: None, free_since: None },
+            Preemption { node, need, victims, replaces, placed: None, wakes: None, free_since: None },
         );
+    }
+
+    /// The room that is being made for a callee is for this sleeper.
+    pub(super) fn give_to_sleeper(&mut self, callee: &Callee, sleeper: InstanceId) {
+        if let Some(preemption) = self.0.get_mut(callee) {
+            preemption.wakes = Some(sleeper);
+        }
     }
 
     /// Records the placement of the new instance. Returns whether it replaces instances of the same callee.
@@ -129,7 +154,7 @@ impl Preemptions {
             let live = preemption.victims.iter().chain(&preemption.placed).filter(|id| is_live(state, **id));
             let live =
                 live.filter_map(|id| state.instances.get(*id)).filter(|instance| instance.node == node);
-            sum.plus(live.fold(preemption.need, |left, instance| left.minus(instance.resources)))
+            sum.plus(live.fold(preemption.need, |left, instance| left.minus(instance.reserved())))
         })
     }
 }
@@ -151,6 +176,10 @@ pub(super) fn beyond_minimum(
         if victim.node != node || draining.contains(&victim.id) {
             return false;
         }
+        // Sleepers count towards the minimum.
+        if victim.may_sleep {
+            return true;
+        }
         let left = left.entry(victim.callee.clone()).or_insert_with(|| {
             let all = state.instances.serving(&victim.callee);
             let stay = all.filter(|(id, instance)| instance.phase == Phase::Ready && !draining.contains(id));
@@ -169,7 +198,11 @@ pub(super) fn beyond_minimum(
 pub(super) fn select(free: Resources, need: Resources, candidates: &[Victim]) -> Option<Vec<Victim>> {
     let fits =
         |victims: &[Victim]| need.fits(&victims.iter().fold(free, |sum, victim| sum.plus(victim.resources)));
-    let count = (0..=candidates.len()).find(|count| fits(&candidates[..*count]))?;
+    let sums = candidates.iter().scan(free, |sum, victim| {
+        *sum = sum.plus(victim.resources);
+        Some(*sum)
+    });
+    let count = std::iter::once(free).chain(sums).position(|sum| need.fits(&sum))?;
     let mut victims = candidates[..count].to_vec();
     let mut at = 0;
     while at < victims.len() {
@@ -209,6 +242,7 @@ mod tests {
                     node: NodeId(1),
                     version: 1,
                     resources: memory(*mb),
+                    may_sleep: false,
                     serves: false,
                 })
                 .collect();

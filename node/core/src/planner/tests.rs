@@ -4,6 +4,7 @@ mod full;
 mod health;
 mod known_defects;
 mod placement;
+mod sleep;
 mod versions;
 mod world;
 

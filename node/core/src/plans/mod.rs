@@ -75,6 +75,7 @@ impl Default for Plans {
             package_gib_month: price("0.10"),
             memory_sizes: Vec::new(),
             minimum: Decimal::ZERO,
+            sleep_gib_second: Decimal::ZERO,
         };
         let per_invocation = Prices {
             model: Model::PerInvocation,

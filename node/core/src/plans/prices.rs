@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Decimal;
+use crate::layout::Since;
 use crate::rejection::InvalidSpec;
 
 /// Tiers of one price, and prices of memory sizes, in one plan.
@@ -33,6 +34,9 @@ pub struct Prices {
     pub memory_sizes: Vec<MemorySize>,
     /// The least that a month costs.
     pub minimum: Decimal,
+    /// The price of a GiB of a sleeping instance for a second, with either model.
+    #[serde(with = "Since::<6>")]
+    pub sleep_gib_second: Decimal,
 }
 
 /// A price that depends on how much the account has used in the month.
@@ -131,6 +135,7 @@ impl fmt::Display for Prices {
         }
         for (name, price) in [
             ("burst_startup_gib_second", self.burst_startup_gib_second),
+            ("sleep_gib_second", self.sleep_gib_second),
             ("package_gib_month", self.package_gib_month),
             ("minimum", self.minimum),
         ] {

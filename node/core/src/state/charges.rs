@@ -50,7 +50,7 @@ impl ClusterState {
         for (_, instance) in self.instances.live() {
             let memory_mb = instance.resources.memory_mb;
             let mut add = |(period, quantities): (Timestamp, Quantities)| {
-                if quantities.instance_mb_ms > 0 {
+                if quantities != Quantities::default() {
                     add(period, Some(instance.function.clone()), Size::of(memory_mb), quantities);
                 }
             };
@@ -63,7 +63,7 @@ impl ClusterState {
                 own.flat_map(|charge| self.charge_by_price(instance, &charge, now)).for_each(add);
             } else if let millis @ 1.. = billing::share(instance, account, now) {
                 let from = billing::priced_from(instance, account);
-                self.time_by_price(account, from, now, millis, memory_mb).for_each(&mut add);
+                self.time_by_price(account, from, now, millis, instance).for_each(&mut add);
             }
         }
         if let Some(stored) = billable.stored().get(account) {
@@ -81,12 +81,14 @@ impl ClusterState {
         from: Timestamp,
         to: Timestamp,
         millis: u64,
-        memory_mb: u64,
+        instance: &Instance,
     ) -> impl Iterator<Item = (Timestamp, Quantities)> + use<> {
         // An hour before the first call is charged at the prices of the first call.
         let to = to.max(Timestamp(from.0 + 1));
-        self.plans.split(account, from, to, millis).map(move |(period, millis)| {
-            (period, Quantities { instance_mb_ms: millis * memory_mb, ..Quantities::default() })
+        let (memory_mb, is_asleep) = (instance.resources.memory_mb, instance.sleep.is_asleep());
+        self.plans.split(account, from, to, millis).map(move |(period, millis)| match is_asleep {
+            true => (period, Quantities { sleep_mb_ms: millis * memory_mb, ..Quantities::default() }),
+            false => (period, Quantities { instance_mb_ms: millis * memory_mb, ..Quantities::default() }),
         })
     }
 
@@ -122,7 +124,8 @@ impl ClusterState {
     ) -> impl Iterator<Item = (Timestamp, Quantities)> + use<> {
         let from = charge.hour.start().max(billing::priced_from(instance, &charge.account));
         let to = charge.hour.next().start().min(until);
-        self.time_by_price(&charge.account, from, to, charge.time.millis, instance.resources.memory_mb)
+        let millis = charge.time.millis + charge.time.sleep_millis;
+        self.time_by_price(&charge.account, from, to, millis, instance)
     }
 
     /// Charges an instance that its callers share until the start of today, before a new call changes their shares.

@@ -113,6 +113,12 @@ impl Command {
             Command::Services(services::Command::Put { .. } | services::Command::Delete { .. })
             | Command::Functions(functions::Command::PassProbe { .. }) => Version(4),
             Command::Functions(functions::Command::RecordReuse { .. }) => Version(5),
+            Command::Instances(
+                instances::Command::Sleep { .. }
+                | instances::Command::Wake { .. }
+                | instances::Command::MarkAsleep { .. }
+                | instances::Command::MarkAwake { .. },
+            ) => Version(6),
             Command::By { command, .. } => command.variant_version(),
             // Members that support version `to` may still run the previous one when this command is written.
             Command::Version(version::Command::Raise { to }) => to.previous(),

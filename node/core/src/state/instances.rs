@@ -11,6 +11,7 @@ use crate::instances::{Command, DrainReason, Instance, InstanceTotals, LaunchCau
 use crate::ledger::Interval;
 use crate::nodes::{Condition, Resources};
 use crate::rejection::{Rejection, ResourceKind};
+use crate::sleep::Sleep;
 use crate::units::Timestamp;
 use crate::version::Version;
 
@@ -49,6 +50,14 @@ impl ClusterState {
                 }
                 Ok(Reply::Done)
             }
+            Command::Sleep { instance, round, if_completed } => {
+                self.order_sleep(*instance, *round, *if_completed)
+            }
+            Command::Wake { instance, round } => self.order_wake(*instance, *round),
+            Command::MarkAsleep { instance, round, resident_mb } => {
+                self.mark_asleep(*instance, *round, *resident_mb)
+            }
+            Command::MarkAwake { instance, round } => self.mark_awake(*instance, *round),
         }
     }
 
@@ -117,6 +126,7 @@ impl ClusterState {
             drain_reason: None,
             by_version,
             charged_until: None,
+            sleep: Sleep::default(),
         };
         self.packages.replace_uses(&[], instance.package.as_slice(), self.clock);
         Ok(Reply::Placed { generation: self.instances.place(id, instance) })
@@ -217,7 +227,7 @@ impl ClusterState {
     }
 
     /// Ends an instance: frees its resources, charges its time and updates the launch health of its function.
-    fn end(
+    pub(super) fn end(
         &mut self,
         id: InstanceId,
         generation: Option<Generation>,
@@ -226,8 +236,9 @@ impl ClusterState {
         observed: Option<String>,
         at: Timestamp,
     ) -> CommandResult {
-        let placed_at = self.instances.get(id).map_or(at, |instance| instance.placed_at);
-        let now = at.max(placed_at).min(self.clock);
+        // Its time until it last fell asleep or woke is in the ledger already.
+        let earliest = self.instances.get(id).map_or(at, |i| i.placed_at.max(i.sleep.since));
+        let now = at.max(earliest).min(self.clock);
         let had_recovered = self.version >= RECOVERY_APPLIED_FROM
             && self.instances.get(id).is_some_and(|instance| {
                 let judged = self.judged_by(instance);
@@ -236,7 +247,7 @@ impl ClusterState {
                 })
             });
         let ended = self.instances.end(id, generation, phase, reason, observed, now)?;
-        self.nodes.release(ended.node, ended.resources);
+        self.nodes.release(ended.node, ended.reserved());
         self.packages.replace_uses(ended.package.as_slice(), &[], now);
         self.charge(&ended, now);
         self.charge_burst(&ended, now);

@@ -47,7 +47,7 @@ impl ClusterState {
     fn budget_for_time(&self, account: &AccountName) -> Option<Budget> {
         let budget = self.accounts.get(account.as_str())?.limits.budget?;
         let prices = self.plans.of(account, self.clock).1.prices.at(self.clock);
-        (prices.model == Model::InstanceTime).then_some(budget)
+        (prices.model == Model::InstanceTime || !prices.sleep_gib_second.is_zero()).then_some(budget)
     }
 
     /// Whether instances for which an account pays must stop because its budget is used up.
@@ -90,7 +90,8 @@ impl ClusterState {
             Model::PerInvocation => time_is_charged || !prices.burst_startup_gib_second.is_zero(),
             Model::InstanceTime => time_is_charged && self.functions.iter().any(pays_for),
         };
-        !prices.million_invocations.is_charged() && !pays_for_time
+        let pays_for_sleep = !prices.sleep_gib_second.is_zero() && self.functions.iter().any(pays_for);
+        !prices.million_invocations.is_charged() && !pays_for_time && !pays_for_sleep
     }
 
     /// Whether a call costs an account more if it takes longer.

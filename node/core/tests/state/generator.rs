@@ -85,6 +85,8 @@ pub(crate) enum Step {
     MarkStarting(u64, RelativeNumber),
     MarkReady(u64, RelativeNumber),
     ObserveStart(u64, RelativeNumber),
+    /// The next step of an instance's sleep, by the leader or its host.
+    Sleep(u64, bool),
     MarkFailed(u64, RelativeNumber),
     MarkStopped(u64, RelativeNumber),
     Drain(u64, u8),
@@ -240,6 +242,7 @@ fn step() -> impl Strategy<Value = Step> {
         5 => (instance.clone(), aim.clone()).prop_map(|(i, aim)| Step::MarkStarting(i, aim)),
         24 => (instance.clone(), aim.clone()).prop_map(|(i, aim)| Step::MarkReady(i, aim)),
         2 => (instance.clone(), aim.clone()).prop_map(|(i, aim)| Step::ObserveStart(i, aim)),
+        24 => (instance.clone(), any::<bool>()).prop_map(|(i, by_host)| Step::Sleep(i, by_host)),
         3 => (instance.clone(), aim.clone()).prop_map(|(i, aim)| Step::MarkFailed(i, aim)),
         8 => (instance.clone(), aim.clone()).prop_map(|(i, aim)| Step::MarkStopped(i, aim)),
         5 => (instance.clone(), 0..6_u8).prop_map(|(i, reason)| Step::Drain(i, reason)),
@@ -443,6 +446,17 @@ pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
             let (instance, generation) = fenced(i, aim);
             Command::Instances(Instances::MarkReady { instance, generation })
         }
+        Step::Sleep(i, by_host) => {
+            let instance = instance_id(state, i);
+            let sleep = state.instances.get(instance).map(|known| known.sleep).unwrap_or_default();
+            let round = sleep.round;
+            Command::Instances(match () {
+                () if sleep.is_awake() => Instances::Sleep { instance, round: round + 1, if_completed: None },
+                () if sleep.is_ordered() => Instances::MarkAsleep { instance, round, resident_mb: 20 },
+                () if by_host => Instances::MarkAwake { instance, round },
+                () => Instances::Wake { instance, round },
+            })
+        }
         Step::ObserveStart(i, aim) => {
             let (instance, generation) = fenced(i, aim);
             let observed = "nothing accepts connections at port 8080".into();
@@ -572,6 +586,7 @@ pub(crate) fn prices(choice: u8) -> Prices {
             package_gib_month: price("0"),
             memory_sizes: Vec::new(),
             minimum: price("0"),
+            sleep_gib_second: price("0"),
         };
     }
     let calls = TieredPrice {
@@ -587,6 +602,7 @@ pub(crate) fn prices(choice: u8) -> Prices {
         package_gib_month: price("0.1"),
         memory_sizes: vec![MemorySize { above_mb: 128, gib_second: price("0.001") }],
         minimum: price(["0", "0", "0.001", "3"][usize::from(choice)]),
+        sleep_gib_second: price(["0", "0.00002", "0.0000001", "0"][usize::from(choice)]),
     }
 }
 

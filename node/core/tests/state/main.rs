@@ -135,7 +135,7 @@ fn the_generator_covers_the_interesting_cases() {
 
     let mut runner = TestRunner::deterministic();
     let (mut accepted, mut refused, mut ended, mut live, mut rows, mut placed) = (0, 0, 0, 0, 0, 0);
-    let mut rolled_up = 0;
+    let (mut rolled_up, mut slept) = (0, 0);
     for _ in 0..100 {
         let drafts = drafts().new_tree(&mut runner).unwrap().current();
         let (entries, state) = log(&drafts);
@@ -148,6 +148,7 @@ fn the_generator_covers_the_interesting_cases() {
         placed += state.instances.last_generation().0;
         ended += state.instances.iter().filter(|(_, i)| i.phase.is_ended()).count();
         live += state.instances.live().count();
+        slept += state.ledger.billable().rows().values().filter(|sums| sums.sleep_mb_ms > 0).count();
         rows += state.ledger.instance_time().len();
         rolled_up += state.ledger.rollups().days().len() + state.ledger.rollups().months().len();
     }
@@ -155,6 +156,7 @@ fn the_generator_covers_the_interesting_cases() {
         "{accepted} accepted, {refused} refused, {placed} placed, {ended} ended, {live} live, {rows} rows, \
          {rolled_up} rolled up"
     );
+    assert!(slept > 5, "{slept} rows have sleep");
     assert!(rolled_up > 50, "{rolled_up} rows were rolled up");
     assert!(accepted > 2000 && refused > 500, "{accepted} accepted, {refused} refused");
     assert!(placed > 200 && ended > 100 && live > 20 && rows > 100, "{placed}, {ended}, {live}, {rows}");

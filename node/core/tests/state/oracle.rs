@@ -8,6 +8,7 @@ use muster_core::functions::{KeepAlive, VERSIONS_MAX};
 use muster_core::ids::{ClusterId, FunctionName, Incarnation, InstanceId, NodeId, TokenId};
 use muster_core::instances::Instance;
 use muster_core::nodes::Resources;
+use muster_core::sleep::SleepState;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command, CommandResult, Entry, Reply, instances, ledger, members};
 
@@ -24,6 +25,9 @@ pub(crate) struct Oracle {
     /// The running time of all ended instances, and the same multiplied by their memory.
     ran_ms: u64,
     ran_mb_ms: u64,
+    /// The instances that slept after the last entry, and the time that all have slept.
+    asleep: u64,
+    slept_ms: u64,
     /// The last accepted usage batch of each node, and the sums of all.
     marks: BTreeMap<NodeId, (Incarnation, u64)>,
     invocations: u64,
@@ -36,6 +40,9 @@ pub(crate) struct Oracle {
 
 impl Oracle {
     pub(crate) fn watch(&mut self, entry: &Entry, answers: &[CommandResult], state: &ClusterState) {
+        let passed = state.clock.since(self.clock).0;
+        self.slept_ms += self.asleep * passed;
+        self.asleep = state.instances.live().filter(|(_, i)| i.sleep.is_asleep()).count() as u64;
         self.check_clock(entry, state);
         for (command, answer) in entry.commands.iter().zip(answers) {
             self.note(command, answer);
@@ -140,11 +147,22 @@ impl Oracle {
             ran_ms += charged_ms;
             ran_mb_ms += charged_ms * instance.resources.memory_mb;
         }
-        assert_eq!(charged().map(|time| time.millis).sum::<u64>(), ran_ms, "closed instance time");
-        assert_eq!(charged().map(|time| time.memory_mb_ms).sum::<u64>(), ran_mb_ms, "closed memory time");
+        assert_eq!(
+            charged().map(|time| time.millis + time.sleep_millis).sum::<u64>(),
+            ran_ms,
+            "closed instance time"
+        );
+        assert_eq!(
+            charged().map(|time| time.memory_mb_ms + time.sleep_mb_ms).sum::<u64>(),
+            ran_mb_ms,
+            "closed memory time"
+        );
+        let open = state.instances.live().flat_map(|(_, instance)| billing::charges(instance, self.clock));
+        let slept = charged().copied().chain(open.map(|charge| charge.time)).map(|time| time.sleep_millis);
+        assert_eq!(slept.sum::<u64>(), self.slept_ms, "time asleep");
         let billable = || state.ledger.billable().rows().values();
         assert_eq!(
-            billable().map(|sums| sums.instance_mb_ms).sum::<u64>(),
+            billable().map(|sums| sums.instance_mb_ms + sums.sleep_mb_ms).sum::<u64>(),
             ran_mb_ms,
             "billable memory time"
         );
@@ -154,7 +172,8 @@ impl Oracle {
         for (id, placed_at) in &self.open {
             let instance = state.instances.get(*id).unwrap();
             let charges = billing::charges(instance, self.clock);
-            let charged: u64 = charges.iter().map(|charge| charge.time.millis).sum();
+            let charged: u64 =
+                charges.iter().map(|charge| charge.time.millis + charge.time.sleep_millis).sum();
             let charged = charged + instance.charged_from().since(*placed_at).0;
             assert_eq!(charged, self.clock.since(*placed_at).0, "{id} is open");
         }
@@ -196,6 +215,10 @@ fn check_room(state: &ClusterState) {
     for (id, node) in state.nodes.iter() {
         let mut taken = Resources::default();
         for (_, instance) in state.instances.on_node(id) {
+            if let SleepState::Asleep { resident_mb } = instance.sleep.state {
+                taken.memory_mb += resident_mb.min(instance.resources.memory_mb);
+                continue;
+            }
             taken.memory_mb += instance.resources.memory_mb;
             taken.cpu_millis += instance.resources.cpu_millis;
         }

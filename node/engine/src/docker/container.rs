@@ -483,6 +483,8 @@ fn host_config(spec: Option<&Spec>, network: String, has_init: bool) -> HostConf
         memory: Some(memory),
         // Equal to the memory limit, which disables swap. Functions that swap are slow without a visible reason.
         memory_swap: Some(memory),
+        // Cgroups of version 1 need this too. Docker ignores it with version 2.
+        memory_swappiness: Some(0),
         nano_cpus: Some(i64::from(cpu_millis.max(CPU_MIN_MILLIS)) * 1_000_000),
         cpu_shares: Some((i64::from(cpu_millis) / CPU_MILLIS_PER_SHARE).max(CPU_SHARES_MIN)),
         pids_limit: Some(PIDS_MAX),

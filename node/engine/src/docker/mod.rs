@@ -298,6 +298,10 @@ impl Engine for DockerEngine {
         self.pause_instance(instance).await
     }
 
+    async fn processes(&self, instance: InstanceId) -> Option<crate::paging::Processes> {
+        self.processes_of(instance).await
+    }
+
     async fn resume(&self, instance: InstanceId) -> Result<(), EngineError> {
         self.resume_instance(instance).await
     }

@@ -7,6 +7,7 @@ use muster_core::ids::InstanceId;
 use super::api::{docker_status, within};
 use super::{DockerEngine, container};
 use crate::error::EngineError;
+use crate::paging::Processes;
 
 /// Both take milliseconds, and callers may wait for a paused instance.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -22,6 +23,21 @@ impl DockerEngine {
         ignore_unchanged(
             within("unpause the container", DEADLINE, self.docker.unpause_container(&name)).await,
         )
+    }
+
+    /// `None` also if Docker runs on another host or in another namespace.
+    pub(super) async fn processes_of(&self, instance: InstanceId) -> Option<Processes> {
+        let name = container::name(self.cluster, instance);
+        let inspection = self.docker.inspect_container(&name, None);
+        let found = within("inspect the container", DEADLINE, inspection).await.ok()?;
+        let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", found.state?.pid?)).ok()?;
+        let of = |controller: &str| {
+            let mut lines = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
+            let (_, path) = lines.find(|(name, _)| *name == controller)?;
+            Some(std::path::Path::new("/sys/fs/cgroup").join(controller).join(path))
+        };
+        let (cgroup, id) = (of("memory").or_else(|| of(""))?, found.id?);
+        Processes::in_cgroup(cgroup.to_string_lossy().contains(&id).then_some(cgroup)?)
     }
 }
 

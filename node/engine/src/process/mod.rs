@@ -28,12 +28,13 @@ use crate::instance::{Launch, LocalInstance, RunState};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
 use crate::package::{self, PackageError, StoredPackage};
+use crate::paging::Processes;
 use crate::secrets;
 use reaper::Child;
 use spawn::Request;
 
 /// The most instances, including ended ones. Each takes memory for its output, and a folder.
-pub(crate) const PROCESSES_MAX: usize = 2048;
+pub(crate) const PROCESSES_MAX: usize = EngineKind::Process.instances_max().expect("it has a limit");
 /// The most launches that wait for the spawning thread, which needs milliseconds for each.
 const QUEUE_MAX: usize = 64;
 /// The folder for unpacked packages, in the engine's folder.
@@ -218,6 +219,12 @@ impl Engine for ProcessEngine {
     async fn pause(&self, instance: InstanceId) -> Result<(), EngineError> {
         self.set_paused(instance, true);
         Ok(())
+    }
+
+    async fn processes(&self, instance: InstanceId) -> Option<Processes> {
+        let child = self.table.get(instance)?;
+        let pids = tokio::task::spawn_blocking(move || child.pids()).await.ok()??;
+        Some(Processes { pids, cgroup: None })
     }
 
     async fn resume(&self, instance: InstanceId) -> Result<(), EngineError> {

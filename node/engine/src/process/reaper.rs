@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::strays::{Ended, Mark};
 use crate::engine::OUTPUT_MAX;
 use crate::instance::{Exit, Launch};
-use crate::listening::{open_sockets, sockets};
+use crate::listening::{members, open_sockets, sockets};
 use crate::logs::{Origin, Writer};
 use crate::output::{Copier, Tail};
 
@@ -76,6 +76,12 @@ impl Child {
         let sockets = sockets(leader.as_raw().into());
         let used = open_sockets(leader);
         sockets.iter().filter(|socket| used.contains(&socket.inode)).map(|socket| socket.address).collect()
+    }
+
+    /// The processes of the group. `None` after the end.
+    pub(super) fn pids(&self) -> Option<Vec<i32>> {
+        let leader = *self.leader.lock();
+        leader.map(members)
     }
 
     /// Sends a signal to the whole group. Does nothing after the end.

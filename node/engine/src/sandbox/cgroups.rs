@@ -137,6 +137,10 @@ impl Cgroups {
                 ("cpu.shares", millis),
             ],
         };
+        // The limit of version 1 is one for memory and swap together, so it does not keep pages out of swap.
+        if let Some(file) = self.file("memory.swappiness").filter(|file| file.exists()) {
+            fs::write(file, "0")?;
+        }
         for (name, value) in settings.into_iter().chain([("pids.max", PIDS_MAX), (SOCKET_BUFFERS, memory)]) {
             if let Some(file) =
                 self.file(name).filter(|file| ![swap, SOCKET_BUFFERS].contains(&name) || file.exists())
@@ -146,6 +150,10 @@ impl Cgroups {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn memory_folder(&self) -> Option<&PathBuf> {
+        self.folders.get("memory")
     }
 
     pub(super) fn ran_out_of_memory(&self) -> bool {

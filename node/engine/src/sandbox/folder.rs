@@ -150,8 +150,13 @@ impl Folder {
         let removing = async {
             self.ask(Request::Kill).await?;
             loop {
-                let Folder { path, cgroups } = self.clone();
-                match blocking(move || cgroups.remove().and_then(|()| fs::remove_dir_all(path))).await {
+                let folder = self.clone();
+                let remove = move || {
+                    folder.cgroups.remove()?;
+                    super::freezer::remove(&folder)?;
+                    fs::remove_dir_all(&folder.path)
+                };
+                match blocking(remove).await {
                     Err(error) if error.kind() == ErrorKind::ResourceBusy => sleep(REMOVE_PAUSE).await,
                     Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                     removed => return removed,

@@ -12,9 +12,10 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::folder::{Folder, Occupant, Outputs};
+use super::freezer;
 use super::gate::Gate;
 use super::network::Network;
-use super::steps::{STEP_LIMIT, refused};
+use super::steps::{STEP_LIMIT, blocking, refused};
 use crate::engine::OUTPUT_MAX;
 use crate::error::EngineError;
 use crate::instance::{Exit, Launch, LocalInstance, RunState};
@@ -22,6 +23,7 @@ use crate::listening::{self, ListeningPorts};
 use crate::logs::{Origin, Writer};
 use crate::names::Resolver;
 use crate::output::{Copier, Tail};
+use crate::paging::Processes;
 use crate::reach::Reach;
 
 #[derive(Debug)]
@@ -126,6 +128,7 @@ impl Instance {
             std::fs::write(marker, "").map_err(failed)?;
             self.folder.ask(Request::Pause).await.map_err(failed)?;
         } else {
+            freezer::thaw(&self.folder).map_err(failed)?;
             self.folder.ask(Request::Resume).await.map_err(failed)?;
             let _was_not_paused = std::fs::remove_file(marker);
         }
@@ -133,9 +136,22 @@ impl Instance {
         Ok(())
     }
 
+    /// A paused function can resume itself, with a timer that sends SIGCONT. A frozen one cannot.
+    pub(super) async fn freeze(&self) -> Result<(), EngineError> {
+        self.set_paused(true).await?;
+        let folder = self.folder.clone();
+        blocking(move || freezer::freeze(&folder)).await.map_err(refused("freeze the sandbox"))
+    }
+
+    pub(super) fn processes(&self) -> Option<Processes> {
+        Processes::in_cgroup(self.folder.cgroups.memory_folder()?.clone())
+    }
+
     pub(super) async fn stop(&self, grace: Duration) -> Result<(), EngineError> {
         let operation = "stop the sandbox";
         self.is_paced.store(false, Relaxed);
+        // A frozen process can still be killed.
+        let _killed_after_grace = freezer::thaw(&self.folder);
         for (request, limit) in [(Request::Terminate, grace), (Request::Kill, STEP_LIMIT)] {
             self.folder.ask(request).await.map_err(refused(operation))?;
             if timeout(limit, self.exit.subscribe().wait_for(Option::is_some)).await.is_ok() {

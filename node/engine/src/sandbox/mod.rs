@@ -9,6 +9,7 @@ mod cgroup_home;
 mod cgroups;
 mod diagnosis;
 mod folder;
+mod freezer;
 mod gate;
 mod host;
 mod instance;
@@ -60,10 +61,11 @@ use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
 use crate::names::Resolver;
 use crate::package::StoredPackage;
+use crate::paging::Processes;
 use crate::reach::Reach;
 
 /// The most instances, including ended ones. Each takes five files of the node.
-const SANDBOXES_MAX: usize = 4096;
+const SANDBOXES_MAX: usize = EngineKind::Sandbox.instances_max().expect("it has a limit");
 /// How long the start waits to learn which sandboxes have ended since the last run. The others are noticed later.
 const NOTICE_LIMIT: Duration = Duration::from_secs(2);
 
@@ -316,6 +318,15 @@ impl Engine for SandboxEngine {
     async fn pause(&self, instance: InstanceId) -> Result<(), EngineError> {
         let Some(instance) = self.inner.get(instance) else { return Ok(()) };
         instance.set_paused(true).await
+    }
+
+    async fn freeze(&self, instance: InstanceId) -> Result<(), EngineError> {
+        let Some(instance) = self.inner.get(instance) else { return Ok(()) };
+        instance.freeze().await
+    }
+
+    async fn processes(&self, instance: InstanceId) -> Option<Processes> {
+        self.inner.get(instance)?.processes()
     }
 
     async fn resume(&self, instance: InstanceId) -> Result<(), EngineError> {

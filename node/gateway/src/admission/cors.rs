@@ -24,8 +24,7 @@ const ANY: &str = "*";
 /// day.
 const MAX_AGE_S: u64 = 600;
 /// Headers of Muster's responses that every page may read.
-const EXPOSED: &str =
-    "Muster-Invocation-Id, Muster-Node, Muster-Instance, Muster-Version, Muster-Cold-Start, Retry-After";
+const EXPOSED: &str = "Muster-Invocation-Id, Muster-Node, Muster-Instance, Muster-Version, Muster-Cold-Start, Muster-Wake, Retry-After";
 /// The prefix of all CORS response headers.
 const NAMES: &str = "access-control-";
 

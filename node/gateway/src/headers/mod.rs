@@ -23,6 +23,7 @@ pub(crate) const NODE: HeaderName = HeaderName::from_static(muster_api::headers:
 pub(crate) const INSTANCE: HeaderName = HeaderName::from_static(muster_api::headers::INSTANCE);
 pub(crate) const VERSION: HeaderName = HeaderName::from_static(muster_api::headers::VERSION);
 pub(crate) const COLD_START: HeaderName = HeaderName::from_static(muster_api::headers::COLD_START);
+pub(crate) const WAKE: HeaderName = HeaderName::from_static(muster_api::headers::WAKE);
 pub(crate) const ACCOUNT: HeaderName = HeaderName::from_static(muster_api::headers::ACCOUNT);
 pub(crate) const MUSTER_KEEP_ALIVE: HeaderName = HeaderName::from_static(muster_api::headers::KEEP_ALIVE);
 /// Describes an attempt to the node of the instance. Not forwarded.

@@ -95,6 +95,12 @@ impl Connections {
         Ok(Connection::new(stream))
     }
 
+    pub(crate) fn close_idle(&self) {
+        let idle = std::mem::take(&mut *self.idle.lock());
+        // Closed after the lock is released.
+        drop(idle);
+    }
+
     /// Keeps a connection that has carried requests of `account`.
     pub(crate) fn put(&self, connection: Connection, account: Option<AccountName>) {
         let expired: Vec<_>;

@@ -61,6 +61,11 @@ impl H2cClient {
         }
     }
 
+    /// The next request opens a new connection.
+    pub(crate) async fn close(&self) {
+        *self.sender.lock().await = None;
+    }
+
     /// Sends a request and waits for the head of its answer. `on_sent` is called when the server may have received it.
     pub(crate) async fn send(
         &self,

@@ -1,35 +1,28 @@
-//! One instance on this node, and whether it is paused.
-//!
-//! **Invariant.** A request is sent to an instance only while it holds one of its slots and after [`Instance::resume`]
-//! has succeeded. An instance is paused only while none of its slots is taken. This is checked after the instance was
-//! marked as paused, so a request that takes a slot later sees the mark and resumes the instance.
+//! One instance on this node.
 
 pub(crate) mod connections;
 pub(crate) mod h2c;
 pub(crate) mod jobs;
+pub(crate) mod pause;
 pub(crate) mod reuse;
 pub(crate) mod sessions;
 mod socket;
 
 use std::sync::Arc;
-use std::sync::atomic::{
-    AtomicBool, AtomicU32, AtomicU64,
-    Ordering::{Relaxed, SeqCst},
-};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_core::authority::ConnectionToken;
 use muster_core::ids::{Generation, InstanceId};
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::deps::InstancePauser;
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
 use crate::instance::jobs::Company;
+use crate::instance::pause::PauseState;
 use crate::instance::sessions::Sessions;
 use crate::limits::Removal;
-use crate::metrics::Metrics;
 
 pub(crate) struct Instance {
     pub(crate) id: InstanceId,
@@ -68,19 +61,6 @@ pub(crate) struct Instance {
     pub(crate) pause: PauseState,
 }
 
-pub(crate) struct PauseState {
-    /// Also set while it is not known whether a pause or resume has worked.
-    maybe_paused: AtomicBool,
-    /// Held while the instance is being paused or resumed.
-    changing: Mutex<()>,
-}
-
-impl PauseState {
-    pub(crate) fn new(maybe_paused: bool) -> Self {
-        PauseState { maybe_paused: AtomicBool::new(maybe_paused), changing: Mutex::default() }
-    }
-}
-
 impl Instance {
     pub(crate) fn is_same_as(&self, other: &Instance) -> bool {
         self.generation == other.generation && self.connections.address() == other.connections.address()
@@ -96,50 +76,5 @@ impl Instance {
 
     pub(crate) fn last_deadline(&self) -> Instant {
         self.ready_at + Duration::from_secs(self.last_deadline_s.load(Relaxed))
-    }
-
-    pub(crate) fn may_be_paused(&self) -> bool {
-        self.pause.maybe_paused.load(SeqCst)
-    }
-
-    /// Resumes the instance if it may be paused. The caller must hold one of its slots.
-    pub(crate) async fn resume(
-        &self,
-        pauser: Option<&dyn InstancePauser>,
-        metrics: &Metrics,
-    ) -> Result<(), String> {
-        if !self.may_be_paused() {
-            return Ok(());
-        }
-        let _changing = self.pause.changing.lock().await;
-        if !self.may_be_paused() {
-            return Ok(());
-        }
-        let pauser = pauser.ok_or("it may be paused, and this node cannot resume instances yet")?;
-        pauser.resume(self.id).await?;
-        self.pause.maybe_paused.store(false, SeqCst);
-        metrics.resumed();
-        Ok(())
-    }
-
-    /// Pauses the instance unless `is_busy` returns true. After an error it counts as paused.
-    pub(crate) async fn pause(
-        &self,
-        pauser: &dyn InstancePauser,
-        metrics: &Metrics,
-        is_busy: impl FnOnce() -> bool,
-    ) {
-        let _changing = self.pause.changing.lock().await;
-        if self.pause.maybe_paused.swap(true, SeqCst) {
-            return;
-        }
-        if is_busy() {
-            self.pause.maybe_paused.store(false, SeqCst);
-            return;
-        }
-        metrics.paused();
-        if let Err(error) = pauser.pause(self.id).await {
-            tracing::debug!(instance = %self.id, error, "cannot pause an idle instance");
-        }
     }
 }

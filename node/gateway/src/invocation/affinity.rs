@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use muster_core::ids::{InstanceId, NodeId};
 use muster_core::instances::Phase;
+use muster_core::sleep::host::is_stuck;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Invocation;
@@ -34,8 +35,8 @@ impl Invocation<'_> {
         Session::of_request(affinity, &self.request.headers)
     }
 
-    /// Waits for a slot of the session's instance. The session moves only when the state says that its instance has ended
-    /// or is draining.
+    /// Waits for a slot of the session's instance. The session moves only when the state says that its instance has ended,
+    /// is draining, or sleeps without room to wake.
     pub(super) async fn session_slot(
         &self,
         session: Session,
@@ -70,6 +71,7 @@ impl Invocation<'_> {
     /// `None` if no instance is ready.
     async fn claim(&self, session: Session, since: Instant) -> Result<Option<Slot>, NoSlot> {
         let known = self.pool.sessions.get(session).and_then(|instance| self.candidate(instance));
+        let known = known.filter(|known| !is_stuck(&self.gateway.control.state(), known.instance));
         // Without a quorum no leader declares a silent node down, so the hosts are asked each time.
         let found = match known.filter(|_| self.gateway.control.has_quorum()) {
             Some(known) => Some(known),
@@ -92,7 +94,8 @@ impl Invocation<'_> {
     /// The instance that has the session, or else the one that gets it.
     async fn search(&self, session: Session) -> Result<Option<Candidate>, NoSlot> {
         let (control, own) = (&self.gateway.control, self.gateway.config.node);
-        if let Some(instance) = self.pool.instance_of(session) {
+        let can_wake = |instance: &InstanceId| !is_stuck(&control.state(), *instance);
+        if let Some(instance) = self.pool.instance_of(session).filter(can_wake) {
             return Ok(Some(Candidate { instance, node: own, is_ready: true }));
         }
         if control.has_quorum() {
@@ -103,7 +106,7 @@ impl Invocation<'_> {
             .state()
             .instances
             .serving(&self.callee)
-            .filter_map(|(id, _)| self.candidate(id))
+            .filter_map(|(id, _)| self.candidate(id).filter(|_| can_wake(&id)))
             .collect();
         candidates.sort_by_key(|candidate| candidate.node);
         let hosts = candidates.chunk_by(|a, b| a.node == b.node).map(|of_node| of_node[0].node);
@@ -113,8 +116,10 @@ impl Invocation<'_> {
         let mut is_uncertain = false;
         while let Some((node, response)) = responses.next().await {
             match response {
-                Ok(Some(instance)) => return Ok(Some(Candidate { instance, node, is_ready: true })),
-                Ok(None) => {}
+                Ok(Some(instance)) if can_wake(&instance) => {
+                    return Ok(Some(Candidate { instance, node, is_ready: true }));
+                }
+                Ok(_) => {}
                 Err(_) => {
                     is_uncertain = true;
                     candidates.retain(|candidate| candidate.node != node);

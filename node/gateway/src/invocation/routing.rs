@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use muster_core::functions::Callee;
 use muster_core::ids::{AliasName, NodeId};
+use muster_core::instances::Instance;
 use tokio::time::{Instant, timeout_at};
 
 use super::background_request::BackgroundWaitGuard;
@@ -12,9 +13,10 @@ use crate::admission::admit::{other_version, permitted, still_admitted};
 use crate::admission::fresh::permissions;
 use crate::admission::lease::Needs;
 use crate::error::{ErrorKind, InvocationError, SOON_S};
+use crate::instance::pause::Rest;
 use crate::queue::pool::Slot;
 use crate::queue::unserved::queue_timeout;
-use crate::remote::polling::{nodes_with_instances, start_polling};
+use crate::remote::polling::{nodes_with, start_polling};
 
 /// Where the next attempt is sent.
 pub(super) enum Route {
@@ -76,6 +78,14 @@ impl Invocation<'_> {
             return Box::pin(self.session_slot(session, queued_at)).await.map(Route::Slot);
         }
         if let Some(slot) = self.pool.try_take() {
+            // A sleeper is left alone while another node may have a free instance that is awake.
+            if slot.instance.rest() != Rest::Awake
+                && self.gateway.control.has_quorum()
+                && std::mem::take(may_guess)
+                && let Some(node) = self.guess_node_with(|instance| instance.sleep.is_awake())
+            {
+                return Ok(Route::Node(node));
+            }
             return Ok(Route::Slot(Slot::Local(slot)));
         }
         // Without a quorum no leader declares a silent node down, so a node must first show that it responds: by granting a slot.
@@ -134,10 +144,14 @@ impl Invocation<'_> {
         }
     }
 
-    /// A reachable node with ready instances, chosen round-robin.
+    /// A reachable node with ready instances, chosen round-robin. One whose instances all sleep only if there is no other.
     pub(super) fn guess_node(&self) -> Option<NodeId> {
+        self.guess_node_with(|instance| instance.sleep.is_awake()).or_else(|| self.guess_node_with(|_| true))
+    }
+
+    fn guess_node_with(&self, suits: fn(&Instance) -> bool) -> Option<NodeId> {
         let own = self.gateway.config.node;
-        let nodes = nodes_with_instances(&self.gateway.control.state(), &self.callee, own);
+        let nodes = nodes_with(&self.gateway.control.state(), &self.callee, own, suits);
         let is_reachable = |node: &NodeId| self.gateway.remote.avoided_until(*node).is_none();
         let reachable: Vec<NodeId> = nodes.into_iter().filter(is_reachable).collect();
         let turn = usize::try_from(self.gateway.ids.count()).unwrap_or(0);

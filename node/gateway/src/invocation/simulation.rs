@@ -82,7 +82,7 @@ async fn reserve_slot(gateway: &Arc<Gateway>, head: &Parts) -> Result<(SlotGuard
         let Route::Slot(Slot::Local(slot)) = invocation.route(&mut queued_at, &mut false).await? else {
             return Err(InvocationError::not_started(ErrorKind::NoCapacity, "the slot is on another node"));
         };
-        let resumed = slot.instance.resume(gateway.instances.pauser(), &gateway.metrics).await;
+        let resumed = slot.instance.resume(&gateway.metrics).await;
         if resumed.is_ok() {
             return Ok((slot, invocation.billing(false)));
         }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::error::{ErrorKind, InvocationError, Location};
 use crate::gateway::Gateway;
 use crate::headers::header_value::printable;
-use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders};
+use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders, WAKE};
 use crate::instance::Instance;
 use crate::instance::h2c::H2cClient;
 use crate::instance::sessions::Session;
@@ -67,8 +67,10 @@ pub(crate) async fn forward(
         attempt.client = None;
     }
     // Before metering starts, so that callers are not billed for it.
+    let mut has_woken = !cold_start && attempt.queued_at.is_some_and(|since| instance.woke_since(since));
     if instance.may_be_paused() {
-        Box::pin(resume(instances, &slot, &mut limits)).await.map_err(|error| error.at(location))?;
+        has_woken |=
+            Box::pin(resume(instances, &slot, &mut limits)).await.map_err(|error| error.at(location))?;
     }
 
     let streamed = message.body.streamed().cloned();
@@ -125,6 +127,9 @@ pub(crate) async fn forward(
     headers::announce_grpc_trailers(&mut head.headers);
     location.write_with(&instance.id_text, &mut head.headers);
     head.headers.insert(INVOCATION_ID, printable(attempt.invocation));
+    if has_woken {
+        head.headers.insert(WAKE, HeaderValue::from_static("true"));
+    }
     if head.status == StatusCode::SWITCHING_PROTOCOLS
         && let Incoming::Instance(body) = &mut incoming
         && let Some((mut upgraded, upgrade)) = body.upgrade().zip(upgrade)
@@ -144,11 +149,15 @@ pub(crate) async fn forward(
     Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, attempt.client)))
 }
 
-/// Resumes the instance if it is paused.
-async fn resume(instances: &Instances, slot: &SlotGuard, limits: &mut Limits) -> Result<(), InvocationError> {
-    let resuming = slot.instance.resume(instances.pauser(), &instances.metrics);
+/// Resumes the instance if it is paused. Returns whether that woke it.
+async fn resume(
+    instances: &Instances,
+    slot: &SlotGuard,
+    limits: &mut Limits,
+) -> Result<bool, InvocationError> {
+    let resuming = slot.instance.resume(&instances.metrics);
     let (kind, detail) = match limits.apply(resuming).await {
-        Ok(Ok(())) => return Ok(()),
+        Ok(Ok(has_woken)) => return Ok(has_woken),
         Ok(Err(error)) => {
             slot.avoid_instance(AVOID_FOR);
             (ErrorKind::Broken, format!("the function's instance was paused and cannot be resumed: {error}"))

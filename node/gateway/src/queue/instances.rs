@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_core::authority::ConnectionToken;
@@ -18,12 +18,13 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::config::Config;
 use crate::deps::{InstancePauser, Meter};
+use crate::instance::Instance;
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
 use crate::instance::jobs::{Company, Jobs};
+use crate::instance::pause::{PauseState, Rest, SharedPauser};
 use crate::instance::reuse::Reuse;
 use crate::instance::sessions::Sessions;
-use crate::instance::{Instance, PauseState};
 use crate::metrics::Metrics;
 use crate::metrics::functions::FunctionMetrics;
 use crate::queue::pool::Pool;
@@ -59,7 +60,7 @@ pub struct Instances {
     pub(crate) jobs: Arc<Jobs>,
     pools: RwLock<HashMap<Callee, Arc<Pool>>>,
     instances: Mutex<HashMap<InstanceId, Entry>>,
-    pauser: OnceLock<Arc<dyn InstancePauser>>,
+    pauser: SharedPauser,
 }
 
 #[derive(Clone)]
@@ -78,7 +79,7 @@ impl Instances {
             jobs: Arc::default(),
             pools: RwLock::default(),
             instances: Mutex::default(),
-            pauser: OnceLock::new(),
+            pauser: SharedPauser::default(),
         }
     }
 
@@ -90,6 +91,10 @@ impl Instances {
 
     /// Like [`add`](Self::add), with what is known about the instance's server.
     pub fn add_with(&self, ready: ReadyInstance, reuse: Reuse) {
+        self.add_as(ready, reuse, Rest::Awake);
+    }
+
+    pub(super) fn add_as(&self, ready: ReadyInstance, reuse: Reuse, rest: Rest) {
         let pool = self.pool(&ready.callee);
         let instance = Arc::new(Instance {
             id: ready.instance,
@@ -114,7 +119,7 @@ impl Instances {
             sessions: Sessions::default(),
             company: Company::default(),
             id_text: ready.instance.to_string(),
-            pause: PauseState::new(ready.maybe_paused),
+            pause: PauseState::new(Arc::clone(&self.pauser), ready.maybe_paused, rest),
         });
         let replaced = {
             let mut instances = self.instances.lock();
@@ -135,6 +140,8 @@ impl Instances {
     pub fn drain(&self, id: InstanceId) {
         if let Some(entry) = self.get(id) {
             entry.pool.drain(&entry.instance);
+            // It must be able to handle SIGTERM.
+            entry.instance.set_tired(false);
         }
     }
 
@@ -204,7 +211,7 @@ impl Instances {
         }
     }
 
-    /// What each instance did since it was added.
+    /// What each instance did since it was added. Sleepers are left out.
     pub fn loads(&self) -> Vec<InstanceLoad> {
         self.pools().iter().flat_map(|pool| pool.loads()).collect()
     }
@@ -233,10 +240,6 @@ impl Instances {
     /// Sets how instances are paused and resumed. Only the first call has an effect.
     pub fn set_pauser(&self, pauser: Arc<dyn InstancePauser>) {
         let _first_call = self.pauser.set(pauser);
-    }
-
-    pub(crate) fn pauser(&self) -> Option<&dyn InstancePauser> {
-        self.pauser.get().map(AsRef::as_ref)
     }
 
     pub(crate) fn get(&self, id: InstanceId) -> Option<Entry> {
@@ -277,6 +280,7 @@ impl Instances {
 
 impl Entry {
     fn remove(&self) {
+        self.instance.set_tired(false);
         self.pool.remove(&self.instance);
         self.instance.removal.token.cancel();
     }

@@ -6,4 +6,5 @@ mod pause;
 pub(crate) mod pool;
 pub(crate) mod promised_slots;
 pub(crate) mod remote_slot;
+mod sleep;
 pub(crate) mod unserved;

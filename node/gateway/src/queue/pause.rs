@@ -24,13 +24,12 @@ impl Instances {
     /// Pauses each instance that was idle for this long, until the future is dropped. To be called once, after
     /// [`set_pauser`](Self::set_pauser).
     pub async fn pause_idle(&self, after: Duration) {
-        let Some(pauser) = self.pauser() else { return };
         let every = (after / 4).clamp(CHECK_EVERY.0, CHECK_EVERY.1);
         let mut known = HashMap::new();
         loop {
             sleep(every).await;
             for Entry { instance, pool } in self.idle_for(after, &mut known) {
-                instance.pause(pauser, &self.metrics, || pool.in_flight(&instance) > 0).await;
+                instance.pause(&self.metrics, || pool.in_flight(&instance) > 0).await;
             }
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use muster_core::ClusterState;
 use muster_core::functions::Callee;
 use muster_core::ids::NodeId;
-use muster_core::instances::Phase;
+use muster_core::instances::{Instance, Phase};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::gateway::Gateway;
@@ -24,8 +24,21 @@ const EMPTY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Other nodes that have ready instances of a callee.
 pub(crate) fn nodes_with_instances(state: &ClusterState, callee: &Callee, own: NodeId) -> BTreeSet<NodeId> {
+    nodes_with(state, callee, own, |_| true)
+}
+
+/// Those of them with an instance that suits.
+pub(crate) fn nodes_with(
+    state: &ClusterState,
+    callee: &Callee,
+    own: NodeId,
+    suits: fn(&Instance) -> bool,
+) -> BTreeSet<NodeId> {
     let instances = state.instances.serving(callee);
-    instances.filter(|(_, i)| i.phase == Phase::Ready && i.node != own).map(|(_, i)| i.node).collect()
+    instances
+        .filter(|(_, i)| i.phase == Phase::Ready && i.node != own && suits(i))
+        .map(|(_, i)| i.node)
+        .collect()
 }
 
 /// Starts to poll each node that has ready instances and is not polled yet.

@@ -25,6 +25,8 @@ struct TestPauser {
     pause_fails: AtomicBool,
     /// Does not resume instances.
     resume_fails: AtomicBool,
+    /// Has no room to wake a sleeper.
+    is_full: AtomicBool,
 }
 
 impl InstancePauser for TestPauser {
@@ -46,6 +48,14 @@ impl InstancePauser for TestPauser {
             Ok(())
         }
         .boxed()
+    }
+
+    fn may_wake(&self, _instance: InstanceId) -> bool {
+        !self.is_full.load(SeqCst)
+    }
+
+    fn begin_wake(&self, instance: InstanceId) -> bool {
+        self.may_wake(instance)
     }
 }
 
@@ -149,4 +159,74 @@ async fn an_instance_paused_before_a_node_restart_is_resumed_by_the_first_reques
     let (head, body) = post(&cluster.url(0, "alpha"), "").await;
     assert_eq!(head.status, 200, "{body:?}");
     assert!(!pauser.has_paused(id) && alpha.seen().len() == 1);
+}
+
+/// Lets the first node's instances sleep, but does not pause them when they are idle.
+fn sleep_only(cluster: &Cluster) -> Arc<TestPauser> {
+    let pauser = Arc::new(TestPauser::default());
+    cluster.nodes[0].gateway.instances().set_pauser(Arc::clone(&pauser) as Arc<dyn InstancePauser>);
+    pauser
+}
+
+async fn put_to_sleep(cluster: &Cluster, id: InstanceId, if_completed: Option<u64>) -> bool {
+    let instances = cluster.nodes[0].gateway.instances();
+    instances.prepare_sleep(id);
+    instances.put_to_sleep(id, if_completed).await
+}
+
+#[tokio::test]
+async fn a_sleeper_is_woken_only_when_no_other_instance_is_free() {
+    let cluster = Cluster::start(2).await;
+    cluster.deploy("alpha", |_| {});
+    let (first, second) = (Function::start().await, Function::start().await);
+    let (sleeper, _awake) = (cluster.run(0, "alpha", first.addr), cluster.run(0, "alpha", second.addr));
+    let pauser = sleep_only(&cluster);
+    assert!(!put_to_sleep(&cluster, sleeper, Some(1)).await, "the leader knew of another number of requests");
+    assert!(put_to_sleep(&cluster, sleeper, Some(0)).await && pauser.has_paused(sleeper));
+    assert_eq!(cluster.nodes[0].gateway.instances().loads().len(), 1);
+    let url = cluster.url(0, "alpha/hold");
+    let holding = tokio::spawn(async move { post(&url, "").await });
+    until(|| second.seen().len() == 1).await;
+    assert!(pauser.has_paused(sleeper));
+    let (head, body) = post(&cluster.url(1, "alpha"), "").await;
+    assert_eq!(head.status, 200, "{body:?}");
+    assert_eq!((head.get("muster-wake"), head.get("muster-cold-start")), ("true", "false"));
+    second.gate.add_permits(1);
+    assert_eq!(within(holding).await.unwrap().0.status, 200);
+}
+
+#[tokio::test]
+async fn a_request_stays_queued_until_a_sleeper_has_room() {
+    let cluster = Cluster::start(1).await;
+    cluster.deploy("alpha", |_| {});
+    let alpha = Function::start().await;
+    let id = cluster.run(0, "alpha", alpha.addr);
+    let pauser = sleep_only(&cluster);
+    assert!(put_to_sleep(&cluster, id, None).await);
+    pauser.is_full.store(true, SeqCst);
+    let (gateway, url) = (&cluster.nodes[0].gateway, cluster.url(0, "alpha"));
+    let waiting = tokio::spawn(async move { post(&url, "").await });
+    until(|| !gateway.queues().is_empty()).await;
+    assert!(!gateway.instances().wake(id).await && pauser.has_paused(id));
+    pauser.is_full.store(false, SeqCst);
+    gateway.instances().offer(id);
+    let (head, _) = within(waiting).await.unwrap();
+    assert_eq!((head.status, head.get("muster-wake")), (200, "true"));
+}
+
+#[tokio::test]
+async fn a_busy_instance_falls_asleep_after_its_requests() {
+    let cluster = Cluster::start(1).await;
+    cluster.deploy("alpha", |_| {});
+    let alpha = Function::start().await;
+    let id = cluster.run(0, "alpha", alpha.addr);
+    let pauser = sleep_only(&cluster);
+    let url = cluster.url(0, "alpha/hold");
+    let holding = tokio::spawn(async move { post(&url, "").await });
+    until(|| alpha.seen().len() == 1).await;
+    let mut falling = Box::pin(put_to_sleep(&cluster, id, None));
+    assert!((&mut falling).now_or_never().is_none() && !pauser.has_paused(id));
+    alpha.gate.add_permits(1);
+    assert!(within(falling).await && pauser.has_paused(id));
+    assert_eq!(within(holding).await.unwrap().0.status, 200);
 }

@@ -64,6 +64,7 @@ pub(crate) async fn remove_sandboxes(data_dir: &Path) -> anyhow::Result<()> {
     if sandbox_dir.exists() {
         SandboxEngine::remove_all(&sandbox_dir).await?;
     }
+    muster_agent::sleep_storage::release(data_dir, true).await;
     Ok(())
 }
 

@@ -12,6 +12,9 @@ use super::tools::{self, cannot_write};
 use super::walk::{self, IGNORE_FILE};
 use super::{node, platform};
 
+/// New projects sleep between requests.
+const SLEEP: &str = "scaling.sleep_after_ms = \"adaptive\"\nscaling.keep_alive_ms = \"adaptive\"\n";
+
 /// A kind of project, and the settings for it.
 #[derive(Debug)]
 struct Detected {
@@ -42,7 +45,9 @@ impl Detected {
         };
         let Detected { memory_mb, concurrency, .. } = self;
         let more: String = self.more.iter().map(|line| format!("{line}\n")).collect();
-        format!("name = \"{name}\"\n{program}\nmemory_mb = {memory_mb}\nconcurrency = {concurrency}\n{more}")
+        format!(
+            "name = \"{name}\"\n{program}\nmemory_mb = {memory_mb}\nconcurrency = {concurrency}\n{more}{SLEEP}"
+        )
     }
 }
 

@@ -144,7 +144,7 @@ impl<'a> Page<'a> {
             "Vec" => format!("array of {}s", inner().0),
             "BTreeMap" => format!("table of {}s", inner().0),
             "bool" => "boolean".to_owned(),
-            "u16" | "u32" | "u64" | "usize" => "integer".to_owned(),
+            "u16" | "u32" | "u64" | "usize" | "NonZeroU32" => "integer".to_owned(),
             "f64" => "float".to_owned(),
             "PathBuf" => "path".to_owned(),
             "Value" => "any".to_owned(),

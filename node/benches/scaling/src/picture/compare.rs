@@ -22,7 +22,7 @@ pub fn compare(all: &[Results]) -> String {
     let (gap_x, gap_y, top) = (60.0, 62.0, 92.0);
     let rows = all.len().div_ceil(COLUMNS);
     let columns = all.len().min(COLUMNS);
-    let width = (columns as f64 * (PANEL.0 + gap_x) + 24.0).max(880.0);
+    let width = (columns as f64 * (PANEL.0 + gap_x) + 24.0).max(1040.0);
     let height = top + rows as f64 * (PANEL.1 + gap_y) + 30.0;
     let mut svg = Svg::new(
         width as u32,

@@ -41,6 +41,7 @@ pub fn all(trace: &Trace, cluster: Cluster) -> Vec<Box<dyn Policy>> {
         Box::new(HybridHistogram::new(trace)),
         Box::new(Muster::new("muster, fixed 10 min", trace, KeepAlive::Fixed(TEN_MINUTES), cluster)),
         Box::new(Muster::new("muster, adaptive", trace, KeepAlive::Adaptive, cluster)),
+        Box::new(Muster::sleeping("muster, with sleep", trace, cluster)),
     ]
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::functions::{EngineKind, KeepAlive, Program, ScalingPolicy, Spec};
-use muster_core::ids::{AccountName, ChangeId, FunctionName, Generation, Incarnation, InstanceId, NodeId};
+use muster_core::ids::{AccountName, ChangeId, FunctionName, Incarnation, InstanceId, NodeId};
 use muster_core::nodes::{self, Profile, Resources};
 use muster_core::observation::{InstanceLoad, NodeReport, QueueLoad, ReceivedReport, ReceivedReports};
 use muster_core::planner::{self, Memory};
@@ -13,6 +13,7 @@ use muster_core::{Applied, ClusterState, Command, Entry, ProposalId, accounts, f
 
 use super::Policy;
 use crate::machine::{Change, Fleet};
+use crate::measure::SLEEPERS_PER_INSTANCE;
 use crate::trace::{Function, Trace};
 
 /// The wall clock at the start of a trace. Its value does not matter.
@@ -49,6 +50,21 @@ impl Muster {
     /// # Panics
     /// If a function cannot be registered, because the trace is invalid.
     pub fn new(name: &str, trace: &Trace, keep_alive: KeepAlive, cluster: Cluster) -> Self {
+        Muster::with(name, trace, &ScalingPolicy { keep_alive, ..ScalingPolicy::default() }, cluster)
+    }
+
+    /// Like [`Muster::new`], with sleep. Both times are adaptive.
+    pub fn sleeping(name: &str, trace: &Trace, cluster: Cluster) -> Self {
+        let (keep_alive, sleep_after) = (KeepAlive::Adaptive, Some(KeepAlive::Adaptive));
+        Muster::with(
+            name,
+            trace,
+            &ScalingPolicy { keep_alive, sleep_after, ..ScalingPolicy::default() },
+            cluster,
+        )
+    }
+
+    fn with(name: &str, trace: &Trace, policy: &ScalingPolicy, cluster: Cluster) -> Self {
         let names: Vec<FunctionName> = trace
             .functions
             .iter()
@@ -74,7 +90,7 @@ impl Muster {
             commands.push(Command::Nodes(nodes::Command::Register { node, incarnation, profile }));
         }
         for (function, name) in trace.functions.iter().zip(&muster.names) {
-            let (name, spec, owner) = (name.clone(), spec(function, keep_alive), owner.clone());
+            let (name, spec, owner) = (name.clone(), spec(function, policy), owner.clone());
             let change = ChangeId(1);
             commands.push(Command::Functions(functions::Command::Put {
                 name,
@@ -105,17 +121,20 @@ impl Muster {
     /// Sends the changes since the last plan, as the nodes' agents do.
     fn report_changes(&mut self, fleet: &mut Fleet<'_>) {
         use instances::Command as C;
-        let generation = |state: &ClusterState, id| state.instances.get(id).map(|i| i.generation);
         let commands: Vec<Command> = fleet
             .take_changes()
             .into_iter()
             .filter_map(|change| {
-                let (Change::Ready(id) | Change::Ended(id)) = change;
+                let (Change::Ready(id) | Change::Ended(id) | Change::Asleep(id) | Change::Awake(id)) = change;
                 let instance = InstanceId(id);
-                let generation: Generation = generation(&self.state, instance)?;
+                let known = self.state.instances.get(instance)?;
+                let (generation, round) = (known.generation, known.sleep.round);
+                let resident_mb = known.resources.memory_mb.div_ceil(SLEEPERS_PER_INSTANCE);
                 Some(Command::Instances(match change {
                     Change::Ready(_) => C::MarkReady { instance, generation },
                     Change::Ended(_) => C::MarkStopped { instance, generation },
+                    Change::Asleep(_) => C::MarkAsleep { instance, round, resident_mb },
+                    Change::Awake(_) => C::MarkAwake { instance, round },
                 }))
             })
             .collect();
@@ -136,7 +155,9 @@ impl Muster {
         let mut reports: Vec<NodeReport> = (1..=self.nodes).map(new).collect();
         let at = |node: u64| usize::try_from(node - 1).expect("few nodes");
         for (id, instance) in &fleet.instances {
-            let Some(ready_ms) = instance.ready_ms else { continue };
+            let Some(ready_ms) = instance.ready_ms.filter(|_| instance.asleep_since_ms.is_none()) else {
+                continue;
+            };
             reports[at(instance.node)].instances.push(InstanceLoad {
                 instance: InstanceId(*id),
                 in_flight: instance.in_flight,
@@ -198,6 +219,10 @@ impl Policy for Muster {
                     fleet.launch(instance.0, self.places[&function], node.0);
                 }
                 Command::Instances(instances::Command::Drain { instance, .. }) => fleet.drain(instance.0),
+                Command::Instances(instances::Command::Sleep { instance, .. }) => fleet.sleep(instance.0),
+                Command::Instances(instances::Command::Wake { instance, .. }) => {
+                    fleet.wake(instance.0);
+                }
                 Command::Instances(instances::Command::Record { decision }) => {
                     let held = decision.action == instances::DecidedAction::Hold;
                     self.unplaced += u64::from(held);
@@ -220,14 +245,14 @@ fn profile(capacity: Resources) -> Profile {
     }
 }
 
-fn spec(function: &Function, keep_alive: KeepAlive) -> Spec {
+fn spec(function: &Function, policy: &ScalingPolicy) -> Spec {
     Spec {
         memory_mb: function.memory_mb,
         cpu_millis: 100,
         concurrency: function.concurrency,
         timeout: Millis::from_secs(24 * 3600),
         startup_timeout: Millis::from_secs(3600),
-        scaling: ScalingPolicy { max: functions::INSTANCES_MAX, keep_alive, ..ScalingPolicy::default() },
+        scaling: ScalingPolicy { max: functions::INSTANCES_MAX, ..policy.clone() },
         max_waiting: functions::WAITING_MAX,
         ..Spec::new(Program::Image(IMAGE.into()).into())
     }

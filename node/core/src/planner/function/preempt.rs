@@ -61,21 +61,47 @@ impl<'a> FunctionPlanner<'_, 'a> {
             Ok(old) => (old, None),
             Err(why_not) => (Vec::new(), Some(why_not)),
         };
-        let Some((node, mut chosen)) = self.choose_victims(&nodes, need.resources, &old) else {
+        let Some((node, chosen)) = self.choose_victims(&nodes, need.resources, &old) else {
             return Err(why_not);
         };
+        self.take_room(node, need.resources, chosen);
+        Ok(())
+    }
+
+    /// Makes room on a sleeper's node, so that its host can wake it. Returns whether that is possible.
+    pub(super) fn stop_others_for_sleeper(&mut self, sleeper: &WantedInstance<'_>) -> bool {
+        let (node, need) = (sleeper.instance.node, sleeper.instance.needed_to_wake());
+        if !self.context.hosts.is_reporting(node) {
+            return false;
+        }
+        // A sleeper counts fully towards its account's limits already.
+        let victims = self.idle_on(node, false);
+        let Some(chosen) = preemption::select(self.free_for(sleeper.instance), need, &victims) else {
+            return false;
+        };
+        if self.take_room(node, need, chosen) {
+            self.preemptions.give_to_sleeper(self.callee, sleeper.id);
+        }
+        true
+    }
+
+    /// Puts those victims to sleep that can. If none can, stops all and reserves their room. Returns whether it has stopped some.
+    fn take_room(&mut self, node: NodeId, need: Resources, mut chosen: Vec<Victim>) -> bool {
+        let sleeps = chosen.iter().any(|victim| victim.may_sleep);
+        chosen.retain(|victim| victim.may_sleep == sleeps);
         // If there are more, the next plan stops them.
         chosen.truncate((self.room - self.commands.len()) / super::COMMANDS_MIN);
-        if chosen.is_empty() {
-            return Ok(());
+        if sleeps || chosen.is_empty() {
+            chosen.into_iter().for_each(|victim| self.displace(victim));
+            return false;
         }
         let replaces = chosen.iter().any(|victim| victim.serves);
         let ids = chosen.iter().map(|victim| victim.id).collect();
-        self.preemptions.begin(self.callee, node, need.resources, ids, replaces);
+        self.preemptions.begin(self.callee, node, need, ids, replaces);
         for victim in chosen {
             self.preempt(victim);
         }
-        Ok(())
+        true
     }
 
     /// Launches the version that worked last if the current one cannot start. Returns whether it launches an instance, or
@@ -124,12 +150,14 @@ impl<'a> FunctionPlanner<'_, 'a> {
         old: &[Victim],
     ) -> Option<(NodeId, Vec<Victim>)> {
         let mut options = Vec::new();
+        let limited = self.owner_limit().is_some();
         for candidate in nodes {
-            let mut victims = self.idle_on(candidate.node);
+            let mut victims = self.idle_on(candidate.node, limited);
             victims.extend(old.iter().filter(|victim| victim.node == candidate.node).cloned());
             let Some(chosen) = preemption::select(candidate.free, need, &victims) else { continue };
             let serving = chosen.iter().filter(|victim| victim.serves).count();
-            options.push((serving, chosen.len(), candidate.node, chosen));
+            let stopped = chosen.iter().filter(|victim| !victim.may_sleep).count();
+            options.push((serving, stopped, candidate.node, chosen));
         }
         let best = options.into_iter().min_by_key(|(serving, count, node, _)| (*serving, *count, *node))?;
         Some((best.2, best.3))
@@ -137,8 +165,9 @@ impl<'a> FunctionPlanner<'_, 'a> {
 
     /// The idle instances of other callees on a node. They are stopped only for waiting requests, for a minimum or
     /// for a replacement: otherwise two unused functions would displace each other again and again. They are not
-    /// stopped for a function in a crash loop.
-    fn idle_on(&mut self, node: NodeId) -> Vec<Victim> {
+    /// stopped for a function in a crash loop. `limited`: the account is at its limit, so only its own instances can make room,
+    /// and only by stopping.
+    fn idle_on(&mut self, node: NodeId, limited: bool) -> Vec<Victim> {
         let needed = self.queue.waiting > 0
             || self.decision.reason == ScalingReason::Minimum
             || self.inventory.leaving() > 0;
@@ -148,14 +177,20 @@ impl<'a> FunctionPlanner<'_, 'a> {
         if self.context.idle.is_none() {
             self.context.idle = Some(self.context.idle_instances(self.counters));
         }
-        let idle = self.context.idle.as_deref().unwrap_or_default();
-        let mut victims = preemption::beyond_minimum(self.context.state, idle, node, &self.context.draining);
         let state = self.context.state;
+        let on_node = self.context.idle.iter().flatten().filter(|victim| victim.node == node);
+        let mut idle: Vec<Victim> = on_node.cloned().collect();
+        if limited {
+            for victim in &mut idle {
+                victim.may_sleep = false;
+                victim.resources = state.instances.get(victim.id).map_or(victim.resources, |i| i.resources);
+            }
+        }
+        idle.retain(|victim| victim.may_sleep || !self.context.switched.contains(&victim.id));
+        let mut victims = preemption::beyond_minimum(state, &idle, node, &self.context.draining);
         let is_admin = |name: &AccountName| state.accounts.is_admin(name);
         let accountable =
             |callee: &Callee| Some(state.functions.called(callee)?.function.accountable(is_admin));
-        // If an account is at its limit, only its own instances can make room.
-        let limited = self.owner_limit().is_some();
         victims.retain(|victim| {
             victim.callee != *self.callee
                 && (!limited || accountable(&victim.callee) == Some(self.accountable()))
@@ -216,12 +251,31 @@ impl<'a> FunctionPlanner<'_, 'a> {
                 )
             }
             // Recorded with the decisions of the victim's function.
+            false if self.context.state.instances.get(instance).is_some_and(|i| i.sleep.is_asleep()) => {
+                (format!("asleep and cheapest to lose, {reason}"), self.inputs_of(&victim.callee))
+            }
             false => (format!("idle, {reason}"), self.inputs_of(&victim.callee)),
         };
         self.commands.push(Command::Instances(C::Drain { instance, reason }));
-        let (id, Callee { function, version }) = (ChangeId((self.context.ids)()), victim.callee);
-        let action = DecidedAction::Drain { instance };
-        let decision = Decision { id, function, action, inputs, reason: text, version };
+        self.record_for(victim.callee, DecidedAction::Drain { instance }, inputs, text);
+    }
+
+    /// Puts a victim to sleep, unless it is falling asleep already.
+    fn displace(&mut self, victim: Victim) {
+        let (state, instance) = (self.context.state, victim.id);
+        let Some(awake) = state.instances.get(instance).filter(|i| i.sleep.is_awake()) else { return };
+        if self.context.switched.insert(instance) {
+            let (round, if_completed) = (awake.sleep.round + 1, self.completed(instance, awake));
+            self.commands.push(Command::Instances(C::Sleep { instance, round, if_completed }));
+            let (inputs, reason) =
+                (self.inputs_of(&victim.callee), "idle, and another instance needs its room");
+            self.record_for(victim.callee, DecidedAction::Sleep { instance }, inputs, reason.to_owned());
+        }
+    }
+
+    fn record_for(&mut self, callee: Callee, action: DecidedAction, inputs: Inputs, reason: String) {
+        let (id, Callee { function, version }) = (ChangeId((self.context.ids)()), callee);
+        let decision = Decision { id, function, action, inputs, reason, version };
         self.commands.push(Command::Instances(C::Record { decision }));
     }
 

@@ -68,6 +68,8 @@ pub(super) struct World {
 }
 
 const EPOCH: u64 = 1_000_000;
+/// What each sleeper occupies.
+pub(super) const RESIDENT_MB: u64 = 20;
 pub(super) const TICK: Millis = Millis(250);
 
 impl World {
@@ -234,6 +236,10 @@ impl World {
         self.of(name, Phase::Ready).len()
     }
 
+    pub(super) fn asleep(&self, name: &str) -> Vec<InstanceId> {
+        self.of(name, Phase::Ready).iter().filter(|(_, i)| i.sleep.is_asleep()).map(|(id, _)| *id).collect()
+    }
+
     pub(super) fn live(&self, name: &str) -> usize {
         self.state.instances.serving(&callee(name)).count()
     }
@@ -250,12 +256,12 @@ impl World {
         for (node, incarnation) in nodes {
             let mut instances = Vec::new();
             for (id, instance) in self.state.instances.on_node(node) {
-                if instance.phase != Phase::Ready {
+                if instance.phase != Phase::Ready || instance.sleep.is_asleep() {
                     continue;
                 }
                 let name = instance.callee().to_string();
                 let load = self.loads.get(name.as_str()).cloned().unwrap_or_default();
-                let ready = self.of(&name, Phase::Ready).len() as u64;
+                let ready = (self.ready(&name) - self.asleep(&name).len()) as u64;
                 let share = (load.milli_slots / ready).min(u64::from(instance.concurrency) * 1000);
                 let busy = TICK.0 * share / 1000;
                 let counters = self.counters.entry(id).or_default();
@@ -300,6 +306,9 @@ impl World {
                         }
                         Phase::Placed => Some(C::MarkStarting { instance, generation }),
                         Phase::Starting => Some(C::MarkReady { instance, generation }),
+                        Phase::Ready if i.sleep.is_ordered() => {
+                            Some(C::MarkAsleep { instance, round: i.sleep.round, resident_mb: RESIDENT_MB })
+                        }
                         Phase::Draining => Some(C::MarkStopped { instance, generation }),
                         _ => None,
                     }

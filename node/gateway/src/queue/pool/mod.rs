@@ -3,7 +3,7 @@
 //!
 //! Accounts take turns in the [`queue`], across the cluster: a poll of another node is for one account, and counts as
 //! old as the oldest request that this account has there. So a node serves its own requests and those of other nodes
-//! alike. While the queue is not empty, no slot is free: each change ends with [`Pool::grant_slots`].
+//! alike. While the queue is not empty, no slot is free, except those of sleepers without room: each change ends with [`Pool::grant_slots`].
 
 mod queue;
 pub(crate) mod sessions;
@@ -27,6 +27,7 @@ use self::queue::{Position, Queue, Waiter};
 use self::state::{Member, State, Taken};
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::Instance;
+use crate::instance::pause::Rest;
 use crate::instance::sessions::Sessions;
 use crate::metrics::Metrics;
 use crate::metrics::functions::{Counts, FunctionMetrics};
@@ -306,6 +307,18 @@ impl Pool {
         self.state.lock().member(instance).map_or(0, |member| member.in_flight)
     }
 
+    /// Whether a slot of an instance is taken, or it has completed another number of requests than `completed`.
+    pub(crate) fn is_busy(&self, instance: &Arc<Instance>, completed: Option<u64>) -> bool {
+        self.state.lock().member(instance).is_some_and(|member| {
+            member.in_flight > 0 || completed.is_some_and(|completed| completed != member.completed)
+        })
+    }
+
+    /// For slots that became usable without a change of the pool.
+    pub(crate) fn offer_slots(self: &Arc<Self>) {
+        self.grant_slots(self.state.lock());
+    }
+
     /// Whether an instance on this node accepts requests.
     pub(crate) fn can_serve(&self) -> bool {
         self.state.lock().members.iter().any(|member| !member.draining)
@@ -329,7 +342,7 @@ impl Pool {
                 completed: member.completed,
             }
         };
-        state.members.iter_mut().map(load).collect()
+        state.members.iter_mut().filter(|member| member.rest() != Rest::Asleep).map(load).collect()
     }
 
     /// Grants free slots to the oldest waiters.
@@ -404,7 +417,7 @@ impl SlotGuard {
         tokio::spawn(async move {
             sleep_until(until).await;
             if let Some(pool) = pool.upgrade() {
-                pool.grant_slots(pool.state.lock());
+                pool.offer_slots();
             }
         });
     }

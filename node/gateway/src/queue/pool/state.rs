@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::queue::{Queue, Waiter};
 use crate::instance::Instance;
+use crate::instance::pause::Rest;
 
 #[derive(Default)]
 pub(super) struct State {
@@ -43,19 +44,24 @@ pub(super) struct Member {
 
 impl State {
     /// Takes a slot of the least loaded instance, and of one whose last request failed or that a job has claimed only
-    /// if no other is free. Among equals the first is chosen, so that the others stay idle and can be stopped.
+    /// if no other is free. Among equals the first is chosen, so that the others stay idle and can be stopped. A
+    /// sleeper is woken only if no healthy instance has a free slot.
     pub(super) fn take_free(&mut self) -> Option<Taken> {
         let now = Instant::now();
-        let free = self.members.iter_mut().filter(|member| member.has_free_slot(now));
+        let members = || self.members.iter().enumerate();
+        let free = members().filter(|(_, member)| member.rest() != Rest::Asleep && member.has_free_slot(now));
         let has_failed = |member: &Member| {
             member.instance.last_failed.load(Relaxed) || member.instance.company.is_claimed()
         };
-        let chosen = free.min_by(|a, b| {
+        let awake = free.min_by(|(_, a), (_, b)| {
             let a_load = u64::from(a.in_flight) * u64::from(b.instance.concurrency);
             let b_load = u64::from(b.in_flight) * u64::from(a.instance.concurrency);
-            has_failed(a).cmp(&has_failed(b)).then(a_load.cmp(&b_load))
-        })?;
-        Some(chosen.take(now))
+            has_failed(a).cmp(&has_failed(b)).then(a.rest().cmp(&b.rest())).then(a_load.cmp(&b_load))
+        });
+        let sleeper =
+            || members().find(|(_, member)| member.rest() == Rest::Asleep && member.has_free_slot(now));
+        let (chosen, _) = awake.filter(|(_, member)| !has_failed(member)).or_else(sleeper).or(awake)?;
+        Some(self.members[chosen].take(now))
     }
 
     /// Takes the next waiter for which a slot is free, and that slot. Of the common queue and that of an instance, the
@@ -120,6 +126,15 @@ impl Member {
         !self.draining
             && self.in_flight < self.instance.concurrency
             && self.avoided_until.is_none_or(|until| until <= now)
+            && (self.in_flight > 0 || self.instance.may_wake())
+    }
+
+    /// A sleeper that has a request counts as awake, because it is being woken.
+    pub(super) fn rest(&self) -> Rest {
+        match self.instance.rest() {
+            Rest::Asleep if self.in_flight > 0 => Rest::Awake,
+            rest => rest,
+        }
     }
 
     /// Adds the slot time since the last call. Called before each change of `in_flight`, so that `busy` is exact.

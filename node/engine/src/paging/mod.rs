@@ -1,0 +1,208 @@
+//! Moves the memory of a sleeping instance to swap, and prefetches its working set when it wakes.
+//!
+//! Only anonymous memory is moved. Pages of files are shared with other instances, and the kernel drops them when it needs room.
+//! [`process`] finds and moves the pages of one process, [`swap`] knows the host's swap areas, and [`zram`] sets one up.
+//!
+//! A prefetched page is mapped only when the process touches it. So the pages that are mapped when an instance falls asleep again
+//! are those that it has used since it woke. They are its *working set*.
+
+mod process;
+pub mod swap;
+pub mod zram;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+
+use muster_sandbox::Advice;
+use parking_lot::Mutex;
+
+use self::process::{Process, Range};
+use self::swap::Storage;
+
+const MIB: u64 = 1 << 20;
+/// A larger set says more about a long time awake than about the next request.
+const WORKING_SET_MAX_BYTES: usize = 64 << 20;
+/// For the kernel's other objects, and the first process of a sandbox.
+const OVERHEAD_BYTES: u64 = MIB;
+/// In cgroups of version 2 this is zero, except while memory is paged out.
+const SWAP_LIMIT: &str = "memory.swap.max";
+/// Pages that take longer to reach the disk stay in RAM until the kernel needs room.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const WRITE_POLL: Duration = Duration::from_millis(5);
+
+/// The processes of an instance.
+#[derive(Clone, Debug)]
+pub struct Processes {
+    pub(crate) pids: Vec<i32>,
+    /// The folder of the cgroup that limits their memory.
+    pub(crate) cgroup: Option<PathBuf>,
+}
+
+/// Which swap an instance's memory may go to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SwapRule {
+    Any,
+    /// Only zram and encrypted swap.
+    Protected,
+}
+
+/// What is known about the memory of one instance that sleeps from time to time.
+#[derive(Debug, Default)]
+pub struct Pages {
+    is_awake: AtomicBool,
+    record: Mutex<Record>,
+}
+
+#[derive(Debug, Default)]
+struct Record {
+    /// Whether all its memory has been in swap.
+    was_paged_out: bool,
+    working_set: Arc<[(i32, Vec<Range>)]>,
+    /// The most that its pages have added to zram. They may compress worse than those of others.
+    compressed_bytes: u64,
+}
+
+impl Processes {
+    pub(crate) fn in_cgroup(cgroup: PathBuf) -> Option<Processes> {
+        let listed = fs::read_to_string(cgroup.join("cgroup.procs")).ok()?;
+        let pids = listed.lines().filter_map(|pid| pid.parse().ok()).collect();
+        Some(Processes { pids, cgroup: Some(cgroup) })
+    }
+
+    /// Also for an instance whose node was killed while it was paged out.
+    pub fn forbid_swap(&self) {
+        self.limit_swap("0");
+    }
+
+    fn limit_swap(&self, limit: &str) {
+        if let Some(file) =
+            self.cgroup.as_ref().map(|cgroup| cgroup.join(SWAP_LIMIT)).filter(|file| file.exists())
+            && let Err(error) = fs::write(&file, limit)
+        {
+            tracing::debug!(file = %file.display(), %error, "the swap limit of an instance cannot be set");
+        }
+    }
+
+    /// Whether pages are on their way to a disk. Without a cgroup, those of the whole host count.
+    fn is_writing(&self) -> bool {
+        let file = self.cgroup.as_ref().map_or("/proc/meminfo".into(), |cgroup| cgroup.join("memory.stat"));
+        let text = fs::read_to_string(file).unwrap_or_default();
+        ["writeback ", "file_writeback ", "Writeback:"].iter().any(|name| number(&text, name) > Some(0))
+    }
+
+    /// The bytes in RAM that the kernel cannot drop, and those in swap. `None` if a process cannot be examined.
+    fn measure(&self) -> Option<(u64, u64)> {
+        let (mut resident, mut shared, mut swapped) = (0, 0, 0);
+        for pid in &self.pids {
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+            let bytes = |name| number(&status, name).unwrap_or(0) * 1024;
+            resident += bytes("RssAnon:") + bytes("VmPTE:");
+            shared += bytes("RssShmem:");
+            swapped += bytes("VmSwap:");
+        }
+        // Its cgroup also knows the files in `/tmp`.
+        let stat = |cgroup: &Path| number(&fs::read_to_string(cgroup.join("memory.stat")).ok()?, "shmem ");
+        let shared = self.cgroup.as_deref().and_then(stat).unwrap_or(shared);
+        (!self.pids.is_empty()).then_some((resident + shared, swapped))
+    }
+}
+
+impl Pages {
+    /// To be called before the instance is frozen.
+    pub fn begin_sleep(&self) {
+        self.is_awake.store(false, SeqCst);
+    }
+
+    /// Ends the paging out, and reads the working set in the background while the instance is resumed.
+    pub fn wake(&self) {
+        self.is_awake.store(true, SeqCst);
+        let working_set = Arc::clone(&self.record.lock().working_set);
+        if working_set.is_empty() {
+            return;
+        }
+        tokio::task::spawn_blocking(move || {
+            for (pid, ranges) in working_set.iter() {
+                let _faulted_in_later =
+                    Process::open(*pid).and_then(|process| process.advise(ranges, Advice::Prefetch, || true));
+            }
+        });
+    }
+
+    /// Blocks. Returns what the instance still occupies in MiB, with its share of zram.
+    pub(crate) fn page_out(&self, processes: &Processes, rule: SwapRule) -> Option<u64> {
+        let storage = Storage::of_host();
+        let before = zram::usage();
+        if storage.allows(rule) {
+            processes.limit_swap("max");
+            self.move_to_swap(processes, storage);
+            processes.forbid_swap();
+        }
+        let (resident, swapped) = processes.measure()?;
+        let after = zram::usage();
+        let mut record = self.record.lock();
+        record.compressed_bytes = record.compressed_bytes.max(after.used.saturating_sub(before.used));
+        let compressed = after.share(swapped).max(record.compressed_bytes).min(swapped);
+        Some((resident + compressed + OVERHEAD_BYTES).div_ceil(MIB))
+    }
+
+    fn move_to_swap(&self, processes: &Processes, storage: Storage) {
+        let is_asleep = || !self.is_awake.load(SeqCst);
+        let (mut used, mut is_complete) = (Vec::new(), true);
+        let prefetched = Arc::clone(&self.record.lock().working_set);
+        for pid in processes.pids.iter().take_while(|_| is_asleep()) {
+            let moved = Process::open(*pid).and_then(|process| {
+                let ranges = process.anonymous_pages()?;
+                // What was prefetched and not used is still in the cache.
+                if let Some((_, earlier)) = prefetched.iter().find(|(of, _)| of == pid) {
+                    let _dropped_later = process.uncache(earlier, is_asleep);
+                }
+                process.advise(&ranges, Advice::PageOut, is_asleep).map(|()| ranges)
+            });
+            match moved {
+                Ok(ranges) => used.push((*pid, ranges)),
+                Err(error) => {
+                    is_complete = false;
+                    tracing::debug!(pid, %error, "the memory of a process cannot be paged out");
+                }
+            }
+        }
+        if storage != Storage::Zram {
+            let deadline = Instant::now() + WRITE_TIMEOUT;
+            while processes.is_writing() && is_asleep() && Instant::now() < deadline {
+                std::thread::sleep(WRITE_POLL);
+            }
+            for (pid, ranges) in &used {
+                let _dropped_later =
+                    Process::open(*pid).and_then(|process| process.uncache(ranges, is_asleep));
+            }
+        }
+        let bytes: usize = used.iter().flat_map(|(_, ranges)| ranges).map(|[_, length]| length).sum();
+        let mut record = self.record.lock();
+        if record.was_paged_out && is_asleep() && bytes <= WORKING_SET_MAX_BYTES {
+            record.working_set = used.into();
+        }
+        record.was_paged_out = is_complete && is_asleep();
+    }
+}
+
+/// The number after a name, in a file with one name on each line.
+fn number(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_process_is_measured() {
+        let filled = std::hint::black_box(vec![1_u8; 8 << 20]);
+        let own = Processes { pids: vec![std::process::id().cast_signed()], cgroup: None };
+        let (resident, swapped) = own.measure().unwrap();
+        assert!(resident + swapped >= filled.len() as u64, "{resident} + {swapped}");
+        assert!(Processes { pids: Vec::new(), cgroup: None }.measure().is_none());
+    }
+}
