@@ -7,6 +7,7 @@ mod hosting;
 mod links;
 mod projects;
 mod reuse;
+mod sleep;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -232,10 +232,12 @@ pub fn conserved(state: &ClusterState) -> Result<(), String> {
     if intervals.len() >= muster_core::ledger::INTERVALS_MAX {
         return Ok(());
     }
-    let ran: u64 = intervals.iter().sum();
-    let hours = state.ledger.instance_time().values().map(|time| time.millis);
+    // A live instance is charged whenever it falls asleep or wakes.
+    let charged_early = state.instances.live().map(|(_, i)| i.charged_from().since(i.placed_at).0);
+    let ran: u64 = intervals.into_iter().chain(charged_early).sum();
+    let hours = state.ledger.instance_time().values().map(|time| time.millis + time.sleep_millis);
     let rollups = state.ledger.rollups().days().values().chain(state.ledger.rollups().months().values());
-    let charged: u64 = hours.chain(rollups.map(|sums| sums.time.millis)).sum();
+    let charged: u64 = hours.chain(rollups.map(|sums| sums.time.millis + sums.time.sleep_millis)).sum();
     if ran == charged { Ok(()) } else { Err(format!("instances ran {ran} ms and {charged} ms were charged")) }
 }
 

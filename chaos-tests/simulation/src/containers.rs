@@ -11,6 +11,7 @@ use muster_chaos::chaos::rng::Rng;
 use muster_core::functions::EngineKind;
 use muster_core::ids::{ClusterId, Generation, InstanceId};
 use muster_core::units::Millis;
+use muster_engine::paging::{Pages, SwapRule};
 use muster_engine::readiness::{NotReady, ReadinessError};
 use muster_engine::{Engine, EngineError, Exit, Launch, LocalInstance, RunState};
 use muster_node::engines::EngineConnector;
@@ -86,6 +87,10 @@ impl Containers {
     /// The running instances.
     pub fn alive(&self) -> BTreeSet<InstanceId> {
         self.lock().alive().collect()
+    }
+
+    pub fn is_paused(&self, id: InstanceId) -> bool {
+        self.lock().running.get(&id).is_some_and(|running| running.paused)
     }
 
     /// Starts a request in an instance. It ends when the returned value is dropped, also if the node dies.
@@ -207,6 +212,8 @@ impl ContainerHost {
 
 /// The concurrency of the functions that [`crate::workload`] deploys.
 pub const CONCURRENCY: u32 = 1;
+/// What a sleeper occupies.
+const RESIDENT_MB: u64 = 8;
 /// Unused: requests are not sent to instances.
 const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)), 80);
 
@@ -277,6 +284,10 @@ impl Engine for Containers {
         self.set_paused(instance, true);
         // It is paused, but the response may be lost.
         self.delay("pause a container", |host| host.rng.below(5)).await
+    }
+
+    async fn page_out(&self, _: InstanceId, _: &Arc<Pages>, _: SwapRule) -> Option<u64> {
+        self.delay("page out a container", |host| host.rng.below(200)).await.ok().map(|()| RESIDENT_MB)
     }
 
     async fn resume(&self, instance: InstanceId) -> Result<(), EngineError> {

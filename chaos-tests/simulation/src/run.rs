@@ -421,7 +421,12 @@ impl World {
         enough
             && self.hosts.iter().all(|host| {
                 let placed = state.instances.on_node(NodeId(host.id)).map(|(id, _)| id).collect();
-                host.containers.alive() == placed
+                // An instance without its reservation must not run.
+                let is_consistent = state.instances.on_node(NodeId(host.id)).all(|(id, instance)| {
+                    !instance.sleep.is_ordered()
+                        && (instance.sleep.is_awake() || host.containers.is_paused(id))
+                });
+                host.containers.alive() == placed && is_consistent
             })
     }
 

@@ -266,7 +266,13 @@ impl Workload {
             2 => {
                 let name = format!("f{function}");
                 let text_bytes = *self.rng.pick(&[0, 0, LARGE_TEXT_BYTES]);
-                let command = put(&name, function, number + 1_000, self.rng.below(4), text_bytes);
+                let mut command = put(&name, function, number + 1_000, self.rng.below(4), text_bytes);
+                let sleep_after = *self.rng.pick(&[None, Some(0), Some(0), Some(500)]);
+                if let Command::Functions(functions::Command::Put { spec, .. }) = &mut command
+                    && services.consensus.version() == muster_core::version::SUPPORTED.newest
+                {
+                    spec.scaling.sleep_after = sleep_after.map(|millis| KeepAlive::Fixed(Millis(millis)));
+                }
                 host.spawn(change(services, history, trace, function, command));
             }
             3 => {

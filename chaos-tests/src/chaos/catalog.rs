@@ -16,6 +16,8 @@ pub const INTERVAL: &str = "interval";
 /// Has a short keep-alive, so that most of its invocations are cold starts.
 pub const COLD: &str = "cold";
 pub const IDEMPOTENT: &str = "idempotent";
+/// Sleeps as soon as it is idle, so that most of its invocations wake it.
+pub const DROWSY: &str = "drowsy";
 /// Is sometimes asked to exit or hang.
 pub const FRAGILE: &str = "fragile";
 pub const CRASH: &str = "crash";
@@ -55,20 +57,21 @@ const ATTEMPTS_MAX: u32 = 100;
 const HERD_WAITING_MAX: u32 = 50;
 
 /// The invoked functions with their weights.
-pub const INVOKED: [(u64, &str); 9] = [
+pub const INVOKED: [(u64, &str); 10] = [
     (25, ACKNOWLEDGED),
     (15, REPLICATED),
     (20, INTERVAL),
     (12, COLD),
     (8, IDEMPOTENT),
     (8, FRAGILE),
+    (2, DROWSY),
     (3, CRASH),
     (3, NONSENSE),
     (3, TRUNCATE),
 ];
 
 /// Functions that get new versions during the run.
-pub const REDEPLOYED: [&str; 2] = [ACKNOWLEDGED, INTERVAL];
+pub const REDEPLOYED: [&str; 3] = [ACKNOWLEDGED, INTERVAL, DROWSY];
 
 /// The timeout of all functions: enough for a cold start after a failover on a busy machine.
 pub const TIMEOUT_MS: u64 = 8_000;
@@ -139,7 +142,10 @@ pub fn invoked(executions: &ExecutionLog, jobs: &JobLog) -> Result<Vec<(&'static
     };
     let herd = scaled(&recording, 0, 500, Acknowledged);
     let never_ready = scaled(&faulty("never-ready"), 0, 500, Interval);
+    let mut drowsy = scaled(&recording, 2, 5_000, Acknowledged);
+    drowsy.scaling.sleep_after_ms = Some(0.into());
     Ok(vec![
+        (DROWSY, drowsy),
         (ACKNOWLEDGED, scaled(&recording, 1, 5_000, Acknowledged)),
         (REPLICATED, scaled(&recording, 0, 5_000, Replicated)),
         (INTERVAL, scaled(&recording, 1, 5_000, Interval)),
@@ -173,7 +179,7 @@ pub fn invoked(executions: &ExecutionLog, jobs: &JobLog) -> Result<Vec<(&'static
 pub fn durability(function: &str) -> Option<UsageDurability> {
     match function {
         ACKNOWLEDGED | COLD | IDEMPOTENT | FRAGILE | BACKGROUND | SCHEDULED | HERD | CROWD | HUNGRY
-        | OUTLIVING => Some(UsageDurability::Acknowledged),
+        | OUTLIVING | DROWSY => Some(UsageDurability::Acknowledged),
         REPLICATED => Some(UsageDurability::Replicated),
         INTERVAL | CRASH | NONSENSE | TRUNCATE | DOOMED | LONG | POISONED | NEVER_READY => {
             Some(UsageDurability::Interval)

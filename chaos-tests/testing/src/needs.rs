@@ -12,8 +12,18 @@ use parking_lot::Mutex;
 pub(crate) const REQUIRE: &str = "MUSTER_TEST_REQUIRE";
 
 /// The needs of all test targets, other than programs. A target sees only its own, and must tell the others from misspellings.
-const NAMES: [&str; 9] =
-    ["docker", "fuse", "huge-pages", "netns", "open-files", "pause-program", "root", "sandbox", "tun"];
+const NAMES: [&str; 10] = [
+    "docker",
+    "fuse",
+    "huge-pages",
+    "netns",
+    "open-files",
+    "pause-program",
+    "root",
+    "sandbox",
+    "tun",
+    "zram",
+];
 
 /// The tests run as root.
 pub const ROOT: Need =

@@ -52,7 +52,7 @@ async fn desk(engine: Engine) -> Desk {
     desk
 }
 
-async fn await_version(desk: &Desk, version: u16) {
+pub(super) async fn await_version(desk: &Desk, version: u16) {
     let is_raised = || async {
         let cluster: muster_api::Cluster = desk.cluster.get(1, "/v1/cluster").await?;
         ensure!(cluster.version >= version, "it is {}", cluster.version);

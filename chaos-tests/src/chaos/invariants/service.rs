@@ -3,7 +3,7 @@
 //! Failures during a fault and shortly after it are allowed, and while the machine is too slow. If a function could not be
 //! launched because of a fault, it may also fail until the end of its documented back-off (`docs/operations/cluster.md`).
 
-use super::super::catalog::{ACCOUNTS, ACKNOWLEDGED, COLD, IDEMPOTENT, INTERVAL, REPLICATED};
+use super::super::catalog::{ACCOUNTS, ACKNOWLEDGED, COLD, DROWSY, IDEMPOTENT, INTERVAL, REPLICATED};
 use super::super::disturbance::Spans;
 use super::super::evidence::{Evidence, Window};
 use super::super::faults::Layer;
@@ -11,7 +11,7 @@ use super::super::op::{Mode, Op, Verdict};
 use super::{Finding, Invariant};
 
 /// Functions that work correctly.
-const SOUND: [&str; 5] = [ACKNOWLEDGED, REPLICATED, INTERVAL, COLD, IDEMPOTENT];
+const SOUND: [&str; 6] = [ACKNOWLEDGED, REPLICATED, INTERVAL, COLD, IDEMPOTENT, DROWSY];
 /// After a fault, the cluster needs this time for elections and launches.
 const GRACE_US: u64 = 5_000_000;
 /// The longest back-off after failed launches, and the error that callers get meanwhile.

@@ -271,7 +271,8 @@ fn instance_time(run: &Evidence, finding: &mut Finding) {
     for (function, ran_ms) in ran {
         finding.examined += 1;
         let rows = run.final_state.usage.iter().filter(|row| row.function == function);
-        let charged: i64 = rows.map(|row| i64::try_from(row.instance_ms).unwrap_or(i64::MAX)).sum();
+        let charged: i64 =
+            rows.map(|row| i64::try_from(row.instance_ms + row.sleep_ms).unwrap_or(i64::MAX)).sum();
         // The charge of a running instance depends on the time of the report, which is unknown here.
         let wrong = if alive.contains(&function) { charged < ran_ms } else { charged != ran_ms };
         if wrong {

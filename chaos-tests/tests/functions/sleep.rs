@@ -1,0 +1,245 @@
+//! Instances that sleep, on real nodes.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use muster_api::{Decision, Instance, Node, Usage};
+use muster_chaos::wait::until;
+use muster_chaos::{Cluster, Engine, Settings, functions};
+use muster_testing::{DOCKER, Need, ROOT};
+use reqwest::Method;
+
+use super::projects::{Desk, PYTHON};
+use super::reuse::await_version;
+use crate::needs::SANDBOX;
+
+const SOON: Duration = Duration::from_secs(60);
+const ZRAM: Need = Need::new("zram", || {
+    let control = fs::metadata("/sys/class/zram-control/hot_add");
+    let is_open = control.is_ok_and(|control| control.permissions().mode() & 0o400 != 0);
+    (!is_open).then(|| "no zram device can be added".to_owned())
+});
+
+/// Fills 40 MB, counts its requests, and closes idle connections after a second.
+const SERVER: &str = "import os, http.server
+data, count = bytearray(b'muster' * 7_000_000), 0
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version, timeout = 'HTTP/1.1', 1
+    def do_POST(self):
+        global count
+        count += 1
+        swap = [line.split()[1] for line in open('/proc/self/status') if line.startswith('VmSwap')][0]
+        body = f'{count} {int(swap) // 1024}'.encode()
+        self.send_response(200)
+        self.send_header('Content-Length', str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+    def do_GET(self):
+        self.do_POST()
+address = os.environ.get('MUSTER_BIND_ADDRESS', ''), int(os.environ['PORT'])
+http.server.ThreadingHTTPServer(address, Handler).serve_forever()
+";
+const SETTINGS: &str = "command = ['python3', 'server.py']\nmemory_mb = 256\nscaling.sleep_after_ms = 300\n";
+
+async fn desk(settings: Settings) -> Desk {
+    let desk = Desk::with(settings).await;
+    await_version(&desk, 6).await;
+    desk
+}
+
+fn deploy(desk: &Desk, name: &str, more: &str) {
+    desk.up(name, &[("function.toml", &format!("{SETTINGS}{more}")), ("server.py", SERVER)]);
+}
+
+/// Waits until the function has one instance, which sleeps.
+async fn sleeper(cluster: &Cluster, name: &str) -> Instance {
+    let sleeps = || async {
+        let path = format!("/v1/instances?function={name}");
+        let mut all: Vec<Instance> = cluster.get(cluster.running()[0], &path).await?;
+        ensure!(all.len() == 1 && all[0].sleeping && all[0].phase == "ready", "{all:?}");
+        all.pop().context("there is one")
+    };
+    until("the instance sleeps", SOON, sleeps).await.unwrap()
+}
+
+/// Sends a request that must wake the instance, and returns the response.
+async fn wake(cluster: &Cluster, n: u64, sleeper: &Instance) -> String {
+    let path = format!("/function/{}", sleeper.function);
+    let response = cluster.request(n, Method::POST, &path, Some(cluster.root_key())).send().await.unwrap();
+    let header = |name| response.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
+    let found = ["muster-wake", "muster-cold-start", "muster-instance"].map(header);
+    assert_eq!(found, ["true", "false", &sleeper.id].map(|value| Some(value.to_owned())), "{response:?}");
+    assert_eq!(response.status(), 200);
+    response.text().await.unwrap()
+}
+
+/// The requests that [`SERVER`] has served, and its MiB in swap.
+fn numbers(response: &str) -> (u64, u64) {
+    let (count, swapped) = response.split_once(' ').unwrap();
+    (count.parse().unwrap(), swapped.parse().unwrap())
+}
+
+async fn node(cluster: &Cluster) -> Node {
+    cluster.get::<Vec<Node>>(1, "/v1/nodes").await.unwrap().remove(0)
+}
+
+#[test(needs(PYTHON))]
+async fn a_process_sleeps_wakes_and_is_metered_apart() {
+    let desk = desk(Settings::default()).await;
+    deploy(&desk, "a", "");
+    let first = sleeper(&desk.cluster, "a").await;
+    let reserved = node(&desk.cluster).await.reserved;
+    assert!(reserved.memory_mb < 100 && reserved.cpu_millis == 0, "{reserved:?}");
+    assert_eq!(numbers(&wake(&desk.cluster, 1, &first).await).0, 2);
+    assert_eq!(sleeper(&desk.cluster, "a").await.id, first.id);
+    let decisions: Vec<Decision> = desk.cluster.get(1, "/v1/decisions").await.unwrap();
+    let actions: Vec<&str> = decisions.iter().map(|decision| decision.action.as_str()).take(3).collect();
+    assert_eq!(actions, ["sleep", "wake", "sleep"]);
+    assert!(desk.shell("muster instances").0.contains("sleeping"));
+    assert!(desk.shell("muster nodes").0.contains("SLEEP"));
+
+    desk.cluster.client().delete_function("a", true).await.unwrap();
+    let is_conserved = || async {
+        let ever = desk.cluster.instances_ever("a").await?;
+        let at = |time: &str| time.parse::<jiff::Timestamp>().unwrap().as_millisecond();
+        let lived = at(ever[0].ended_at.as_deref().context("it lives")?) - at(&ever[0].launched_at);
+        let rows: Vec<Usage> = desk.cluster.get(1, "/v1/usage?by=total").await?;
+        let (awake, asleep) = (rows[0].instance_ms, rows[0].sleep_ms);
+        ensure!(asleep > 0 && awake + asleep == lived.unsigned_abs(), "{awake} + {asleep} of {lived} ms");
+        Ok(())
+    };
+    until("all its time is charged once", SOON, is_conserved).await.unwrap();
+}
+
+async fn survives_its_node_and_is_replaced(engine: Engine) {
+    let desk = desk(Settings::default().engine(engine).set("controller.returning_after_ms", 30_000)).await;
+    deploy(&desk, "a", "");
+    let first = sleeper(&desk.cluster, "a").await;
+    desk.cluster.kill(1).unwrap();
+    desk.cluster.restart(1).await.unwrap();
+    assert_eq!(numbers(&wake(&desk.cluster, 1, &first).await).0, 2);
+    sleeper(&desk.cluster, "a").await;
+    deploy(&desk, "a", "env.CHANGED = '1'");
+    let second = sleeper(&desk.cluster, "a").await;
+    assert_eq!((second.version, numbers(&wake(&desk.cluster, 1, &second).await).0), (2, 2));
+}
+
+#[test(needs(SANDBOX, PYTHON))]
+async fn a_sleeping_sandbox_survives_its_node_and_is_replaced() {
+    survives_its_node_and_is_replaced(Engine::Sandbox).await;
+}
+
+#[test(slow, needs(DOCKER, PYTHON))]
+async fn a_sleeping_container_survives_its_node_and_is_replaced() {
+    survives_its_node_and_is_replaced(Engine::Docker).await;
+}
+
+#[test]
+async fn sleepers_share_a_node_that_has_room_for_one_instance() {
+    let desk = desk(Settings::default().set("capacity.memory_mb", 150)).await;
+    let (cluster, mut spec) = (&desk.cluster, functions::faulty("echo"));
+    (spec.memory_mb, spec.scaling.sleep_after_ms) = (100, Some(500.into()));
+    let mut sleepers = Vec::new();
+    for name in ["a", "b", "c"] {
+        cluster.client().put_function(name, &spec).await.unwrap();
+        assert_eq!(cluster.invoke(1, cluster.root_key(), name, "").await.unwrap().status, 200);
+        sleepers.push(sleeper(cluster, name).await);
+    }
+    let waking = futures_util::future::join_all(sleepers.iter().map(|sleeper| wake(cluster, 1, sleeper)));
+    let watching = async {
+        loop {
+            let reserved = node(cluster).await.reserved;
+            assert!(reserved.memory_mb <= 150, "{reserved:?}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        _ = waking => {}
+        () = watching => {}
+    }
+}
+
+#[test]
+async fn a_sleeper_wakes_through_any_node_and_without_a_leader() {
+    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let mut spec = functions::faulty("echo");
+    (spec.scaling.min, spec.scaling.sleep_after_ms, spec.serve_without_quorum) = (1, Some(200.into()), true);
+    let deployed = || async { Ok(cluster.client().put_function("a", &spec).await?) };
+    until("the cluster accepts the function", SOON, deployed).await.unwrap();
+    for n in cluster.numbers() {
+        let sleeper = sleeper(&cluster, "a").await;
+        cluster.await_applied().await.unwrap();
+        wake(&cluster, n, &sleeper).await;
+    }
+    let last = sleeper(&cluster, "a").await;
+    cluster.others(last.node).into_iter().try_for_each(|n| cluster.kill(n)).unwrap();
+    wake(&cluster, last.node, &last).await;
+}
+
+/// Removes a node's zram device, also after a failure.
+struct Zram(muster_engine::paging::zram::Device);
+
+impl Drop for Zram {
+    fn drop(&mut self) {
+        drop(self.0.remove());
+    }
+}
+
+#[test(needs(ROOT, ZRAM, SANDBOX, PYTHON))]
+async fn a_sleeper_is_paged_out_to_the_zram_of_its_node() {
+    let settings = Settings::default().engine(Engine::Sandbox).set("sleep.storage", "zram");
+    let desk = Desk::with(settings.set("sleep.zram_mb", 512)).await;
+    let config: toml::Table = fs::read_to_string(desk.cluster.config_file(1)).unwrap().parse().unwrap();
+    let data_dir = desk.cluster.config_file(1).with_file_name("").join(config["data_dir"].as_str().unwrap());
+    let zram = Zram(muster_engine::paging::zram::Device::of(&data_dir));
+    await_version(&desk, 6).await;
+    assert!(zram.0.exists());
+    is_paged_out(&desk).await;
+}
+
+/// Is turned off when it is dropped.
+struct SwapFile(tempfile::NamedTempFile);
+
+impl SwapFile {
+    fn new() -> SwapFile {
+        let file = SwapFile(tempfile::NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+        assert!(file.run("fallocate -l 256M \"$0\" && mkswap \"$0\" >/dev/null && swapon \"$0\""));
+        file
+    }
+
+    fn run(&self, line: &str) -> bool {
+        Command::new("sh").args(["-c", line]).arg(self.0.path()).status().is_ok_and(|status| status.success())
+    }
+}
+
+impl Drop for SwapFile {
+    fn drop(&mut self) {
+        self.run("swapoff \"$0\"");
+    }
+}
+
+#[test(needs(ROOT, SANDBOX, PYTHON))]
+async fn a_sleeper_is_paged_out_to_a_swap_file_unless_it_has_secrets() {
+    let _swap = SwapFile::new();
+    let desk = desk(Settings::default().engine(Engine::Sandbox)).await;
+    is_paged_out(&desk).await;
+    desk.shell("echo hidden | muster secret set key");
+    deploy(&desk, "b", "secrets = ['key']");
+    let frozen = sleeper(&desk.cluster, "b").await;
+    let is_restricted = node(&desk.cluster).await.sleep.unwrap().contains("only frozen with secrets");
+    assert_eq!(numbers(&wake(&desk.cluster, 1, &frozen).await).1 == 0, is_restricted);
+}
+
+async fn is_paged_out(desk: &Desk) {
+    deploy(desk, "a", "");
+    for count in 2..5 {
+        let asleep = sleeper(&desk.cluster, "a").await;
+        let reserved = node(&desk.cluster).await.reserved;
+        assert!(reserved.memory_mb < 20, "{reserved:?}");
+        let (served, swapped_mb) = numbers(&wake(&desk.cluster, 1, &asleep).await);
+        assert!(served == count && swapped_mb >= 35, "{served}, {swapped_mb} MiB");
+    }
+}
