@@ -142,6 +142,20 @@ COSTS = Benchmark(
     "also measures the costs in [Cluster size](cluster-size.md).",
 )
 
+def sleep(storage: str) -> Callable[[Json], Iterator[Row]]:
+    def rows(results: Json) -> Iterator[Row]:
+        for name, result in results.items():
+            if name == "sleepers":
+                empty = f"without them: {number(result['% of a core without them'])} %"
+                yield "CPU of a host with sleeping Python functions", f"{number(result['% of a core'])} % of a core", empty
+                continue
+            cold, awake = f"cold start: {number(result['cold p50 ms'])} ms", f"awake: {number(result['MiB awake'])} MiB"
+            yield f"Wake from {storage}, `{name}`", f"{number(result['wake p50 ms'])} ms", cold
+            yield "… memory asleep", f"{number(result['MiB asleep'])} MiB", awake
+
+    return rows
+
+
 BENCHMARKS = (
     Benchmark(
         "warm_path.py --rounds 5 --seconds 1 --large-mib 256 --only get post public latency large",
@@ -181,6 +195,19 @@ BENCHMARKS = (
     ),
     Benchmark("cold_start.py --engine sandbox --trials 15", "--trials 1", ("sandbox",), cold_start),
     Benchmark("cold_start.py --engine docker --trials 7", "--trials 1", ("docker",), cold_start),
+    Benchmark(
+        "sleep.py --sleepers 2000",
+        "--only node --cold-trials 1 --trials 2 --sleepers 5",
+        ("sandbox", "node", "java", "swapon"),
+        sleep("zram"),
+        "from the request to the complete response, in sandboxes. Memory is anonymous memory, with its share of zram.",
+    ),
+    Benchmark(
+        "sleep.py --storage file --sleepers 0",
+        "--only node --cold-trials 1 --trials 2",
+        ("sandbox", "node", "java", "swapon"),
+        sleep("a swap file"),
+    ),
     Benchmark(
         "handlers.py --rounds 3 --trials 5",
         "--only node --rounds 1 --trials 1",
