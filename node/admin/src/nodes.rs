@@ -28,7 +28,10 @@ use super::paging::{Page, PageParams, Paged};
 const TRAFFIC_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(list_nodes)).routes(routes!(drain_node, undrain_node)).routes(routes!(get_traffic))
+    OpenApiRouter::new()
+        .routes(routes!(list_nodes))
+        .routes(routes!(drain_node, undrain_node))
+        .routes(routes!(get_traffic))
 }
 
 /// The hosts and what they offer to instances.

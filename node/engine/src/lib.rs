@@ -51,5 +51,7 @@ pub use muster_image::build_image;
 pub use muster_util::disk;
 pub use process::ProcessEngine;
 pub use reach::Reach;
-pub use sandbox::{Diagnosis, Probes, blocked_ports, host_addresses, SandboxEngine, SandboxNetwork, SandboxSettings};
+pub use sandbox::{
+    Diagnosis, Probes, SandboxEngine, SandboxNetwork, SandboxSettings, blocked_ports, host_addresses,
+};
 pub use secrets::{SecretValue, SecretValues};

@@ -76,7 +76,8 @@ pub(super) async fn post(
         let is_secure = uri.scheme() == Some(&Scheme::HTTPS);
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let proxy = muster_outbound::rule().proxy_for(url);
-        let Connection { stream, forwarder } = egress.connect(Server { host, port, is_secure }, proxy).await?;
+        let Connection { stream, forwarder } =
+            egress.connect(Server { host, port, is_secure }, proxy).await?;
         let (reader, writer) = tokio::io::split(stream);
         let stream = TokioIo::new(tokio::io::join(reader.take(READ_MAX_BYTES), writer));
         let (mut sender, connection) =
@@ -101,7 +102,10 @@ pub(super) async fn post(
         sender.send_request(request).await.map_err(|error| with_causes(&error))
     };
     let late = |_| Err(format!("no response within {} s", LIMIT.as_secs()));
-    timeout(LIMIT, posting).await.unwrap_or_else(late).map_err(|why| muster_outbound::rule().explain(url, why))
+    timeout(LIMIT, posting)
+        .await
+        .unwrap_or_else(late)
+        .map_err(|why| muster_outbound::rule().explain(url, why))
 }
 
 /// Why a response that is not a success is a failure. It may be a proxy's own.

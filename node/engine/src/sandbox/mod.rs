@@ -211,7 +211,11 @@ impl Inner {
         match started.await {
             Ok((occupant, gate)) => {
                 let (address, writer) = (occupant.address, self.logs.begin(occupant.origin.clone()));
-                self.add(Instance::new(sandbox.folder, occupant, gate, sandbox.resolver), sandbox.outputs, writer);
+                self.add(
+                    Instance::new(sandbox.folder, occupant, gate, sandbox.resolver),
+                    sandbox.outputs,
+                    writer,
+                );
                 Ok(address)
             }
             Err(error) => {
@@ -410,10 +414,7 @@ impl Engine for SandboxEngine {
         let Some((instance, network)) = self.inner.get(instance).zip(self.inner.host.network.as_ref()) else {
             return Ok(());
         };
-        instance
-            .set_reach(reach, network)
-            .await
-            .map_err(refused("apply `services` and `egress`"))
+        instance.set_reach(reach, network).await.map_err(refused("apply `services` and `egress`"))
     }
 
     async fn host_address(&self) -> Result<IpAddr, EngineError> {

@@ -14,7 +14,8 @@ pub fn forbid_buffering(response: &mut HeaderMap) {
 /// Other responses of functions stay buffered, because nginx caches only those.
 pub(crate) fn mark_stream(response: &mut HeaderMap) {
     let kind = response.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-    let is = |name: &&str| kind.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()));
+    let is =
+        |name: &&str| kind.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()));
     if STREAMS.iter().any(is) {
         forbid_buffering(response);
     }

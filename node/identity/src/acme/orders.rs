@@ -208,7 +208,9 @@ impl HttpClient for AcmeHttpClient {
             )
         };
         let explained = move |error: anyhow::Error| {
-            instant_acme::Error::Other(muster_outbound::rule().explain(&url, format_args!("{error:#}")).into())
+            instant_acme::Error::Other(
+                muster_outbound::rule().explain(&url, format_args!("{error:#}")).into(),
+            )
         };
         Box::pin(async move { exchange.await.map_err(explained) })
     }

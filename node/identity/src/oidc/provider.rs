@@ -243,7 +243,11 @@ impl Provider {
         Ok(ProviderMetadata { document, keys, read_at: Instant::now() })
     }
 
-    async fn read<T: DeserializeOwned>(&self, url: &str, request: reqwest::RequestBuilder) -> Result<T, IdentityError> {
+    async fn read<T: DeserializeOwned>(
+        &self,
+        url: &str,
+        request: reqwest::RequestBuilder,
+    ) -> Result<T, IdentityError> {
         let issuer = &self.config.issuer;
         let unavailable = |error: &dyn std::fmt::Display| {
             let why = muster_outbound::rule().explain(url, error);
