@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import PurePosixPath
 
 from guest import ADDRESS, check, until
-from node import HERE, MEMORY_MAX_MB, Node
+from installed import HERE, MEMORY_MAX_MB, Node
 
 # Tests of other engines, of the registry client, and of the sources. None depends on the host.
 NOT_OF_SANDBOXES = ["docker::", "process::", "on_processes::", "registry::pulls::", "all_tests_are_registered"]

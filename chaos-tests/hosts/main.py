@@ -9,7 +9,7 @@ from pathlib import Path
 
 import checks
 from guest import Failure, boot, kvm_works
-from node import Node
+from installed import Node
 
 
 def run_variant(variant: str, selected: list[Callable[[Node], None]], work: Path, reports: Path, hold: bool) -> bool:
