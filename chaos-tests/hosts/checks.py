@@ -118,12 +118,40 @@ def gallery(node: Node) -> None:
         node.cli("delete", name, "--force")
 
 
+def sleep(node: Node) -> None:
+    """A sleeper is frozen and paged out to the node's zram device, outlives a restart, and wakes."""
+    guest = node.guest
+    guest.run("modprobe zram; printf '[sleep]\\nstorage = \"zram\"\\n' >>/etc/muster/node.toml; systemctl restart muster")
+    node.await_ready()
+    until("the node reports zram", lambda: node.api("nodes")[0]["sleep"] != "only frozen: no swap")
+    storage = node.api("nodes")[0]["sleep"]
+    check(storage == "zram", f"the node's storage is `{storage}`")
+    function = node.copy(HERE / "probe")
+    spec = (function / "function.toml").read_text().split("[scaling]")[0].replace('name = "probe"', 'name = "sleeper"')
+    lines = [line for line in spec.splitlines() if not line.startswith("scaling")]
+    (function / "function.toml").write_text("\n".join([*lines, "scaling = { max = 1, sleep_after_ms = 500 }"]))
+    node.up(function)
+    started = node.probe("started", "", "sleeper")
+    until("the instance sleeps", lambda: any(instance.get("sleeping") for instance in node.api("instances")))
+    pid = guest.run("pgrep -nf 'python3 [p]robe.py'")
+    cgroup = guest.run(f"cd /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup); cat cgroup.freeze memory.swap.max")
+    check(cgroup.split() == ["1", "0"], f"the sleeper is not frozen, or may swap once it wakes: {cgroup}")
+    resident, swapped = map(int, guest.run(f"awk '/^(RssAnon|VmSwap):/ {{ print $2 }}' /proc/{pid}/status").split())
+    compressed = int(guest.run("cat /sys/block/$(swapon --noheadings --show=NAME | cut -d/ -f3)/mm_stat").split()[2]) >> 10
+    print(f"The sleeper has {resident} KiB in RAM, and {swapped} KiB in zram, which uses {compressed} KiB")
+    check(resident * 10 < swapped, "its memory is not paged out")
+    guest.run("systemctl restart muster")
+    node.await_ready()
+    node.expect("started", "", started, "sleeper")
+
+
 def removal(node: Node) -> None:
     """Removing the package ends all sandboxes, and restores the firewall, forwarding and cgroups."""
     node.probe("started")
     check(node.host_state() != node.host_before, "the node has changed nothing that could be restored")
     node.guest.run("dpkg --remove muster")
     node.guest.run("! pgrep -af 'python3 [p]robe.py|[m]uster-'")
+    node.guest.run("! grep zram /proc/swaps")
     check_host_is_as_before(node)
 
 
@@ -148,5 +176,5 @@ def check_host_is_as_before(node: Node) -> None:
 
 
 # In the order in which they run. These need `install` first.
-OF_NODE: list[Callable[[Node], None]] = [doctor, cgroups, names, ports, outgoing, reach, restart, gallery, removal]
+OF_NODE: list[Callable[[Node], None]] = [doctor, cgroups, names, ports, outgoing, reach, restart, gallery, sleep, removal]
 ALL = [install, *OF_NODE, conformance]
