@@ -1,4 +1,5 @@
-//! A test harness for tests that need something from the machine: Docker, root, FUSE, an interpreter.
+//! The test kit: [`wait`] for all tests, and a harness for those that need something from the machine: Docker, root, FUSE,
+//! an interpreter.
 //!
 //! The standard harness decides at compile time which tests are ignored. This one probes the machine at run time, and
 //! reports a test whose needs are not met as `ignored`, with the reason. If `MUSTER_TEST_REQUIRE` (names of needs, separated
@@ -23,10 +24,13 @@
 //! * Each test runs in its own process, whose output is shown if it fails. With `--nocapture` or `--exact`, tests run in
 //!   the process of the harness.
 
+mod clock;
 mod needs;
 mod runner;
 mod sources;
+pub mod wait;
 
+pub use clock::use_stepped_clock;
 #[doc(hidden)]
 pub use inventory::submit;
 pub use muster_testing_macros::test;

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use std::time::SystemTime;
 use std::{env, thread};
 
+use clap::{ArgAction, CommandFactory, FromArgMatches};
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
 use crate::needs::{REQUIRE, check_required};
@@ -30,13 +31,29 @@ pub fn run(source_dir: &'static str) -> ExitCode {
         (tests.iter().find(|test| test.name() == name).expect("the parent has the same tests").function)();
         return ExitCode::SUCCESS;
     }
-    let mut arguments = Arguments::from_args();
+    let (mut arguments, filters) = parse_arguments();
     arguments.test_threads.get_or_insert_with(threads);
     tests.sort_by_key(|test| (!test.slow, test.name()));
-    let mut trials: Vec<Trial> = tests.into_iter().map(|test| test.trial(&arguments)).collect();
+    let is_selected = |name: &str| {
+        let matches = |filter: &String| if arguments.exact { name == filter } else { name.contains(filter) };
+        filters.is_empty() || filters.iter().any(matches)
+    };
+    // Before the trials are made, which may probe the machine.
+    tests.retain(|test| is_selected(test.name()));
+    let captured = !(arguments.nocapture || arguments.exact && tests.len() == 1);
+    let mut trials: Vec<Trial> = tests.into_iter().map(|test| test.trial(&arguments, captured)).collect();
     trials.push(Trial::test("all_tests_are_registered", move || sources::check(source_dir.as_ref())));
     trials.push(Trial::test("all_required_needs_exist", check_required));
+    trials.retain(|trial| is_selected(trial.name()));
     libtest_mimic::run(&arguments, trials).exit_code()
+}
+
+/// The options and the name filters. libtest-mimic takes one filter, where the standard harness takes several.
+fn parse_arguments() -> (Arguments, Vec<String>) {
+    let command = Arguments::command().mut_arg("filter", |filter| filter.action(ArgAction::Append));
+    let mut matches = command.get_matches();
+    let filters = matches.remove_many("filter").into_iter().flatten().collect();
+    (Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), filters)
 }
 
 fn threads() -> usize {
@@ -49,9 +66,8 @@ impl Test {
         self.path.split_once("::").map_or(self.path, |(_crate, name)| name)
     }
 
-    fn trial(&'static self, arguments: &Arguments) -> Trial {
+    fn trial(&'static self, arguments: &Arguments, captured: bool) -> Trial {
         let forced = arguments.ignored || arguments.include_ignored;
-        let captured = !arguments.nocapture && !arguments.exact;
         let trial = Trial::ignorable_test(self.name(), move || {
             match (self.unmet()?, self.ignore) {
                 (Some(reason), _) if forced => return Err(reason.into()),
@@ -64,9 +80,8 @@ impl Test {
         });
         // `--ignored` selects by this flag, which is how nextest learns what to skip. A flagged test prints no reason, so
         // other runs decide when the test is due.
-        let by_name = Arguments { ignored: false, ..arguments.clone() };
-        let is_asked = arguments.ignored && !by_name.is_filtered_out(&trial);
-        trial.with_ignored_flag(is_asked && (self.ignore.is_some() || matches!(self.unmet(), Ok(Some(_)))))
+        let is_ignored = || self.ignore.is_some() || matches!(self.unmet(), Ok(Some(_)));
+        trial.with_ignored_flag(arguments.ignored && is_ignored())
     }
 
     /// Why the test cannot run on this machine. An error if it lacks something that is required.

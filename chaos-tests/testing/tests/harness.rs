@@ -52,6 +52,8 @@ fn each_outcome_is_reported() {
         ("samples::passes", "", true, "samples::passes ... ok", "output of"),
         ("samples::passes --nocapture", "", true, "output of a pass", "FAILED"),
         ("samples::fails", "", false, "output of a failure", "... ok"),
+        ("samples::passes samples::manual --exact", "", true, "1 passed; 0 failed; 1 ignored", "output of"),
+        ("samples::pass samples::manual --exact", "", true, "0 passed; 0 failed; 1 ignored", "passes"),
         ("samples::unmet", "sh", true, "needs absent: it is not installed", "... ok"),
         ("samples::unmet", "sh,absent", false, "MUSTER_TEST_REQUIRE lists it", "... ignored"),
         ("samples::unmet --ignored", "", false, "needs absent", "... ok"),
