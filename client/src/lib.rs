@@ -15,7 +15,9 @@
 //! ```
 //!
 //! Start with [`Client`], which explains retries, and [`Error`], which tells whether a failed request may
-//! have had an effect. `transport.rs` does the failover; the endpoints are in one file per resource. The
+//! have had an effect. [`detailed()`] adds the code of the error.
+//!
+//! `transport.rs` does the failover; the endpoints are in one file per resource. The
 //! `muster` command line (`client/cli`) uses only this library.
 
 mod accounts;
@@ -24,6 +26,7 @@ mod body;
 mod calls;
 mod client;
 mod cluster;
+mod detailed;
 mod dry_run;
 mod error;
 mod events;
@@ -44,12 +47,14 @@ mod sessions;
 mod sign_in;
 mod tls;
 mod transport;
+mod uncoded;
 mod unknown;
 mod usage;
 mod versions;
 
 pub use body::{Body, ResponseBody};
 pub use client::{Client, Consistency, Options};
+pub use detailed::{DetailedError, detailed};
 pub use error::{Error, UnreachableNode};
 pub use invoke::{Invocation, Request};
 pub use key::Key;

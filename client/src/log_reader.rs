@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use muster_api::{LogCursor, LogId, LogLine, LogNumbering, without_escapes};
+use muster_api::{ErrorCode, LogCursor, LogId, LogLine, LogNumbering, without_escapes};
 
-use crate::{Client, Error, LogQuery, Logs};
+use crate::{Client, Error, LogQuery, Logs, detailed};
 
 /// Nodes of earlier releases can only continue at a time. They are asked for this much before the last line of a host.
 const OVERLAP: SignedDuration = SignedDuration::from_secs(10);
@@ -77,12 +77,10 @@ impl Client {
             ("after", Some(after).filter(|after| !after.is_empty())),
         ];
         let given: Vec<_> = parameters.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-        match self.open_logs(function, query, &given).await {
+        match detailed(self.open_logs(function, query, &given)).await {
             // A node of an earlier release. The reader filters its lines.
-            Err(error) if error.status() == Some(400) && error.to_string().contains("unknown field") => {
-                self.logs(function, query).await
-            }
-            opened => opened,
+            Err(error) if error.code() == Some(ErrorCode::InvalidQuery) => self.logs(function, query).await,
+            opened => Ok(opened?),
         }
     }
 }

@@ -3,10 +3,8 @@
 use std::error::Error as StdError;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use muster_outbound::trust::{self, CaFile};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 
 use crate::Error;
@@ -14,23 +12,12 @@ use crate::Error;
 /// Trusts the authorities in `ca_file`, or else those of the system. The system's are loaded only if a node is
 /// `secured`: this takes milliseconds, and some systems have none.
 pub(crate) fn config(ca_file: Option<&Path>, secured: bool) -> Result<ClientConfig, Error> {
-    let mut roots = RootCertStore::empty();
-    match ca_file {
-        Some(file) => {
-            for certificate in read(file)? {
-                roots.add(certificate).map_err(|error| refused(file, &error))?;
-            }
-        }
-        None if secured => {
-            // Certificates that cannot be parsed are skipped. If none is left, every node's certificate is refused.
-            let _understood = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-        None => {}
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| Error::invalid("TLS", error.to_string()))?;
-    Ok(config.with_root_certificates(roots).with_no_client_auth())
+    let roots = match ca_file {
+        Some(file) => CaFile::read(file).map_err(|error| refused(file, &error))?.roots,
+        None if secured => trust::system_roots(),
+        None => RootCertStore::empty(),
+    };
+    Ok(trust::config(roots).with_no_client_auth())
 }
 
 /// Whether a connection failed because no trusted authority has signed the node's certificate. This includes
@@ -63,16 +50,6 @@ fn cause<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e rustls::Error> {
         };
     }
     None
-}
-
-fn read(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let text = muster_files::text::read_ascii(file).map_err(|error| refused(file, &error))?;
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let certificates = certificates.map_err(|_| refused(file, &"its certificates cannot be read"))?;
-    match certificates.is_empty() {
-        true => Err(refused(file, &"it contains no PEM certificate")),
-        false => Ok(certificates),
-    }
 }
 
 fn refused(file: &Path, why: &dyn std::fmt::Display) -> Error {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, RETRY_AFTER};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap};
 use http::{Method, StatusCode};
-use muster_api::{InvocationState, PROBLEM_JSON, Problem, headers};
+use muster_api::{ErrorCode, InvocationState, PROBLEM_JSON, Problem, ProblemDetails, headers};
 use muster_outbound::Proxy;
 use reqwest::Url;
 use serde::Serialize;
@@ -16,10 +16,10 @@ use serde_json::Value;
 use crate::body::COLLECTED_MAX;
 use crate::error::root_cause;
 use crate::unknown::UnknownLog;
-use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, lenient, proxy};
+use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, detailed, lenient, proxy, uncoded};
 
 /// The most nodes that a client accepts: it may try each of them before it gives up.
-const NODES_MAX: usize = 256;
+pub(crate) const NODES_MAX: usize = 256;
 /// Problem documents are short. A longer one was not written by Muster.
 const PROBLEM_MAX: usize = 64 * 1024;
 /// How many times all nodes are tried if their connections break and none sends `Retry-After`.
@@ -258,7 +258,11 @@ impl Response {
         match answer.problem(invocation) {
             Some(problem) if is_problem && whole => {
                 let not_started = problem.invocation_state == Some(InvocationState::NotStarted);
-                let error = Error::Problem { problem: Box::new(problem), retry_after: answer.retry_after() };
+                detailed::record(&problem);
+                let error = Error::Problem {
+                    problem: Box::new(problem.into()),
+                    retry_after: muster_outbound::retry_after(&answer.headers),
+                };
                 Err(answer.refusal(error, not_started))
             }
             _ if invocation => Ok(answer),
@@ -290,24 +294,28 @@ impl Response {
         kind.split(';').next().is_some_and(|kind| kind.trim().eq_ignore_ascii_case(PROBLEM_JSON))
     }
 
-    /// The problem document of Muster itself. A function may also respond with a problem document; that one
-    /// comes from an instance and has no `invocation_state`.
-    fn problem(&self, invocation: bool) -> Option<Problem> {
-        let problem: Problem = lenient::read(&serde_json::from_slice(self.body.peek()).ok()?).ok()?;
-        let from_function = invocation
-            && problem.invocation_state.is_none()
-            && self.headers.get(headers::INSTANCE).is_some_and(|v| !v.is_empty());
-        (!from_function).then_some(problem)
-    }
-
-    fn retry_after(&self) -> Option<Duration> {
-        let text = self.headers.get(RETRY_AFTER)?.to_str().ok()?;
-        text.trim().parse().ok().map(Duration::from_secs)
+    /// The problem document of Muster itself. A function may respond with any document, but cannot set Muster's headers.
+    fn problem(&self, invocation: bool) -> Option<ProblemDetails> {
+        let mut json: Value = serde_json::from_slice(self.body.peek()).ok()?;
+        let problem: Problem = lenient::read(&json).ok()?;
+        let has = |name: &str| self.headers.get(name).is_some_and(|value| !value.is_empty());
+        // The first release marks its errors only with `invocation_state`, and sends no `Muster-Version`.
+        let is_marked = has(headers::ERROR_CODE)
+            || has(headers::INTERNAL)
+            || problem.invocation_state.is_some() && !has(headers::VERSION);
+        if invocation && has(headers::INSTANCE) && !is_marked {
+            return None;
+        }
+        let in_header = self.headers.get(headers::ERROR_CODE).and_then(|code| code.to_str().ok());
+        let Some(name) = in_header.or(json["code"].as_str()) else { return Some(uncoded::infer(problem)) };
+        let code = ErrorCode::from_name(name).unwrap_or(ErrorCode::general(problem.status));
+        json.as_object_mut()?.insert("code".to_owned(), code.as_str().into());
+        Some(lenient::read(&json).unwrap_or_else(|_| problem.into()))
     }
 
     fn refusal(&self, error: Error, not_started: bool) -> Failure {
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
-            Failure::Busy { error, retry_after: self.retry_after(), not_started }
+            Failure::Busy { error, retry_after: muster_outbound::retry_after(&self.headers), not_started }
         } else {
             Failure::Final(error)
         }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use fake::{ClosedPort, FakeNode, Reply};
 use muster_client::api::{InvocationState, Role};
 use muster_client::{Body, Client, Consistency, Error, Key, Options, Request};
+use muster_testing::wait::{DEADLINE, done};
 use serde_json::json;
 
 fn functions() -> Reply {
@@ -135,10 +136,6 @@ fn patient_client(urls: &[&str], wait_and_retry: bool) -> Client {
     Client::with_options(urls, None, options).expect("node URLs")
 }
 
-async fn without_waiting<T>(request: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), request).await.expect("the client must not wait")
-}
-
 #[tokio::test]
 async fn retry_after_is_obeyed() {
     let busy = |after| Reply::problem(503, "No quorum", "no leader").with("retry-after", after);
@@ -150,7 +147,7 @@ async fn retry_after_is_obeyed() {
 
     // Another node is tried without waiting.
     let (first, second) = (FakeNode::new(move |_, _| busy("3600")), FakeNode::new(|_, _| functions()));
-    without_waiting(patient_client(&[&first.url, &second.url], true).functions()).await.unwrap();
+    done(patient_client(&[&first.url, &second.url], true).functions()).await.unwrap();
 }
 
 #[tokio::test]
@@ -159,8 +156,7 @@ async fn busy_nodes_are_not_tried_past_the_deadline() {
         let node = FakeNode::new(move |_, _| {
             Reply::problem(503, "No quorum", "no leader").with("retry-after", retry_after)
         });
-        let error =
-            without_waiting(patient_client(&[&node.url], wait_and_retry).functions()).await.unwrap_err();
+        let error = done(patient_client(&[&node.url], wait_and_retry).functions()).await.unwrap_err();
         assert_eq!((error.status(), node.lines().len()), (Some(503), 1), "{retry_after}");
     }
 }
@@ -184,13 +180,18 @@ async fn invocations_are_retried_only_if_they_did_not_start() {
 
 #[tokio::test]
 async fn a_node_that_does_not_answer_is_given_up_after_a_timeout() {
-    // The system accepts its connections, but nothing ever answers.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_url = format!("http://{}", silent.local_addr().unwrap());
     let node = FakeNode::new(|_, _| functions());
-    let options = Options { attempt_timeout: Duration::from_secs(2), ..Options::default() };
+    let options = Options { attempt_timeout: DEADLINE, deadline: 10 * DEADLINE, ..Options::default() };
     let client = Client::with_options([&silent_url, &node.url], None, options.clone()).unwrap();
-    assert_eq!(client.functions().await.unwrap().len(), 1);
+    let listing = tokio::spawn(async move { client.functions().await });
+    let (unanswered, _) = done(silent.accept()).await.unwrap();
+    done(unanswered.peek(&mut [0])).await.unwrap();
+    tokio::time::pause();
+    tokio::time::advance(options.attempt_timeout).await;
+    tokio::time::resume();
+    assert_eq!(done(listing).await.unwrap().unwrap().len(), 1);
 
     let options = Options { invoke_timeout: Some(Duration::from_millis(200)), ..options };
     let client = Client::with_options([&silent_url, &node.url], None, options).unwrap();
@@ -320,7 +321,7 @@ async fn readyz_tries_each_node_once() {
     // `/readyz` answers in plain text.
     let busy = || FakeNode::new(|_, _| Reply::raw(503, "no quorum").with("retry-after", "3600"));
     let (first, second) = (busy(), busy());
-    let error = without_waiting(patient_client(&[&first.url, &second.url], true).readyz()).await.unwrap_err();
+    let error = done(patient_client(&[&first.url, &second.url], true).readyz()).await.unwrap_err();
     assert_eq!((error.status(), first.lines().len(), second.lines().len()), (Some(503), 1, 1));
     let ready = FakeNode::new(|_, _| Reply::raw(200, "ok"));
     client(&[&first.url, &ready.url]).readyz().await.unwrap();
@@ -353,11 +354,11 @@ async fn wait_ready_explains_what_is_missing() {
     });
     let client = client(&[&node.url]);
     // Instances of an older version do not count.
-    client.wait_ready("alpha", Duration::from_secs(20)).await.unwrap();
+    client.wait_ready("alpha", DEADLINE).await.unwrap();
     assert!(node.lines().len() >= 4, "{:?}", node.lines());
-    let error = client.wait_ready("broken", Duration::from_secs(20)).await.unwrap_err();
+    let error = client.wait_ready("broken", DEADLINE).await.unwrap_err();
     assert!(error.to_string().contains("exit status 1"), "{error}");
-    let error = client.wait_ready("impossible", Duration::from_secs(20)).await.unwrap_err();
+    let error = client.wait_ready("impossible", DEADLINE).await.unwrap_err();
     assert!(error.status() == Some(409) && error.to_string().contains("docker engine"), "{error}");
     for (name, minimum, message) in [
         ("blocked", 1, "0 of 1 instances of version 2 after 0 s: 1 node lacks memory"),
@@ -445,4 +446,27 @@ async fn probes_and_the_openapi_document_have_their_own_paths() {
     assert_eq!(client.engine_readyz().await.unwrap_err().status(), Some(503));
     assert_eq!(client.openapi().await.unwrap()["openapi"], "3.1.0");
     assert_eq!(node.lines(), ["GET /livez", "GET /readyz/engine", "GET /openapi.json"]);
+}
+
+#[tokio::test]
+async fn errors_of_earlier_and_later_nodes_have_codes() {
+    use muster_client::{api::ErrorCode, detailed};
+    for (status, sent, detail, code) in [
+        (403, Some("no_grant"), "any wording", ErrorCode::NoGrant),
+        (403, Some("of_a_later_release"), "`a` has no grant to invoke `b`", ErrorCode::Forbidden),
+        (403, None, "`a` has no grant to invoke `b`", ErrorCode::NoGrant),
+        (404, None, "there is no function `b`", ErrorCode::NoFunction),
+        (409, None, "it has live instances", ErrorCode::Conflict),
+    ] {
+        let node = FakeNode::new(move |_, _| {
+            sent.into_iter()
+                .fold(Reply::problem(status, "", detail), |reply, code| reply.with("muster-error-code", code))
+        });
+        let client = client(&[&node.url]);
+        let failed = detailed(client.functions()).await.unwrap_err();
+        assert_eq!(failed.code(), Some(code), "{sent:?} {detail}");
+        assert!(matches!(failed.error, Error::Problem { .. }), "{failed:?}");
+        let nested = detailed(detailed(client.functions())).await.unwrap_err();
+        assert_eq!(nested.code(), Some(code), "{sent:?} {detail}");
+    }
 }

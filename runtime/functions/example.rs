@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-const DEADLINE: Duration = Duration::from_secs(20);
+use muster_testing::wait::DEADLINE;
 
 /// Killed when dropped.
 struct Function(Child);

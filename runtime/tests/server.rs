@@ -8,14 +8,13 @@ use std::time::{Duration, Instant};
 
 use muster_runtime::http::StatusCode;
 use muster_runtime::{Body, Failure, Request, Response, Server, read_body};
+use muster_testing::wait::{DEADLINE, done};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
-/// Every step is fast. A longer wait is a failure.
-const DEADLINE: Duration = Duration::from_secs(20);
 const LIMIT_BYTES: usize = 1000;
 
 #[derive(Deserialize)]
@@ -71,8 +70,9 @@ async fn start_json() -> RunningServer {
     start(server, handler).await
 }
 
+/// Its grace period does not end during a test.
 fn plain() -> Server {
-    Server::on(([127, 0, 0, 1], 0).into())
+    Server::on(([127, 0, 0, 1], 0).into()).grace(10 * DEADLINE)
 }
 
 fn request(method: &str, path: &str, headers: &str, body: &str) -> String {
@@ -88,7 +88,7 @@ async fn exchange(address: SocketAddr, text: &str) -> String {
         stream.read_to_end(&mut answer).await.unwrap();
         String::from_utf8(answer).unwrap()
     };
-    tokio::time::timeout(DEADLINE, exchange).await.expect("an answer in time")
+    done(exchange).await
 }
 
 async fn send(address: SocketAddr, method: &str, path: &str, body: &str) -> String {
@@ -219,8 +219,7 @@ async fn shutdown_finishes_running_requests_and_accepts_no_new_ones() {
     began.notified().await;
     server.stop.send(()).unwrap();
 
-    let closed =
-        tokio::time::timeout(DEADLINE, idle.read(&mut [0; 1])).await.expect("idle is closed in time");
+    let closed = done(idle.read(&mut [0; 1])).await;
     assert_eq!(closed.unwrap(), 0, "an idle connection is closed");
     let refused = TcpStream::connect(address).await.expect_err("no longer listening");
     assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
@@ -229,7 +228,7 @@ async fn shutdown_finishes_running_requests_and_accepts_no_new_ones() {
     go.notify_one();
     let answer = in_flight.await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("finished"), "{answer}");
-    tokio::time::timeout(DEADLINE, server.served).await.expect("it ends by itself").unwrap();
+    done(server.served).await.unwrap();
 }
 
 #[tokio::test]
@@ -241,8 +240,8 @@ async fn shutdown_does_not_wait_longer_than_the_grace_period() {
     began.notified().await;
     let asked = Instant::now();
     server.stop.send(()).unwrap();
-    tokio::time::timeout(DEADLINE, server.served).await.expect("given up").unwrap();
-    assert!(asked.elapsed() >= grace);
+    done(server.served).await.unwrap();
+    assert!((grace..muster_runtime::GRACE).contains(&asked.elapsed()));
 }
 
 #[tokio::test]
@@ -269,5 +268,5 @@ async fn a_handler_is_dropped_when_its_caller_disconnects() {
     caller.write_all(request("GET", "/", "", "").as_bytes()).await.unwrap();
     began.notified().await;
     drop(caller);
-    tokio::time::timeout(DEADLINE, dropped.notified()).await.expect("the handler is dropped");
+    done(dropped.notified()).await;
 }

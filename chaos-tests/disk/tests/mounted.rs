@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use muster_faultdisk::{Command, Mount, Survivors, missing};
 use muster_testing::Need;
+use muster_testing::wait::holds_blocking;
 use nix::errno::Errno;
 use tempfile::TempDir;
 
@@ -227,6 +228,7 @@ fn each_open_handle_reports_a_failed_sync_once() {
 }
 
 #[test(needs(FUSE))]
+#[ignore = "left to .ci/full: a write must overtake a delay in real time"]
 fn a_slow_sync_does_not_block_other_files() {
     let (mount, _dir) = mounted();
     let (file, _) = file(&mount, "file");
@@ -236,9 +238,7 @@ fn a_slow_sync_does_not_block_other_files() {
     let began = Instant::now();
     std::thread::scope(|scope| {
         let syncing = scope.spawn(|| file.sync_data().unwrap());
-        while mount.tell(&Command::Counters).unwrap().slowed_syncs == 0 {
-            std::thread::yield_now();
-        }
+        holds_blocking(|| mount.tell(&Command::Counters).unwrap().slowed_syncs > 0);
         other.write_all_at(b"meanwhile", 0).unwrap();
         assert!(!syncing.is_finished(), "the sync was not delayed");
     });

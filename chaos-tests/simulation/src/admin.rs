@@ -185,7 +185,13 @@ async fn withdraw(services: Services, history: History, pattern: Pattern) {
 }
 
 /// Returns the status, and the body if it is JSON.
-async fn ask(services: &Services, key: &str, method: Method, path: &str, body: Value) -> (StatusCode, Value) {
+pub(crate) async fn ask(
+    services: &Services,
+    key: &str,
+    method: Method,
+    path: &str,
+    body: Value,
+) -> (StatusCode, Value) {
     let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
     let request = Request::builder().method(method).uri(path).header(AUTHORIZATION, format!("Bearer {key}"));
     send(services, request.body(body).expect("a request made here")).await

@@ -1,7 +1,6 @@
 //! Work in the background: clients send events, which become calls of a function, and the function has a schedule.
 //!
-//! Requests to instances are not simulated, so the function fits on no host, and each attempt fails. The gateway then asks for a
-//! pause of a minute before the next one.
+//! The function fits on no host, so each attempt fails. The gateway then asks for a pause of a minute before the next one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,7 @@
 //! process, as with Docker.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +17,13 @@ use muster_engine::readiness::{NotReady, ReadinessError};
 use muster_engine::{Engine, EngineError, Exit, Launch, LocalInstance, RunState};
 use muster_node::engines::EngineConnector;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::io::{DuplexStream, duplex};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::function;
+use crate::host::wall_ms;
 
 /// The containers of one host. Clones share them.
 #[derive(Clone, Debug)]
@@ -28,15 +34,32 @@ struct ContainerHost {
     node: u64,
     rng: Rng,
     running: BTreeMap<InstanceId, LocalInstance>,
-    /// The running requests by instance.
-    serving: BTreeMap<InstanceId, u32>,
+    /// Of all instances that were ever launched here.
+    servers: BTreeMap<InstanceId, Server>,
+    executions: Vec<Execution>,
     /// Stopped instances with their generations. They must not be launched again.
     stopped: BTreeSet<(InstanceId, Generation)>,
-    launched: BTreeSet<InstanceId>,
     failing_percent: u64,
     launch_ms: (u64, u64),
     violation: Option<String>,
     changes: Arc<Notify>,
+}
+
+#[derive(Debug)]
+struct Server {
+    address: SocketAddr,
+    concurrency: u32,
+    requests: u32,
+    /// Ends its connections, and refuses new ones.
+    closed: CancellationToken,
+}
+
+/// A request as its instance saw it. Times are those of the host's wall clock since the start of the simulation.
+#[derive(Clone, Copy, Debug)]
+pub struct Execution {
+    pub node: u64,
+    pub began_ms: u64,
+    pub ended_ms: Option<u64>,
 }
 
 impl Containers {
@@ -45,9 +68,9 @@ impl Containers {
             node,
             rng: Rng::new(seed, 1_000 + node),
             running: BTreeMap::new(),
-            serving: BTreeMap::new(),
+            servers: BTreeMap::new(),
+            executions: Vec::new(),
             stopped: BTreeSet::new(),
-            launched: BTreeSet::new(),
             failing_percent: 0,
             launch_ms: (5, 300),
             violation: None,
@@ -70,6 +93,7 @@ impl Containers {
             return;
         }
         let id = *host.rng.pick(&alive);
+        host.servers[&id].closed.cancel();
         if let Some(running) = host.running.get_mut(&id) {
             running.state = RunState::Exited(Exit { code: Some(1), ..Exit::default() });
         }
@@ -78,10 +102,29 @@ impl Containers {
 
     /// The host restarts, which ends all programs.
     pub fn kill_all(&self) {
+        self.close_servers();
         let mut host = self.lock();
         for running in host.running.values_mut() {
             running.state = RunState::Exited(Exit { code: Some(255), ..Exit::default() });
         }
+    }
+
+    /// The servers in the present containers stop listening, but their programs go on.
+    pub fn close_servers(&self) {
+        self.lock().servers.values().for_each(|server| server.closed.cancel());
+    }
+
+    /// All requests that instances here have received.
+    pub fn executions(&self) -> Vec<Execution> {
+        self.lock().executions.clone()
+    }
+
+    /// Connects to the server at this address.
+    pub(crate) fn accept(&self, address: SocketAddr) -> io::Result<DuplexStream> {
+        let (id, closed) = self.lock().listener(address)?;
+        let (client, server) = duplex(SOCKET_BUFFER_BYTES);
+        tokio::spawn(closed.run_until_cancelled_owned(function::serve(server, self.clone(), id)));
+        Ok(client)
     }
 
     /// The running instances.
@@ -96,19 +139,20 @@ impl Containers {
     /// Starts a request in an instance. It ends when the returned value is dropped, also if the node dies.
     pub fn serve(&self, id: InstanceId) -> RequestGuard {
         let mut host = self.lock();
-        let requests = host.serving.entry(id).or_default();
-        *requests += 1;
-        if *requests > CONCURRENCY {
-            let (node, requests) = (host.node, host.serving[&id]);
+        let (node, server) = (host.node, host.server(id));
+        server.requests += 1;
+        if server.requests > server.concurrency {
+            let requests = server.requests;
             host.violation = Some(format!("{requests} requests at a time in {id} on node {node}"));
         }
         host.check_awake(id);
-        RequestGuard { containers: self.clone(), id }
+        host.executions.push(Execution { node, began_ms: wall_ms(), ended_ms: None });
+        RequestGuard { containers: self.clone(), id, execution: host.executions.len() - 1 }
     }
 
     /// All instances that were ever launched here.
     pub fn launched(&self) -> BTreeSet<InstanceId> {
-        self.lock().launched.clone()
+        self.lock().servers.keys().copied().collect()
     }
 
     pub fn violation(&self) -> Option<String> {
@@ -126,7 +170,7 @@ impl Containers {
         if let Some(running) = host.running.get_mut(&id) {
             running.paused = paused;
         }
-        if paused && host.serving.get(&id).is_some_and(|requests| *requests > 0) {
+        if paused && host.servers.get(&id).is_some_and(|server| server.requests > 0) {
             host.check_awake(id);
         }
     }
@@ -156,19 +200,32 @@ impl Containers {
 pub struct RequestGuard {
     containers: Containers,
     id: InstanceId,
+    execution: usize,
 }
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
         let mut host = self.containers.lock();
         host.check_awake(self.id);
-        if let Some(requests) = host.serving.get_mut(&self.id) {
-            *requests -= 1;
-        }
+        host.server(self.id).requests -= 1;
+        host.executions[self.execution].ended_ms = Some(wall_ms());
     }
 }
 
 impl ContainerHost {
+    fn server(&mut self, id: InstanceId) -> &mut Server {
+        self.servers.get_mut(&id).expect("only launched instances get requests")
+    }
+
+    fn listener(&self, address: SocketAddr) -> io::Result<(InstanceId, CancellationToken)> {
+        let found = self
+            .servers
+            .iter()
+            .find(|(_, server)| server.address == address && !server.closed.is_cancelled());
+        let (id, server) = found.ok_or(io::ErrorKind::ConnectionRefused)?;
+        Ok((*id, server.closed.clone()))
+    }
+
     /// An instance with a running request must not be paused.
     fn check_awake(&mut self, id: InstanceId) {
         if self.running.get(&id).is_some_and(|running| running.paused) {
@@ -185,7 +242,9 @@ impl ContainerHost {
         if let Some(known) = self.running.get(&launch.instance) {
             return match &known.state {
                 RunState::Exited(exit) => Err(EngineError::Exited { exit: exit.clone() }),
-                RunState::Starting | RunState::Running { .. } | RunState::Ended => Ok(ADDRESS),
+                RunState::Starting | RunState::Running { .. } | RunState::Ended => {
+                    Ok(self.servers[&launch.instance].address)
+                }
             };
         }
         if launch.node.0 != self.node {
@@ -196,26 +255,31 @@ impl ContainerHost {
             self.violation =
                 Some(format!("node {} launched {what} again after it had stopped it", self.node));
         }
-        self.launched.insert(launch.instance);
+        let port = u16::try_from(self.servers.len() + 1).expect("fewer launches than ports");
+        let address = SocketAddr::from(([192, 0, 2, 1], port));
+        let server = Server {
+            address,
+            concurrency: launch.spec.concurrency,
+            requests: 0,
+            closed: CancellationToken::new(),
+        };
+        self.servers.insert(launch.instance, server);
         let running = LocalInstance {
             instance: launch.instance,
             generation: launch.generation,
             function: launch.function.clone(),
-            state: RunState::Running { addr: ADDRESS },
+            state: RunState::Running { addr: address },
             paused: false,
         };
         self.running.insert(launch.instance, running);
         self.changes.notify_one();
-        Ok(ADDRESS)
+        Ok(address)
     }
 }
 
-/// The concurrency of the functions that [`crate::workload`] deploys.
-pub const CONCURRENCY: u32 = 1;
 /// What a sleeper occupies.
 const RESIDENT_MB: u64 = 8;
-/// Unused: requests are not sent to instances.
-const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)), 80);
+const SOCKET_BUFFER_BYTES: usize = 64 * 1024;
 
 struct Connection(Containers);
 
@@ -258,8 +322,8 @@ impl Engine for Containers {
         true
     }
 
-    async fn probe(&self, _: SocketAddr, _: Option<&str>) -> Result<(), ReadinessError> {
-        Ok(())
+    async fn probe(&self, address: SocketAddr, _: Option<&str>) -> Result<(), ReadinessError> {
+        self.lock().listener(address).map(drop).map_err(ReadinessError::Connect)
     }
 
     async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
@@ -273,6 +337,7 @@ impl Engine for Containers {
         self.delay("stop a container", |host| host.rng.below(50)).await?;
         let mut host = self.lock();
         if let Some(gone) = host.running.remove(&instance) {
+            host.servers[&instance].closed.cancel();
             host.stopped.insert((instance, gone.generation));
             host.changes.notify_one();
         }

@@ -269,7 +269,7 @@ impl Faults {
     }
 }
 
-fn cut_off(at: usize, hosts: &[Host], network: &Network) {
+pub(crate) fn cut_off(at: usize, hosts: &[Host], network: &Network) {
     for other in (0..hosts.len()).filter(|other| *other != at) {
         network.cut(hosts[at].id, hosts[other].id);
         network.cut(hosts[other].id, hosts[at].id);

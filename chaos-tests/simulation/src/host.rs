@@ -2,7 +2,7 @@
 //! whose clock only advances with the ticks of the simulation.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
 use muster_chaos::chaos::rng::Rng;
@@ -11,6 +11,9 @@ use muster_core::ClusterState;
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::{NodeId, StoreId};
 use muster_core::version::{NEXT_RELEASE, Range};
+use muster_net::peers::Medium;
+use muster_net::rpc::Server;
+use muster_net::simulated::serve_peer;
 use muster_node::Config;
 use muster_node::services::{Dependencies, Services};
 use muster_storage::{Memory, Store};
@@ -46,7 +49,8 @@ pub struct Host {
     process: Option<Process>,
     network: Network,
     rng: Rng,
-    settings: Settings,
+    /// `None` for the defaults.
+    settings: Option<Settings>,
 }
 
 /// Settings that depend on the seed.
@@ -70,7 +74,7 @@ struct Process {
 }
 
 impl Host {
-    pub fn new(id: u64, seed: u64, network: Network, settings: Settings) -> Host {
+    pub fn new(id: u64, seed: u64, network: Network, settings: Option<Settings>) -> Host {
         Host {
             id,
             disk: Memory::new(),
@@ -105,20 +109,21 @@ impl Host {
             // Each host keeps its disk.
             let own = store.claim_node(node, StoreId(id))?;
             let identity = Identity { node, store: own, incarnation: store.begin_incarnation()? };
+            let mut config = config(id, settings);
+            config.raft.versions = versions;
             let dependencies = Dependencies {
                 store,
                 identity,
-                transport: network.transport(id),
-                peers: Default::default(),
+                peers: config.gateway.peer_client(Medium::Simulated(network.link(id, containers.clone()))),
                 authority: Some(AuthoritySeed([7; 32])),
                 engines: containers.connection(),
                 packages_dir: None,
                 calls_dir: None,
                 previous_run: None,
             };
-            let mut config = config(id, settings);
-            config.raft.versions = versions;
-            Services::start(config, dependencies).await
+            let services = Services::start(config, dependencies).await?;
+            tokio::spawn(accept(services.peer_server.clone(), network, id));
+            Ok(services)
         });
         self.held_until_ms = 0;
         self.process = Some(Process {
@@ -199,14 +204,14 @@ impl Host {
             return;
         }
         let span = std::mem::take(&mut process.behind);
-        let (services, network) = (process.services.clone(), self.network.clone());
+        let (services, network) = (&process.services, &self.network);
         process.runtime.block_on(async move {
             if span > TICK * 2 {
                 advance(span - TICK).await;
             }
             for request in requests {
-                if let Some(services) = services.clone() {
-                    tokio::spawn(answer(services, network.clone(), request));
+                if let Some(services) = services {
+                    tokio::spawn(answer(services.peer_server.clone(), network.clone(), request));
                 }
             }
             if !span.is_zero() {
@@ -269,16 +274,25 @@ impl Process {
     }
 }
 
-async fn answer(services: Services, network: Network, request: Request) {
-    let answer = match services.answer_peer(NodeId(request.from), &request.path, &request.body).await {
-        Some(answer) => answer.map_err(|_problem| 400),
-        None => Err(404),
-    };
-    network.answer(&request, answer);
+/// The wall clock of the host that is running, since the start of the simulation.
+pub(crate) fn wall_ms() -> u64 {
+    let since = (UNIX_EPOCH + EPOCH).elapsed().unwrap_or_default();
+    u64::try_from(since.as_millis()).expect("a simulation is short")
 }
 
-fn config(id: u64, settings: Settings) -> Config {
-    let Settings { snapshot_after_entries, keep_entries, pause_idle_after_ms, .. } = settings;
+async fn accept(server: Server, network: Network, node: u64) {
+    let mut connections = network.listen(node);
+    while let Some((caller, socket)) = connections.recv().await {
+        tokio::spawn(serve_peer(socket, NodeId(caller), server.clone()));
+    }
+}
+
+async fn answer(server: Server, network: Network, request: Request) {
+    let answer = server.answer(NodeId(request.from), &request.path, request.body.clone()).await;
+    network.answer(&request, answer.map_err(u16::from));
+}
+
+fn config(id: u64, settings: Option<Settings>) -> Config {
     let peer = address(id);
     let text = format!(
         r#"
@@ -292,13 +306,14 @@ fn config(id: u64, settings: Settings) -> Config {
         [capacity]
         memory_mb = 4096
         cpu_millis = 16000
-        [raft]
-        snapshot_after_entries = {snapshot_after_entries}
-        keep_entries = {keep_entries}
-        [agent]
-        drain_grace_ms = 2000
-        pause_idle_after_ms = {pause_idle_after_ms}
         "#
     );
-    toml::from_str(&text).expect("the configuration of a simulated node")
+    let mut config: Config = toml::from_str(&text).expect("the configuration of a simulated node");
+    if let Some(settings) = settings {
+        config.raft.snapshot_after_entries = settings.snapshot_after_entries;
+        config.raft.keep_entries = settings.keep_entries;
+        config.agent.drain_grace_ms = 2_000;
+        config.agent.pause_idle_after_ms = settings.pause_idle_after_ms;
+    }
+    config
 }

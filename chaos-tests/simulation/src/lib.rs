@@ -1,12 +1,14 @@
 //! Whole Muster clusters in one process, on virtual time, each run from one seed.
 //!
 //! What runs is the product's own [`muster_node::services::Services`]: consensus over openraft, state
-//! machine, snapshots, proposer, reads, controller, agent, meter, the admin API and the gateway's pools.
+//! machine, snapshots, proposer, reads, controller, agent, meter, jobs, the admin API and the gateway.
 //! Simulated are the disk below the store ([`muster_storage::Memory`]), the [`network`], the container
-//! engine ([`containers`]), and the process's time and randomness ([`system`]). Not run: sockets, HTTP
-//! below the admin API's router, sled, real containers, and invocations beyond the usage that they leave.
+//! engine ([`containers`]) with the `function` in each container, and the process's time and randomness ([`system`]).
+//! Not run: sockets, TLS, the listeners, sled, files, and real containers.
 //!
-//! Reading order: [`run`] is a run from boot to verdict; [`host`] one simulated host; [`faults`] the
+//! A [`scenario`] follows a script. A [`run`] draws its operations and faults from the seed.
+//!
+//! Reading order: [`run`] is a run from boot to verdict; [`host`] one simulated host, `hosts` all of them; [`faults`] the
 //! injected faults; [`slowness`] the slow links and disks that the cluster must work with;
 //! [`workload`] what clients do and what the responses guarantee, [`admin`] the part of it that
 //! goes through the admin API; [`checks`] what must hold at every moment.
@@ -19,9 +21,13 @@ pub mod background;
 pub mod checks;
 pub mod containers;
 pub mod faults;
+mod function;
 pub mod host;
+mod hosts;
+pub mod invocation;
 pub mod network;
 pub mod run;
+pub mod scenario;
 pub mod slowness;
 pub mod system;
 pub mod trace;

@@ -9,7 +9,6 @@ use anyhow::Context;
 use clap::Parser;
 use muster_simulation::run;
 use parking_lot::Mutex;
-use tracing_subscriber::EnvFilter;
 
 /// Simulate whole clusters, each from a seed. `MUSTER_LOG` filters the nodes' logs, which have virtual times
 #[derive(Debug, Parser)]
@@ -41,8 +40,6 @@ fn main() -> anyhow::Result<ExitCode> {
 }
 
 fn one(arguments: &Arguments) -> ExitCode {
-    let filter = EnvFilter::try_from_env("MUSTER_LOG").unwrap_or_else(|_| EnvFilter::new("off"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
     let outcome = run::run(arguments.seed, arguments.seconds, arguments.lying_disks, arguments.slow);
     let run::Outcome {
         nodes,

@@ -1,19 +1,26 @@
 //! The simulated network. Calls and responses are delayed, lost, repeated or blocked by partitions at random, and may overtake
-//! each other.
+//! each other. Forwarded invocations and streams use a `connection`, which has the same faults as TCP would show them.
+
+mod connection;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use muster_chaos::chaos::rng::Rng;
 use muster_consensus::{CallAnswer, CallError, Transport};
 use muster_core::ids::NodeId;
+use muster_net::simulated::{self, Socket};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use self::connection::Connections;
+use crate::containers::Containers;
 use crate::trace::Trace;
 
 /// How long a connection through a partition is tried, as in the HTTP transport.
@@ -43,7 +50,7 @@ pub struct Request {
     pub from: u64,
     pub to: u64,
     pub path: String,
-    pub body: Vec<u8>,
+    pub body: Bytes,
 }
 
 type Outcome = Result<Bytes, CallError>;
@@ -73,6 +80,7 @@ struct State {
     callers: BTreeMap<u64, oneshot::Sender<Outcome>>,
     /// Calls that a node has received but not answered: the call, its sender, its receiver.
     working: BTreeMap<u64, (u64, u64)>,
+    connections: Connections,
     trace: Trace,
 }
 
@@ -88,13 +96,14 @@ impl Network {
             sent: 0,
             callers: BTreeMap::new(),
             working: BTreeMap::new(),
+            connections: Connections::default(),
             trace,
         })))
     }
 
-    /// The transport with which `node` calls other nodes.
-    pub fn transport(&self, node: u64) -> Arc<dyn Transport> {
-        Arc::new(Link { node, network: self.clone() })
+    /// The end of the network with which `node` reaches other nodes and its own containers.
+    pub fn link(&self, node: u64, containers: Containers) -> Arc<dyn simulated::Network> {
+        Arc::new(Link { node, network: self.clone(), containers })
     }
 
     pub fn set_conditions(&self, conditions: Conditions) {
@@ -125,6 +134,7 @@ impl Network {
     ) -> Vec<Request> {
         let mut state = self.lock();
         state.now_ms = now_ms;
+        state.deliver_segments();
         let mut arrived = Vec::new();
         let due: Vec<(u64, u64)> = state.under_way.range(..(now_ms + 1, 0)).map(|(key, _)| *key).collect();
         for key in due {
@@ -140,7 +150,7 @@ impl Network {
             match packet {
                 Packet::Request(request) if state.is_cut_short(&request) => {}
                 Packet::Request(request) if !listens(to) => {
-                    let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
+                    let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
                     state.send_answer(
                         request.to,
                         request.from,
@@ -167,10 +177,10 @@ impl Network {
     }
 
     /// Sends a response to its caller.
-    pub fn answer(&self, request: &Request, answer: Result<Vec<u8>, u16>) {
+    pub fn answer(&self, request: &Request, answer: Result<Bytes, u16>) {
         let mut state = self.lock();
         let Some((from, to)) = state.working.remove(&request.call) else { return };
-        state.send_answer(to, from, request.call, answer.map(Bytes::from).map_err(CallError::Refused));
+        state.send_answer(to, from, request.call, answer.map_err(CallError::Refused));
     }
 
     /// Breaks the connections of a node that has ended, which its callers notice.
@@ -184,7 +194,7 @@ impl Network {
             .collect();
         for (call, (from, to)) in broken {
             state.working.remove(&call);
-            let reset = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
+            let reset = io::Error::from(io::ErrorKind::ConnectionReset);
             state.send_answer(to, from, call, Err(CallError::Broken(reset.into())));
         }
     }
@@ -203,6 +213,10 @@ impl State {
     fn is_cut_short(&self, request: &Request) -> bool {
         let waits = self.callers.get(&request.call).is_some_and(|caller| !caller.is_closed());
         self.slow_lines.contains_key(&request.to) && !waits
+    }
+
+    fn transmission_ms(&self, to: u64, bytes: &[u8]) -> u64 {
+        self.slow_lines.get(&to).map_or(0, |bytes_per_ms| bytes.len() as u64 / bytes_per_ms)
     }
 
     fn arrival(&mut self) -> (u64, u64) {
@@ -230,8 +244,7 @@ impl State {
                 continue;
             }
             let (at_ms, number) = self.arrival();
-            let line = self.slow_lines.get(&request.to);
-            let transmission_ms = line.map_or(0, |bytes_per_ms| request.body.len() as u64 / bytes_per_ms);
+            let transmission_ms = self.transmission_ms(request.to, &request.body);
             self.under_way.insert((at_ms + transmission_ms, number), Packet::Request(request.clone()));
         }
         true
@@ -242,11 +255,22 @@ impl State {
 struct Link {
     node: u64,
     network: Network,
+    containers: Containers,
 }
 
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Link of node {}", self.node)
+    }
+}
+
+impl simulated::Network for Link {
+    fn connect_node(&self, node: NodeId) -> BoxFuture<'_, io::Result<Socket>> {
+        Box::pin(async move { self.network.connect(self.node, node.0).await.map(Socket::new) })
+    }
+
+    fn connect_instance(&self, address: SocketAddr) -> io::Result<Socket> {
+        self.containers.accept(address).map(Socket::new)
     }
 }
 
@@ -269,10 +293,10 @@ impl Transport for Link {
                 let call = state.sent;
                 state.callers.insert(call, caller);
                 state.sent += 1;
-                let request = Request { call, from: self.node, to, path: path.to_owned(), body };
+                let request = Request { call, from: self.node, to, path: path.to_owned(), body: body.into() };
                 (call, state.send_request(request))
             };
-            let timed_out = || std::io::Error::from(std::io::ErrorKind::TimedOut).into();
+            let timed_out = || io::Error::from(io::ErrorKind::TimedOut).into();
             let outcome = if sent {
                 match timeout(limit, answer).await {
                     Ok(Ok(outcome)) => outcome,

@@ -3,23 +3,19 @@
 //! A run with [`Slowness`] must also be steady before the faults, and has its slowness while liveness is checked.
 
 use std::collections::BTreeMap;
-use std::panic;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_chaos::chaos::rng::Rng;
-use muster_consensus::Member;
 use muster_core::Command;
 use muster_core::accounts::KeyHash;
-use muster_core::ids::{ClusterId, NodeId, StoreId, TokenId};
+use muster_core::ids::{NodeId, StoreId, TokenId};
 use muster_core::instances::Phase;
 use muster_core::members::{self, Addresses};
 use muster_core::version::{NEXT_RELEASE, SUPPORTED};
-use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::admin::root_key;
 use crate::checks::{self, Checks};
 use crate::faults::{Faults, keeps_time};
 use crate::host::{Host, Settings};
@@ -27,7 +23,7 @@ use crate::network::{Network, address};
 use crate::slowness::{Slowness, steady_term};
 use crate::trace::Trace;
 use crate::workload::{FUNCTIONS, Figures, History, Workload, call, prove_alive};
-use crate::{background, system};
+use crate::{background, hosts};
 
 /// After a start of all nodes, the cluster works within this time.
 const BOOT_LIMIT_MS: u64 = 20_000;
@@ -45,9 +41,6 @@ const STEADY_MS: u64 = 10_000;
 const FAILOVER_LIMIT_MS: u64 = 8_000;
 /// Time for the last entries to reach the disks.
 const QUIET_MS: u64 = 3_000;
-
-/// The first panic of a task, which its runtime would hide.
-static PANIC: Mutex<Option<String>> = Mutex::new(None);
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -82,19 +75,10 @@ struct World {
 /// With `lying_disks`, disks lose synced data, to show that the checks find it. With `slow`, the run has slow links or disks,
 /// whatever its seed.
 pub fn run(seed: u64, seconds: u64, lying_disks: bool, slow: bool) -> Outcome {
-    // In a new thread, because the standard library chooses the keys of a thread's hash maps only once, and they must depend on
-    // the seed.
-    let thread = std::thread::spawn(move || run_here(seed, seconds, lying_disks, slow));
-    thread.join().expect("panics are part of the outcome")
+    hosts::simulate(seed, move || run_here(seed, seconds, lying_disks, slow))
 }
 
 fn run_here(seed: u64, seconds: u64, lying_disks: bool, slow: bool) -> Outcome {
-    system::take_over(seed);
-    panic::set_hook(Box::new(|info| {
-        eprintln!("{info}");
-        let mut first = PANIC.lock();
-        first.get_or_insert_with(|| format!("a panic: {info}"));
-    }));
     let mut rng = Rng::new(seed, 0);
     let mut settings = Settings {
         nodes: *rng.pick(&[3, 3, 5]),
@@ -107,7 +91,7 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool, slow: bool) -> Outcome {
     let joiners = *rng.pick(&[0, 1, 2]);
     let trace = Trace::new();
     let network = Network::new(seed, trace.clone());
-    let host = |id| Host::new(id, seed, network.clone(), settings);
+    let host = |id| Host::new(id, seed, network.clone(), Some(settings));
     let mut world = World {
         now_ms: 0,
         hosts: (1..=settings.nodes + joiners).map(host).collect(),
@@ -275,21 +259,8 @@ impl World {
         self.until(BOOT_LIMIT_MS, "the nodes start", |world| {
             world.hosts.iter().all(|host| host.services().is_some())
         })?;
-        let members: BTreeMap<NodeId, Member> = self
-            .hosts
-            .iter()
-            .filter(|host| host.id <= self.founders)
-            .map(|host| (NodeId(host.id), Member { http: address(host.id), peer: address(host.id) }))
-            .collect();
-        let services = self.hosts[0].services().cloned().expect("it was waited for");
-        let (key, _, hash) = root_key();
-        self.hosts[0].spawn(async move {
-            services.consensus.initialize(members).await.expect("a pristine node can begin a cluster");
-            let bootstrap = Command::Bootstrap { cluster: ClusterId(1), key, hash };
-            let mut commands = vec![bootstrap];
-            commands.extend(Workload::prepare());
-            while services.consensus.propose_all(commands.clone()).await.is_err() {}
-        });
+        let founders = usize::try_from(self.founders).expect("few hosts");
+        hosts::bootstrap(&self.hosts[..founders], Workload::prepare());
         self.until(BOOT_LIMIT_MS, "the cluster begins", |world| {
             let begun = |host: &Host| {
                 let services = host.services()?;
@@ -350,26 +321,23 @@ impl World {
         self.check_end()
     }
 
-    /// A function that is requested through every node must serve at least one request: the leader learns of the demand and launches
-    /// an instance. Other requests may fail, because nodes do not forward them here.
+    /// Every function serves a request through every node, wherever its instances run.
     fn prove_service(&mut self) -> Result<(), String> {
-        let served: Arc<[AtomicBool]> = (0..FUNCTIONS).map(|_| AtomicBool::new(false)).collect();
+        let waiting = Arc::new(AtomicUsize::new(0));
         for (host, function) in self.hosts.iter().flat_map(|host| (0..FUNCTIONS).map(move |f| (host, f))) {
             let services = host.services().cloned().ok_or("a node is not there")?;
-            let (containers, history) = (host.containers.clone(), self.history.clone());
-            let (served, at) = (Arc::clone(&served), usize::try_from(function).expect("few functions"));
+            let (history, waiting) = (self.history.clone(), Arc::clone(&waiting));
+            waiting.fetch_add(1, Relaxed);
             host.spawn(async move {
-                while !served[at].load(Relaxed) {
-                    if call(services.clone(), containers.clone(), history.clone(), function, 5).await {
-                        served[at].store(true, Relaxed);
-                    }
+                while !call(services.clone(), history.clone(), function, 5).await {
                     // A refusal takes no virtual time.
                     sleep(ASK_PAUSE).await;
                 }
+                waiting.fetch_sub(1, Relaxed);
             });
         }
-        self.until(CONVERGED_LIMIT_MS, "each function serves a request", |_| {
-            served.iter().all(|served| served.load(Relaxed))
+        self.until(CONVERGED_LIMIT_MS, "each function serves through each node", |_| {
+            waiting.load(Relaxed) == 0
         })
     }
 
@@ -440,7 +408,7 @@ impl World {
         let until = self.now_ms + limit_ms;
         while !holds(self) {
             if self.now_ms >= until {
-                return Err(format!("not within {limit_ms} ms: {what}. {}", self.describe()));
+                return Err(format!("not within {limit_ms} ms: {what}. {}", hosts::describe(&self.hosts)));
             }
             self.tick()?;
         }
@@ -450,49 +418,10 @@ impl World {
     /// Advances the simulation by one millisecond.
     fn tick(&mut self) -> Result<(), String> {
         self.now_ms += 1;
-        let (hosts, now_ms) = (&self.hosts, self.now_ms);
-        let at = |id: u64| &hosts[usize::try_from(id - 1).expect("few hosts")];
-        let arrived =
-            self.network.advance(now_ms, |id| at(id).services().is_some(), |id| at(id).is_held(now_ms));
-        let mut inboxes: BTreeMap<u64, Vec<_>> = BTreeMap::new();
-        for request in arrived {
-            inboxes.entry(request.to).or_default().push(request);
-        }
-        for host in &mut self.hosts {
-            host.tick(now_ms, inboxes.remove(&host.id).unwrap_or_default());
-            self.checks.look(host, now_ms)?;
-            if let Some(state) = host.admits_by(now_ms) {
-                self.history.check_admission(host.id, &state)?;
-            }
-        }
-        if let Some(violation) = self.history.violation() {
-            return Err(violation);
-        }
-        PANIC.lock().clone().map_or(Ok(()), Err)
-    }
-
-    fn describe(&self) -> String {
-        let mut lines = String::new();
-        for host in &self.hosts {
-            let Some(services) = host.services() else {
-                lines += &format!("\n  node {}: not there", host.id);
-                continue;
-            };
-            let published = services.consensus.state();
-            let phases: Vec<String> = published
-                .state
-                .instances
-                .live()
-                .map(|(id, i)| format!("{id} {} v{} {} on {}", i.function, i.version, i.phase, i.node))
-                .collect();
-            lines += &format!(
-                "\n  node {}: leader {:?}, applied {}, runs {:?}, instances {phases:?}",
-                host.id,
-                services.consensus.leader().map(|(id, _)| id.0),
-                published.applied_index(),
-                host.containers.alive(),
-            );
-        }
-        lines
+        hosts::tick(&mut self.hosts, &self.network, self.now_ms, |host| {
+            self.checks.look(host, self.now_ms)?;
+            host.admits_by(self.now_ms).map_or(Ok(()), |state| self.history.check_admission(host.id, &state))
+        })?;
+        self.history.violation().map_or(Ok(()), Err)
     }
 }

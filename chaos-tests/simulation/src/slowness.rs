@@ -9,8 +9,8 @@ use crate::host::Host;
 use crate::network::{Conditions, Network};
 
 /// A round trip of 150 ms. The network adds a millisecond in each direction.
-const SLOW_LINKS: Conditions = Conditions { delay_ms: (72, 76), ..Conditions::CALM };
-const SLOW_SYNC: Duration = Duration::from_millis(500);
+pub const SLOW_LINKS: Conditions = Conditions { delay_ms: (72, 76), ..Conditions::CALM };
+pub const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// The share of seeds with slowness, in percent.
 const SLOW_SEEDS: u64 = 20;
 

@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use http::Request;
-use http::header::AUTHORIZATION;
+use muster_api::InvocationState;
 use muster_chaos::chaos::rng::Rng;
 use muster_core::accounts::{self, KeyHash, Role};
 use muster_core::functions::{self, KeepAlive, Payer, Program, ScalingPolicy, Spec, UsageDurability};
@@ -16,15 +14,16 @@ use muster_core::{ClusterState, Command, CommandResult, Reply};
 use muster_gateway::Meter;
 use muster_node::services::Services;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::sleep;
 
 use crate::admin::{self, RULED, Rights};
 use crate::background::{self, Background};
-use crate::containers::{CONCURRENCY, Containers};
 use crate::host::Host;
+use crate::invocation::request;
 use crate::trace::Trace;
 
 pub const FUNCTIONS: u64 = 4;
+/// The function whose responses wait until their usage is durable.
+const DURABLE: u64 = 3;
 pub const OWNER: &str = "owner";
 /// Almost the maximum size of a spec.
 const LARGE_TEXT_BYTES: usize = 23_000;
@@ -65,9 +64,11 @@ pub struct Figures {
     pub reads: u64,
     pub usage: u64,
     pub withdrawn: u64,
-    /// Invocations with and without a slot.
+    /// Invocations that succeeded, and those that failed.
     pub served: u64,
     pub unserved: u64,
+    /// Invocations that were served on another node than they entered.
+    pub forwarded: u64,
     /// Requests with the keys of deleted admins.
     revoked_uses: u64,
     /// Acknowledged calls in the background.
@@ -251,10 +252,9 @@ impl Workload {
         match self.rng.below(20) {
             18.. => background::step(host, services, &history, &mut self.rng, number),
             14..18 => {
-                let containers = host.containers.clone();
                 let work_ms = *self.rng.pick(&[1, 20, 200, 3_000]);
                 host.spawn(async move {
-                    call(services, containers, history, function, work_ms).await;
+                    call(services, history, function, work_ms).await;
                 });
             }
             10..14 => admin::step(host, services, &history, &mut self.rng, number),
@@ -393,37 +393,21 @@ async fn read(services: Services, history: History, trace: Trace) {
     guarantees.figures.reads += 1;
 }
 
-/// An invocation through this node: it is authorized, queued, gets a slot for some time, and is metered. Returns whether it got
-/// a slot.
-pub async fn call(
-    services: Services,
-    containers: Containers,
-    history: History,
-    function: u64,
-    work_ms: u64,
-) -> bool {
-    let (_, key, _) = admin::root_key();
-    let request =
-        Request::post(format!("/function/f{function}")).header(AUTHORIZATION, format!("Bearer {key}"));
-    let (head, ()) = request.body(()).expect("a valid head").into_parts();
-    let Ok(reservation) = services.gateway().reserve(&head).await else {
-        history.lock().figures.unserved += 1;
-        return false;
-    };
-    // Dropped with the node's process, but counted in any case.
+/// An invocation through this node. Returns whether it succeeded.
+pub async fn call(services: Services, history: History, function: u64, work_ms: u64) -> bool {
+    // Counted first, because this task may end with the node's process.
     history.lock().recorded += 1;
-    let serving = containers.serve(reservation.instance());
-    sleep(Duration::from_millis(work_ms)).await;
-    drop(serving);
-    let recorded = reservation.end();
-    let mut durable = true;
-    if let Some(recorded) = recorded {
-        durable = recorded.await.is_ok();
-        let mut guarantees = history.lock();
-        guarantees.acknowledged += u64::from(durable);
+    let response = request(&format!("f{function}?work_ms={work_ms}")).send(&services).await;
+    let (mut guarantees, is_served) = (history.lock(), response.status == 200);
+    if is_served {
+        guarantees.acknowledged += u64::from(function == DURABLE);
+        guarantees.figures.served += 1;
+        guarantees.figures.forwarded += u64::from(response.host != Some(services.consensus.node().0));
+    } else {
+        guarantees.recorded -= u64::from(response.state() == Some(InvocationState::NotStarted));
+        guarantees.figures.unserved += 1;
     }
-    history.lock().figures.served += 1;
-    durable
+    is_served
 }
 
 /// Records the usage of one invocation on this node.
@@ -466,7 +450,7 @@ fn put(name: &str, function: u64, change: u64, min: u64, text_bytes: usize) -> C
         port: 80,
         memory_mb: 64,
         cpu_millis: 100,
-        concurrency: CONCURRENCY,
+        concurrency: 1,
         timeout: Millis::from_secs(10),
         startup_timeout: Millis::from_secs(10),
         scaling: ScalingPolicy {
@@ -477,6 +461,11 @@ fn put(name: &str, function: u64, change: u64, min: u64, text_bytes: usize) -> C
             ..ScalingPolicy::default()
         },
         max_waiting: 10,
+        usage_durability: if function == DURABLE {
+            UsageDurability::Acknowledged
+        } else {
+            UsageDurability::Interval
+        },
         payer: if function.is_multiple_of(2) { Payer::Owner } else { Payer::Callers },
         ..Spec::new(Program::Image("simulated".into()).into())
     };

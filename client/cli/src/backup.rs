@@ -3,7 +3,7 @@
 mod retention;
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufReader, Write};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -11,13 +11,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use muster_client::archive::{self, Damage, Decoder, INCOMPLETE, Metadata, Report, Summary};
+use muster_files::atomic::{PRIVATE, Partial};
 use tokio::time::timeout;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::bytes;
 use super::output::{Output, Table, note};
-use super::{packages, private};
+use super::packages;
 
 const DOING: &str = "back up the cluster";
 /// The longest pause between two parts of the backup. The node may fetch a package of gigabytes from another one first.
@@ -148,33 +149,15 @@ async fn save(
     let is_dir = target.as_os_str().is_empty() || target.is_dir();
     let partial = if is_dir { target.join("muster.backup.partial") } else { with_suffix(target, ".partial") };
     let cannot = |what: &str, error: io::Error| Failure::failed(format!("cannot {what}: {error}"));
-    // A leftover of an earlier attempt may be readable by others, or a symbolic link.
-    match fs::remove_file(&partial) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(cannot(&format!("remove {}", partial.display()), error));
-        }
-        _ => {}
-    }
-    let made = private::create_file(&partial);
+    let made = Partial::create(partial.clone(), PRIVATE);
     let mut out = made.map_err(|error| cannot(&format!("write {}", partial.display()), error))?;
-    let receiving = async {
-        let report = receive(context, packages, &mut out).await?;
-        let Metadata { cluster, index, .. } = &report.summary.metadata;
-        let file = if is_dir {
-            target.join(format!("muster-{cluster}-{index}.{extension}"))
-        } else {
-            target.to_owned()
-        };
-        let file = if lacking(&report).is_some() { with_suffix(&file, INCOMPLETE_SUFFIX) } else { file };
-        out.sync_all().map_err(|error| cannot(&format!("write {}", partial.display()), error))?;
-        let keep = fs::rename(&partial, &file).and_then(|()| sync_folder_of(&file));
-        keep.map_err(|error| cannot(&format!("rename the backup to {}", file.display()), error))?;
-        Ok((file, report))
-    };
-    receiving.await.inspect_err(|_| {
-        // Ignored: the failure of the backup matters more.
-        let _left = fs::remove_file(&partial);
-    })
+    let report = receive(context, packages, out.file()).await?;
+    let Metadata { cluster, index, .. } = &report.summary.metadata;
+    let file =
+        if is_dir { target.join(format!("muster-{cluster}-{index}.{extension}")) } else { target.to_owned() };
+    let file = if lacking(&report).is_some() { with_suffix(&file, INCOMPLETE_SUFFIX) } else { file };
+    out.commit(&file).map_err(|error| cannot(&format!("write {}", file.display()), error))?;
+    Ok((file, report))
 }
 
 /// Copies a backup to `out` while it arrives, and verifies it.
@@ -228,15 +211,6 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(file);
     name.push(suffix);
     name.into()
-}
-
-fn sync_folder_of(file: &Path) -> io::Result<()> {
-    // Windows cannot open a directory as a file.
-    if cfg!(windows) {
-        return Ok(());
-    }
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 fn with_cause(damage: &Damage) -> String {

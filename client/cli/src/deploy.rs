@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use muster_client::Error;
 use muster_client::api::{Function, FunctionSpec};
+use muster_client::detailed;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -74,17 +75,18 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     file.check_source()?;
     super::unknown::warn_of_reset(&context.client);
     let put = match arguments.restart {
-        true => context.client.restart_function(name, &file.spec).await,
-        false => context.client.put_function(name, &file.spec).await,
+        true => detailed(context.client.restart_function(name, &file.spec)).await,
+        false => detailed(context.client.put_function(name, &file.spec)).await,
     };
     if let Err(error) = &put
-        && error.status() == Some(400)
-        && let Some(place) = error.problem().and_then(|problem| file.location_of(&problem.detail))
+        && let Some(field) = error.problem.as_ref().and_then(|problem| problem.subject.field.as_ref())
+        && let Some(place) = file.location_of(field)
     {
         note(&place);
     }
-    let (created, mut function) =
-        put.changing(format_args!("deploy function `{name}` from {}", path.display()))?;
+    let (created, mut function) = put
+        .map_err(|failed| failed.error)
+        .changing(format_args!("deploy function `{name}` from {}", path.display()))?;
     let version = function.version;
     let done = match &before {
         Some(before) if before.version == version => format!("is unchanged, version {version}"),

@@ -4,8 +4,8 @@ use std::fmt::{self, Display};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use muster_client::api::InvocationState;
-use muster_client::{Client, Error};
+use muster_client::api::{ErrorCode, InvocationState, ProblemDetails, ProblemSubject};
+use muster_client::{Client, DetailedError, Error};
 use muster_core::with_causes;
 
 use super::output::printable;
@@ -31,12 +31,25 @@ impl Failure {
         Failure::Failed(message.into())
     }
 
-    /// Adds the name that was probably meant, if there is no function or account with the given name.
-    pub(super) async fn with_suggestion(self, client: &Client) -> Self {
-        let Failure::Request { what, error, .. } = &self else { return self };
-        match similar::of_missing(client, error).await {
-            Some(meant) => Failure::Failed(format!("cannot {what}: {error}\n  did you mean `{meant}`?")),
-            None => self,
+    /// Adds the hint that the code of the error allows: how to get a permission, or the name that was probably meant.
+    pub(super) async fn with_suggestion(failed: DetailedError<Failure>, client: &Client) -> Self {
+        let Some(problem) = failed.problem else { return failed.error };
+        let hint = match permitting_command(&problem) {
+            Some(command) => format!("an administrator can allow it with `muster {command}`"),
+            None => match similar::of_missing(client, &problem).await {
+                Some(meant) => format!("did you mean `{meant}`?"),
+                None => return failed.error,
+            },
+        };
+        Failure::Failed(format!("{}\n  {hint}", failed.error))
+    }
+}
+
+impl std::error::Error for Failure {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Failure::Request { error, .. } => Some(error),
+            _ => None,
         }
     }
 }
@@ -88,11 +101,7 @@ pub(super) fn exit(result: Result<(), Failure>, with_key: bool) -> ExitCode {
         Err(Failure::Failed(message)) => (message, 1),
         Err(Failure::Request { what, changes, error }) => {
             let code = if matches!(error, Error::Invalid { .. }) { 2 } else { 1 };
-            let hint = match error.status() {
-                Some(403) if error.problem().is_some() => Some(permission_hint(&error, &what)),
-                _ => hint(&error, with_key, changes).map(str::to_owned),
-            };
-            let hint = hint.map(|hint| format!("\n  {hint}")).unwrap_or_default();
+            let hint = hint(&error, with_key, changes).map(|hint| format!("\n  {hint}")).unwrap_or_default();
             (format!("cannot {what}: {}{hint}", with_causes(&error)), code)
         }
     };
@@ -101,24 +110,22 @@ pub(super) fn exit(result: Result<(), Failure>, with_key: bool) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Says how to get the missing permission. The detail names the account, and the function or the roles that may do it.
-fn permission_hint(error: &Error, what: &str) -> String {
-    let detail = error.problem().map(|problem| problem.detail.clone()).unwrap_or_default();
-    let names: Vec<&str> = detail.split('`').skip(1).step_by(2).collect();
-    let command = match names[..] {
-        [account, function, ..] if detail.contains("no grant") => {
-            let action = if what.starts_with("invoke") { "" } else { " --action manage" };
-            format!("grant {account} {function}{action}")
-        }
-        ["calls", account, function] => format!("grant {account} {function}"),
-        [account] if detail.contains("may not deploy") => format!("grant {account} NAME --action manage"),
-        // Its own role, and at least one besides `admin`.
-        [account, _, role, _, ..] if detail.contains("needs the role") => {
-            format!("accounts role {account} {role}")
-        }
-        _ => return "only an administrator can do this: use an administrator's key".to_owned(),
+/// The command that gives the missing permission.
+fn permitting_command(problem: &ProblemDetails) -> Option<String> {
+    let ProblemSubject { account: Some(account), function, action, role, .. } = &problem.subject else {
+        return None;
     };
-    format!("an administrator can allow it with `muster {command}`")
+    let function = function.as_deref().unwrap_or("NAME");
+    match (problem.code, action.as_deref(), role.as_deref()) {
+        (ErrorCode::NoGrant, Some("invoke"), _) => Some(format!("grant {account} {function}")),
+        (ErrorCode::NoGrant, Some(action), _) => {
+            Some(format!("grant {account} {function} --action {action}"))
+        }
+        (ErrorCode::RoleRequired, _, Some(role)) if role != "admin" => {
+            Some(format!("accounts role {account} {role}"))
+        }
+        _ => None,
+    }
 }
 
 /// What the user can do about it.
@@ -134,6 +141,9 @@ fn hint(error: &Error, with_key: bool, changes: bool) -> Option<&'static str> {
         (Error::Malformed { node, .. }, Some(403 | 502..=504)) if has_proxy(node) => Some(NO_PROXY),
         (Error::Unreachable { .. }, _) => {
             Some("is the cluster running? Set --url or MUSTER_URL to the addresses of its nodes")
+        }
+        (Error::Problem { .. }, Some(403)) => {
+            Some("only an administrator can do this: use an administrator's key")
         }
         (_, Some(401)) if !with_key => {
             Some("no API key was given: use `muster login URL`, MUSTER_KEY or --key-file")

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use muster_client::api::FunctionSpec;
-use muster_files::units::{self, Refused};
+use muster_quantity::units::{self, Refused};
 use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 

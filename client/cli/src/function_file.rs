@@ -74,9 +74,8 @@ impl FunctionFile {
         }
     }
 
-    /// Where the file sets the field with which a problem's detail begins, such as "`scaling.max`: must be …".
-    pub(super) fn location_of(&self, detail: &str) -> Option<String> {
-        let (field, _) = detail.strip_prefix('`')?.split_once("`:")?;
+    /// Where the file sets a field, such as `scaling.max`.
+    pub(super) fn location_of(&self, field: &str) -> Option<String> {
         let (line, text) = line_of(&self.text, field)?;
         Some(format!("{}, line {line}: {text}", self.shown))
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use jiff::{RoundMode, SignedDuration, Span, SpanRelativeTo, SpanRound, Timestamp, Unit};
+use jiff::{RoundMode, SignedDuration, Span, SpanRound, Timestamp, Unit};
 
 use super::output::Terminal;
 
@@ -20,12 +20,7 @@ const DURATION_RULE: &str = "expected a duration such as 500ms, 10s, 2m, 12h or 
 
 /// A duration that may be zero.
 pub(super) fn parse_delay(text: &str) -> Result<Duration, String> {
-    let rule = || DURATION_RULE.to_owned();
-    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let text = if is_number { format!("{text}s") } else { text.to_owned() };
-    let span: Span = text.parse().map_err(|_| rule())?;
-    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| rule())?;
-    Duration::try_from(duration).map_err(|_| rule())
+    muster_quantity::duration::parse(text).map_err(|_| DURATION_RULE.to_owned())
 }
 
 /// Parses RFC 3339, a date (midnight UTC), or a duration before now. Returns RFC 3339.

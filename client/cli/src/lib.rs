@@ -208,9 +208,9 @@ fn on_cluster(mut global: GlobalOptions, mut command: Command) -> ExitCode {
         command => match context(&global) {
             Ok(context) => {
                 let result = runtime.block_on(async {
-                    match run(&context, command).await {
-                        Err(failure) => Err(failure.with_suggestion(&context.client).await),
-                        done => done,
+                    match muster_client::detailed(Box::pin(run(&context, command))).await {
+                        Err(failed) => Err(Failure::with_suggestion(failed, &context.client).await),
+                        Ok(()) => Ok(()),
                     }
                 });
                 unknown::warn(&context.client);

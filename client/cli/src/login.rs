@@ -61,12 +61,11 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
             .ok_or_else(|| Failure::Usage("there is no API key: `muster login URL` saves one".into()))?;
         return context.output.show(&key.secret(), || key.secret().to_owned());
     }
-    let mut logins = Logins::load()?;
+    let logins = Logins::load()?;
     let Some(address) = address else {
         let Some(name) = name else { return list(&Output::new(global.output), &logins) };
         logins.chosen(Some(&name))?;
-        logins.current = Some(name.clone());
-        logins.save()?;
+        Logins::update(|logins| logins.current = Some(name.clone()))?;
         note(&format!("commands use the cluster `{name}` from now on"));
         return Ok(());
     };
@@ -89,9 +88,10 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
         .map_err(|error| Failure::Usage(error.to_string()))?;
     let functions = client.functions().await.doing("log in")?;
     let name = name.unwrap_or_else(|| DEFAULT.to_owned());
-    logins.clusters.insert(name.clone(), Login { urls, key, ca_file });
-    logins.current = Some(name);
-    let file = logins.save()?;
+    let file = Logins::update(|logins| {
+        logins.clusters.insert(name.clone(), Login { urls, key, ca_file });
+        logins.current = Some(name);
+    })?;
     note(&format!("logged in: the key may use {} functions; saved in {}", functions.len(), file.display()));
     for variable in ["MUSTER_URL", "MUSTER_KEY", "MUSTER_KEY_FILE"] {
         if std::env::var_os(variable).is_some_and(|value| !value.is_empty()) {
@@ -102,17 +102,18 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
 }
 
 pub(super) fn logout(arguments: LogoutArguments) -> Result<(), Failure> {
-    let mut logins = Logins::load()?;
+    let logins = Logins::load()?;
     let Some(name) = arguments.name.or_else(|| logins.current.clone()) else {
         note("not logged in");
         return Ok(());
     };
     logins.chosen(Some(&name))?;
-    logins.clusters.remove(&name);
-    if logins.current.as_ref() == Some(&name) {
-        logins.current = None;
-    }
-    logins.save()?;
+    Logins::update(|logins| {
+        logins.clusters.remove(&name);
+        if logins.current.as_ref() == Some(&name) {
+            logins.current = None;
+        }
+    })?;
     note(&format!("forgot the cluster `{name}`; its key is still valid: `muster keys revoke` ends that"));
     Ok(())
 }

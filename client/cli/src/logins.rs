@@ -1,10 +1,11 @@
 //! The clusters that `muster login` remembers: their addresses and keys, in a file that only its owner can read.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, Write};
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_files::atomic;
 use serde::{Deserialize, Serialize};
 
 use super::failure::Failure;
@@ -48,12 +49,18 @@ impl Logins {
         }
     }
 
-    pub(super) fn save(&self) -> Result<PathBuf, Failure> {
+    /// Changes the saved logins, and returns their file. Commands that do so at the same time wait for each other.
+    pub(super) fn update(change: impl FnOnce(&mut Logins)) -> Result<PathBuf, Failure> {
         let file =
             file().ok_or_else(|| Failure::Usage(format!("{HOME} is not set, so nothing can be saved")))?;
-        let text = toml::to_string(self).map_err(|error| Failure::failed(error.to_string()))?;
-        let saved = write_private(&file, &text);
-        saved.map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
+        let cannot = |error: io::Error| Failure::failed(format!("cannot write {}: {error}", file.display()));
+        let _lock = lock(&file).map_err(cannot)?;
+        let mut logins = Logins::load()?;
+        change(&mut logins);
+        let text = toml::to_string(&logins).map_err(|error| Failure::failed(error.to_string()))?;
+        // Tools that manage dotfiles make the file a symbolic link.
+        let target = fs::canonicalize(&file).unwrap_or_else(|_| file.clone());
+        atomic::write_shared(&target, text.as_bytes(), atomic::PRIVATE).map_err(cannot)?;
         Ok(file)
     }
 
@@ -86,14 +93,15 @@ fn file() -> Option<PathBuf> {
     Some(absolute("XDG_CONFIG_HOME").or_else(usual)?.join("muster").join("logins.toml"))
 }
 
-/// Replaces a file as a whole, readable only by its owner.
-fn write_private(file: &Path, text: &str) -> io::Result<()> {
+/// Locks a file beside `file`, because that one is replaced.
+fn lock(file: &Path) -> io::Result<File> {
     if let Some(folder) = file.parent() {
         private::create_dir_all(folder)?;
     }
-    let new = file.with_extension(format!("{}.new", std::process::id()));
-    let mut out = private::create_file(&new)?;
-    out.write_all(text.as_bytes()).and_then(|()| out.sync_all()).and_then(|()| fs::rename(&new, file))
+    let lock = File::create(file.with_extension("lock"))?;
+    // Some network file systems have no locks. The write is atomic there too.
+    let _unsupported = lock.lock();
+    Ok(lock)
 }
 
 #[cfg(test)]

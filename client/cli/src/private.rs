@@ -43,7 +43,7 @@ impl Drop for SecretFile<'_> {
 }
 
 /// Fails if the file exists, because it may be readable by others, or a symbolic link.
-pub(super) fn create_file(path: &Path) -> io::Result<File> {
+fn create_file(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     #[cfg(unix)]
     options.mode(0o600);

@@ -1,6 +1,7 @@
 //! "Did you mean …": finds the name that was probably meant.
 
-use muster_client::{Client, Error};
+use muster_client::Client;
+use muster_client::api::{ErrorCode, ProblemDetails};
 
 /// How similar two names must be, from 0 to 1, to be taken for a typing error.
 const SIMILAR_MIN: f64 = 0.82;
@@ -19,15 +20,18 @@ pub(super) fn closest<'a>(wanted: &str, candidates: impl IntoIterator<Item = &'a
 }
 
 /// The similar name of an existing function or account, after a node answered that there is none with the given name.
-pub(super) async fn of_missing(client: &Client, error: &Error) -> Option<String> {
-    let detail = &error.problem().filter(|problem| problem.status == 404)?.detail;
-    let named = |kind: &str| detail.split_once(&format!("there is no {kind} `"))?.1.split('`').next();
+pub(super) async fn of_missing(client: &Client, problem: &ProblemDetails) -> Option<String> {
     // Best effort: there is no suggestion without permission to list the names.
-    let (names, wanted): (Vec<String>, _) = if let Some(wanted) = named("function") {
-        (client.functions().await.ok()?.into_iter().map(|function| function.name).collect(), wanted)
-    } else {
-        let wanted = named("account")?;
-        (client.accounts().await.ok()?.into_iter().map(|account| account.name).collect(), wanted)
+    let (wanted, names): (_, Vec<String>) = match problem.code {
+        ErrorCode::NoFunction => (
+            problem.subject.function.as_ref()?,
+            client.functions().await.ok()?.into_iter().map(|function| function.name).collect(),
+        ),
+        ErrorCode::NoAccount => (
+            problem.subject.account.as_ref()?,
+            client.accounts().await.ok()?.into_iter().map(|account| account.name).collect(),
+        ),
+        _ => return None,
     };
     closest(wanted, names.iter().map(String::as_str)).map(str::to_owned)
 }

@@ -1,11 +1,13 @@
 //! The folder of a cluster. Only its owner can change it or read its files.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+
+use muster_files::atomic::{PRIVATE, Partial};
 
 use crate::config::SECRET_FILE;
 use crate::error::IoContext;
@@ -136,17 +138,7 @@ impl Folder {
     /// If it cannot be written.
     pub fn write(&self, name: &str, text: &str) -> Result<(), Error> {
         let (path, new) = (self.file(name), self.file(&format!("{name}.new")));
-        let write = || {
-            if let Err(error) = fs::remove_file(&new)
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                return Err(error);
-            }
-            let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-            file.write_all(text.as_bytes())?;
-            fs::rename(&new, &path)
-        };
-        let written = write().inspect_err(|_| drop(fs::remove_file(&new)));
+        let written = Partial::create(new, PRIVATE).and_then(|new| new.commit_with(text.as_bytes(), &path));
         written.during(format_args!("write {}", path.display()))
     }
 

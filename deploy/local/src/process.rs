@@ -131,6 +131,8 @@ fn detach(command: &mut Command) {
 
 #[cfg(test)]
 mod tests {
+    use muster_testing::wait::holds_blocking;
+
     use super::*;
 
     /// Whether the condition becomes true within 30 s.
@@ -186,17 +188,11 @@ ctypes.CDLL(None).pthread_exit(0)";
         assert!(!process.was_started_with(&dir.path().join("other.toml")));
         assert!(process.has_variable("MUSTER_FUNCTION") && !process.has_variable("MUSTER"));
 
-        while fs::read_to_string(&log).unwrap().is_empty() {
-            std::thread::yield_now();
-        }
+        holds_blocking(|| !fs::read_to_string(&log).unwrap().is_empty());
         let own = || Process::all().into_iter().filter(move |process| process.session == pid);
-        while own().count() < 2 {
-            std::thread::yield_now();
-        }
+        holds_blocking(|| own().count() >= 2);
         own().for_each(|process| process.signal(Signal::SIGKILL).unwrap());
-        while own().count() > 0 {
-            std::thread::yield_now();
-        }
+        holds_blocking(|| own().count() == 0);
         assert_eq!(Process::find(pid), None, "what has ended and waits for its parent does not count");
         process.signal(Signal::SIGTERM).unwrap();
     }

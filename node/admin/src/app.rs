@@ -1,6 +1,8 @@
 //! The state that all handlers share.
 
+use std::borrow::Borrow;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -22,8 +24,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// What handlers need. Clones share the same state.
-#[derive(Clone, Debug)]
-pub struct App(Arc<Handles>);
+///
+/// The type is erased, because the compiler would prove anew for each handler and extractor that everything in
+/// [`Handles`] is `Send` and `Sync`. That takes more than a quarter of this crate's build time.
+#[derive(Clone)]
+pub struct App(Arc<dyn Borrow<Handles> + Send + Sync>);
 
 impl App {
     pub fn new(handles: Handles) -> Self {
@@ -35,7 +40,13 @@ impl Deref for App {
     type Target = Handles;
 
     fn deref(&self) -> &Handles {
-        &self.0
+        (*self.0).borrow()
+    }
+}
+
+impl fmt::Debug for App {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Handles::fmt(self, f)
     }
 }
 

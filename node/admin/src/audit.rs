@@ -58,7 +58,7 @@ async fn read_audit(
 ) -> Result<Response, ApiError> {
     caller.must_have(Right::ReadAudit)?;
     let time = |field, text: &Option<String>| {
-        text.as_deref().map(|text| parse_time(field, text)).transpose().map_err(ApiError::BadRequest)
+        text.as_deref().map(|text| parse_time(field, text)).transpose().map_err(ApiError::invalid_query)
     };
     let from = time("from", &params.from)?.unwrap_or(Timestamp(0));
     let to = time("to", &params.to)?.unwrap_or(Timestamp(u64::MAX));

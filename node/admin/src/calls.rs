@@ -9,6 +9,7 @@ use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use muster_api as api;
+use muster_api::ErrorCode;
 use muster_core::accounts::Right;
 use muster_core::calls::{Call, CallId, CallKind, Command, NOT_YET, Phase, WebhookSecret};
 use muster_core::ids::{AccountName, FunctionName};
@@ -158,13 +159,21 @@ async fn get_result(
     }
     match app.calls.answer(&call, &caller.account).await? {
         Some(answer) => match answer.too_large() {
-            Some(why) => Err(ApiError::NotFound(format!("the invocation {id} has no response: {why}"))),
-            None => Ok(response(answer).map(Body::new)),
+            Some(why) => {
+                Err(ApiError::new(ErrorCode::NoResult, format!("the invocation {id} has no response: {why}")))
+            }
+            None => {
+                let mut response = response(answer).map(Body::new);
+                // The response to a callback is stored without headers, and must not pass for an error of Muster.
+                let id = id.to_string().try_into().expect("an id is printable ASCII");
+                response.headers_mut().entry(muster_api::headers::INVOCATION_ID).or_insert(id);
+                Ok(response)
+            }
         },
-        None => Err(ApiError::NotFound(format!(
-            "the invocation {id} has no response: {}",
-            missing_answer_reason(&call)
-        ))),
+        None => Err(ApiError::new(
+            ErrorCode::NoResult,
+            format!("the invocation {id} has no response: {}", missing_answer_reason(&call)),
+        )),
     }
 }
 

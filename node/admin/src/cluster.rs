@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
+use muster_api::ErrorCode;
 use muster_consensus::TransferError;
 use muster_core::accounts::{Right, SECRET_BYTES};
 use muster_core::ids::{NodeId, TokenId};
@@ -292,12 +293,12 @@ async fn transfer_leadership(
 fn must_be_known(app: &App, node: NodeId) -> Result<(), ApiError> {
     let is_known = app.consensus.with_state(|state| {
         if state.members.is_removed(node) {
-            return Err(ApiError::NotFound(format!("node {node} was removed")));
+            return Err(ApiError::new(ErrorCode::NoNode, format!("node {node} was removed")));
         }
         Ok(state.nodes.get(node).is_some() || state.members.enrolled().any(|(id, _)| id == node))
     })?;
     match is_known || app.consensus.status().members.contains_key(&node) {
         true => Ok(()),
-        false => Err(ApiError::NotFound(format!("there is no node `{node}`"))),
+        false => Err(ApiError::new(ErrorCode::NoNode, format!("there is no node `{node}`"))),
     }
 }

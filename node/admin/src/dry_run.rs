@@ -9,6 +9,7 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use http::Request;
 use muster_api as api;
+use muster_api::ErrorCode;
 use muster_core::ids::{Incarnation, NodeId};
 use muster_core::{Applied, ClusterState, Entry, ProposalId};
 use muster_problem::ApiError;
@@ -51,7 +52,7 @@ async fn dry_run(
     app.consensus.linearize().await?;
     if !app.consensus.with_state(|state| state.may_deploy(&caller.account)) {
         caller.must_have(muster_core::accounts::Right::ManageBilling).map_err(|_| {
-            ApiError::Forbidden(format!("`{}` may not deploy functions or manage plans", caller.account))
+            caller.may_not_deploy(format!("`{}` may not deploy functions or manage plans", caller.account))
         })?;
     }
     let admitted = ADMITTED.try_acquire().map_err(|_| ApiError::Overloaded("dry runs"))?;
@@ -60,7 +61,8 @@ async fn dry_run(
     let run = tokio::task::spawn_blocking(move || {
         // The work goes on if the client leaves, so it holds the permits.
         let _permits = (admitted, running);
-        let api::DryRun { changes } = parse(&body).map_err(ApiError::BadRequest)?;
+        let api::DryRun { changes } =
+            parse(&body).map_err(|why| ApiError::new(ErrorCode::InvalidBody, why))?;
         if changes.len() > CHANGES_MAX {
             return Err(ApiError::BadRequest(format!("`changes`: at most {CHANGES_MAX} are allowed")));
         }

@@ -12,11 +12,12 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::request::Parts;
 use http_body_util::{BodyExt, Limited};
-use muster_core::accounts::{NO_KEY, Right, Role, Unauthenticated, parse_key};
+use muster_api::ErrorCode;
+use muster_core::accounts::{Action, NO_KEY, Right, Role, Unauthenticated, parse_key};
 use muster_core::ids::{AccountName, KeyId};
 use muster_core::units::Millis;
 use muster_core::{Command, Rejection, Reply, mutant};
-use muster_gateway::no_api_key;
+use muster_gateway::{Refusal, no_api_key};
 use muster_problem::ApiError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -105,8 +106,20 @@ impl Caller {
     pub(crate) fn must_be_admin(&self) -> Result<(), ApiError> {
         match self.admin {
             true => Ok(()),
-            false => Err(ApiError::Forbidden(format!("`{}` is not an admin", self.account))),
+            false => Err(ApiError::caused_by(
+                Refusal::of_role(&self.account, |role| role == Role::Admin),
+                format!("`{}` is not an admin", self.account),
+            )),
         }
+    }
+
+    /// The error for a caller that may not manage any function.
+    pub(crate) fn may_not_deploy(&self, detail: String) -> ApiError {
+        ApiError::caused_by(Refusal::of_action(&self.account, self.role, Action::Manage, None), detail)
+    }
+
+    fn lacks(&self, right: Right, detail: String) -> ApiError {
+        ApiError::caused_by(Refusal::of_role(&self.account, |role| role.has(right)), detail)
     }
 
     /// Whether the caller's role has a right.
@@ -119,7 +132,7 @@ impl Caller {
     pub(crate) fn must_have(&self, right: Right) -> Result<(), ApiError> {
         match self.has(right) {
             true => Ok(()),
-            false => Err(ApiError::Forbidden(right.denied_to(&self.account, self.role))),
+            false => Err(self.lacks(right, right.denied_to(&self.account, self.role))),
         }
     }
 
@@ -133,7 +146,7 @@ impl Caller {
         if self.account == *account || self.has(right) {
             return Ok(());
         }
-        Err(ApiError::Forbidden(format!("`{}` may not read the account `{account}`", self.account)))
+        Err(self.lacks(right, format!("`{}` may not read the account `{account}`", self.account)))
     }
 }
 
@@ -214,7 +227,7 @@ impl<T: DeserializeOwned> FromRequest<App> for JsonBody<T> {
 
     async fn from_request(request: Request<Body>, _app: &App) -> Result<Self, ApiError> {
         let bytes = read_body(request, BODY_MAX).await?;
-        parse(&bytes).map(JsonBody).map_err(ApiError::BadRequest)
+        parse(&bytes).map(JsonBody).map_err(|why| ApiError::new(ErrorCode::InvalidBody, why))
     }
 }
 
@@ -229,7 +242,10 @@ async fn read(body: Body, max_bytes: usize) -> Result<Bytes, ApiError> {
     let whole =
         collected.map_err(|error| match error.downcast_ref::<http_body_util::LengthLimitError>() {
             Some(_) => ApiError::TooLarge { max_bytes },
-            None => ApiError::BadRequest("the body ended too early: the connection was closed".into()),
+            None => ApiError::new(
+                ErrorCode::BodyTruncated,
+                "the body ended too early: the connection was closed".into(),
+            ),
         })?;
     Ok(whole.to_bytes())
 }
@@ -248,7 +264,7 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let value = serde_path_to_error::deserialize(&mut json).map_err(|error| {
         let field = error.path().to_string();
         match field.as_str() {
-            "." => error.inner().to_string(),
+            "." | "?" => error.inner().to_string(),
             _ => format!("`{field}`: {}", error.inner()),
         }
     });
@@ -271,11 +287,12 @@ impl<T: DeserializeOwned> FromRequestParts<App> for Params<T> {
 
 pub(crate) fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, ApiError> {
     let uri = format!("/?{}", plain_query(query));
-    let uri = uri.parse().map_err(|_| ApiError::BadRequest("the query is invalid".into()))?;
+    let uri =
+        uri.parse().map_err(|_| ApiError::new(ErrorCode::InvalidQuery, "the query is invalid".into()))?;
     Query::<T>::try_from_uri(&uri).map(|Query(params)| params).map_err(|error| {
         let reported = error.body_text();
         let problem = reported.strip_prefix("Failed to deserialize query string: ").unwrap_or(&reported);
-        ApiError::BadRequest(format!("the query is invalid: {problem}"))
+        ApiError::new(ErrorCode::InvalidQuery, format!("the query is invalid: {problem}"))
     })
 }
 

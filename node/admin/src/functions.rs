@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
+use muster_api::ErrorCode;
 use muster_core::accounts::{Action, Right};
 use muster_core::functions::{Command, Function, PutOutcome, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
@@ -15,6 +16,7 @@ use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::units::Timestamp;
 use muster_core::version::Version;
 use muster_core::{ClusterState, Command as Any, Reply};
+use muster_gateway::Refusal;
 use muster_jobs::CronSchedule;
 use muster_problem::ApiError;
 use muster_util::random;
@@ -81,6 +83,8 @@ async fn put_function(
     app.disk.room_for_change()?;
     let looked_up = app.images.look_up(&name, &spec, &caller.account).await;
     let (given, source) = (spec::to_api(&spec), spec.source.clone());
+    let events = spec.background.events_to.iter().map(|to| ("sends_events_to", to.clone()));
+    let calls: Vec<_> = spec.calls.iter().map(|called| ("calls", called.clone())).chain(events).collect();
     let command = Command::Put {
         name: name.clone(),
         spec,
@@ -90,7 +94,14 @@ async fn put_function(
         restart: params.restart,
         if_version: params.if_version,
     };
-    let reply = caller.change(&app, Any::Functions(command)).await?;
+    let reply = caller.change(&app, Any::Functions(command)).await.map_err(|error| match error {
+        ApiError::Rejected(Rejection::Forbidden(_)) => {
+            // The deployment may have been refused for another reason.
+            let coded = app.consensus.with_state(|state| ungranted_call(state, &caller, &name, &calls));
+            coded.filter(|coded| coded.to_string() == error.to_string()).unwrap_or(error)
+        }
+        _ => error,
+    })?;
     let (status, version) = match reply {
         Reply::Put { outcome: PutOutcome::Created, version } => (StatusCode::CREATED, version),
         Reply::Put { version, .. } => (StatusCode::OK, version),
@@ -107,6 +118,26 @@ async fn put_function(
     });
     function.warning = warning;
     Ok((status, Json(function)))
+}
+
+/// The error for a target that the owner may not invoke. The rejection does not say which grant is missing.
+fn ungranted_call(
+    state: &ClusterState,
+    caller: &Caller,
+    name: &FunctionName,
+    calls: &[(&str, FunctionName)],
+) -> Option<ApiError> {
+    // Others must not learn what the owner may invoke.
+    let owner = state.functions.get(name.as_str()).map_or(&caller.account, |function| &function.owner);
+    if *owner != caller.account && !caller.admin {
+        return None;
+    }
+    let (field, called) =
+        calls.iter().find(|(_, called)| called != name && !state.may_invoke(owner, called))?;
+    let role = state.accounts.get(owner.as_str())?.role;
+    let detail =
+        format!("`{field}`: the account `{owner}` may not invoke `{called}`, or there is no such function");
+    Some(ApiError::caused_by(Refusal::of_action(owner, role, Action::Invoke, Some(called)), detail))
 }
 
 /// The spec of a request, if it is valid on this node.
@@ -126,10 +157,13 @@ fn must_be_understood(app: &App, spec: &Spec) -> Result<(), ApiError> {
         .iter()
         .find(|schedule| is_held && !CronSchedule::is_standard(&schedule.rule))
     {
-        Some(schedule) => Err(ApiError::Conflict(format!(
-            "`schedules.cron`: `{}` needs cluster version 3: upgrade all nodes first",
-            schedule.rule.cron
-        ))),
+        Some(schedule) => Err(ApiError::new(
+            ErrorCode::UpgradePending,
+            format!(
+                "`schedules.cron`: `{}` needs cluster version 3: upgrade all nodes first",
+                schedule.rule.cron
+            ),
+        )),
         None => Ok(()),
     }
 }
@@ -252,7 +286,8 @@ pub(super) fn may_see(state: &ClusterState, caller: &Caller, name: &FunctionName
 /// The error for an account that has no grant for `action`, or whose role excludes it.
 pub(super) fn forbidden(caller: &Caller, action: Action, name: &FunctionName) -> ApiError {
     let no_grant = || format!("`{}` has no grant for this on the function `{name}`", caller.account);
-    ApiError::Forbidden(caller.role.excludes(action, &caller.account).unwrap_or_else(no_grant))
+    let cause = Refusal::of_action(&caller.account, caller.role, action, Some(name));
+    ApiError::caused_by(cause, caller.role.excludes(action, &caller.account).unwrap_or_else(no_grant))
 }
 
 /// Whether anyone could call the function before, but not any more.

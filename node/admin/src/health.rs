@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
+use muster_api::ErrorCode;
 use muster_core::mutant;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -32,14 +33,14 @@ async fn livez() -> &'static str {
 )]
 async fn readyz(State(app): State<App>) -> Response {
     let has_quorum = app.consensus.has_quorum() || mutant!("readyz-without-quorum");
-    let problem = if !has_quorum {
-        "no recent round trip to a quorum\n"
+    let (code, problem) = if !has_quorum {
+        (ErrorCode::NoQuorum, "no recent round trip to a quorum\n")
     } else if !app.is_cluster_created.load(Ordering::Relaxed) {
-        "the cluster was not created yet: see the node's log\n"
+        (ErrorCode::Unavailable, "the cluster was not created yet: see the node's log\n")
     } else {
         return "ok\n".into_response();
     };
-    (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], problem).into_response()
+    (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], [code.header()], problem).into_response()
 }
 
 /// Whether the node has started its engines, so that it can run instances.

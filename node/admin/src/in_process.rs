@@ -12,6 +12,7 @@ use muster_compat::{Backend, DryRun, Unavailable};
 use muster_core::ClusterState;
 use muster_core::version::Version;
 use muster_identity::secrets::Purpose;
+use muster_in_process::Api;
 use muster_jobs::{answer_call, is_call};
 use muster_net::ClientConnection;
 use muster_problem::ApiError;
@@ -38,7 +39,7 @@ impl InProcess {
 }
 
 #[async_trait::async_trait]
-impl Backend for InProcess {
+impl Api for InProcess {
     async fn answer(&self, mut request: Request) -> Response {
         // The caller's router has added its own parameters of the path.
         let from = std::mem::take(request.extensions_mut());
@@ -64,7 +65,10 @@ impl Backend for InProcess {
             Err(error) => ApiError::BadRequest(error.to_string()).into_response(),
         }
     }
+}
 
+#[async_trait::async_trait]
+impl Backend for InProcess {
     async fn account(&self, key: &str) -> Result<Option<String>, Unavailable> {
         let now = self.app.consensus.now();
         self.find(|state| state.authenticate(key, now).ok().map(ToString::to_string)).await

@@ -53,11 +53,8 @@ mod versions;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
-use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use futures_util::FutureExt;
-use http::{Method, Request, Uri, header};
-use muster_compat::Backend;
+use http::{Method, Uri, header};
 use muster_problem::ApiError;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -138,12 +135,7 @@ fn undescribed(resources: &[Resource]) -> Router<App> {
 pub fn router(app: App) -> Router {
     let (settings, api) = (app.dashboard.clone(), api(app.clone()));
     let backend = Arc::new(in_process::InProcess { app, api: api.clone() });
-    let for_dashboard = Arc::clone(&backend);
-    let ask = move |request: Request<Body>| {
-        let backend = Arc::clone(&for_dashboard);
-        async move { backend.answer(request).await }.boxed()
-    };
-    let others = muster_dashboard::router(Arc::new(ask), settings).merge(muster_compat::router(backend));
+    let others = muster_dashboard::router(backend.clone(), settings).merge(muster_compat::router(backend));
     api.merge(others.layer(axum::middleware::map_response(streams::unbuffered)))
 }
 

@@ -123,7 +123,7 @@ async fn read_logs(
 ) -> Result<Response, ApiError> {
     let name = FunctionName::new(&name)?;
     let since = params.since.as_deref().map(|text| parse_time("since", text));
-    let since = since.transpose().map_err(ApiError::BadRequest)?;
+    let since = since.transpose().map_err(ApiError::invalid_query)?;
     let instance = params.instance.as_deref().map(str::parse).transpose()?;
     let filter = params.filter().map_err(ApiError::BadRequest)?;
     params.consistency.wait_for_state(&app).await?;

@@ -48,7 +48,7 @@ async fn get_margin(
     caller.must_have(Right::ReadBilling)?;
     let now = app.consensus.now();
     let period = parse_past_month("period", params.period.as_deref(), now);
-    let period = period.map_err(ApiError::BadRequest)?;
+    let period = period.map_err(ApiError::invalid_query)?;
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     // Reads all statements, which would block a thread of the async runtime for too long.

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 use muster_api as api;
+use muster_api::ErrorCode;
 use muster_core::accounts::Right;
 use muster_core::ids::{FunctionName, NodeId};
 use muster_core::nodes::{Command as Nodes, Condition, Node, Resources};
@@ -82,8 +83,9 @@ async fn get_traffic(
         app.gateway.traffic()
     } else {
         let address = app.consensus.with_state(|state| Some(state.nodes.get(node)?.profile.peer.clone()));
-        let peer = address.and_then(|address| app.peers.peer(node, &address));
-        let peer = peer.ok_or_else(|| ApiError::NotFound(format!("there is no node `{node}`")))?;
+        let peer = address.map(|address| app.peers.peer(node, &address));
+        let peer =
+            peer.ok_or_else(|| ApiError::new(ErrorCode::NoNode, format!("there is no node `{node}`")))?;
         Gateway::traffic_of(&peer, TRAFFIC_LIMIT).await.map_err(|error| match error {
             CallError::Refused(404) => {
                 ApiError::NotFound(format!("node {node} runs an earlier release: read its `/metrics`"))
@@ -144,7 +146,7 @@ async fn set_condition(
         .consensus
         .with_state(|state| state.nodes.get(node).map(|node| (node.incarnation, node.condition)));
     let Some((incarnation, present)) = known else {
-        return Err(ApiError::NotFound(format!("there is no node `{node}`")));
+        return Err(ApiError::new(ErrorCode::NoNode, format!("there is no node `{node}`")));
     };
     if present == Condition::Down && condition == Condition::Ready {
         let detail = format!("node {node} is down. It accepts instances again once it is back");

@@ -39,8 +39,9 @@ pub(super) fn base() -> OpenApi {
         .scheme(HttpAuthScheme::Basic)
         .description(Some("An API key as the password, with any user name."))
         .build();
-    let mut schemas = vec![(muster_api::Problem::name().into_owned(), muster_api::Problem::schema())];
-    muster_api::Problem::schemas(&mut schemas);
+    let mut schemas =
+        vec![(muster_api::ProblemDetails::name().into_owned(), muster_api::ProblemDetails::schema())];
+    muster_api::ProblemDetails::schemas(&mut schemas);
     let components = ComponentsBuilder::new()
         .schemas_from_iter(schemas)
         .security_scheme(KEY, SecurityScheme::Http(bearer))
@@ -211,8 +212,10 @@ fn add_applied_header(operation: &mut Operation) {
 
 fn failure(status: u16, is_invocation: bool) -> Response {
     let problem = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
+    let code = HeaderBuilder::new().schema(Some(Ref::from_schema_name("ErrorCode"))).build();
     let mut response = ResponseBuilder::new()
         .description(meaning(status, is_invocation))
+        .header("Muster-Error-Code", code)
         .content(muster_api::PROBLEM_JSON, problem);
     if matches!(status, 429 | 503) {
         response = response.header("Retry-After", header(Type::Integer, "Seconds to wait before retrying."));

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::header;
+use muster_api::ErrorCode;
 use muster_core::ClusterState;
 use muster_core::accounts::Action;
 use muster_core::ids::PackageDigest;
@@ -41,7 +42,7 @@ async fn download_package(
     app.consensus.linearize().await?;
     // The same error as for an unknown package, so that nobody learns what others have uploaded.
     if !may_read(&app.consensus.state().state, &caller, package) {
-        return Err(ApiError::NotFound(format!("the account has no package `{package}`")));
+        return Err(ApiError::new(ErrorCode::NoPackage, format!("the account has no package `{package}`")));
     }
     let held = app.packages.obtain(package).await.map_err(ApiError::unavailable)?;
     let file = tokio::fs::File::open(held.path()).await.map_err(|error| {

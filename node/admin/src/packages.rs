@@ -10,6 +10,7 @@ use axum::extract::{Request, State};
 use futures_util::StreamExt;
 use http::{HeaderMap, StatusCode, header};
 use muster_api as api;
+use muster_api::ErrorCode;
 use muster_core::accounts::Right;
 use muster_core::ids::{FunctionName, PackageDigest};
 use muster_core::packages::{Command, Package, Sizes};
@@ -130,12 +131,16 @@ async fn get_package(
     let state = &published.state;
     let visible = |package: &&Package| caller.admin || package.owners.contains(&caller.account);
     let Some(known) = state.packages.get(digest).filter(visible) else {
-        return Err(ApiError::NotFound(format!("the account has not uploaded the package `{digest}`")));
+        return Err(ApiError::new(
+            ErrorCode::NoPackage,
+            format!("the account has not uploaded the package `{digest}`"),
+        ));
     };
     if !app.packages.is_stored(digest, known.sizes.bytes).await {
-        return Err(ApiError::NotFound(format!(
-            "no node has the file of the package `{digest}`: upload it again"
-        )));
+        return Err(ApiError::new(
+            ErrorCode::NoPackage,
+            format!("no node has the file of the package `{digest}`: upload it again"),
+        ));
     }
     let mut functions = functions_by_package(state, |name| may_see(state, &caller, name));
     Ok(Json(package(digest, known, functions.remove(&digest))))
@@ -241,7 +246,9 @@ async fn measure(
         Err(PackageError::Io(_) | PackageError::Malformed(_)) => {
             Ok((Sizes { bytes, unpacked_bytes: bytes }, None))
         }
-        Err(error) => Err(ApiError::BadRequest(format!("the package cannot be used: {error}"))),
+        Err(error) => {
+            Err(ApiError::new(ErrorCode::InvalidPackage, format!("the package cannot be used: {error}")))
+        }
     }
 }
 
@@ -270,7 +277,10 @@ async fn receive(
         caller.must_still_have_key(app)?;
         let Some(chunk) = chunk.map_err(|_| ApiError::TooSlow { limit: STALL_LIMIT })? else { break };
         let chunk = chunk.map_err(|_| {
-            ApiError::BadRequest("the body ended too early: the connection was closed".into())
+            ApiError::new(
+                ErrorCode::BodyTruncated,
+                "the body ended too early: the connection was closed".into(),
+            )
         })?;
         if partial.bytes() + chunk.len() as u64 > bytes_max {
             return Err(too_large(bytes_max));
@@ -283,7 +293,9 @@ async fn receive(
         .map_err(|_| ApiError::Unavailable("this node cannot check the package: see its log".into()))?
     {
         Ok(held) => Ok((held, bytes)),
-        Err(mismatch @ ReceiveError::Digest { .. }) => Err(ApiError::BadRequest(mismatch.to_string())),
+        Err(mismatch @ ReceiveError::Digest { .. }) => {
+            Err(ApiError::new(ErrorCode::DigestMismatch, mismatch.to_string()))
+        }
         Err(ReceiveError::Io(error)) => Err(cannot_write(error)),
     }
 }
@@ -298,6 +310,6 @@ async fn must_deploy(app: &App, caller: &Caller) -> Result<(), ApiError> {
     app.consensus.linearize().await?;
     match allowed() {
         true => Ok(()),
-        false => Err(ApiError::Forbidden(format!("`{}` may not deploy any function", caller.account))),
+        false => Err(caller.may_not_deploy(format!("`{}` may not deploy any function", caller.account))),
     }
 }

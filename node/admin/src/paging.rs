@@ -129,7 +129,7 @@ impl Paging {
 }
 
 pub(crate) fn unknown_position(after: impl Display) -> ApiError {
-    ApiError::BadRequest(format!(
+    ApiError::invalid_query(format!(
         "`after`: `{after}` is no position in this list: use the URL in the header `Link`"
     ))
 }

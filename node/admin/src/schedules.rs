@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
+use muster_api::ErrorCode;
 use muster_core::accounts::Action;
 use muster_core::calls::{Call, CallId, Command, Run, Schedule, ScheduleCommand, ScheduleKey};
 use muster_core::ids::FunctionName;
@@ -126,7 +127,9 @@ async fn run_schedule(
     let draft = app.calls.scheduled(&published.state, &key, schedule, app.consensus.now());
     let id = app.calls.accept(draft).await?;
     let call = app.consensus.with_state(|state| state.calls.get(id));
-    let call = call.ok_or_else(|| ApiError::NotFound(format!("the invocation {id} was removed already")))?;
+    let call = call.ok_or_else(|| {
+        ApiError::new(ErrorCode::NoInvocation, format!("the invocation {id} was removed already"))
+    })?;
     Ok((StatusCode::ACCEPTED, Json(status(&published.state, id, &call))))
 }
 

@@ -102,11 +102,11 @@ async fn get_recent_totals(
 fn window(app: &App, range: &str, step: Option<&str>) -> Result<Window, ApiError> {
     let parse = |field: &str, text: &str| {
         let wrong =
-            || ApiError::BadRequest(format!("`{field}`: `{text}` is not a duration such as 30s or 6h"));
+            || ApiError::invalid_query(format!("`{field}`: `{text}` is not a duration such as 30s or 6h"));
         parse_duration(text).ok_or_else(wrong)
     };
     let (range, step) = (parse("range", range)?, step.map(|step| parse("step", step)).transpose()?);
-    Window::new(range, step, app.consensus.now()).map_err(|error| ApiError::BadRequest(error.to_string()))
+    Window::new(range, step, app.consensus.now()).map_err(|error| ApiError::invalid_query(error.to_string()))
 }
 
 /// The functions that the caller may see, or the one that it names, and its share of this node's readers.

@@ -91,7 +91,7 @@ async fn get_statement(
     let plan = params.plan.as_deref().map(PlanName::new).transpose()?;
     let now = app.consensus.now();
     let period = parse_past_month("period", params.period.as_deref(), now);
-    let period = period.map_err(ApiError::BadRequest)?;
+    let period = period.map_err(ApiError::invalid_query)?;
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;

@@ -70,7 +70,7 @@ async fn get_usage(
     Paged(params, paging): Paged<UsageParams>,
 ) -> Result<Response, ApiError> {
     let time = |field, text: &Option<String>| {
-        text.as_deref().map(|text| parse_time(field, text)).transpose().map_err(ApiError::BadRequest)
+        text.as_deref().map(|text| parse_time(field, text)).transpose().map_err(ApiError::invalid_query)
     };
     let asked = params.account.as_deref().map(AccountName::new).transpose()?;
     if let Some(asked) = &asked {

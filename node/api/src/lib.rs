@@ -9,6 +9,7 @@ mod audit;
 mod cluster;
 mod domains;
 mod dry_run;
+mod error_code;
 mod functions;
 mod invocations;
 mod logs;
@@ -17,6 +18,7 @@ mod packages;
 mod plans;
 mod platform;
 mod problem;
+mod problem_details;
 mod secrets;
 mod series;
 mod services;
@@ -32,6 +34,7 @@ pub use audit::*;
 pub use cluster::*;
 pub use domains::*;
 pub use dry_run::*;
+pub use error_code::*;
 pub use functions::*;
 pub use invocations::*;
 pub use logs::*;
@@ -40,6 +43,7 @@ pub use packages::*;
 pub use plans::*;
 pub use platform::*;
 pub use problem::*;
+pub use problem_details::*;
 pub use secrets::*;
 pub use series::*;
 pub use services::*;
@@ -65,6 +69,8 @@ pub mod headers {
     pub const WAKE: &str = "muster-wake";
     /// The caller's account. The function receives it instead of the caller's credentials.
     pub const ACCOUNT: &str = "muster-account";
+    /// The [code](crate::ErrorCode) of an error of Muster. A function cannot set it.
+    pub const ERROR_CODE: &str = "muster-error-code";
     /// Marks an error of the gateway, unlike one of the function. Clients of OpenFaaS know this name.
     pub const INTERNAL: &str = "x-openfaas-internal";
     /// The API key, for requests whose `Authorization` header belongs to the function.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
-/// Problem details according to RFC 9457.
+/// Problem details according to RFC 9457. Its successor, [`ProblemDetails`](crate::ProblemDetails), also has the code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Problem {

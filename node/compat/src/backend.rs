@@ -2,16 +2,12 @@
 
 use std::net::IpAddr;
 
-use axum::extract::Request;
-use axum::response::Response;
 use http::Extensions;
+use muster_in_process::Api;
 
 /// What the translations need from their node.
 #[async_trait::async_trait]
-pub trait Backend: Send + Sync {
-    /// Answers a request to Muster's API, or an invocation whose body is in memory.
-    async fn answer(&self, request: Request) -> Response;
-
+pub trait Backend: Api {
     /// The account of a valid API key.
     async fn account(&self, key: &str) -> Result<Option<String>, Unavailable>;
 

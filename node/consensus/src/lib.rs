@@ -52,7 +52,6 @@ mod check_in;
 mod clock;
 mod config;
 mod consensus;
-mod critical_task;
 mod digest;
 mod election;
 mod endpoints;
@@ -87,7 +86,6 @@ pub use archive::{ArchiveError, DecodedBackup, begin_archive, packages_in_use, r
 pub use clock::now;
 pub use config::Config;
 pub use consensus::{Consensus, MemberStatus, Status};
-pub use critical_task::CriticalTasks;
 pub use digest::Digest;
 pub use error::{ProposeError, ReadError, RpcError, StartError};
 pub use identities::Identity;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use muster_api::ErrorCode;
 use muster_consensus::Consensus;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::plans::Decimal;
@@ -262,7 +263,14 @@ impl Quotas {
                  are served at a time"
             ),
         };
-        CallLimitError::LimitReached { detail, retry_after: refusal.retry_after.to_duration() }
+        let code = match (refusal.limit, subject) {
+            (Limit::PerSecond(_), _) => ErrorCode::RateLimited,
+            (Limit::InFlight(_), Subject::Function(_)) => ErrorCode::FunctionConcurrencyLimited,
+            (Limit::InFlight(_) | Limit::FirstCalls(_), _) => ErrorCode::ConcurrencyLimited,
+            (Limit::Budget(_), _) => ErrorCode::BudgetExhausted,
+            (Limit::Throttled(_), _) => ErrorCode::BudgetThrottled,
+        };
+        CallLimitError::LimitReached { code, detail, retry_after: refusal.retry_after.to_duration() }
     }
 }
 

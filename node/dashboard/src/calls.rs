@@ -112,7 +112,7 @@ pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Mar
     let request = text(visitor.open(&format!("{path}/request?consistency=local")).await).await;
     let has_ended = call.ended_at.is_some();
     let answer = if has_ended {
-        text(visitor.ask_any(get(&format!("{path}/result?consistency=local"))?).await).await
+        text(Ok(visitor.client.forward(get(&format!("{path}/result?consistency=local"))?).await)).await
     } else {
         None
     };

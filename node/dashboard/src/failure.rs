@@ -6,7 +6,8 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Redirect};
 use http::{Response, StatusCode};
 use maud::html;
-use muster_api::Problem;
+use muster_api::ErrorCode;
+use muster_in_process::Refusal;
 
 use crate::frame::frame;
 
@@ -20,38 +21,36 @@ pub(crate) enum Failure {
     /// A proxy has replaced the host name that the browser sent.
     HostReplaced,
     /// What the API answered.
-    Problem(Problem),
+    Problem(Refusal),
 }
 
 impl Failure {
-    fn new(status: StatusCode, detail: impl Display) -> Self {
-        let title = status.canonical_reason().unwrap_or_default().to_owned();
-        let (status, detail) = (status.as_u16(), detail.to_string());
-        Failure::Problem(Problem { status, title, detail, invocation_id: None, invocation_state: None })
+    fn new(code: ErrorCode, detail: impl Display) -> Self {
+        Failure::Problem(Refusal::new(code, detail))
     }
 
     pub(crate) fn bad_request(why: impl Display) -> Self {
-        Failure::new(StatusCode::BAD_REQUEST, why)
+        Failure::new(ErrorCode::InvalidRequest, why)
     }
 
     pub(crate) fn forbidden(why: impl Display) -> Self {
-        Failure::new(StatusCode::FORBIDDEN, why)
+        Failure::new(ErrorCode::Forbidden, why)
     }
 
     pub(crate) fn conflict(why: impl Display) -> Self {
-        Failure::new(StatusCode::CONFLICT, why)
+        Failure::new(ErrorCode::Conflict, why)
     }
 
     pub(crate) fn busy(why: impl Display) -> Self {
-        Failure::new(StatusCode::SERVICE_UNAVAILABLE, why)
+        Failure::new(ErrorCode::Unavailable, why)
     }
 
     pub(crate) fn unexpected(why: impl Display) -> Self {
-        Failure::new(StatusCode::BAD_GATEWAY, format!("the response of the API cannot be shown: {why}"))
+        Failure::new(ErrorCode::NoResponse, format!("the response of the API cannot be shown: {why}"))
     }
 
     pub(crate) fn is(&self, status: StatusCode) -> bool {
-        matches!(self, Failure::Problem(problem) if problem.status == status.as_u16())
+        matches!(self, Failure::Problem(problem) if problem.status == status)
     }
 
     /// The reason, for a page that is shown without the part that failed. A person who must sign in gets no page.
@@ -61,49 +60,54 @@ impl Failure {
             other => Err(other),
         }
     }
+}
 
-    /// From an answer of the API.
-    pub(crate) fn of(status: StatusCode, body: &[u8]) -> Self {
-        let problem = serde_json::from_slice(body).map(Failure::Problem);
-        problem.unwrap_or_else(|_| Failure::new(status, String::from_utf8_lossy(body)))
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        match refusal.status {
+            StatusCode::UNAUTHORIZED => Failure::SignIn,
+            _ => Failure::Problem(refusal),
+        }
     }
 }
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response<Body> {
-        let (status, title, text) = match self {
+        let refusal = match self {
             Failure::SignIn => return Redirect::to("/ui/sign-in").into_response(),
             Failure::NeedsHttps => {
                 let text = "The browser would send your key unencrypted. Set `http.tls` in the configuration of the nodes, or \
                             use a proxy with a certificate that is in `gateway.trusted_proxies` and sends \
                             `X-Forwarded-Proto`.";
-                (StatusCode::FORBIDDEN, "The dashboard needs HTTPS".to_owned(), text.to_owned())
+                Refusal {
+                    title: "The dashboard needs HTTPS".to_owned(),
+                    ..Refusal::new(ErrorCode::Forbidden, text)
+                }
             }
             Failure::NoHost => {
                 let text = "Functions are served under this host name, so the dashboard needs one of its own: \
                             `http.dashboard_host` in the configuration of the nodes. Or open it through a tunnel: \
                             `ssh -L 8080:localhost:PORT HOST`, then http://dashboard.localhost:8080/ui/";
-                (
-                    StatusCode::MISDIRECTED_REQUEST,
-                    "The dashboard is not at this address".to_owned(),
-                    text.to_owned(),
-                )
+                Refusal {
+                    title: "The dashboard is not at this address".to_owned(),
+                    ..Refusal::new(ErrorCode::WrongHost, text)
+                }
             }
             Failure::HostReplaced => {
                 let text = "The dashboard is served only under `http.dashboard_host`, and this request came through a \
                             proxy with another `Host`. In nginx, add `proxy_set_header Host $http_host;`.";
-                (StatusCode::MISDIRECTED_REQUEST, "A proxy hides the host name".to_owned(), text.to_owned())
+                Refusal {
+                    title: "A proxy hides the host name".to_owned(),
+                    ..Refusal::new(ErrorCode::WrongHost, text)
+                }
             }
-            Failure::Problem(problem) => {
-                let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::BAD_GATEWAY);
-                (status, problem.title, problem.detail)
-            }
+            Failure::Problem(refusal) => refusal,
         };
         let page = html! {
-            h1 { (title) }
-            p #failure { (text) }
+            h1 { (refusal.title) }
+            p #failure { (refusal.detail) }
             p { a href="/ui/" { "To the dashboard" } }
         };
-        (status, frame(&title, None, page)).into_response()
+        refusal.respond_with(frame(&refusal.title, None, page))
     }
 }

@@ -33,6 +33,8 @@ mod topology;
 mod usage;
 mod visitor;
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use axum::middleware::{from_fn, from_fn_with_state, map_response};
 use axum::response::Redirect;
@@ -43,10 +45,10 @@ use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
     X_FRAME_OPTIONS,
 };
+use muster_in_process::Api;
 
 pub use host::Settings;
 use live::LivePages;
-pub use state::Api;
 use state::Dashboard;
 
 /// No scripts, styles or requests but those of this host, and no page may embed these.
@@ -55,7 +57,7 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 const OPENER_POLICY: HeaderName = HeaderName::from_static("cross-origin-opener-policy");
 
 /// The pages under `/ui/`.
-pub fn router(api: Api, settings: Settings) -> Router {
+pub fn router(api: Arc<dyn Api>, settings: Settings) -> Router {
     let dashboard = Dashboard { api, settings, local_sessions: Default::default() };
     let pages = guarded(pages(), &dashboard);
     let live = Router::new()

@@ -2,19 +2,22 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
-use futures_util::future::BoxFuture;
-use http::{Request, Response};
+use http::{Extensions, HeaderMap};
+use muster_in_process::{Api, Client};
 
 use crate::host::Settings;
 use crate::sign_in::LocalSessions;
 
-/// Answers a request to the node's API.
-pub type Api = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
-
 #[derive(Clone)]
 pub(crate) struct Dashboard {
-    pub(crate) api: Api,
+    pub(crate) api: Arc<dyn Api>,
     pub(crate) settings: Settings,
     pub(crate) local_sessions: LocalSessions,
+}
+
+impl Dashboard {
+    /// A client without a key.
+    pub(crate) fn client(&self, extensions: Extensions) -> Client {
+        Client { backend: Arc::clone(&self.api), credentials: HeaderMap::new(), extensions }
+    }
 }

@@ -35,9 +35,9 @@ pub(crate) async fn banner(visitor: &Visitor) -> Markup {
 /// The banner of the sign-in page. Without a key, only `/readyz` can be read.
 pub(crate) async fn public_banner(visitor: &Visitor) -> Markup {
     let Ok(request) = Request::get("/readyz").body(Body::empty()) else { return html! {} };
-    let response = visitor.ask_any(request).await;
+    let response = visitor.client.forward(request).await;
     html! {
-        @if response.is_ok_and(|response| response.status() == StatusCode::SERVICE_UNAVAILABLE) {
+        @if response.status() == StatusCode::SERVICE_UNAVAILABLE {
             p.banner.bad role="alert" {
                 strong { "No quorum." } " Only an existing API key can sign in, and nothing can be changed."
             }

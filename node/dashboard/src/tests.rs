@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
 use axum::response::IntoResponse;
-use futures_util::FutureExt;
 use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, LOCATION, SET_COOKIE};
 use http::{HeaderMap, StatusCode};
@@ -13,24 +12,27 @@ use super::*;
 const KEY: &str = "mk_1_secret";
 
 /// An API with one function, and an account that owns the key.
-fn api() -> Api {
-    Arc::new(|request: Request<Body>| {
-        async move {
-            let bearer = request.headers().get(AUTHORIZATION);
-            let is_known =
-                bearer.is_some_and(|key| key == "Bearer mk_1_secret" || key == "Bearer mk_9_session");
-            let answer = match request.uri().path() {
-                "/v1/sign-in" => return StatusCode::NOT_FOUND.into_response(),
-                _ if !is_known => return StatusCode::UNAUTHORIZED.into_response(),
-                "/v1/cluster" => return (StatusCode::FORBIDDEN, "only for admins").into_response(),
-                "/v1/sessions" => r#"{"id":"9","account":"ada","token":"mk_9_session","expires_at":""}"#,
-                "/v1/invocations/7/redrive" => "",
-                _ => "[]",
-            };
-            answer.into_response()
-        }
-        .boxed()
-    })
+struct FakeApi;
+
+#[async_trait::async_trait]
+impl Api for FakeApi {
+    async fn answer(&self, request: Request<Body>) -> Response<Body> {
+        let bearer = request.headers().get(AUTHORIZATION);
+        let is_known = bearer.is_some_and(|key| key == "Bearer mk_1_secret" || key == "Bearer mk_9_session");
+        let answer = match request.uri().path() {
+            "/v1/sign-in" => return StatusCode::NOT_FOUND.into_response(),
+            _ if !is_known => return StatusCode::UNAUTHORIZED.into_response(),
+            "/v1/cluster" => return (StatusCode::FORBIDDEN, "only for admins").into_response(),
+            "/v1/sessions" => r#"{"id":"9","account":"ada","token":"mk_9_session","expires_at":""}"#,
+            "/v1/invocations/7/redrive" => "",
+            _ => "[]",
+        };
+        answer.into_response()
+    }
+}
+
+fn api() -> Arc<dyn Api> {
+    Arc::new(FakeApi)
 }
 
 async fn answer(

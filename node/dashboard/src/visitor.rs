@@ -6,16 +6,16 @@ use axum::extract::{Form, FromRequest, FromRequestParts};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, COOKIE};
 use http::request::Parts;
-use http::{Extensions, HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use muster_api::{Account, Role, Session};
+use muster_in_process::{Client, read_bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::failure::Failure;
 use crate::forms::Fields;
 use crate::paging::{BATCH, Page, next_position};
-use crate::state::{Api, Dashboard};
+use crate::state::Dashboard;
 
 /// Holds a session token. Earlier releases put an API key there, which works until its cookie expires.
 pub(crate) const SESSION_COOKIE: &str = "muster_key";
@@ -30,27 +30,22 @@ const ANSWER_MAX: usize = 16 << 20;
 /// The person who signed in.
 #[derive(Clone)]
 pub(crate) struct Visitor {
-    api: Api,
+    pub(crate) client: Client,
     key: String,
     /// The name of the account, if it is known.
     pub(crate) account: Option<String>,
     /// Whether a program has sent the key with this request.
     is_program: bool,
     pub(crate) is_https: bool,
-    /// What the node knows about the connection, such as the client's address for the audit log.
-    extensions: Extensions,
 }
 
 impl Visitor {
     pub(crate) fn new(dashboard: &Dashboard, key: String, extensions: Extensions) -> Self {
-        Visitor {
-            api: dashboard.api.clone(),
-            key,
-            account: None,
-            is_program: false,
-            is_https: false,
-            extensions,
-        }
+        let mut client = dashboard.client(extensions);
+        // Without a key that fits into a header, the API returns 401.
+        let bearer = HeaderValue::try_from(format!("Bearer {key}")).ok().filter(|_| !key.is_empty());
+        client.credentials.extend(bearer.map(|bearer| (AUTHORIZATION, bearer)));
+        Visitor { client, key, account: None, is_program: false, is_https: false }
     }
 
     /// Proves that a request comes from a page of the dashboard.
@@ -94,28 +89,6 @@ impl Visitor {
         self.key.strip_prefix("mk_").and_then(|rest| rest.split_once('_')).is_some_and(|(own, _)| own == id)
     }
 
-    /// The answer of the API to a request, also if it is an error.
-    pub(crate) async fn ask_any(&self, mut request: Request<Body>) -> Result<Response<Body>, Failure> {
-        *request.extensions_mut() = self.extensions.clone();
-        if !self.key.is_empty() {
-            let credentials = format!("Bearer {}", self.key).parse().map_err(|_| Failure::SignIn)?;
-            request.headers_mut().insert(AUTHORIZATION, credentials);
-        }
-        Ok((self.api)(request).await)
-    }
-
-    /// The answer of the API to a request.
-    pub(crate) async fn ask(&self, request: Request<Body>) -> Result<Response<Body>, Failure> {
-        let response = self.ask_any(request).await?;
-        match response.status() {
-            StatusCode::UNAUTHORIZED => Err(Failure::SignIn),
-            status if status.is_client_error() || status.is_server_error() => {
-                Err(Failure::of(status, &read(response).await?))
-            }
-            _ => Ok(response),
-        }
-    }
-
     /// Reads what this node knows, so that the dashboard also works without a majority.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         Ok(self.get_with_next(path, "").await?.0)
@@ -157,10 +130,7 @@ impl Visitor {
         page: &str,
     ) -> Result<(T, Option<String>), Failure> {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let request = Request::get(format!("{path}{separator}consistency=local{page}"))
-            .body(Body::empty())
-            .map_err(Failure::bad_request)?;
-        let response = self.ask(request).await?;
+        let response = self.open(&format!("{path}{separator}consistency=local{page}")).await?;
         let next = next_position(response.headers());
         Ok((parse(&read(response).await?)?, next))
     }
@@ -190,17 +160,16 @@ impl Visitor {
     }
 
     pub(crate) async fn send_body(&self, method: Method, path: &str, body: Body) -> Result<Bytes, Failure> {
-        let request = Request::builder().method(method).uri(path).body(body);
-        read(self.ask(request.map_err(Failure::bad_request)?).await?).await
+        read(self.client.send(method, path, body).await?).await
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<(), Failure> {
-        self.send_body(Method::DELETE, path, Body::empty()).await.map(drop)
+        Ok(self.client.delete(path).await?)
     }
 
     /// A response whose body is not read yet.
     pub(crate) async fn open(&self, path: &str) -> Result<Response<Body>, Failure> {
-        self.ask(Request::get(path).body(Body::empty()).map_err(Failure::bad_request)?).await
+        Ok(self.client.send(Method::GET, path, ()).await?)
     }
 }
 
@@ -209,8 +178,7 @@ pub(crate) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
 }
 
 pub(crate) async fn read(response: Response<Body>) -> Result<Bytes, Failure> {
-    let whole = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
-    whole.map(|whole| whole.to_bytes()).map_err(|error| Failure::unexpected(error.to_string()))
+    read_bytes(response, ANSWER_MAX).await.map_err(|refusal| Failure::unexpected(refusal.detail))
 }
 
 /// The value of a cookie that the dashboard has set.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
 use muster_core::units::{Millis, Timestamp};
+use muster_hostnet::Reach;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -18,7 +19,6 @@ use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin};
 use crate::package::StoredPackage;
 use crate::paging::{Pages, Processes, SwapRule};
-use crate::reach::Reach;
 use crate::readiness;
 
 /// The most bytes that [`Engine::output`] returns: enough for a stack trace, and few enough to keep in memory for each

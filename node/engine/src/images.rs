@@ -1,20 +1,16 @@
 //! The operator's rules for images: which accounts may use and pull which images on a host, and with which credentials.
-//! `hosts` says how registries are reached, and `failure` when a failed pull is worth repeating.
+//! `failure` says when a failed pull is worth repeating.
 
 mod failure;
-mod hosts;
 
 use std::path::{Path, PathBuf};
 
 use muster_core::accounts::glob;
 use muster_core::functions::{ImageRef, PinnedImage, is_registry};
 use muster_core::ids::AccountName;
+pub use muster_registry::PullFailure;
+pub use muster_registry::hosts::{RegistryHost, registry_of};
 use serde::Deserialize;
-
-pub use self::failure::PullFailure;
-pub(crate) use self::failure::RegistryError;
-pub(crate) use self::hosts::{DEFAULT_REGISTRY, Endpoint, endpoints, is_loopback, read_ca_file};
-pub use self::hosts::{RegistryHost, registry_of};
 
 /// The image of a function, and the account that must be allowed to use it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,8 +9,8 @@ use muster_core::authority::ConnectionToken;
 use muster_core::functions::{ImageDigest, Spec};
 use muster_core::ids::{ClusterId, FunctionName, Generation, InstanceId, NodeId};
 use muster_core::units::Timestamp;
+use muster_hostnet::Reach;
 
-use crate::reach::Reach;
 use crate::secrets::SecretValues;
 
 /// An instance to launch. The engine makes no further decisions about it.

@@ -8,7 +8,8 @@
 //! [`listening`] finds out why one does not,
 //! `adapter` starts programs that are not servers, [`logs`] keeps the output of instances, [`images`] has the rules for
 //! images, [`Reach`] says which services and hosts an instance may connect to, [`package`] unpacks uploaded packages, and [`disk`] reserves disk space for the node.
-//! [`paging`] moves the memory of sleeping instances to swap and back.
+//! [`paging`] moves the memory of sleeping instances to swap and back. The network of instances is in
+//! [`muster_hostnet`], and the client for registries in [`muster_registry`].
 //!
 //! **Invariant.** An engine makes no decisions: which instance runs, and for how long, is an argument. All its state
 //! can be rebuilt from the host by [`Engine::list`]. So after a lost reply or a restart of the node, the agent simply
@@ -16,43 +17,35 @@
 
 mod adapter;
 mod cgroup;
-mod credentials;
 mod docker;
 mod engine;
 pub mod error;
-mod finding;
-mod firewall;
 pub mod images;
 pub mod instance;
 pub mod listening;
 pub mod logs;
-mod names;
 mod output;
 pub mod package;
 pub mod paging;
 mod process;
-mod reach;
 pub mod readiness;
 mod reuse_probe;
 mod sandbox;
 mod secrets;
-mod tools;
 pub mod watchdog;
 
 pub use cgroup::{CgroupLimits, cgroup_limits};
 pub use docker::{DockerEngine, PREPARED_MAX, docker_answers};
 pub use engine::{Engine, OUTPUT_MAX};
 pub use error::{Cause, EngineError};
-pub use finding::Finding;
-pub use firewall::restore_host;
 pub use images::{ImageRules, WantedImage};
 pub use instance::{CallCredentials, Exit, Launch, LocalInstance, Progress, RunState};
 pub use logs::{LogRead, LogStream, Origin};
+pub use muster_hostnet::firewall::restore_host;
+pub use muster_hostnet::network::{SandboxNetwork, host_addresses};
+pub use muster_hostnet::{Finding, Reach};
 pub use muster_image::build_image;
 pub use muster_util::disk;
 pub use process::ProcessEngine;
-pub use reach::Reach;
-pub use sandbox::{
-    Diagnosis, Probes, SandboxEngine, SandboxNetwork, SandboxSettings, blocked_ports, host_addresses,
-};
+pub use sandbox::{Diagnosis, Probes, SandboxEngine, SandboxSettings, blocked_ports};
 pub use secrets::{SecretValue, SecretValues};

@@ -142,14 +142,15 @@ async fn send(
 mod tests {
     use std::sync::Arc;
 
+    use muster_testing::wait::DEADLINE;
     use parking_lot::Mutex;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
 
-    fn soon(ms: u64) -> Instant {
-        Instant::now() + Duration::from_millis(ms)
+    fn after(span: Duration) -> Instant {
+        Instant::now() + span
     }
 
     /// An address without a listener. Only the returned socket can listen there.
@@ -192,8 +193,8 @@ mod tests {
             (&["nonsense\r\n\r\n"][..], false),
         ] {
             let (addr, _) = server(answers).await;
-            let limit = if ready { 10_000 } else { 200 };
-            let result = wait_ready(addr, Some("/ready"), soon(limit)).await;
+            let limit = if ready { DEADLINE } else { Duration::from_millis(200) };
+            let result = wait_ready(addr, Some("/ready"), after(limit)).await;
             assert_eq!(result.is_ok(), ready, "{answers:?}: {result:?}");
         }
     }
@@ -201,10 +202,10 @@ mod tests {
     #[tokio::test]
     async fn the_startup_probe_takes_any_status_but_no_silence() {
         let (addr, received) = server(&["", BUSY]).await;
-        assert_eq!(first_response(addr, soon(60_000)).await.unwrap(), 503);
+        assert_eq!(first_response(addr, after(DEADLINE)).await.unwrap(), 503);
         assert_eq!(received.lock().len(), 2);
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        first_response(silent.local_addr().unwrap(), soon(50)).await.unwrap_err();
+        first_response(silent.local_addr().unwrap(), after(Duration::from_millis(50))).await.unwrap_err();
     }
 
     #[tokio::test]
@@ -230,9 +231,9 @@ mod tests {
     #[tokio::test]
     async fn without_a_path_nothing_is_sent() {
         let (addr, received) = server(&[OK]).await;
-        wait_ready(addr, None, soon(10_000)).await.unwrap();
+        wait_ready(addr, None, after(DEADLINE)).await.unwrap();
         // The server handles the second connection after the first has ended.
-        wait_ready(addr, Some("/ready"), soon(10_000)).await.unwrap();
+        wait_ready(addr, Some("/ready"), after(DEADLINE)).await.unwrap();
         let received = received.lock();
         assert_eq!(received[0], 0);
         assert!(received[1] > 0);
@@ -241,7 +242,7 @@ mod tests {
     #[tokio::test]
     async fn an_instance_that_listens_late_becomes_ready() {
         let (addr, socket) = bound();
-        let waiting = tokio::spawn(wait_ready(addr, None, soon(10_000)));
+        let waiting = tokio::spawn(wait_ready(addr, None, after(DEADLINE)));
         tokio::task::yield_now().await;
         let _listener = socket.listen(1).unwrap();
         waiting.await.unwrap().unwrap();
@@ -250,7 +251,7 @@ mod tests {
     #[tokio::test]
     async fn after_the_deadline_the_last_failure_is_returned() {
         let (addr, _kept) = bound();
-        let error = wait_ready(addr, None, soon(30)).await.unwrap_err();
+        let error = wait_ready(addr, None, after(Duration::from_millis(30))).await.unwrap_err();
         assert!(matches!(error.source, ReadinessError::Connect(_)), "{error:?}");
         assert!(error.waited < Duration::from_secs(5), "{error}");
     }

@@ -186,10 +186,10 @@ mod tests {
             (ReadsFirst, endless.as_str(), false),
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let probe = timeout(Duration::from_secs(60), skips_bodies(listener.local_addr().unwrap()));
+            let probe = muster_testing::wait::done(skips_bodies(listener.local_addr().unwrap()));
             // The server runs first, so it sees the last head before its body even on a busy machine.
             let (_ended, passed) = tokio::join!(biased; serve(listener, habit, response), probe);
-            assert_eq!(passed, Ok(passes), "{habit:?}, {response:.100}");
+            assert_eq!(passed, passes, "{habit:?}, {response:.100}");
         }
     }
 }

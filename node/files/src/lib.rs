@@ -1,7 +1,8 @@
-//! Files that users bring: [`text`] in the encodings of their editors, with [`units`], and a [`program`] that may not run.
+//! Files that users bring: [`text`] in the encodings of their editors, and a [`program`] that may not run. Files that
+//! Muster writes: their [`atomic`] replacement.
 //!
 //! **Invariant.** This crate has no dependencies, so the CLI, the node, the sandbox and the adapter can all use it.
 
+pub mod atomic;
 pub mod program;
 pub mod text;
-pub mod units;

@@ -8,10 +8,11 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     decode(&std::fs::read(path)?)
 }
 
-/// Reads a file whose content is ASCII between comments in any encoding, such as PEM.
+/// Reads a file whose content is ASCII between comments in any encoding, such as PEM. Drops all byte order marks,
+/// because a bundle may be several files joined together.
 pub fn read_ascii(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     let bytes = std::fs::read(path)?;
-    Ok(decode(&bytes).map_or(bytes, String::into_bytes))
+    Ok(decode(&bytes).map_or(bytes, |text| text.replace('\u{feff}', "").into_bytes()))
 }
 
 /// Decodes UTF-8 or UTF-16, drops a byte order mark, and turns CRLF into LF.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_core::functions::Spec;
 use muster_core::ids::NodeId;
 use muster_net::PeerClient;
-use muster_tls::PeerTls;
+use muster_net::peers::Medium;
 use serde::{Deserialize, Serialize};
 
 use crate::headers::forwarded::Network;
@@ -134,9 +134,9 @@ impl Config {
     }
 
     /// The client for other nodes, with the timeouts and limits that invocations need.
-    pub fn peer_client(&self, tls: PeerTls) -> PeerClient {
+    pub fn peer_client(&self, medium: impl Into<Medium>) -> PeerClient {
         let head_max_bytes = self.upstream_head_max_bytes.saturating_add(NODE_HEAD_MAX_BYTES);
-        PeerClient::new(tls, self.connect_timeout(), head_max_bytes)
+        PeerClient::new(medium, self.connect_timeout(), head_max_bytes)
     }
 
     /// The largest request body for a function.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_api::ErrorCode;
 use muster_core::ClusterState;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{AccountName, FunctionName, InstanceId, NodeId};
@@ -76,7 +77,7 @@ pub trait LimitedCall: Send + Sync {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallLimitError {
     /// The detail names the limit.
-    LimitReached { detail: String, retry_after: Duration },
+    LimitReached { code: ErrorCode, detail: String, retry_after: Duration },
     /// No leader has answered, so the number of remaining calls is unknown.
     NoLeader,
 }

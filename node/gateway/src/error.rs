@@ -1,9 +1,10 @@
 //! All errors of invocations, and the HTTP responses for them.
 
-use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::header::{HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, Response, StatusCode};
-use muster_api::{InvocationState, PROBLEM_JSON, Problem};
-use muster_core::ids::{InstanceId, NodeId};
+use muster_api::{ErrorCode, InvocationState, ProblemDetails, ProblemSubject};
+use muster_core::accounts::{Action, Role};
+use muster_core::ids::{AccountName, FunctionName, InstanceId, NodeId};
 use muster_net::{Body, BoxError};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,35 @@ use crate::headers::{COLD_START, INSTANCE, INVOCATION_ID, NODE, VERSION};
 /// Why an authenticated caller was refused, in the extensions of a response, for the node's log.
 #[derive(Clone, Debug)]
 pub struct Refusal(pub String);
+
+impl Refusal {
+    /// The code and subject for an account that may not do `action`: it lacks a grant, or its role excludes one.
+    pub fn of_action(
+        account: &AccountName,
+        role: Role,
+        action: Action,
+        function: Option<&FunctionName>,
+    ) -> (ErrorCode, ProblemSubject) {
+        if !role.may_be_granted(action) {
+            return Refusal::of_role(account, |role| role.may_be_granted(action));
+        }
+        let action = match action {
+            Action::Invoke => "invoke",
+            Action::Manage => "manage",
+        };
+        let mut subject = ProblemSubject::default().with_account(account).with_action(action);
+        subject.function = function.map(ToString::to_string);
+        (ErrorCode::NoGrant, subject)
+    }
+
+    /// The code and subject for an account that needs a role for which `is_able` holds.
+    pub fn of_role(account: &AccountName, is_able: impl Fn(Role) -> bool) -> (ErrorCode, ProblemSubject) {
+        let lesser =
+            [Role::User, Role::Invoker, Role::Developer, Role::Operator, Role::Billing, Role::Auditor];
+        let role = lesser.into_iter().find(|role| is_able(*role)).unwrap_or(Role::Admin);
+        (ErrorCode::RoleRequired, ProblemSubject::default().with_account(account).with_role(role))
+    }
+}
 
 /// What went wrong. Also the `outcome` label of the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,30 +93,30 @@ impl ErrorKind {
         ErrorKind::ClientGone,
     ];
 
-    /// The status, the title and the metrics label.
-    const fn row(self) -> (u16, &'static str, &'static str) {
+    /// The default code, the title and the metrics label.
+    const fn row(self) -> (ErrorCode, &'static str, &'static str) {
         match self {
-            ErrorKind::Malformed => (400, "Malformed request", "malformed"),
-            ErrorKind::Unauthenticated => (401, "Not authenticated", "unauthenticated"),
-            ErrorKind::Forbidden => (403, "Not permitted", "forbidden"),
-            ErrorKind::NoFunction => (404, "No such function", "no_function"),
-            ErrorKind::BodyTooSlow => (408, "Request body too slow", "body_too_slow"),
-            ErrorKind::BodyTooLarge => (413, "Request body too large", "body_too_large"),
-            ErrorKind::QueueFull => (429, "Queue full", "queue_full"),
-            ErrorKind::RateLimited => (429, "Too many requests", "rate_limited"),
-            ErrorKind::CrashLoop => (502, "Function fails to start", "crash_loop"),
-            ErrorKind::Broken => (502, "Function broke off", "broken"),
-            ErrorKind::NoLease => (503, "No permission lease", "no_lease"),
-            ErrorKind::NoQuorum => (503, "No quorum", "no_quorum"),
-            ErrorKind::NoCapacity => (503, "No capacity", "no_capacity"),
-            ErrorKind::Unrecorded => (503, "Usage not recorded", "unrecorded"),
-            ErrorKind::Deadline => (504, "Deadline passed", "deadline"),
-            ErrorKind::ClientGone => (400, "Request body broke off", "client_gone"),
+            ErrorKind::Malformed => (ErrorCode::InvalidRequest, "Malformed request", "malformed"),
+            ErrorKind::Unauthenticated => (ErrorCode::InvalidKey, "Not authenticated", "unauthenticated"),
+            ErrorKind::Forbidden => (ErrorCode::Forbidden, "Not permitted", "forbidden"),
+            ErrorKind::NoFunction => (ErrorCode::NoFunction, "No such function", "no_function"),
+            ErrorKind::BodyTooSlow => (ErrorCode::RequestTooSlow, "Request body too slow", "body_too_slow"),
+            ErrorKind::BodyTooLarge => (ErrorCode::BodyTooLarge, "Request body too large", "body_too_large"),
+            ErrorKind::QueueFull => (ErrorCode::QueueFull, "Queue full", "queue_full"),
+            ErrorKind::RateLimited => (ErrorCode::TooManyRequests, "Too many requests", "rate_limited"),
+            ErrorKind::CrashLoop => (ErrorCode::CrashLoop, "Function fails to start", "crash_loop"),
+            ErrorKind::Broken => (ErrorCode::FunctionAborted, "Function broke off", "broken"),
+            ErrorKind::NoLease => (ErrorCode::NoLease, "No permission lease", "no_lease"),
+            ErrorKind::NoQuorum => (ErrorCode::NoQuorum, "No quorum", "no_quorum"),
+            ErrorKind::NoCapacity => (ErrorCode::NoCapacity, "No capacity", "no_capacity"),
+            ErrorKind::Unrecorded => (ErrorCode::UsageNotRecorded, "Usage not recorded", "unrecorded"),
+            ErrorKind::Deadline => (ErrorCode::DeadlineExceeded, "Deadline passed", "deadline"),
+            ErrorKind::ClientGone => (ErrorCode::BodyTruncated, "Request body broke off", "client_gone"),
         }
     }
 
     pub(crate) fn status(self) -> StatusCode {
-        StatusCode::from_u16(self.row().0).expect("the table holds valid statuses")
+        self.row().0.status()
     }
 
     pub(crate) const fn label(self) -> &'static str {
@@ -133,12 +163,23 @@ pub(crate) struct InvocationError {
     pub(crate) retry_after_s: Option<u64>,
     #[serde(rename = "place")]
     pub(crate) location: Option<Location>,
+    /// Replaces the code of `kind`. Only the entry node finds such causes, so it is not sent between nodes.
+    #[serde(skip)]
+    cause: Option<Box<(ErrorCode, ProblemSubject)>>,
 }
 
 impl InvocationError {
     fn new(kind: ErrorKind, state: InvocationState, detail: impl Into<String>) -> Self {
         let detail = detail.into();
-        InvocationError { kind, state, detail, reason: None, retry_after_s: None, location: None }
+        InvocationError {
+            kind,
+            state,
+            detail,
+            reason: None,
+            retry_after_s: None,
+            location: None,
+            cause: None,
+        }
     }
 
     /// The function did not receive the request.
@@ -154,6 +195,20 @@ impl InvocationError {
     /// It is not known whether the function received the request.
     pub(crate) fn unknown(kind: ErrorKind, detail: impl Into<String>) -> Self {
         InvocationError::new(kind, InvocationState::Unknown, detail)
+    }
+
+    pub(crate) fn with_code(self, code: ErrorCode) -> Self {
+        self.with_cause((code, ProblemSubject::default()))
+    }
+
+    pub(crate) fn with_cause(mut self, cause: (ErrorCode, ProblemSubject)) -> Self {
+        debug_assert_eq!(cause.0.status(), self.kind.status());
+        self.cause = Some(Box::new(cause));
+        self
+    }
+
+    pub(crate) fn code(&self) -> ErrorCode {
+        self.cause.as_ref().map_or(self.kind.row().0, |cause| cause.0)
     }
 
     pub(crate) fn at(mut self, location: Location) -> Self {
@@ -188,18 +243,12 @@ impl InvocationError {
     }
 
     pub(crate) fn into_response(self, invocation: &str) -> Response<Body> {
-        let problem = Problem {
-            status: self.kind.status().as_u16(),
-            title: self.kind.row().1.to_owned(),
-            detail: self.detail,
-            invocation_id: Some(invocation.to_owned()),
-            invocation_state: Some(self.state),
-        };
-        let text = serde_json::to_vec(&problem).expect("a problem is plain data");
-        let mut response = Response::new(Body::from(text));
-        *response.status_mut() = self.kind.status();
+        let mut problem = ProblemDetails::new(self.code(), self.kind.row().1, self.detail);
+        problem.subject = self.cause.map(|cause| cause.1).unwrap_or_default();
+        problem.invocation_id = Some(invocation.to_owned());
+        problem.invocation_state = Some(self.state);
+        let mut response = problem.to_response().map(Body::from);
         let to = response.headers_mut();
-        to.insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
         to.insert(muster_api::headers::INTERNAL, HeaderValue::from_static("gateway"));
         let refusal = (self.kind == ErrorKind::Forbidden).then_some(Refusal(problem.detail));
         if let Ok(id) = HeaderValue::try_from(invocation) {

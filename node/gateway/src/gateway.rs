@@ -57,7 +57,7 @@ impl Gateway {
     ) -> Arc<Gateway> {
         let metrics = Arc::new(Metrics::default());
         Arc::new(Gateway {
-            instances: Instances::new(&config, meter, Arc::clone(&metrics)),
+            instances: Instances::new(&config, meter, Arc::clone(&metrics), peers.simulated()),
             remote: RemoteGateways::new(&config, Arc::clone(&control), peers),
             ids: InvocationIds::new(),
             anonymous: AnonymousLimits::new(&config),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use muster_api::{ErrorCode, ProblemSubject};
 use muster_core::ClusterState;
 use muster_core::nodes::Nodes;
 use muster_net::tasks::tick_within;
@@ -137,7 +138,12 @@ fn unservable(
     let callee = &pool.callee;
     if state.functions.called(callee).is_none() {
         let detail = format!("the function `{callee}` was deleted");
-        return Some(InvocationError::not_started(ErrorKind::NoFunction, detail));
+        let code = match state.functions.get(callee.function.as_str()) {
+            Some(_) => ErrorCode::NoVersion,
+            None => ErrorCode::NoFunction,
+        };
+        let subject = ProblemSubject::default().with_function(&callee.function);
+        return Some(InvocationError::not_started(ErrorKind::NoFunction, detail).with_cause((code, subject)));
     }
     let now = gateway.control.now();
     if let Some(error) = crash_loop(state, callee, now) {

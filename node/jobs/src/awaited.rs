@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use muster_api::ErrorCode;
 use muster_core::calls::{CallId, CallKind, Phase};
 use muster_net::Body;
 use muster_problem::ApiError;
@@ -94,9 +95,12 @@ impl Calls {
                 return Err(ApiError::NoAnswer(detail));
             }
             if !matches!(timeout_at(end, changes.changed()).await, Ok(Ok(()))) {
-                return Err(ApiError::Conflict(format!(
-                    "the invocation {id} has the same idempotency key and has not ended yet: try again later"
-                )));
+                return Err(ApiError::new(
+                    ErrorCode::InvocationInProgress,
+                    format!(
+                        "the invocation {id} has the same idempotency key and has not ended yet: try again later"
+                    ),
+                ));
             }
         }
     }

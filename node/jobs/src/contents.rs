@@ -159,7 +159,7 @@ impl Contents {
         endpoint: &Endpoint<Q, R>,
         request: &Q,
     ) -> Result<R, String> {
-        let peer = self.peers.peer(node, address).ok_or("this node has no certificate")?;
+        let peer = self.peers.peer(node, address);
         endpoint.call(&peer, request, COPY_LIMIT).await.map_err(|error| with_causes(&error))
     }
 

@@ -188,6 +188,7 @@ mod tests {
             ("CRON_TZ=Asia/Tokyo * * * * *", "Europe/Berlin", "schedules.time_zone"),
             ("CRON_TZ=UTC", "UTC", "schedules.cron"),
             ("@every", "UTC", "schedules.cron"),
+            ("@every 1.5d", "UTC", "schedules.cron"),
             ("@every 0s", "UTC", "schedules.cron"),
             ("@every 1500ms", "UTC", "schedules.cron"),
             ("0/0 * * * *", "UTC", "schedules.cron"),

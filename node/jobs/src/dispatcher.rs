@@ -72,7 +72,7 @@ impl Calls {
 
     /// The node, if its host refuses connections to it: then its process has ended. Silence may be a partition.
     async fn if_dead(&self, state: &ClusterState, node: NodeId) -> Option<NodeId> {
-        let peer = self.peers.peer(node, &state.nodes.get(node)?.profile.peer)?;
+        let peer = self.peers.peer(node, &state.nodes.get(node)?.profile.peer);
         let error = peer.keep_warm().await.err()?;
         matches!(error, SendError::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused)
             .then_some(node)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, HeaderName, Method};
-use muster_api::{PROBLEM_JSON, Problem};
+use muster_api::{ErrorCode, ProblemDetails};
 use muster_core::calls::{AttemptResult, BrokenOff, Call, CallId, CallKind, DEPTH_MAX, NewCall, NextStep};
 use muster_core::functions::Destination;
 use muster_core::units::Millis;
@@ -193,14 +193,9 @@ fn delivered(id: CallId, attempt: &Attempt) -> CallResponse {
         },
         None => attempt.problem.clone().unwrap_or_default(),
     };
-    let problem = Problem {
-        status: NO_ANSWER,
-        title: "No answer".to_owned(),
-        detail: why,
-        invocation_id: Some(id.to_string()),
-        invocation_state: None,
-    };
-    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON))]);
-    let head = AnswerHead { status: NO_ANSWER, headers: Headers::from(&headers), is_cut: false };
-    CallResponse { head, body: serde_json::to_vec(&problem).expect("a problem is plain data").into() }
+    let mut problem = ProblemDetails::new(ErrorCode::NoResponse, "No answer", why);
+    (problem.status, problem.invocation_id) = (NO_ANSWER, Some(id.to_string()));
+    let (head, body) = problem.to_response().into_parts();
+    let head = AnswerHead { status: NO_ANSWER, headers: Headers::from(&head.headers), is_cut: false };
+    CallResponse { head, body: body.into() }
 }

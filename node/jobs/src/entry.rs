@@ -10,7 +10,7 @@ use http::header::LOCATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
 use hyper::body::Body as HttpBody;
-use muster_api::headers;
+use muster_api::{Problem, ProblemDetails, headers};
 use muster_core::calls::{CallId, CallKind};
 use muster_core::functions::Qualifier;
 use muster_gateway::CorsRequest;
@@ -187,7 +187,14 @@ fn accepted(id: CallId) -> Response<Body> {
 
 /// The function's answer as a response.
 pub fn response(answer: CallResponse) -> Response<Body> {
-    let headers = answer.headers();
+    let mut headers = answer.headers();
+    // An error of the gateway that an earlier release has stored.
+    if headers.contains_key(headers::INTERNAL)
+        && !headers.contains_key(headers::ERROR_CODE)
+        && let Ok(problem) = serde_json::from_slice::<Problem>(&answer.body)
+    {
+        headers.extend([ProblemDetails::from(problem).code.header()]);
+    }
     let mut response = Response::new(Body::from(answer.body));
     *response.status_mut() = StatusCode::from_u16(answer.head.status).unwrap_or(StatusCode::OK);
     *response.headers_mut() = headers;
@@ -227,4 +234,25 @@ pub fn web_url(field: &str, text: &str) -> Result<String, ApiError> {
     uri.map(|_| text.to_owned()).ok_or_else(|| {
         ApiError::BadRequest(format!("`{field}`: must be a URL that begins with `https://` or `http://`"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_api::ErrorCode;
+
+    use super::*;
+    use crate::message::{AnswerHead, Headers};
+
+    #[test]
+    fn a_stored_error_without_a_code_gets_one_unless_it_is_the_functions() {
+        let body = r#"{"status":502,"title":"Function broke off","detail":"","invocation_state":"started"}"#;
+        for (header, code) in
+            [(headers::INTERNAL, Some(ErrorCode::FunctionAborted)), (headers::INSTANCE, None)]
+        {
+            let stored = HeaderMap::from_iter([(HeaderName::from_static(header), HeaderValue::from(1))]);
+            let head = AnswerHead { status: 502, headers: Headers::from(&stored), is_cut: false };
+            let replayed = response(CallResponse { head, body: body.into() });
+            assert_eq!(ErrorCode::from_headers(replayed.headers()), code, "{header}");
+        }
+    }
 }

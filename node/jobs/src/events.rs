@@ -7,6 +7,7 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, HeaderName};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::value::RawValue;
 
 /// Events in one batch.
@@ -196,12 +197,8 @@ fn is_json(content_type: Option<&str>) -> bool {
 
 /// Encodes what is not allowed in a header, as section 3.1.3.2 of the HTTP binding says.
 fn percent_encoded(value: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b' ' | b'"' | b'%' => format!("%{byte:02X}"),
-        0x21..=0x7e => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    value.bytes().map(encode).collect()
+    const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+    utf8_percent_encode(value, ENCODED).to_string()
 }
 
 /// `None` if the result is not UTF-8. A `%` without two digits is itself.
@@ -209,24 +206,7 @@ fn percent_decoded(value: &str) -> Option<String> {
     let unquoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let value =
         unquoted.map_or_else(|| value.to_owned(), |inner| inner.replace("\\\"", "\"").replace("\\\\", "\\"));
-    let mut bytes = Vec::with_capacity(value.len());
-    let mut rest = value.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let digits =
-            after.get(..2).filter(|digits| *first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
-        let digits = digits.and_then(|digits| std::str::from_utf8(digits).ok());
-        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &after[2..];
-            }
-            None => {
-                bytes.push(*first);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8(bytes).ok()
+    percent_decode_str(&value).decode_utf8().ok().map(String::from)
 }
 
 #[cfg(test)]

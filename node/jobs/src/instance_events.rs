@@ -4,6 +4,7 @@
 use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, StatusCode};
+use muster_api::{ErrorCode, ProblemSubject};
 use muster_core::calls::CallId;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_gateway::{api_key, no_api_key};
@@ -44,12 +45,15 @@ fn authorize(calls: &Calls, headers: &HeaderMap) -> Result<(AccountName, Functio
         let owner = instance.owner;
         let Some(target) = instance.events_to else {
             let problem = "the instance may not send events: set `sends_events_to` in its function";
-            return Err(ApiError::Forbidden(problem.to_owned()));
+            return Err(ApiError::new(ErrorCode::NotDeclared, problem.to_owned()));
         };
         if state.functions.get(target.as_str()).is_none() || !state.may_invoke(owner, target) {
-            return Err(ApiError::Forbidden(format!(
-                "the account `{owner}` may not invoke `{target}`, or there is no such function"
-            )));
+            let subject =
+                ProblemSubject::default().with_account(owner).with_function(target).with_action("invoke");
+            return Err(ApiError::caused_by(
+                (ErrorCode::NoGrant, subject),
+                format!("the account `{owner}` may not invoke `{target}`, or there is no such function"),
+            ));
         }
         Ok((owner.clone(), target.clone()))
     })

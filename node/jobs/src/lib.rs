@@ -43,6 +43,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Uri};
 use hyper::body::Body as HttpBody;
+use muster_api::ErrorCode;
 use muster_consensus::Consensus;
 use muster_controller::Controller;
 use muster_core::calls::{Call, CallId, Command, Content, KeyDigest, Outcome, WebhookSecret, Worker};
@@ -223,7 +224,9 @@ impl Calls {
             Ok(Ok((body, false))) => Ok(body),
             Ok(Ok((_, true))) => Err(ApiError::TooLarge { max_bytes }),
             Ok(Err(ReadError::NoMemory(full))) => Err(ApiError::MemoryFull(full.to_string())),
-            Ok(Err(ReadError::Body(_))) => Err(ApiError::BadRequest("the body is truncated".into())),
+            Ok(Err(ReadError::Body(_))) => {
+                Err(ApiError::new(ErrorCode::BodyTruncated, "the body is truncated".into()))
+            }
             Err(_elapsed) => Err(ApiError::TooSlow { limit: RECEIVE_LIMIT }),
         }
     }

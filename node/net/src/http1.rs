@@ -16,17 +16,19 @@ use muster_tls::ClientTlsStream;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+use tokio_util::either::Either;
 
 use crate::body::Body;
 use crate::error::SendError;
 use crate::listener::client::ClientConnection;
+use crate::simulated;
 use crate::workers::Home;
 
 /// Idle connections kept to one server.
 const IDLE_MAX: usize = 1024;
 
 /// Boxed, because it is large and moves with each request.
-pub type Socket = Box<ClientTlsStream<TcpStream>>;
+pub type Socket = Either<Box<ClientTlsStream<TcpStream>>, simulated::Socket>;
 
 pub(crate) type Connection = muster_http1::Connection<Socket>;
 
@@ -154,7 +156,10 @@ impl Pool {
             drop(idle);
             if since.elapsed() < self.idle_timeout
                 && connection.is_idle()
-                && home.hand_over(connection.get_mut().get_mut().0).is_ok()
+                && match connection.get_mut() {
+                    Either::Left(tls) => home.hand_over(tls.get_mut().0).is_ok(),
+                    Either::Right(_) => true,
+                }
             {
                 return Some(connection);
             }

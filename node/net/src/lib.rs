@@ -5,6 +5,7 @@
 //! * [`peers`]: [`PeerClient`], the one client for all calls between nodes. Raft, load reports, invocations, logs and
 //!   packages share its connections.
 //! * [`rpc`]: typed endpoints for those calls, and the router that serves them.
+//! * [`simulated`]: what a simulation provides in place of TCP and TLS.
 //! * [`tasks`]: supervises background tasks, and schedules their rounds and retries.
 //! * [`http1`]: the client's end of HTTP/1.1 connections, and a pool of idle ones.
 //! * [`workers`]: the threads that serve busy connections.
@@ -21,6 +22,7 @@ pub mod listener;
 mod log_limiter;
 pub mod peers;
 pub mod rpc;
+pub mod simulated;
 pub mod socket;
 pub mod tasks;
 pub mod web_client;

@@ -24,12 +24,14 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use crate::body::Body;
 use crate::error::{CallError, SendError};
 use crate::http1::{Connection, Lease, Pool, Request, ResponseBody, send_once};
 use crate::listener::client::ClientConnection;
+use crate::simulated::Network;
 
 /// `GET`: a node answers 204 to members of its cluster.
 pub const GREETING_PATH: &str = "/peer/gateway/hello";
@@ -60,20 +62,32 @@ pub trait Transport: fmt::Debug + Send + Sync {
     ) -> CallAnswer<'a>;
 }
 
-/// The client for all calls to other nodes. A clone shares its connections. The default has no certificate, so that all
-/// its calls fail: for simulations.
-#[derive(Clone, Debug, Default)]
+/// The client for all calls to other nodes. A clone shares its connections.
+#[derive(Clone, Debug)]
 pub struct PeerClient(Arc<Inner>);
 
-#[derive(Debug, Default)]
+/// How a node reaches the others.
+#[derive(Clone, Debug)]
+pub enum Medium {
+    Tls(PeerTls),
+    Simulated(Arc<dyn Network>),
+}
+
+impl From<PeerTls> for Medium {
+    fn from(tls: PeerTls) -> Self {
+        Medium::Tls(tls)
+    }
+}
+
+#[derive(Debug)]
 struct Inner {
-    settings: Option<Settings>,
+    settings: Settings,
     nodes: Mutex<HashMap<NodeId, Node>>,
 }
 
 #[derive(Clone, Debug)]
 struct Settings {
-    tls: PeerTls,
+    medium: Medium,
     /// For TCP, TLS and the greeting together.
     connect_timeout: Duration,
     head_max_bytes: usize,
@@ -108,14 +122,25 @@ pub struct Peer {
 
 impl PeerClient {
     /// `connect_timeout` covers TCP, TLS and the greeting. `head_max_bytes` is the largest head of a response.
-    pub fn new(tls: PeerTls, connect_timeout: Duration, head_max_bytes: usize) -> Self {
-        let settings = Some(Settings { tls, connect_timeout, head_max_bytes });
+    pub fn new(medium: impl Into<Medium>, connect_timeout: Duration, head_max_bytes: usize) -> Self {
+        let settings = Settings { medium: medium.into(), connect_timeout, head_max_bytes };
         PeerClient(Arc::new(Inner { settings, nodes: Mutex::default() }))
     }
 
     /// The cluster's certificate authority.
     pub fn authority(&self) -> Option<Fingerprint> {
-        self.0.settings.as_ref().map(|settings| settings.tls.authority())
+        match &self.0.settings.medium {
+            Medium::Tls(tls) => Some(tls.authority()),
+            Medium::Simulated(_) => None,
+        }
+    }
+
+    /// The node's network, if it runs in a simulation.
+    pub fn simulated(&self) -> Option<Arc<dyn Network>> {
+        match &self.0.settings.medium {
+            Medium::Tls(_) => None,
+            Medium::Simulated(network) => Some(Arc::clone(network)),
+        }
     }
 
     /// Reads from the replicated state where nodes are and whether they are down. Cancels what waits for a node that
@@ -142,21 +167,20 @@ impl PeerClient {
         }
     }
 
-    /// A node at this address. `None` without a certificate.
-    pub fn peer(&self, node: NodeId, address: &str) -> Option<Peer> {
-        let settings = self.0.settings.as_ref()?;
+    /// A node at this address.
+    pub fn peer(&self, node: NodeId, address: &str) -> Peer {
         let mut nodes = self.0.nodes.lock();
         let known = nodes.entry(node).or_default();
         let lost = known.lost.clone();
         if let Some(found) = known.connections.iter().find(|found| found.address == address) {
-            return Some(Peer { connections: Arc::clone(found), lost });
+            return Peer { connections: Arc::clone(found), lost };
         }
         known.connections.retain(|old| !old.pool.is_empty() || Arc::strong_count(old) > 1);
-        let (address, settings) = (address.to_owned(), settings.clone());
+        let (address, settings) = (address.to_owned(), self.0.settings.clone());
         let pool = Pool::new(IDLE_TIMEOUT, settings.head_max_bytes);
         let connections = Arc::new(Connections { node, address, settings, pool });
         known.connections.push(Arc::clone(&connections));
-        Some(Peer { connections, lost })
+        Peer { connections, lost }
     }
 
     /// Posts `message` to a node that answers with a stream. `limit` is for the head of the response.
@@ -171,7 +195,7 @@ impl PeerClient {
         limit: Duration,
     ) -> Result<PeerStream, CallError> {
         let address = self.0.nodes.lock().get(&node).and_then(|known| known.address.clone());
-        let peer = address.and_then(|address| self.peer(node, &address)).ok_or_else(no_address)?;
+        let peer = self.peer(node, &address.ok_or_else(no_address)?);
         let request = request(&Method::POST, path);
         let sent = tokio::select! {
             sent = timeout(limit, peer.send(&request, message.into(), || ())) => sent,
@@ -194,10 +218,7 @@ impl Transport for PeerClient {
         body: Vec<u8>,
         limit: Duration,
     ) -> CallAnswer<'a> {
-        Box::pin(async move {
-            let peer = self.peer(target, address).ok_or_else(no_address)?;
-            peer.call(path, body.into(), limit).await
-        })
+        Box::pin(async move { self.peer(target, address).call(path, body.into(), limit).await })
     }
 }
 
@@ -242,6 +263,10 @@ impl Peer {
     /// # Errors
     /// Says whether the node may have received the call.
     pub async fn call(&self, path: &str, body: Bytes, limit: Duration) -> Result<Bytes, CallError> {
+        let Connections { node, address, settings, .. } = &*self.connections;
+        if let Medium::Simulated(network) = &settings.medium {
+            return network.call(*node, address, path, body.into(), limit).await;
+        }
         let request = request(&Method::POST, path);
         let is_sent = AtomicBool::new(false);
         let calling =
@@ -285,11 +310,16 @@ impl Connections {
     }
 
     async fn dial(&self) -> Result<Connection, SendError> {
-        let Settings { tls, connect_timeout, .. } = &self.settings;
+        let Settings { medium, connect_timeout, .. } = &self.settings;
         let dialling = async {
-            let stream = tcp(&self.address).await.map_err(SendError::Connect)?;
-            let stream = tls.connect(self.node, stream).await.map_err(SendError::Connect)?;
-            greet(Connection::to_proxy(Box::new(stream))).await
+            let socket = match medium {
+                Medium::Tls(tls) => {
+                    let stream = tcp(&self.address).await.map_err(SendError::Connect)?;
+                    tls.connect(self.node, stream).await.map(Box::new).map(Either::Left)
+                }
+                Medium::Simulated(network) => network.connect_node(self.node).await.map(Either::Right),
+            };
+            greet(Connection::to_proxy(socket.map_err(SendError::Connect)?)).await
         };
         let dialled = timeout(*connect_timeout, dialling).await;
         dialled.unwrap_or_else(|_| Err(SendError::Connect(io::ErrorKind::TimedOut.into())))
@@ -338,8 +368,16 @@ pub async fn call_without_certificate(
 ) -> Result<Bytes, CallError> {
     let stream = tcp(address).await.map_err(SendError::Connect)?;
     let stream = tls.connect(stream).await.map_err(SendError::Connect)?;
-    read(send_once(Box::new(stream), &request(&Method::POST, path), body.into(), OWN_HEAD_MAX_BYTES).await?)
-        .await
+    read(
+        send_once(
+            Either::Left(Box::new(stream)),
+            &request(&Method::POST, path),
+            body.into(),
+            OWN_HEAD_MAX_BYTES,
+        )
+        .await?,
+    )
+    .await
 }
 
 async fn tcp(address: &str) -> io::Result<TcpStream> {

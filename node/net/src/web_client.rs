@@ -2,19 +2,18 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
+use muster_outbound::trust::{self, CaFile, CaFileError};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
 
 /// Why the authorities cannot be trusted.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
     #[error("cannot read {}", file.display())]
     Read { file: PathBuf, source: io::Error },
-    #[error("{} contains no certificate", .0.display())]
-    Empty(PathBuf),
+    #[error("cannot read {}", file.display())]
+    CaFile { file: PathBuf, source: CaFileError },
     #[error(transparent)]
     Pem(#[from] pem::Error),
     #[error(transparent)]
@@ -34,25 +33,12 @@ pub fn builder_with_identity(
     let read = |file: &Path| {
         muster_files::text::read_ascii(file).map_err(|source| TrustError::Read { file: file.into(), source })
     };
-    let mut roots = RootCertStore::empty();
-    match ca_file {
+    let tls = trust::config(match ca_file {
         Some(file) => {
-            let text = read(file)?;
-            for certificate in CertificateDer::pem_slice_iter(&text) {
-                roots.add(certificate?)?;
-            }
-            if roots.is_empty() {
-                return Err(TrustError::Empty(file.into()));
-            }
+            CaFile::read(file).map_err(|source| TrustError::CaFile { file: file.into(), source })?.roots
         }
-        None => {
-            // Certificates that cannot be parsed are skipped.
-            let _understood = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let tls = tls.with_root_certificates(roots);
+        None => trust::system_roots(),
+    });
     let tls = match identity {
         None => tls.with_no_client_auth(),
         Some((chain, key)) => {

@@ -1,17 +1,22 @@
-//! Which proxy an outgoing request goes through. The CLI, the client library and the nodes all follow this one rule,
+//! What the outgoing requests of the CLI, the client library and the nodes share. They choose their proxy by one rule,
 //! which docs/operations/proxy-and-tls.md describes. Traffic between nodes and to instances does not use it.
 //!
 //! * `rule` reads the variables and chooses a proxy for a URL.
 //! * `proxy` is the value of `HTTP_PROXY`, `HTTPS_PROXY` or `ALL_PROXY`.
 //! * `exception` is an entry of `NO_PROXY`.
+//! * [`trust`] has the certificate authorities.
+//! * [`retry_after()`] reads the pause that a response asks for.
 
 mod exception;
 mod proxy;
+mod retry_after;
 mod rule;
+pub mod trust;
 
 use std::sync::LazyLock;
 
 pub use proxy::{Proxy, basic_authorization};
+pub use retry_after::retry_after;
 pub use rule::Rule;
 
 /// The rule that the variables of this process give.

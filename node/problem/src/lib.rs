@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use axum::Json;
+use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
-use muster_api::{PROBLEM_JSON, Problem};
+use muster_api::{ErrorCode, ProblemDetails, ProblemSubject};
 use muster_consensus::{ProposeError, ReadError};
 use muster_core::Rejection;
 use muster_core::accounts::Unauthenticated;
 use muster_core::ids::InvalidId;
+use muster_core::rejection::ResourceKind;
 use muster_gateway::Refusal;
 use muster_util::disk::DiskFull;
 use muster_util::shares::ShareLimit;
@@ -17,6 +18,9 @@ use muster_util::shares::ShareLimit;
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
+    /// A cause with a code of its own. The code decides the status.
+    #[error("{detail}")]
+    Coded { code: ErrorCode, subject: Box<ProblemSubject>, detail: String },
     #[error("{0}")]
     BadRequest(String),
     /// See [`muster_gateway::no_api_key`].
@@ -77,7 +81,7 @@ pub enum ApiError {
 
 impl From<InvalidId> for ApiError {
     fn from(invalid: InvalidId) -> Self {
-        ApiError::BadRequest(invalid.to_string())
+        ApiError::new(ErrorCode::InvalidName, invalid.to_string())
     }
 }
 
@@ -85,12 +89,24 @@ impl From<InvalidId> for ApiError {
 const SHOWN_PATH_MAX: usize = 200;
 
 impl ApiError {
+    pub fn new(code: ErrorCode, detail: String) -> Self {
+        ApiError::caused_by((code, ProblemSubject::default()), detail)
+    }
+
+    pub fn caused_by((code, subject): (ErrorCode, ProblemSubject), detail: String) -> Self {
+        ApiError::Coded { code, subject: Box::new(subject), detail }
+    }
+
+    pub fn invalid_query(detail: String) -> Self {
+        ApiError::new(ErrorCode::InvalidQuery, detail)
+    }
+
     pub fn unavailable(reason: impl std::fmt::Display) -> Self {
         ApiError::Unavailable(reason.to_string())
     }
 
     pub fn no_such_path(uri: &Uri) -> Self {
-        ApiError::NotFound(format!("there is no path `{}`", shown(uri)))
+        ApiError::new(ErrorCode::NoPath, format!("there is no path `{}`", shown(uri)))
     }
 
     /// The header `Allow` of the answer lists the methods that the path accepts.
@@ -98,53 +114,113 @@ impl ApiError {
         ApiError::MethodNotAllowed(format!("`{}` does not accept {method}", shown(uri)))
     }
 
-    fn status(&self) -> (StatusCode, &'static str) {
+    fn code(&self) -> ErrorCode {
         match self {
-            ApiError::BadRequest(_) => (StatusCode::BAD_REQUEST, "Malformed request"),
-            ApiError::NoKey(_)
-            | ApiError::BadCredentials(_)
-            | ApiError::BadKey(_)
-            | ApiError::BadIdentity(_) => (StatusCode::UNAUTHORIZED, "Not authenticated"),
-            ApiError::Forbidden(_) => (StatusCode::FORBIDDEN, "Not permitted"),
-            ApiError::Conflict(_) => (StatusCode::CONFLICT, "Conflict"),
-            ApiError::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "Not now"),
-            ApiError::NotFound(_) => (StatusCode::NOT_FOUND, "Not found"),
-            ApiError::MethodNotAllowed(_) => (StatusCode::METHOD_NOT_ALLOWED, "Method not allowed"),
-            ApiError::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "Request body too large"),
-            ApiError::TooSlow { .. } => (StatusCode::REQUEST_TIMEOUT, "Request body too slow"),
-            ApiError::UnsupportedMedia(_) => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported format"),
-            ApiError::KeyReused(_) => (StatusCode::UNPROCESSABLE_ENTITY, "Idempotency key used before"),
-            ApiError::NoAnswer(_) => (StatusCode::BAD_GATEWAY, "No answer"),
-            ApiError::CallsFull { .. } => (StatusCode::TOO_MANY_REQUESTS, "Queue full"),
-            ApiError::MemoryFull(_) => (StatusCode::TOO_MANY_REQUESTS, "Overloaded"),
-            ApiError::TooMany { .. } => (StatusCode::TOO_MANY_REQUESTS, "Overloaded"),
-            ApiError::DiskFull(_) => (StatusCode::INSUFFICIENT_STORAGE, "Disk nearly full"),
-            ApiError::Rejected(rejection) => match rejection {
-                Rejection::NotFound { .. } | Rejection::NoVersion { .. } => {
-                    (StatusCode::NOT_FOUND, "Not found")
-                }
-                Rejection::Exists { .. } | Rejection::Conflict(_) | Rejection::Stale(_) => {
-                    (StatusCode::CONFLICT, "Conflict")
-                }
-                Rejection::Invalid(_) => (StatusCode::BAD_REQUEST, "Malformed request"),
-                Rejection::Limit { .. } | Rejection::AccountLimit { .. } => {
-                    (StatusCode::CONFLICT, "Limit reached")
-                }
-                Rejection::Rate { .. } => (StatusCode::TOO_MANY_REQUESTS, "Too many changes"),
-                Rejection::KeyRevoked => (StatusCode::UNAUTHORIZED, "Not authenticated"),
-                Rejection::Forbidden(_) => (StatusCode::FORBIDDEN, "Not permitted"),
-                Rejection::NoCapacity(_) => (StatusCode::SERVICE_UNAVAILABLE, "No capacity"),
-            },
-            ApiError::Propose(ProposeError::TooLarge { .. }) => {
-                (StatusCode::PAYLOAD_TOO_LARGE, "Change too large")
-            }
-            // Waiting does not help: an operator must upgrade some node first.
-            ApiError::Propose(ProposeError::TooNew { .. }) => (StatusCode::CONFLICT, "Upgrade not finished"),
-            ApiError::Propose(ProposeError::Overloaded)
+            ApiError::Coded { code, .. } => *code,
+            ApiError::Rejected(rejection) => code_of(rejection),
+            ApiError::BadRequest(_) => ErrorCode::InvalidRequest,
+            ApiError::NoKey(_) => ErrorCode::NoKey,
+            ApiError::BadKey(Unauthenticated::Expired { .. }) => ErrorCode::KeyExpired,
+            ApiError::BadCredentials(_) | ApiError::BadKey(_) => ErrorCode::InvalidKey,
+            ApiError::BadIdentity(_) => ErrorCode::InvalidToken,
+            ApiError::Forbidden(_) => ErrorCode::Forbidden,
+            ApiError::Conflict(_) => ErrorCode::Conflict,
+            ApiError::Unavailable(_) => ErrorCode::Unavailable,
+            ApiError::NotFound(_) => ErrorCode::NotFound,
+            ApiError::MethodNotAllowed(_) => ErrorCode::MethodNotAllowed,
+            ApiError::TooLarge { .. } => ErrorCode::BodyTooLarge,
+            ApiError::TooSlow { .. } => ErrorCode::RequestTooSlow,
+            ApiError::UnsupportedMedia(_) => ErrorCode::UnsupportedMediaType,
+            ApiError::KeyReused(_) => ErrorCode::IdempotencyKeyReused,
+            ApiError::NoAnswer(_) => ErrorCode::NoResponse,
+            ApiError::CallsFull { .. } => ErrorCode::QueueFull,
+            ApiError::MemoryFull(_)
+            | ApiError::TooMany { .. }
             | ApiError::Overloaded(_)
-            | ApiError::Share { .. } => (StatusCode::TOO_MANY_REQUESTS, "Overloaded"),
-            ApiError::Propose(_) | ApiError::Read(_) => (StatusCode::SERVICE_UNAVAILABLE, "No quorum"),
+            | ApiError::Propose(ProposeError::Overloaded) => ErrorCode::Overloaded,
+            ApiError::Share { .. } => ErrorCode::ConcurrencyLimited,
+            ApiError::DiskFull(_) => ErrorCode::DiskFull,
+            ApiError::Propose(ProposeError::TooLarge { .. }) => ErrorCode::ChangeTooLarge,
+            // Waiting does not help: an operator must upgrade some node first.
+            ApiError::Propose(ProposeError::TooNew { .. }) => ErrorCode::UpgradePending,
+            ApiError::Propose(ProposeError::Unknown) => ErrorCode::OutcomeUnknown,
+            ApiError::Propose(ProposeError::NoLeader) | ApiError::Read(ReadError::NoQuorum) => {
+                ErrorCode::NoQuorum
+            }
+            ApiError::Propose(ProposeError::Stopping) | ApiError::Read(ReadError::Stopping) => {
+                ErrorCode::ShuttingDown
+            }
         }
+    }
+
+    fn into_subject(self) -> ProblemSubject {
+        let subject = ProblemSubject::default();
+        match self {
+            ApiError::Coded { subject, .. } => *subject,
+            ApiError::Rejected(Rejection::NotFound { kind: ResourceKind::Function, name }) => {
+                subject.with_function(name)
+            }
+            ApiError::Rejected(Rejection::NotFound { kind: ResourceKind::Account, name }) => {
+                subject.with_account(name)
+            }
+            ApiError::Rejected(Rejection::Invalid(invalid)) => subject.with_field(invalid.field),
+            _ => subject,
+        }
+    }
+
+    fn status(&self) -> (StatusCode, &'static str) {
+        let code = self.code();
+        let title = match (code.status().as_u16(), code) {
+            (400, _) => "Malformed request",
+            (401, _) => "Not authenticated",
+            (403, _) => "Not permitted",
+            (404, _) => "Not found",
+            (405, _) => "Method not allowed",
+            (408, _) => "Request body too slow",
+            (409, ErrorCode::LimitReached | ErrorCode::AccountLimitReached) => "Limit reached",
+            (409, ErrorCode::UpgradePending) => "Upgrade not finished",
+            (413, ErrorCode::ChangeTooLarge) => "Change too large",
+            (413, _) => "Request body too large",
+            (415, _) => "Unsupported format",
+            (422, _) => "Idempotency key used before",
+            (429, ErrorCode::QueueFull) => "Queue full",
+            (429, ErrorCode::TooManyChanges) => "Too many changes",
+            (429, _) => "Overloaded",
+            (502, _) => "No answer",
+            (503, ErrorCode::NoCapacity) => "No capacity",
+            (503, ErrorCode::NoQuorum | ErrorCode::OutcomeUnknown | ErrorCode::ShuttingDown) => "No quorum",
+            (503, _) => "Not now",
+            (507, _) => "Disk nearly full",
+            _ => code.status().canonical_reason().unwrap_or_default(),
+        };
+        (code.status(), title)
+    }
+}
+
+fn code_of(rejection: &Rejection) -> ErrorCode {
+    match rejection {
+        Rejection::NotFound { kind, .. } => match kind {
+            ResourceKind::Function => ErrorCode::NoFunction,
+            ResourceKind::Account => ErrorCode::NoAccount,
+            ResourceKind::Node => ErrorCode::NoNode,
+            ResourceKind::Alias => ErrorCode::NoAlias,
+            ResourceKind::Secret => ErrorCode::NoSecret,
+            ResourceKind::Invocation => ErrorCode::NoInvocation,
+            ResourceKind::Plan => ErrorCode::NoPlan,
+            ResourceKind::Service => ErrorCode::NoService,
+            ResourceKind::Key | ResourceKind::Grant | ResourceKind::Instance => ErrorCode::NotFound,
+        },
+        Rejection::NoVersion { .. } => ErrorCode::NoVersion,
+        Rejection::Exists { .. } => ErrorCode::AlreadyExists,
+        Rejection::Conflict(_) => ErrorCode::Conflict,
+        Rejection::Stale(_) => ErrorCode::Stale,
+        Rejection::Invalid(_) => ErrorCode::InvalidField,
+        Rejection::Limit { .. } => ErrorCode::LimitReached,
+        Rejection::AccountLimit { .. } => ErrorCode::AccountLimitReached,
+        Rejection::Rate { .. } => ErrorCode::TooManyChanges,
+        Rejection::KeyRevoked => ErrorCode::InvalidKey,
+        Rejection::Forbidden(_) => ErrorCode::Forbidden,
+        Rejection::NoCapacity(_) => ErrorCode::NoCapacity,
     }
 }
 
@@ -166,17 +242,11 @@ impl IntoResponse for ApiError {
             ApiError::Rejected(Rejection::Rate { retry_after, .. }) => retry_after.0.div_ceil(1000).max(1),
             _ => 1,
         };
-        let ((status, title), detail) = (self.status(), self.to_string());
-        let problem = Problem {
-            status: status.as_u16(),
-            title: title.to_owned(),
-            detail: detail.clone(),
-            invocation_id: None,
-            invocation_state: None,
-        };
-        let mut response = (status, Json(problem)).into_response();
+        let (status, title) = self.status();
+        let mut problem = ProblemDetails::new(self.code(), title, self.to_string());
+        problem.subject = self.into_subject();
+        let mut response = problem.to_response().map(Body::from);
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
         if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
             headers.insert(header::RETRY_AFTER, HeaderValue::from(retry_after_s));
         }
@@ -184,7 +254,7 @@ impl IntoResponse for ApiError {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"muster\""));
         }
         if status == StatusCode::FORBIDDEN {
-            response.extensions_mut().insert(Refusal(detail));
+            response.extensions_mut().insert(Refusal(problem.detail));
         }
         response
     }

@@ -1,10 +1,10 @@
-//! The system calls for which `nix` has no safe function.
+//! The system calls for which `nix` has no safe function. Those that `rustix` lacks too are unsafe code.
 
 #![expect(unsafe_code, reason = "each call gets plain numbers, or pointers to values that outlive it")]
 
 use std::fs::File;
 use std::io::IoSliceMut;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
 use nix::errno::Errno;
@@ -12,6 +12,10 @@ use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::unistd::{ForkResult, Pid};
 use nix::{NixPath, Result, libc};
+use rustix::fs::CWD;
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+use rustix::process::WaitOptions;
+use rustix::thread::{self, CapabilitiesSecureBits, CapabilitySet, CapabilitySets};
 
 /// Returns the child in the parent, and `None` in the child.
 pub(crate) fn fork() -> Result<Option<Pid>> {
@@ -47,33 +51,21 @@ pub(crate) fn close_inherited_files() {
 
 /// Makes a mount read-only, without devices and set-user-ID programs.
 pub(crate) fn protect_mount(path: &Path, with_those_below: bool) -> Result<()> {
-    // `struct mount_attr`: what is set, what is cleared, the propagation, a user namespace.
     let attributes = [libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV, 0, 0, 0];
     let flags = if with_those_below { libc::AT_RECURSIVE } else { 0 };
-    // SAFETY: the kernel only reads the path and the array, whose size it is given.
-    let result = path.with_nix_path(|path| unsafe {
-        libc::syscall(
-            libc::SYS_mount_setattr,
-            libc::AT_FDCWD,
-            path.as_ptr(),
-            flags,
-            attributes.as_ptr(),
-            size_of_val(&attributes),
-        )
-    })?;
-    Errno::result(result).map(drop)
+    mount_setattr(CWD, path, flags, attributes)
 }
 
 /// Keeps the capabilities when the user changes, until the process enters a user namespace.
 pub(crate) fn keep_capabilities() -> Result<()> {
-    const NO_SETUID_FIXUP: libc::c_ulong = 1 << 2;
-    prctl(libc::PR_SET_SECUREBITS, NO_SETUID_FIXUP)
+    thread::set_capabilities_secure_bits(CapabilitiesSecureBits::NO_SETUID_FIXUP).map_err(errno)
 }
 
 /// Keeps all later programs from having other capabilities than those in the mask `kept`.
 pub(crate) fn limit_capabilities(kept: u32) -> Result<()> {
     for capability in (0..u64::BITS).filter(|bit| u64::from(kept) >> bit & 1 == 0) {
-        match prctl(libc::PR_CAPBSET_DROP, capability.into()) {
+        let capability = CapabilitySet::from_bits_retain(1 << capability);
+        match thread::remove_capability_from_bounding_set(capability).map_err(errno) {
             Err(Errno::EINVAL) => break,
             dropped => dropped?,
         }
@@ -83,42 +75,18 @@ pub(crate) fn limit_capabilities(kept: u32) -> Result<()> {
 
 /// Gives up all capabilities permanently, except those in the mask `kept`.
 pub(crate) fn set_capabilities(kept: u32) -> Result<()> {
-    const VERSION_3: u32 = 0x2008_0522;
-    // The effective, permitted and inheritable sets, for the first and the second 32 capabilities.
-    let (mut header, sets) = ([VERSION_3, 0], [kept, kept, 0, 0, 0, 0]);
-    // SAFETY: both arrays have the layout of version 3.
-    Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) }).map(drop)
+    let kept = CapabilitySet::from_bits_retain(kept.into());
+    let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
+    thread::set_capabilities(None, sets).map_err(errno)
 }
 
 /// Mounts a folder with the owners of its files mapped to the ids of a user namespace.
 pub(crate) fn mount_mapped(source: &Path, target: &Path, namespace: &File) -> Result<()> {
-    const OPEN_TREE_CLONE: libc::c_int = 1;
-    const MOVE_MOUNT_F_EMPTY_PATH: libc::c_int = 4;
-    let (here, empty) = (libc::AT_FDCWD, c"".as_ptr());
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let tree = open_tree(CWD, source, flags).map_err(errno)?;
     let attributes = [libc::MOUNT_ATTR_IDMAP, 0, 0, namespace.as_raw_fd().cast_unsigned().into()];
-    // SAFETY: the kernel only reads the path.
-    let opened = source.with_nix_path(|path| unsafe {
-        libc::syscall(libc::SYS_open_tree, here, path.as_ptr(), OPEN_TREE_CLONE | libc::O_CLOEXEC)
-    })?;
-    let tree = i32::try_from(Errno::result(opened)?).map_err(|_| Errno::EBADF)?;
-    // SAFETY: the descriptor is new, so nothing else owns it.
-    let _closed_at_the_end = unsafe { OwnedFd::from_raw_fd(tree) };
-    // SAFETY: the kernel only reads the empty path and the array, whose size it is given.
-    Errno::result(unsafe {
-        libc::syscall(
-            libc::SYS_mount_setattr,
-            tree,
-            empty,
-            libc::AT_EMPTY_PATH,
-            attributes.as_ptr(),
-            size_of_val(&attributes),
-        )
-    })?;
-    // SAFETY: the kernel only reads the paths.
-    let moved = target.with_nix_path(|path| unsafe {
-        libc::syscall(libc::SYS_move_mount, tree, empty, here, path.as_ptr(), MOVE_MOUNT_F_EMPTY_PATH)
-    })?;
-    Errno::result(moved).map(drop)
+    mount_setattr(tree.as_fd(), Path::new(""), libc::AT_EMPTY_PATH, attributes)?;
+    move_mount(tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).map_err(errno)
 }
 
 /// The number of an unused loop device. `control`: `/dev/loop-control`.
@@ -143,10 +111,9 @@ pub(crate) fn attach_loop_device(device: &File, file: &File) -> Result<()> {
 
 /// Reaps a process that has ended. `nix` cannot report real-time signals.
 pub(crate) fn reap() -> Option<(Pid, std::process::ExitStatus)> {
-    let mut status = 0;
-    // SAFETY: the kernel writes one number.
-    let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG | libc::__WALL) };
-    (pid > 0).then(|| (Pid::from_raw(pid), std::os::unix::process::ExitStatusExt::from_raw(status)))
+    let options = WaitOptions::NOHANG | WaitOptions::from_bits_retain(libc::__WALL.cast_unsigned());
+    let (pid, status) = rustix::process::wait(options).ok()??;
+    Some((Pid::from_raw(pid.as_raw_pid()), std::os::unix::process::ExitStatusExt::from_raw(status.as_raw())))
 }
 
 /// What [`advise`] does. Neither changes what the process reads.
@@ -179,7 +146,16 @@ pub fn advise(process: BorrowedFd<'_>, ranges: &[[usize; 2]], advice: Advice) ->
     Ok(Errno::result(result).map(drop)?)
 }
 
-fn prctl(option: libc::c_int, value: libc::c_ulong) -> Result<()> {
-    // SAFETY: the options that this module uses take no pointers.
-    Errno::result(unsafe { libc::prctl(option, value, 0_usize, 0_usize, 0_usize) }).map(drop)
+/// `attributes` is a `struct mount_attr`: what is set, what is cleared, the propagation, a user namespace.
+fn mount_setattr(dir: BorrowedFd<'_>, path: &Path, flags: libc::c_int, attributes: [u64; 4]) -> Result<()> {
+    let (dir, size) = (dir.as_raw_fd(), size_of_val(&attributes));
+    // SAFETY: the kernel only reads the path and the array, whose size it is given.
+    let result = path.with_nix_path(|path| unsafe {
+        libc::syscall(libc::SYS_mount_setattr, dir, path.as_ptr(), flags, attributes.as_ptr(), size)
+    })?;
+    Errno::result(result).map(drop)
+}
+
+fn errno(error: rustix::io::Errno) -> Errno {
+    Errno::from_raw(error.raw_os_error())
 }

@@ -133,9 +133,10 @@ impl Recorder {
         if node == self.consensus.node() {
             return (node, Ok(Arc::clone(self).read(query.clone()).await));
         }
-        let Some(peer) = self.peers.peer(node, &address).filter(|_| !is_silent) else {
+        if is_silent {
             return (node, Err(SILENT));
-        };
+        }
+        let peer = self.peers.peer(node, &address);
         let part = SERIES.call(&peer, query, NODE_LIMIT).await.map_err(|error| match error {
             CallError::Refused(404) => MissingNode::EARLIER_RELEASE,
             _ => SILENT,

@@ -2,9 +2,9 @@
 //! data directory, so only a user who can write there can create one. The node commits the request: at once if it runs,
 //! otherwise after its next start.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use muster_core::accounts::{
 };
 use muster_core::ids::{AccountName, KeyId};
 use muster_core::{ClusterState, Command as Any};
+use muster_files::atomic::{PRIVATE, Partial};
 use muster_net::tasks::every;
 use muster_util::random;
 use serde::{Deserialize, Serialize};
@@ -65,14 +66,10 @@ pub(crate) async fn request(config: &Config) -> anyhow::Result<String> {
 
 /// Writes the request. The file gets the owner of the data directory, because the node may run as another user.
 fn write(dir: &Path, request: &Request) -> io::Result<()> {
-    let (path, partial) = (dir.join(FILE), dir.join(format!("{FILE}.partial")));
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-    file.write_all(&serde_json::to_vec(request)?)?;
-    file.sync_all()?;
-    let owner = fs::metadata(dir)?;
-    chown(&partial, Some(owner.uid()), Some(owner.gid()))?;
-    fs::rename(&partial, &path)?;
-    fs::File::open(dir)?.sync_all()
+    let (path, owner) = (dir.join(FILE), fs::metadata(dir)?);
+    let mut partial = Partial::unique(&path, PRIVATE)?;
+    fchown(partial.file(), Some(owner.uid()), Some(owner.gid()))?;
+    partial.commit_with(&serde_json::to_vec(request)?, &path)
 }
 
 /// Commits the requests that are written to `dir`. Never returns.

@@ -7,8 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use muster_core::authority::AuthoritySeed;
 use muster_core::ids::{ClusterId, KeyId, NodeId};
 use muster_core::version::{Obstacle, Step};
 use muster_core::{Command, Rejection};
+use muster_files::atomic;
 use muster_net::tasks::Retry;
 use muster_util::random;
 
@@ -124,15 +124,7 @@ impl RootKey {
             return Ok(pending);
         }
         let key = accounts::format_key(KeyId(random::id()), &random::bytes::<SECRET_BYTES>());
-        let write = || -> io::Result<()> {
-            let _incomplete_key = fs::remove_file(&self.pending);
-            let mut file =
-                fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.pending)?;
-            writeln!(file, "{key}")?;
-            file.sync_all()?;
-            sync_folder_of(&self.pending)
-        };
-        write().with_context(|| {
+        atomic::write(&self.pending, format!("{key}\n").as_bytes(), atomic::PRIVATE).with_context(|| {
             format!("cannot write the root key to the directory of {}", self.file.display())
         })?;
         Ok(key)
@@ -150,7 +142,7 @@ impl RootKey {
             fs::remove_file(&self.pending)
         };
         settled
-            .and_then(|()| sync_folder_of(&self.file))
+            .and_then(|()| atomic::sync_parent(&self.file))
             .with_context(|| format!("cannot write the root key to {}", self.file.display()))
     }
 }
@@ -162,11 +154,6 @@ fn read(path: &Path) -> anyhow::Result<Option<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
-}
-
-fn sync_folder_of(path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    fs::File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 #[cfg(test)]

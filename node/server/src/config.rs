@@ -218,7 +218,7 @@ fn read(path: &Path) -> anyhow::Result<String> {
 }
 
 fn deserialize<T: DeserializeOwned>(text: &str, path: &Path) -> anyhow::Result<T> {
-    let parsed = muster_files::units::parse(text, |text| {
+    let parsed = muster_quantity::units::parse(text, |text| {
         toml::from_str(text).map_err(|error| {
             let span = error.span().filter(|span| span.end > 0);
             let key = span.as_ref().and_then(|span| lines::key_at(text, span.start));
@@ -226,7 +226,7 @@ fn deserialize<T: DeserializeOwned>(text: &str, path: &Path) -> anyhow::Result<T
             ((anyhow::Error::new(error), key, line), span.map(|span| span.end))
         })
     });
-    parsed.map_err(|muster_files::units::Refused { error: (error, key, line), why }| {
+    parsed.map_err(|muster_quantity::units::Refused { error: (error, key, line), why }| {
         let key = key.map(|key| format!(": `{key}`")).unwrap_or_default();
         let error = why.map_or(error, |why| anyhow::anyhow!("line {line}: {why}"));
         error.context(format!("{} is not a valid configuration{key}", path.display()))

@@ -9,7 +9,7 @@ use axum::response::IntoResponse;
 use http::{Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use muster_admin::{App, ClientAddress};
-use muster_api::headers;
+use muster_api::{ErrorCode, headers};
 use muster_gateway::{Gateway, Refusal, Routing};
 use muster_jobs::{answer_call, is_call, redirect_cancel};
 use muster_net::tasks::every;
@@ -58,10 +58,8 @@ pub(crate) async fn keep_reloaded(tls: PublicTls) {
 }
 
 pub(crate) async fn serve_peers(listener: TcpListener, tls: PeerTls, services: Services) {
-    let Services { consensus, router, peer_warnings, tasks, .. } = services;
-    let (tls, stop) = (ListenerTls::Peers(tls, peer_warnings.clone()), tasks.stop_token());
-    let is_member = move |node| consensus.with_state(|state| !state.members.is_removed(node));
-    let server = muster_net::rpc::Server::new(router, peer_warnings, is_member);
+    let Services { peer_server: server, peer_warnings, tasks, .. } = services;
+    let (tls, stop) = (ListenerTls::Peers(tls, peer_warnings), tasks.stop_token());
     let handler = move |request: Request<Incoming>, caller: Caller| {
         let (connection, is_invocation) =
             (Arc::clone(&caller.connection), muster_gateway::is_for_gateway(&request));
@@ -115,9 +113,12 @@ impl PublicService {
             }
             response
         } else if routing == Routing::NoMatch {
-            refuse(ApiError::NotFound("no route of this host name matches the path".into()))
+            refuse(ApiError::new(ErrorCode::NoRoute, "no route of this host name matches the path".into()))
         } else if (is_call || is_invocation) && is_dashboard {
-            refuse(ApiError::NotFound("functions are not served under the host name of the dashboard".into()))
+            refuse(ApiError::new(
+                ErrorCode::NoRoute,
+                "functions are not served under the host name of the dashboard".into(),
+            ))
         } else if is_invocation && !is_call {
             gateway.handle(request, caller).await
         } else {

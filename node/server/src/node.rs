@@ -80,7 +80,6 @@ impl Node {
         let dependencies = Dependencies {
             store: store.clone(),
             identity,
-            transport: Arc::new(peers.clone()),
             peers,
             authority: credentials.seed(),
             engines: engines(&config),

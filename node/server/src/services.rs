@@ -5,6 +5,7 @@
 //! runs the same code as a node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,7 +14,7 @@ use std::time::Duration;
 use anyhow::Context;
 use axum::body::Body;
 use bytes::Bytes;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response};
 use muster_admin::{App, Handles};
 use muster_agent::engines::EngineConnector;
 use muster_agent::images::Images;
@@ -34,8 +35,8 @@ use muster_gateway::Gateway;
 use muster_identity::acme::AcmeConfig;
 use muster_identity::oidc::Identities;
 use muster_identity::secrets::Secrets;
-use muster_jobs::Calls;
-use muster_net::rpc::Router;
+use muster_jobs::{Calls, answer_call, is_call};
+use muster_net::rpc::{Router, Server};
 use muster_net::tasks::{Retry, Tasks};
 use muster_net::{LogLimiter, PeerClient};
 use muster_series::Recorder;
@@ -64,8 +65,7 @@ const BOOTSTRAP_RETRY: Retry = Retry::every(Duration::from_secs(2));
 pub struct Dependencies {
     pub store: Store,
     pub identity: Identity,
-    pub transport: Arc<dyn Transport>,
-    /// Calls other nodes. The default, for simulations, calls none.
+    /// Carries everything that this node sends to other nodes.
     pub peers: PeerClient,
     /// The seed of the cluster's certificate authority, if this node has the founding nodes' secret.
     pub authority: Option<AuthoritySeed>,
@@ -116,7 +116,9 @@ pub struct Services {
     pub(crate) stopping: CancellationToken,
     pub(crate) tasks: Tasks,
     /// The endpoints that other nodes call.
-    pub(crate) router: Arc<Router>,
+    pub peer_server: Server,
+    /// Built for the first request to [`Services::answer_admin`].
+    admin: Arc<OnceLock<axum::Router>>,
     /// Limits the warnings about callers at the peer port.
     pub(crate) peer_warnings: LogLimiter,
 }
@@ -130,7 +132,6 @@ impl Services {
         let Dependencies {
             store,
             identity,
-            transport,
             peers,
             authority,
             engines,
@@ -139,6 +140,7 @@ impl Services {
             previous_run,
         } = dependencies;
         let Identity { node, incarnation, .. } = identity;
+        let transport: Arc<dyn Transport> = Arc::new(peers.clone());
         let consensus = Consensus::start(identity, &config.raft, &store, Arc::clone(&transport));
         let consensus = consensus.await.context("cannot start consensus")?;
         let cluster = store.identity().cluster;
@@ -198,6 +200,8 @@ impl Services {
         Enrollment::new(consensus.clone(), config.certificate_lasts(), peer_warnings.clone())
             .register(&mut router);
 
+        let replica = consensus.clone();
+        let is_member = move |node| replica.with_state(|state| !state.members.is_removed(node));
         let (probed, silent) = watch::channel(BTreeSet::new());
         let services = Services {
             silent,
@@ -223,7 +227,8 @@ impl Services {
             is_cluster_created: Arc::new(AtomicBool::new(config.bootstrap.is_none())),
             is_host: Arc::default(),
             tasks,
-            router: Arc::new(router),
+            peer_server: Server::new(Arc::new(router), peer_warnings.clone(), is_member),
+            admin: Arc::default(),
             peer_warnings,
         };
         services.spawn_tasks(&config, &quotas, probed)?;
@@ -264,25 +269,18 @@ impl Services {
         }
     }
 
-    /// Answers a message to `path` from another node. `caller` is authenticated. `None`: there is no such path. An
-    /// error says what was wrong with the message.
-    pub async fn answer_peer(
-        &self,
-        caller: NodeId,
-        path: &str,
-        body: &[u8],
-    ) -> Option<Result<Vec<u8>, String>> {
-        match self.router.answer(caller, path, Bytes::copy_from_slice(body)).await {
-            Ok(response) => Some(Ok(response.into())),
-            Err(refusal) if refusal.status == StatusCode::NOT_FOUND => None,
-            Err(refusal) => Some(Err(refusal.text())),
+    /// Serves an invocation or an async invocation of the client at `remote`.
+    pub async fn invoke(&self, request: Request<Bytes>, remote: SocketAddr) -> Response<muster_net::Body> {
+        match is_call(&request) {
+            true => answer_call(&self.calls, request.map(Body::from), remote).await,
+            false => self.gateway.handle_whole(request, remote).await,
         }
     }
 
     /// Answers a request to the admin API.
     pub async fn answer_admin(&self, request: Request<Body>) -> Response<Body> {
-        let router = muster_admin::router(self.app(self.tasks.stop_token()));
-        router.oneshot(request).await.unwrap_or_else(|never| match never {})
+        let router = self.admin.get_or_init(|| muster_admin::router(self.app(self.tasks.stop_token())));
+        router.clone().oneshot(request).await.unwrap_or_else(|never| match never {})
     }
 
     /// What the admin API needs. `stop` ends answers that would otherwise never end.
@@ -311,10 +309,6 @@ impl Services {
             is_host: Arc::clone(&self.is_host),
             stop,
         })
-    }
-
-    pub fn gateway(&self) -> &Arc<Gateway> {
-        &self.gateway
     }
 
     /// Records the usage of invocations that ended on this node.

@@ -9,7 +9,7 @@
 //! | `db`, `conf`, `snap.*`, `blobs/` | sled | the database |
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -40,6 +40,9 @@ const LOCK_FILE: &str = "lock";
 /// How long to wait for sled's file lock after a database was closed in this process. sled closes the file on a thread
 /// of its own, and a child process that is being forked briefly holds a copy of the handle.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the lock of the directory. If a node is killed while it starts a process, that process keeps the
+/// lock until its exec.
+const ORPHANED_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The size of the pieces in which the database file is [rewritten](rewrite).
 const REWRITE_BYTES: usize = 1 << 20;
@@ -166,7 +169,7 @@ fn create_dir(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
 
 /// Whether a process has the store in `dir` open. Creates nothing.
 pub fn is_in_use(dir: &Path) -> bool {
-    let locked = |file: File| file.try_lock().map(|()| DirectoryLock(file));
+    let locked = |file: File| try_lock(&file).map(|()| DirectoryLock(file));
     matches!(File::open(dir.join(LOCK_FILE)).map(locked), Ok(Err(TryLockError::WouldBlock)))
 }
 
@@ -179,10 +182,22 @@ fn lock(dir: &Path) -> Result<DirectoryLock, StoreError> {
         .mode(0o600)
         .open(&path)
         .map_err(io_error("open", &path))?;
-    match file.try_lock() {
+    match try_lock(&file) {
         Ok(()) => Ok(DirectoryLock(file)),
         Err(TryLockError::WouldBlock) => Err(StoreError::InUse { dir: dir.to_owned() }),
         Err(TryLockError::Error(source)) => Err(StoreError::Io { action: "lock", path, source }),
+    }
+}
+
+fn try_lock(file: &File) -> Result<(), TryLockError> {
+    let deadline = Instant::now() + ORPHANED_LOCK_TIMEOUT;
+    loop {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
+                std::thread::sleep(Duration::from_millis(5))
+            }
+            locked => return locked,
+        }
     }
 }
 
@@ -225,15 +240,12 @@ fn store_format(db: &sled::Db, dir: &Path) -> Result<(), StoreError> {
 }
 
 fn write_format(dir: &Path) -> Result<(), StoreError> {
-    let partial = dir.join("format.partial");
-    let mut file = File::create(&partial).map_err(io_error("create", &partial))?;
-    file.write_all(format!("{FORMAT_PREFIX}{FORMAT}\n").as_bytes()).map_err(io_error("write", &partial))?;
-    file.sync_all().map_err(io_error("sync", &partial))?;
     // The `format` file says that these exist, so they must be durable first.
     for path in [&dir.join("db"), &dir.join("conf"), dir] {
         sync(path)?;
     }
-    fs::rename(&partial, dir.join("format")).map_err(io_error("rename", &partial))
+    let (file, text) = (dir.join("format"), format!("{FORMAT_PREFIX}{FORMAT}\n"));
+    muster_files::atomic::write(&file, text.as_bytes(), 0o666).map_err(io_error("write", &file))
 }
 
 /// A store that was opened before must still have its database file. Without the file sled would start an empty

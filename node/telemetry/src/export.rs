@@ -228,7 +228,7 @@ impl Receiver {
             (body, request) = (encoder.finish()?, request.header(CONTENT_ENCODING, "gzip"));
         }
         let mut answer = request.body(body).send().await.map_err(reqwest::Error::without_url)?;
-        let (status, asked) = (answer.status(), muster_gateway::retry_after(answer.headers()));
+        let (status, asked) = (answer.status(), muster_outbound::retry_after(answer.headers()));
         let mut text = Vec::new();
         while text.len() < RESPONSE_MAX
             && let Ok(Some(chunk)) = answer.chunk().await

@@ -194,7 +194,7 @@ impl<'a> MakeWriter<'a> for LogOutput {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use muster_testing::wait::{DEADLINE, holds_blocking};
 
     use super::*;
 
@@ -238,14 +238,6 @@ mod tests {
         }
     }
 
-    fn await_text(output: &Output, wanted: &str) {
-        let end = Instant::now() + Duration::from_secs(20);
-        while !output.text().contains(wanted) {
-            assert!(Instant::now() < end, "`{wanted}` is not in {}", output.text());
-            std::thread::yield_now();
-        }
-    }
-
     #[test]
     fn the_number_of_lost_lines_is_logged_once_writing_works() {
         let output = Output::default();
@@ -257,7 +249,7 @@ mod tests {
         }
         output.set(|state| state.full = false);
         // Without a new line.
-        await_text(&output, "WARN muster_telemetry::log_output: 3 log lines were lost");
+        holds_blocking(|| output.text().contains("WARN muster_telemetry::log_output: 3 log lines were lost"));
         log.write("two\n");
         let text = output.text();
         assert!(text.starts_with("one\n") && text.ends_with("\ntwo\n") && !text.contains("lost\n"), "{text}");
@@ -275,10 +267,10 @@ mod tests {
             (0..2 * QUEUE_BYTES / line.len()).for_each(|_| log.write(&line));
             done.send(log).is_ok()
         });
-        let log = written.recv_timeout(Duration::from_secs(60)).expect("writing must not block");
+        let log = written.recv_timeout(DEADLINE).expect("writing must not block");
         output.set(|state| state.stalled = false);
-        await_text(&output, "log lines were lost");
+        holds_blocking(|| output.text().contains("log lines were lost"));
         log.write("the last\n");
-        await_text(&output, "the last\n");
+        holds_blocking(|| output.text().contains("the last\n"));
     }
 }

@@ -1,14 +1,15 @@
 //! One node's certificate and key, and their file.
 
 use std::fmt;
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use muster_core::ids::NodeId;
+use muster_files::atomic;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, PublicKeyData};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -110,24 +111,10 @@ impl Credentials {
     pub fn save(&self, dir: &Path) -> Result<(), Error> {
         if !dir.exists() {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-            made.map_err(Error::file("create", dir))?;
-            let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-            sync_dir(parent.unwrap_or(Path::new(".")))?;
+            made.and_then(|()| atomic::sync_parent(dir)).map_err(Error::file("create", dir))?;
         }
-        // Written to another file and renamed, so that the file is always complete.
-        let (path, partial) = (dir.join(FILE), dir.join(format!("{FILE}.partial")));
-        let text = self.to_pem();
-        let write = || -> io::Result<()> {
-            let mut file =
-                OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-            // A file that was left by a crash may have other permissions.
-            file.set_permissions(Permissions::from_mode(0o600))?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&partial, &path)
-        };
-        write().map_err(Error::file("write", &path))?;
-        sync_dir(dir)
+        let path = dir.join(FILE);
+        atomic::write(&path, self.to_pem().as_bytes(), atomic::PRIVATE).map_err(Error::file("write", &path))
     }
 
     /// Reads the credentials from `dir`. `None` if there are none.
@@ -168,8 +155,4 @@ impl Credentials {
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.0.serialize_der()));
         CertifiedKey::from_der(self.chain.certificates(), key, &crate::provider()).map_err(Error::Tls)
     }
-}
-
-fn sync_dir(dir: &Path) -> Result<(), Error> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::file("sync", dir))
 }

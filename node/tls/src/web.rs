@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use muster_outbound::trust;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -34,13 +34,5 @@ impl WebTls {
 }
 
 fn connector() -> TlsConnector {
-    let mut roots = RootCertStore::empty();
-    // Certificates that cannot be parsed are skipped. If none is left, every server's certificate is refused.
-    let _understood = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let config = ClientConfig::builder_with_provider(crate::provider())
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports the default versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    TlsConnector::from(Arc::new(config))
+    TlsConnector::from(Arc::new(trust::config(trust::system_roots()).with_no_client_auth()))
 }

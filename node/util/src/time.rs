@@ -31,10 +31,7 @@ pub fn parse_time(field: &str, text: &str) -> Result<Timestamp, String> {
 
 /// Parses a duration such as `90s`, `1h 30m` or `7d`. A number without a unit is seconds.
 pub fn parse_duration(text: &str) -> Option<Millis> {
-    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let span: jiff::Span = if is_number { format!("{text}s").parse() } else { text.parse() }.ok()?;
-    let duration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()?;
-    u64::try_from(duration.as_millis()).ok().map(Millis)
+    muster_quantity::duration::parse_ms(text).ok().map(Millis)
 }
 
 /// A month as a text such as `2026-11`.

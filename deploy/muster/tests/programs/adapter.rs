@@ -8,15 +8,14 @@ use std::net::{Ipv4Addr, Shutdown, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::thread::{self, sleep};
-use std::time::{Duration, Instant};
+use std::thread;
+use std::time::Instant;
 
 use muster_testing::Need;
+use muster_testing::wait::{DEADLINE, holds_blocking};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::TcpSocket;
-
-const DEADLINE: Duration = Duration::from_secs(20);
 
 struct Adapter {
     child: Child,
@@ -37,6 +36,8 @@ impl Adapter {
         reservation.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let port = reservation.local_addr().unwrap().port();
         let mut adapter = Command::new(env!("CARGO_BIN_EXE_muster-adapter"));
+        // Beyond the deadline, so that the timeout ends no process in place of the code under test.
+        adapter.env("MUSTER_TIMEOUT_MS", (10 * DEADLINE).as_millis().to_string());
         adapter.arg(protocol).args(command).envs(env.iter().copied()).env("PORT", port.to_string());
         let mut child = adapter.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let (lines, log) = channel();
@@ -46,7 +47,7 @@ impl Adapter {
     }
 
     fn ready(self) -> Self {
-        until("it listens", || TcpStream::connect(("127.0.0.1", self.port)).is_ok());
+        holds_blocking(|| TcpStream::connect(("127.0.0.1", self.port)).is_ok());
         self
     }
 
@@ -111,14 +112,6 @@ fn read(mut connection: TcpStream) -> ParsedResponse {
     (head[9..12].parse().unwrap(), head, answer[end + 4..].to_vec())
 }
 
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        sleep(Duration::from_millis(5));
-    }
-}
-
 fn runs(pid: &str) -> bool {
     // Without a number, the path is that of the whole system.
     let Ok(pid) = pid.trim().parse::<u32>() else { return false };
@@ -139,7 +132,7 @@ fn stdio_passes_requests_and_answers() {
             /kill) kill -9 $$ ;;
             /large) head -c 5000000 /dev/zero ;;
             /large-fail) head -c 5000000 /dev/zero; exit 1 ;;
-            /background) sleep 60 & echo $! ;;
+            /background) sleep 600 & echo $! ;;
         esac"#;
     let adapter = Adapter::start("stdio", &["sh", "-c", script], &[]).ready();
     let zeros = vec![0; 300_000];
@@ -179,7 +172,7 @@ fn stdio_passes_requests_and_answers() {
 
     let (_, _, background) = adapter.ask("GET /background", "", b"");
     let background = String::from_utf8(background).unwrap();
-    until("its background process has ended", || !runs(&background));
+    holds_blocking(|| !runs(&background));
 }
 
 #[test]
@@ -188,9 +181,9 @@ fn a_process_is_killed_on_disconnect_or_timeout() {
     fs::create_dir_all(&dir).unwrap();
     // The other process has a session of its own.
     let script = format!(
-        "setsid sh -c 'echo $$ >{0}/own; exec sleep 60' & \
+        "setsid sh -c 'echo $$ >{0}/own; exec sleep 600' & \
          until [ -s {0}/own ]; do sleep 0.01; done; \
-         echo $$ >{0}/new; mv {0}/new {0}/$PATH_INFO; sleep 60; echo late",
+         echo $$ >{0}/new; mv {0}/new {0}/$PATH_INFO; sleep 600; echo late",
         dir.display()
     );
     let pid = |path: &str| fs::read_to_string(dir.join(path)).unwrap_or_default();
@@ -198,19 +191,19 @@ fn a_process_is_killed_on_disconnect_or_timeout() {
 
     let adapter = Adapter::start("stdio", &command, &[]).ready();
     let leaver = adapter.send("GET /leaver", "", b"");
-    until("it runs", || runs(&pid("leaver")));
+    holds_blocking(|| runs(&pid("leaver")));
     // The gateway closes only this direction.
     leaver.shutdown(Shutdown::Write).unwrap();
-    until("it was ended", || !runs(&pid("leaver")) && !runs(&pid("own")));
+    holds_blocking(|| !runs(&pid("leaver")) && !runs(&pid("own")));
     fs::remove_file(dir.join("own")).unwrap();
 
     let hurried = Adapter::start("stdio", &command, &[("MUSTER_TIMEOUT_MS", "300")]).ready();
     // On a busy machine, the time may be over before the program has written its id.
-    until("it ran until its time was over", || {
+    holds_blocking(|| {
         assert_eq!(hurried.ask("GET /late", "", b"").0, 504);
         !pid("late").is_empty()
     });
-    until("it was ended", || !runs(&pid("late")) && !runs(&pid("own")));
+    holds_blocking(|| !runs(&pid("late")) && !runs(&pid("own")));
     fs::remove_dir_all(&dir).unwrap();
 }
 
@@ -246,7 +239,7 @@ fn a_missing_handler_ends_the_adapter() {
 
 fn assert_ends(protocol: &str, command: &[&str], status: i32, reason: &str) {
     let mut adapter = Adapter::start(protocol, command, &[]);
-    until("it ends", || adapter.has_ended());
+    holds_blocking(|| adapter.has_ended());
     assert_eq!(adapter.child.wait().unwrap().code(), Some(status), "{command:?}");
     adapter.logged(reason);
 }
@@ -258,7 +251,7 @@ const LINES: &str = r#"
         id=${line#*:}; id=${id%%,*}
         case $line in
             *exit*) echo "last words" >&2; exit 4 ;;
-            *hang*) exec sleep 60 ;;
+            *hang*) exec sleep 600 ;;
             *noise*) echo "no answer"; echo "{\"id\":$id,\"body\":\"after noise\"}" ;;
             *wrong*) echo "{\"id\":$id,\"what\":1}" ;;
             *) echo "{\"id\":$id,\"body\":$$}" ;;
@@ -295,14 +288,16 @@ fn lines_replaces_a_program_that_hangs() {
     // On a busy machine, the program may be too slow for some requests.
     let answer = || {
         let mut answer = (0, String::new());
-        until("it answers", || {
+        holds_blocking(|| {
             answer = adapter.post("a");
             answer.0 == 200
         });
         answer.1
     };
     let first = answer();
+    let began = Instant::now();
     assert_eq!(adapter.post("hang").0, 504);
+    assert!(began.elapsed().as_secs() < 30, "the default timeout applied");
     assert_ne!(answer(), first);
-    until("the program that hung has ended", || !runs(&first));
+    holds_blocking(|| !runs(&first));
 }

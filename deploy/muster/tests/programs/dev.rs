@@ -96,29 +96,26 @@ fn nodes_of(dir: &Path) -> Vec<String> {
     lines.filter(|line| line.contains(&*dir.to_string_lossy())).collect()
 }
 
-/// Held by each test, since a port that is free now could otherwise be taken by another one.
-fn one_at_a_time() -> fs::File {
-    let lock = fs::File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/dev-ports.lock")).unwrap();
-    lock.lock().unwrap();
-    lock
-}
-
 fn node_program() -> PathBuf {
     let named = std::env::var_os("MUSTER_BIN_DIR").map(|dir| Path::new(&dir).join("muster-node"));
     named.unwrap_or_else(|| Path::new(MUSTER).with_file_name("muster-node"))
 }
 
-/// A port base whose ports for one node are free.
+/// A port base whose ports for one node are free. A lock keeps it from other tests until the process ends.
 fn port_base() -> u16 {
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let reserve = |base: &u16| {
+        let lock =
+            fs::File::create(format!("{}/dev-ports-{base}.lock", env!("CARGO_TARGET_TMPDIR"))).unwrap();
+        Box::leak(Box::new(lock)).try_lock().is_ok() && is_free(base + 1) && is_free(base + 1001)
+    };
     // Above the ports of the cluster tests, and below those that the system gives to connections.
-    let start = 28_000 + u16::try_from(std::process::id() % 200).unwrap() * 10;
-    (start..31_000).step_by(10).find(|base| is_free(base + 1) && is_free(base + 1001)).unwrap()
+    let start = 28_000 + u16::try_from(std::process::id() % 70).unwrap() * 10;
+    (start..29_000).step_by(10).find(reserve).unwrap()
 }
 
 #[test]
 fn an_empty_cluster_has_a_host_and_no_function() {
-    let _alone = one_at_a_time();
     let (dir, base) = (tempfile::tempdir().unwrap(), port_base());
     let (_foreground, reported) =
         DevProcess::start(dir.path(), &format!("--empty --nodes 1 --port-base {base}"));
@@ -135,7 +132,6 @@ fn an_empty_cluster_has_a_host_and_no_function() {
 
 #[test]
 fn it_serves_until_interrupted_and_continues_with_its_state() {
-    let _alone = one_at_a_time();
     let parent = tempfile::tempdir().unwrap();
     let dir = fs::canonicalize(parent.path()).unwrap().join("a folder");
     let base = port_base();
@@ -184,7 +180,6 @@ fn it_serves_until_interrupted_and_continues_with_its_state() {
 
 #[test]
 fn nodes_keep_no_files_of_the_caller_and_are_found_without_their_pid_file() {
-    let _alone = one_at_a_time();
     let parent = tempfile::tempdir().unwrap();
     let (dir, base) = (fs::canonicalize(parent.path()).unwrap().join("state"), port_base());
     let inherited = dir.with_file_name("inherited");
@@ -207,7 +202,6 @@ fn nodes_keep_no_files_of_the_caller_and_are_found_without_their_pid_file() {
 
 #[test]
 fn the_example_does_not_replace_a_function_of_the_user() {
-    let _alone = one_at_a_time();
     let (cluster, base) = (BackgroundCluster::new(), port_base());
     let up = format!("up --nodes 1 --engine process --port-base {base}");
     let hello = || {
@@ -229,7 +223,6 @@ fn the_example_does_not_replace_a_function_of_the_user() {
 
 #[test]
 fn a_node_whose_engine_does_not_start_is_not_ready() {
-    let _alone = one_at_a_time();
     let cluster = BackgroundCluster::new();
     let up = format!("up --empty --nodes 1 --engine process --port-base {}", port_base());
     cluster.must(&up);
@@ -257,7 +250,6 @@ fn a_node_whose_engine_does_not_start_is_not_ready() {
 /// The kernel may need longer to end a node than the next command needs to start.
 #[test]
 fn a_node_can_be_started_right_after_it_was_killed_or_has_crashed() {
-    let _alone = one_at_a_time();
     let cluster = BackgroundCluster::new();
     let up = format!("up --empty --nodes 1 --engine process --port-base {}", port_base());
     cluster.must(&up);
@@ -273,7 +265,6 @@ fn a_node_can_be_started_right_after_it_was_killed_or_has_crashed() {
 
 #[test]
 fn an_invalid_setting_is_named_and_does_not_prevent_wipe() {
-    let _alone = one_at_a_time();
     let up = format!("up --nodes 1 --port-base {}", port_base());
     for (has_run, setting, named) in
         [(false, "data_dir = 5", "data_dir"), (true, "raft.hartbeat_ms = 50", "hartbeat_ms")]
@@ -294,7 +285,6 @@ fn an_invalid_setting_is_named_and_does_not_prevent_wipe() {
 
 #[test]
 fn a_cluster_can_be_wiped_while_another_one_uses_its_ports() {
-    let _alone = one_at_a_time();
     let (old, new) = (BackgroundCluster::new(), BackgroundCluster::new());
     let up = format!("up --nodes 1 --port-base {}", port_base());
     old.must(&up);
@@ -311,7 +301,6 @@ fn a_cluster_can_be_wiped_while_another_one_uses_its_ports() {
 
 #[test]
 fn it_says_why_it_cannot_start() {
-    let _alone = one_at_a_time();
     let parent = tempfile::tempdir().unwrap();
     let foreign = parent.path().join("home");
     fs::create_dir(&foreign).unwrap();

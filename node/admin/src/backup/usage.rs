@@ -33,7 +33,7 @@ pub(super) async fn settle(app: &App) -> Vec<u64> {
 }
 
 async fn ask(app: &App, node: NodeId, address: &str) -> bool {
-    let Some(peer) = app.peers.peer(node, address) else { return false };
+    let peer = app.peers.peer(node, address);
     match SETTLE.call(&peer, &(), SETTLE_LIMIT + RPC_LIMIT).await {
         Ok(is_settled) => is_settled,
         Err(CallError::Refused(status)) if status == StatusCode::NOT_FOUND.as_u16() => {

@@ -87,8 +87,9 @@ impl Logs {
         if node == self.node {
             return Some(self.periods(request));
         }
-        let peer =
-            self.consensus.with_state(|state| self.peers.peer(node, &state.nodes.get(node)?.profile.peer))?;
+        let peer = self
+            .consensus
+            .with_state(|state| Some(self.peers.peer(node, &state.nodes.get(node)?.profile.peer)))?;
         PERIODS.call(&peer, request, OPEN_LIMIT).await.ok()
     }
 }

@@ -90,6 +90,7 @@ fn calls_every_20_minutes_are_warm_after_the_fifth() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn sleep_avoids_cold_starts_at_a_fraction_of_the_instance_time() {
     // Pauses of 2 to 50 minutes, without a pattern.
     let times = (1..=30).scan(0, |at, call: u64| {
@@ -104,6 +105,7 @@ fn sleep_avoids_cold_starts_at_a_fraction_of_the_instance_time() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn replays_are_deterministic_and_serve_every_invocation() {
     for name in workloads::NAMES {
         let hours = if name == "load" { 0.02 } else { 0.3 };
@@ -148,6 +150,7 @@ fn hosts_are_never_overbooked() {
 
 /// For timers, half of the cold starts of a fixed keep-alive of ten minutes, without more instance time.
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn adaptive_keep_alive_halves_the_cold_starts_of_timers() {
     let trace = workloads::make("timers", 3, Some(10.0)).unwrap();
     let fixed = replay(&trace, &mut FixedKeepAlive::new("fixed", 600_000), 1);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use http::StatusCode;
-use muster_api::PutAlias;
+use muster_api::{ErrorCode, PutAlias};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -57,7 +57,7 @@ pub(super) async fn create(call: &Call, target: &Target) -> Result<Value, Refusa
     let fields: AliasFields = parse(&call.body)?;
     let name = fields.name.as_deref().ok_or_else(|| Refusal::invalid("`Name` is missing"))?;
     let edit = |view: &mut View| match view.aliases.contains_key(name) {
-        true => Err(Refusal::new(StatusCode::CONFLICT, format!("the alias `{name}` already exists"))),
+        true => Err(Refusal::new(ErrorCode::AlreadyExists, format!("the alias `{name}` already exists"))),
         false => fields.apply(call, view, name),
     };
     describe(call, &View::change(call, target, Change::InPlace, edit).await?, name)
@@ -192,7 +192,8 @@ fn other_shares(view: &View, name: &str) -> Shares {
 
 fn describe(call: &Call, view: &View, name: &str) -> Result<Value, Refusal> {
     let arn = call.arn(&format!("{}:{name}", view.function.name));
-    let version = primary(view, name).ok_or_else(|| Refusal::missing(format!("Alias not found: {arn}")))?;
+    let version = primary(view, name)
+        .ok_or_else(|| Refusal::new(ErrorCode::NoAlias, format!("Alias not found: {arn}")))?;
     let shares = other_shares(view, name);
     let mut described = json!({
         "Name": name,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::Request;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
+use muster_api::ErrorCode;
 use tokio::sync::Semaphore;
 
 use super::call::Call;
@@ -47,6 +48,7 @@ impl Authenticator {
         let unknown = |what| {
             Error::denied(
                 "UnrecognizedClientException",
+                ErrorCode::InvalidKey,
                 format!("{what} is unknown, revoked or expired: {ADVICE}"),
             )
         };
@@ -71,14 +73,15 @@ impl Authenticator {
                 let key = key.ok_or_else(|| unknown("the access key id"))?;
                 let (now, sender) = (jiff::Timestamp::now(), Sender::at(backend.client_address(&extensions)));
                 let body = self.memory.read(sender, body, max_bytes).await?;
-                signature
-                    .verify(&key, &head, &body, now)
-                    .map_err(|why| Error::denied("InvalidSignatureException", why))?;
+                signature.verify(&key, &head, &body, now).map_err(|why| {
+                    Error::denied("InvalidSignatureException", ErrorCode::InvalidSignature, why)
+                })?;
                 (key, body)
             }
             (None, None) => {
                 return Err(Error::denied(
                     "MissingAuthenticationTokenException",
+                    ErrorCode::NoKey,
                     format!("the request is not signed: {ADVICE}"),
                 ));
             }

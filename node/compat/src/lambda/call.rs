@@ -50,11 +50,10 @@ impl Call {
     /// Uses AWS's wording for a 404, because some tools match on it.
     pub(super) fn not_found(&self, target: &Target, refusal: Refusal) -> Refusal {
         match refusal.status {
-            StatusCode::NOT_FOUND => Refusal::missing(format!(
-                "Function not found: {} ({})",
-                self.arn(&target.called()),
-                refusal.detail
-            )),
+            StatusCode::NOT_FOUND => Refusal::new(
+                refusal.code,
+                format!("Function not found: {} ({})", self.arn(&target.called()), refusal.detail),
+            ),
             _ => refusal,
         }
     }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use data_encoding::{BASE64, HEXLOWER};
-use http::StatusCode;
-use muster_api::{Container, Function, FunctionSpec, Protocol, Retry};
+use muster_api::{Container, ErrorCode, Function, FunctionSpec, Protocol, Retry};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -187,7 +186,7 @@ impl FunctionFields {
 pub(super) fn check_revision(expected: Option<&str>, current: &str) -> Result<(), Refusal> {
     match expected {
         Some(expected) if expected != current => Err(Refusal::new(
-            StatusCode::PRECONDITION_FAILED,
+            ErrorCode::PreconditionFailed,
             format!("`RevisionId` is `{current}` now: read it again"),
         )),
         _ => Ok(()),

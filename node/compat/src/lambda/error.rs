@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
-use http::header::RETRY_AFTER;
+use muster_api::ErrorCode;
 use serde_json::json;
 
 use crate::client::Refusal;
@@ -19,15 +19,15 @@ impl Error {
         Error { name, refusal }
     }
 
-    pub(super) fn denied(name: &'static str, detail: impl ToString) -> Self {
-        Error::named(name, Refusal::new(StatusCode::FORBIDDEN, detail))
+    pub(super) fn denied(name: &'static str, code: ErrorCode, detail: impl ToString) -> Self {
+        Error::named(name, Refusal::new(code, detail).with_status(StatusCode::FORBIDDEN))
     }
 }
 
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         let name = match refusal.status.as_u16() {
-            401 => return Error::denied("UnrecognizedClientException", refusal.detail),
+            401 => return Error::denied("UnrecognizedClientException", refusal.code, refusal.detail),
             403 => "AccessDeniedException",
             404 => "ResourceNotFoundException",
             409 => "ResourceConflictException",
@@ -43,26 +43,23 @@ impl From<Refusal> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let Refusal { status, detail, mut retry_after, .. } = self.refusal;
-        let mut body =
-            json!({ "Type": if status.is_server_error() { "Service" } else { "User" }, "Message": detail });
-        if status == StatusCode::TOO_MANY_REQUESTS {
-            body["Reason"] = json!(throttle_reason(&detail));
-            retry_after.get_or_insert(1.into());
+        let Error { name, mut refusal } = self;
+        let kind = if refusal.status.is_server_error() { "Service" } else { "User" };
+        let mut body = json!({ "Type": kind, "Message": refusal.detail });
+        if refusal.status == StatusCode::TOO_MANY_REQUESTS {
+            body["Reason"] = json!(throttle_reason(refusal.code));
+            refusal.retry_after.get_or_insert(1.into());
         }
-        let mut response = (status, [("x-amzn-errortype", self.name)], Json(body)).into_response();
-        response.headers_mut().extend(retry_after.map(|seconds| (RETRY_AFTER, seconds)));
-        response
+        refusal.respond_with(([("x-amzn-errortype", name)], Json(body)))
     }
 }
 
-/// Clients only show the reason, so a guess from the text does no harm.
-fn throttle_reason(detail: &str) -> &'static str {
-    if detail.contains("function") && detail.contains("`in_flight`") {
-        "ReservedFunctionConcurrentInvocationLimitExceeded"
-    } else if detail.contains("second") || detail.contains("minute") {
-        "CallerRateLimitExceeded"
-    } else {
-        "ConcurrentInvocationLimitExceeded"
+fn throttle_reason(code: ErrorCode) -> &'static str {
+    match code {
+        ErrorCode::FunctionConcurrencyLimited => "ReservedFunctionConcurrentInvocationLimitExceeded",
+        ErrorCode::RateLimited | ErrorCode::BudgetThrottled | ErrorCode::TooManyChanges => {
+            "CallerRateLimitExceeded"
+        }
+        _ => "ConcurrentInvocationLimitExceeded",
     }
 }

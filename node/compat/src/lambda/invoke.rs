@@ -16,7 +16,7 @@ use futures_util::{FutureExt, StreamExt, future};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use jiff::Timestamp;
-use muster_api::{InvocationState, headers};
+use muster_api::{ErrorCode, InvocationState, headers};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::timeout;
@@ -74,7 +74,7 @@ pub(super) async fn invoke(call: &Call, target: &Target) -> Result<Response, Err
 pub(super) async fn event(call: &Call, target: &Target) -> Result<Response, Error> {
     if call.body.len() > EVENT_MAX_BYTES {
         let detail = format!("an event must have at most {EVENT_MAX_BYTES} bytes");
-        return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, detail).into());
+        return Err(Refusal::new(ErrorCode::BodyTooLarge, detail).into());
     }
     let answer =
         call.client.forward(with_idempotency_key(call, request(call, "async-function", target)?)).await;
@@ -271,7 +271,7 @@ mod tests {
         for status in [400, 429, 502, 503, 504] {
             let refusal = |state| Refusal {
                 invocation_state: Some(state),
-                ..Refusal::new(status.try_into().unwrap(), "")
+                ..Refusal::new(ErrorCode::general(status), "")
             };
             assert!(
                 failure(refusal(InvocationState::Started)).is_ok()

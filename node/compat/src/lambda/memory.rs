@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
-use http::StatusCode;
+use muster_api::ErrorCode;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
@@ -63,14 +63,14 @@ impl Memory {
         let (mut chunks, began) = (body.into_data_stream(), Instant::now());
         loop {
             let end = began + READ_LIMIT + Duration::from_secs((read.body.len() / RATE_MIN_BYTES) as u64);
-            let slow = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body arrived too slowly");
+            let slow = |_| Refusal::new(ErrorCode::RequestTooSlow, "the body arrived too slowly");
             let Some(chunk) = timeout_at(end, chunks.next()).await.map_err(slow)? else {
                 return Ok(Bytes::from_owner(read));
             };
             let chunk = chunk.map_err(|_| Refusal::invalid("the body is incomplete"))?;
             if read.body.len() + chunk.len() > max_bytes {
                 let detail = format!("a request for this operation must have at most {max_bytes} bytes");
-                return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
+                return Err(Refusal::new(ErrorCode::BodyTooLarge, detail));
             }
             read.append(&chunk)?;
         }
@@ -84,7 +84,7 @@ impl TrackedBody {
             let own = used.get(&self.sender).unwrap_or(&0) + chunk.len();
             if own > SENDER_MAX_BYTES || used.values().sum::<usize>() + chunk.len() > NODE_MAX_BYTES {
                 let detail = "too many large requests are in this node's memory: try again";
-                return Err(Refusal::new(StatusCode::TOO_MANY_REQUESTS, detail));
+                return Err(Refusal::new(ErrorCode::Overloaded, detail));
             }
             used.insert(self.sender.clone(), own);
             self.counted += chunk.len();

@@ -36,6 +36,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use data_encoding::HEXLOWER;
 use http::{HeaderValue, StatusCode};
+use muster_api::ErrorCode;
 use percent_encoding::percent_decode_str;
 use ring::rand::{self, SystemRandom};
 use serde_json::json;
@@ -98,7 +99,10 @@ async fn dispatch(call: Call) -> Result<Response, Error> {
             "Muster does not have the operation `{method} {}`: see docs/guides/from-lambda.md",
             uri.path()
         );
-        Error::named("UnknownOperationException", Refusal::invalid(detail))
+        Error::named(
+            "UnknownOperationException",
+            Refusal::new(ErrorCode::NoPath, detail).with_status(StatusCode::BAD_REQUEST),
+        )
     };
     let (target, rest) = match (method.as_str(), &path[..]) {
         ("GET", ["functions"]) => return Ok(ok(functions::list(&call).await?)),

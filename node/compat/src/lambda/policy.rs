@@ -1,6 +1,6 @@
 //! Resource policies. They are stored and returned, and permit nothing: grants and the `AuthType` of a URL decide.
 
-use http::StatusCode;
+use muster_api::ErrorCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -55,7 +55,7 @@ pub(super) async fn add(call: &Call, target: &Target) -> Result<Value, Error> {
         if statements.iter().any(|known| known["Sid"] == *id) {
             // Terraform looks for these words.
             let detail = format!("The statement id ({id}) provided already exists.");
-            return Err(Refusal::new(StatusCode::CONFLICT, detail));
+            return Err(Refusal::new(ErrorCode::AlreadyExists, detail));
         }
         statements.push(statement.clone());
         Ok(())

@@ -1,8 +1,7 @@
 //! Function URLs. Every function and alias has a URL; its configuration decides who may call it.
 
-use http::StatusCode;
 use jiff::Timestamp;
-use muster_api::Cors;
+use muster_api::{Cors, ErrorCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -69,7 +68,7 @@ pub(super) async fn put(call: &Call, target: &Target, is_new: bool) -> Result<Va
         match (is_configured(view, alias), is_new) {
             (true, true) => {
                 let detail = format!("`{}` has a URL configuration already", target.called());
-                return Err(Refusal::new(StatusCode::CONFLICT, detail));
+                return Err(Refusal::new(ErrorCode::AlreadyExists, detail));
             }
             (false, false) => return Err(missing(target)),
             _ => {}

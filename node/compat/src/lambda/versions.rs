@@ -1,7 +1,7 @@
 //! Published versions. They have Muster's numbers, so the changes between two of them leave gaps.
 
 use http::StatusCode;
-use muster_api::{Function, FunctionSpec, Version};
+use muster_api::{ErrorCode, Function, FunctionSpec, Version};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -39,16 +39,16 @@ pub(super) fn is_unlisted(spec: &FunctionSpec) -> bool {
 pub(super) async fn qualified(call: &Call, view: &View, target: &Target) -> Result<Function, Refusal> {
     let Some(qualifier) = &target.qualifier else { return Ok(view.function.clone()) };
     let missing =
-        |what| call.not_found(target, Refusal::missing(format!("there is no {what} `{qualifier}`")));
+        |code, what| call.not_found(target, Refusal::new(code, format!("there is no {what} `{qualifier}`")));
     let number = match qualifier.parse::<u64>() {
         Ok(number) => number.to_string(),
-        Err(_) => aliases::primary(view, qualifier).ok_or_else(|| missing("alias"))?,
+        Err(_) => aliases::primary(view, qualifier).ok_or_else(|| missing(ErrorCode::NoAlias, "alias"))?,
     };
     if number == LATEST {
         return Ok(view.function.clone());
     }
     let found = kept(call, view).await?.into_iter().find(|kept| kept.version.to_string() == number);
-    found.ok_or_else(|| missing("version"))
+    found.ok_or_else(|| missing(ErrorCode::NoVersion, "version"))
 }
 
 /// The versions that the caller may see, oldest first, each with the description with which it was published.
@@ -133,7 +133,9 @@ pub(super) async fn delete(call: &Call, target: &Target, qualifier: &str) -> Res
     let number = qualifier.parse::<u64>().map_err(only_numbers)?;
     match call.client.delete(&function_path(&target.name, &format!("/versions/{number}"))).await {
         // Terraform repeats a request after a conflict, but this one lasts until the caller resolves it.
-        Err(refusal) if refusal.status == StatusCode::CONFLICT => Err(Refusal::invalid(refusal.detail)),
+        Err(refusal) if refusal.status == StatusCode::CONFLICT => {
+            Err(refusal.with_status(StatusCode::BAD_REQUEST))
+        }
         deleted => deleted.map_err(|refusal| call.not_found(target, refusal)),
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use http::{Method, StatusCode};
-use muster_api::{Alias, EditFunction, Function, FunctionSettings, Provisioning, PutAlias, Settings};
+use muster_api::{
+    Alias, EditFunction, ErrorCode, Function, FunctionSettings, Provisioning, PutAlias, Settings,
+};
 
 use super::call::{Call, LATEST, Target};
 use crate::client::{Refusal, encode, function_path, read};
@@ -77,7 +79,7 @@ impl View {
                 Err(refusal) => return Err(refusal),
             }
         }
-        Err(Refusal::new(StatusCode::CONFLICT, format!("others keep changing `{}`: try again", target.name)))
+        Err(Refusal::new(ErrorCode::Stale, format!("others keep changing `{}`: try again", target.name)))
     }
 
     /// The settings of a version or an alias, or of the function for `None`.

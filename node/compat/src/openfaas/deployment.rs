@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use jiff::SignedDuration;
 use muster_api::{Function, FunctionSpec, Retry, Scaling, Schedule};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -148,7 +147,11 @@ fn schedule(annotations: &StringMap) -> Result<Option<Schedule>, Refusal> {
     let Some(text) = annotations.get("schedule").filter(|_| is_cron) else { return Ok(None) };
     let zoned = text.trim_start_matches("CRON_").strip_prefix("TZ=").and_then(|rest| rest.split_once(' '));
     let (time_zone, pattern) = zoned.unwrap_or(("UTC", text));
-    let aligned = pattern.strip_prefix("@every ").and_then(millis).and_then(every);
+    // Go has no days. With them it is an interval of Muster, which ignores the time zone.
+    let has_days =
+        |period: &str| period.split(|c: char| !c.is_alphabetic()).any(|unit| unit.starts_with(['d', 'D']));
+    let aligned =
+        pattern.strip_prefix("@every ").filter(|period| !has_days(period)).and_then(millis).and_then(every);
     let cron = aligned.unwrap_or_else(|| pattern.replace("@midnight", "@daily"));
     let schedule = json!({ "name": CRON, "cron": cron, "time_zone": time_zone, "overlap": "allow" });
     serde_json::from_value(schedule).map_err(Refusal::internal)
@@ -183,8 +186,7 @@ fn switch(text: &str) -> Option<bool> {
 
 /// A duration as Go writes it, such as `1m30s`, or a number of seconds.
 fn millis(text: &str) -> Option<u64> {
-    let duration = number(text).map(SignedDuration::from_secs).or_else(|| text.parse().ok())?;
-    duration.as_millis().try_into().ok()
+    muster_quantity::duration::parse_ms(text).ok()
 }
 
 /// A quantity as Kubernetes writes it, such as `64Mi` or `100m`.
@@ -266,6 +268,7 @@ mod tests {
             (json!({ "envVars": { "max_inflight": "2" } }), "/concurrency", json!(2)),
             (cron("@every 5m"), "/schedules/0/cron", json!("*/5 * * * *")),
             (cron("@every 7m"), "/schedules/0/cron", json!("@every 7m")),
+            (cron("@every 1d"), "/schedules/0/cron", json!("@every 1d")),
             (cron("CRON_TZ=Asia/Tokyo 0 6 * * *"), "/schedules/0/time_zone", json!("Asia/Tokyo")),
         ] {
             let spec = json!(deployment(fields.clone()).new_spec().unwrap());

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{StatusCode, Uri};
 use jiff::Timestamp;
-use muster_api::{LogCursor, LogLine, NDJSON};
+use muster_api::{ErrorCode, LogCursor, LogLine, NDJSON};
 use serde_json::json;
 
 use super::namespace::{NAMESPACE, strip_namespace};
@@ -23,8 +23,10 @@ const LINE_BYTES: usize = 200;
 
 pub(super) async fn read(client: &Client, uri: &Uri) -> Result<Response, Refusal> {
     let get = |name| parameters(uri, name).next();
-    let invalid =
-        |name| Refusal::new(StatusCode::UNPROCESSABLE_ENTITY, format!("`{name}` is missing or invalid"));
+    let invalid = |name| {
+        Refusal::new(ErrorCode::InvalidQuery, format!("`{name}` is missing or invalid"))
+            .with_status(StatusCode::UNPROCESSABLE_ENTITY)
+    };
     let name = strip_namespace(&get("name").ok_or_else(|| invalid("name"))?)?.to_owned();
     let tail = get("tail").map_or(Ok(0), |tail| tail.parse::<i64>()).map_err(|_| invalid("tail"))?;
     let since =

@@ -14,9 +14,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use axum::{Json, Router};
 use data_encoding::BASE64;
-use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use http::header::WWW_AUTHENTICATE;
 use http::{HeaderValue, Method, StatusCode};
-use muster_api::{Function, Usage};
+use muster_api::{ErrorCode, Function, Usage};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -41,11 +41,10 @@ pub(crate) fn router(backend: Arc<dyn Backend>) -> Router {
 async fn answer(State(backend): State<Arc<dyn Backend>>, request: Request) -> Response {
     let agent = request.headers().get("user-agent").map_or(&b""[..], HeaderValue::as_bytes);
     let is_browser = request.headers().contains_key(FETCH_SITE) || agent.starts_with(b"Mozilla/");
-    dispatch(backend, request).await.unwrap_or_else(|Refusal { status, detail, retry_after, .. }| {
-        let is_unknown = status == StatusCode::UNAUTHORIZED;
-        let mut response =
-            (status, if is_unknown { "invalid credentials".into() } else { detail }).into_response();
-        response.headers_mut().extend(retry_after.map(|seconds| (RETRY_AFTER, seconds)));
+    dispatch(backend, request).await.unwrap_or_else(|refusal| {
+        let is_unknown = refusal.status == StatusCode::UNAUTHORIZED;
+        let text = if is_unknown { "invalid credentials" } else { &refusal.detail };
+        let mut response = refusal.respond_with(text.to_owned());
         // A browser would ask for the key, and send it with the requests of any function's pages.
         if is_unknown && !is_browser {
             response
@@ -65,7 +64,7 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
     // Every account may read this. So it also checks the key, before the body is read.
     let secrets: Vec<muster_api::Secret> = client.get("/v1/secrets").await?;
     let body = timeout(BODY_LIMIT, to_bytes(body, BODY_MAX_BYTES)).await;
-    let body = body.map_err(|_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body arrived too slowly"))?;
+    let body = body.map_err(|_| Refusal::new(ErrorCode::RequestTooSlow, "the body arrived too slowly"))?;
     let body = body.map_err(|_| Refusal::invalid("the body is incomplete, or larger than 256 KiB"))?;
     let fields: RequestFields = parse(&body)?;
     parameters(&head.uri, "namespace")
@@ -144,10 +143,13 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
             let detail = format!(
                 "Muster has only the namespace `{NAMESPACE}`: use accounts and grants to separate teams"
             );
-            return Err(Refusal::new(StatusCode::NOT_IMPLEMENTED, detail));
+            return Err(Refusal::new(ErrorCode::NotImplemented, detail));
         }
         (method, _) => {
-            return Err(Refusal::missing(format!("there is no operation `{method} {}`", head.uri.path())));
+            return Err(Refusal::new(
+                ErrorCode::NoPath,
+                format!("there is no operation `{method} {}`", head.uri.path()),
+            ));
         }
     })
 }
@@ -200,9 +202,9 @@ async fn change_secret(
         // Not 204, which faas-cli takes for an error.
         ("DELETE", _) => client.delete(&format!("{path}?force")).await.map(|()| StatusCode::OK),
         ("POST", true) => {
-            Err(Refusal::new(StatusCode::CONFLICT, format!("the secret `{name}` already exists")))
+            Err(Refusal::new(ErrorCode::AlreadyExists, format!("the secret `{name}` already exists")))
         }
-        ("PUT", false) => Err(Refusal::missing(format!("there is no secret `{name}`"))),
+        ("PUT", false) => Err(Refusal::new(ErrorCode::NoSecret, format!("there is no secret `{name}`"))),
         _ => {
             let value = match fields.raw_value.filter(|raw| !raw.is_empty()) {
                 Some(raw) => {

@@ -1,13 +1,11 @@
 //! Nodes at other addresses than the committed ones.
 
-use std::time::Duration;
-
 use muster_consensus::Hints;
 use muster_core::ids::NodeId;
+use muster_testing::wait::{done, holds};
 
-use super::harness::Cluster;
+use super::harness::{Cluster, scenario};
 
-#[tokio::test(flavor = "multi_thread")]
 async fn members_find_each_other_after_all_addresses_have_changed() {
     let mut cluster = Cluster::start(3).await;
     cluster.created(cluster.node(1), "before").await;
@@ -33,16 +31,19 @@ async fn members_find_each_other_after_all_addresses_have_changed() {
     let committed = || {
         cluster.nodes().all(|node| {
             let members = node.status().members;
-            (1..).zip(&new).all(|(id, member)| members[&NodeId(id)].member == *member)
+            (1..)
+                .zip(&new)
+                .all(|(id, member)| members.get(&NodeId(id)).is_some_and(|known| known.member == *member))
         })
     };
-    cluster.eventually("the new addresses are committed", committed).await;
+    holds(committed).await;
     tasks.into_iter().for_each(|task| task.abort());
     cluster.created(cluster.node(2), "after").await;
     cluster.converged().await;
     assert!(cluster.node(3).with_state(|state| state.accounts.get("before").is_some()));
     cluster.stop().await;
 }
+scenario!(members_find_each_other_after_all_addresses_have_changed);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_copy_of_another_nodes_data_stops() {
@@ -52,9 +53,8 @@ async fn a_node_with_a_copy_of_another_nodes_data_stops() {
     let node = cluster.node(3);
     tokio::select! {
         () = node.update_address(copy) => panic!("its address replaced that of the original"),
-        reason = node.stopped() => {
+        reason = done(node.stopped()) => {
             assert!(reason.contains("runs as node 3 at node-3:1") && reason.contains("is a copy"), "{reason}");
         }
-        () = tokio::time::sleep(Duration::from_secs(30)) => panic!("it did not detect the other process"),
     }
 }

@@ -1,4 +1,4 @@
-//! Runs several consensus nodes in one process, with real stores and a network in memory.
+//! Runs several consensus nodes in one process, with a network in memory.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use muster_consensus::{
     CallAnswer, CallError, Config, Consensus, Identity, Member, ProposeError, RPC_PREFIX, ReadError,
@@ -16,11 +17,30 @@ use muster_core::ids::{AccountName, NodeId, StoreId};
 use muster_core::version::Range;
 use muster_core::{Command, Rejection, ledger};
 use muster_storage::{Memory, Options, Store, StoreError};
+use muster_testing::wait::until;
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, timeout_at};
 
-const DEADLINE: Duration = Duration::from_secs(30);
+/// Runs an async function as two tests, which differ in their clock and their stores.
+macro_rules! scenario {
+    ($name:ident) => {
+        mod $name {
+            #[tokio::test(start_paused = true)]
+            async fn in_virtual_time() {
+                super::$name().await;
+            }
+
+            #[tokio::test(flavor = "multi_thread")]
+            #[ignore = "left to .ci/full: elections and leases in real time"]
+            async fn on_disk() {
+                super::$name().await;
+            }
+        }
+    };
+}
+pub(crate) use scenario;
 
 pub(crate) struct Cluster {
     config: Config,
@@ -71,26 +91,27 @@ impl Cluster {
         Self::start_with(nodes, |_| {}).await
     }
 
+    /// The stores are on disk in a multi-threaded runtime. Otherwise they are in memory, so the clock may be paused.
     pub(crate) async fn start_with(nodes: u64, configure: impl FnOnce(&mut Config)) -> Self {
         // Longer than the defaults, because debug builds are slow and several tests run at the same time.
         let mut config =
             Config { heartbeat_ms: 100, election_min_ms: 300, election_max_ms: 600, ..Config::default() };
         configure(&mut config);
-        Self::start_on(nodes, config, BTreeMap::new()).await
+        Self::start_on(nodes, config).await
     }
 
     /// With the default settings and stores in memory, which work in virtual time.
     pub(crate) async fn start_in_memory(nodes: u64) -> Self {
-        Self::start_on(nodes, Config::default(), (1..=nodes).map(|id| (id, Memory::new())).collect()).await
+        Self::start_on(nodes, Config::default()).await
     }
 
-    async fn start_on(nodes: u64, config: Config, disks: BTreeMap<u64, Memory>) -> Self {
+    async fn start_on(nodes: u64, config: Config) -> Self {
         let mut cluster = Cluster {
             config,
             releases: BTreeMap::new(),
             members: BTreeMap::new(),
             dirs: BTreeMap::new(),
-            disks,
+            disks: BTreeMap::new(),
             running: BTreeMap::new(),
             originals: Vec::new(),
             network: Network::default(),
@@ -98,7 +119,11 @@ impl Cluster {
         for id in 1..=nodes {
             let peer = format!("node-{id}:1");
             cluster.members.insert(NodeId(id), Member { http: peer.clone(), peer });
-            cluster.dirs.insert(id, tempfile::tempdir().unwrap());
+            if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+                cluster.dirs.insert(id, tempfile::tempdir().unwrap());
+            } else {
+                cluster.disks.insert(id, Memory::new());
+            }
         }
         for id in 1..=nodes {
             cluster.bring_up(id).await;
@@ -118,17 +143,14 @@ impl Cluster {
         if let Some(disk) = self.disks.get(&id) {
             return Store::in_memory(disk).unwrap();
         }
-        let deadline = Instant::now() + DEADLINE;
-        loop {
+        let open = || async {
             match Store::open(self.dirs[&id].path(), Options::default()) {
-                Ok(store) => return store,
                 // Tasks of the stopped node may still use the store for a moment.
-                Err(StoreError::InUse { .. }) if Instant::now() < deadline => {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-                Err(error) => panic!("cannot open the store: {error}"),
+                Err(error @ StoreError::InUse { .. }) => Err(error.into()),
+                other => Ok(other.unwrap()),
             }
-        }
+        };
+        until("the store opens", open).await.unwrap()
     }
 
     pub(crate) async fn bring_up(&mut self, id: u64) {
@@ -194,7 +216,7 @@ impl Cluster {
             let first = leaders.next()??;
             (self.running.contains_key(&first) && leaders.all(|other| other == Some(first))).then_some(first)
         };
-        self.found("all agree on a leader", agreed).await
+        until("all agree on a leader", || async { agreed().context("they do not") }).await.unwrap()
     }
 
     /// A running node that does not lead.
@@ -232,12 +254,12 @@ impl Cluster {
             self.caught_up(node).await;
         }
         // Each state is read once, because a new leader may append an entry at any time.
-        let same = || {
+        let same = || async {
             let states: Vec<_> = self.nodes().map(Consensus::state).collect();
             let equal = states.windows(2).all(|pair| pair[0].applied_index() == pair[1].applied_index());
-            equal.then_some(states)
+            equal.then_some(states).context("they differ")
         };
-        let states = self.found("all nodes have applied the same index", same).await;
+        let states = until("all nodes have applied the same index", same).await.unwrap();
         assert!(
             states.windows(2).all(|pair| pair[0].state == pair[1].state),
             "replicas differ at the same index"
@@ -248,40 +270,25 @@ impl Cluster {
 
     /// Waits until a node has applied everything that was acknowledged. Retries after an election.
     pub(crate) async fn caught_up(&self, node: &Consensus) {
-        let deadline = Instant::now() + DEADLINE;
-        while let Err(error) = node.linearize().await {
-            assert!(matches!(error, ReadError::NoQuorum) && Instant::now() < deadline, "{error}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let read = || async {
+            match node.linearize().await {
+                Err(error @ ReadError::NoQuorum) => Err(error.into()),
+                other => Ok(other),
+            }
+        };
+        until("the node has caught up", read).await.unwrap().unwrap();
     }
 
     /// Creates an account. Retries after an election, also if the first attempt may have succeeded.
     pub(crate) async fn created(&self, node: &Consensus, name: &str) {
-        let deadline = Instant::now() + DEADLINE;
-        loop {
+        let write = || async {
             match node.propose(create(name)).await {
-                Ok(Ok(_) | Err(Rejection::Exists { .. })) => return,
-                Err(ProposeError::NoLeader | ProposeError::Unknown) if Instant::now() < deadline => {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
+                Ok(Ok(_) | Err(Rejection::Exists { .. })) => Ok(()),
+                Err(error @ (ProposeError::NoLeader | ProposeError::Unknown)) => Err(error.into()),
                 other => panic!("{name}: {other:?}"),
             }
-        }
-    }
-
-    pub(crate) async fn eventually(&self, what: &str, condition: impl Fn() -> bool) {
-        self.found(what, || condition().then_some(())).await;
-    }
-
-    async fn found<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
-        let deadline = Instant::now() + DEADLINE;
-        loop {
-            if let Some(found) = look() {
-                return found;
-            }
-            assert!(Instant::now() < deadline, "not within {DEADLINE:?}: {what}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        };
+        until(&format!("`{name}` is created"), write).await.unwrap();
     }
 
     pub(crate) async fn stop(mut self) {
@@ -290,6 +297,21 @@ impl Cluster {
             self.take_down(id).await;
         }
     }
+}
+
+/// Creates accounts until `condition` holds for their number, and returns that number. Waiting is not enough, because
+/// openraft starts a delayed snapshot only with the next entry.
+pub(crate) async fn write_until(node: &Consensus, what: &str, condition: impl Fn(usize) -> bool) -> usize {
+    let (mut written, condition) = (0, &condition);
+    let write = || {
+        written += 1;
+        async move {
+            node.propose(create(&format!("a{written}"))).await.unwrap().unwrap();
+            ensure!(condition(written), "not after {written} entries");
+            Ok(written)
+        }
+    };
+    until(what, write).await.unwrap()
 }
 
 /// Gives the cluster an id and a version.

@@ -8,6 +8,7 @@ use muster_core::calls::{self, Worker};
 use muster_core::ids::{FunctionName, Generation, Incarnation, InstanceId, NodeId};
 use muster_core::instances::{self, LaunchCause, Trigger};
 use muster_core::version::{self, Version};
+use muster_testing::wait::holds;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -182,9 +183,9 @@ async fn every_node_sees_a_learner_stop_and_return() {
     let all_see = |silent: &[NodeId]| views.iter().all(|view| view.borrow().iter().eq(silent));
     cluster.take_down(LEARNER).await;
     let began = Instant::now();
-    cluster.eventually("the learner is silent", || all_see(&[NodeId(LEARNER)])).await;
+    holds(|| all_see(&[NodeId(LEARNER)])).await;
     assert!(began.elapsed() < SECOND * 2, "before it is down");
     cluster.bring_up(LEARNER).await;
     timeout(SECOND / 4, cluster.node(LEARNER).linearize()).await.unwrap().unwrap();
-    cluster.eventually("the learner responds", || all_see(&[])).await;
+    holds(|| all_see(&[])).await;
 }

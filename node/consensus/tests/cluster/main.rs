@@ -1,4 +1,4 @@
-//! Tests of a Raft group of three nodes in one process, with real stores.
+//! Tests of a Raft group of three nodes in one process.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -8,14 +8,14 @@ mod learners;
 mod storage_suite;
 mod versions;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use harness::{Cluster, account, create};
+use harness::{Cluster, account, create, scenario, write_until};
 use muster_consensus::{Consensus, TransferError};
 use muster_core::Rejection;
 use muster_core::ids::NodeId;
+use muster_testing::wait::{done, holds, until};
 
-#[tokio::test(flavor = "multi_thread")]
 async fn every_node_accepts_writes_and_reads_its_own_writes() {
     let cluster = Cluster::start(3).await;
     for (index, node) in cluster.nodes().enumerate() {
@@ -32,8 +32,8 @@ async fn every_node_accepts_writes_and_reads_its_own_writes() {
     }
     cluster.stop().await;
 }
+scenario!(every_node_accepts_writes_and_reads_its_own_writes);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_command_is_an_answer_and_not_an_error() {
     let cluster = Cluster::start(3).await;
     for node in cluster.nodes() {
@@ -44,8 +44,8 @@ async fn a_rejected_command_is_an_answer_and_not_an_error() {
     assert!(matches!(answer, Err(Rejection::Exists { .. })), "{answer:?}");
     cluster.stop().await;
 }
+scenario!(a_rejected_command_is_an_answer_and_not_an_error);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writes_on_all_nodes_are_applied_once() {
     let cluster = Cluster::start(3).await;
     let mut writers = Vec::new();
@@ -66,6 +66,7 @@ async fn concurrent_writes_on_all_nodes_are_applied_once() {
     }
     cluster.stop().await;
 }
+scenario!(concurrent_writes_on_all_nodes_are_applied_once);
 
 /// The number of usage rows in a command of nearly the maximum size.
 const LARGEST_ROWS: usize = 340;
@@ -83,7 +84,6 @@ fn may_be_an_election(error: &TransferError) -> bool {
     matches!(error, NotLeader | InProgress | Behind(_) | NotElected(_) | Unreachable)
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn the_leadership_can_be_transferred_during_writes() {
     let cluster = Cluster::start(3).await;
     let mut writers = Vec::new();
@@ -127,8 +127,8 @@ async fn the_leadership_can_be_transferred_during_writes() {
     }
     cluster.stop().await;
 }
+scenario!(the_leadership_can_be_transferred_during_writes);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn writes_resume_after_the_leader_has_stopped_and_it_catches_up_later() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes().next().unwrap().propose(create("before")).await.unwrap().unwrap();
@@ -145,8 +145,8 @@ async fn writes_resume_after_the_leader_has_stopped_and_it_catches_up_later() {
     returned.propose(create("after")).await.unwrap().unwrap();
     cluster.stop().await;
 }
+scenario!(writes_resume_after_the_leader_has_stopped_and_it_catches_up_later);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn all_data_survives_a_restart_of_all_nodes() {
     let mut cluster = Cluster::start(3).await;
     for index in 0..50 {
@@ -164,8 +164,8 @@ async fn all_data_survives_a_restart_of_all_nodes() {
     cluster.converged().await;
     cluster.stop().await;
 }
+scenario!(all_data_survives_a_restart_of_all_nodes);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_node_catches_up_by_snapshot_if_the_log_was_purged() {
     let mut cluster = Cluster::start_with(3, |config| {
         config.snapshot_after_entries = 50;
@@ -178,24 +178,17 @@ async fn a_node_catches_up_by_snapshot_if_the_log_was_purged() {
     let writer = cluster.nodes().next().unwrap().clone();
     let leader = cluster.leader().await;
     let is_purged = || cluster.node(leader).log_metrics().purged.is_some_and(|purged| purged.index > 50);
-    let deadline = Instant::now() + Duration::from_secs(60);
-    let mut written = 0;
-    // Writes until the log is purged, because openraft starts a delayed snapshot only with the next entry.
-    while written < 200 || !is_purged() {
-        writer.propose(create(&format!("n{written}"))).await.unwrap().unwrap();
-        written += 1;
-        assert!(Instant::now() < deadline, "after {written} entries the log is not purged");
-    }
+    let written = write_until(&writer, "the log is purged", |written| written >= 200 && is_purged()).await;
     cluster.bring_up(stopped).await;
     cluster.converged().await;
     let returned = cluster.node(stopped);
     assert_eq!(returned.with_state(|state| state.accounts.iter().count()), written);
-    cluster.eventually("it has installed a snapshot", || returned.log_metrics().snapshot.is_some()).await;
+    holds(|| returned.log_metrics().snapshot.is_some()).await;
     cluster.stop().await;
 }
+scenario!(a_node_catches_up_by_snapshot_if_the_log_was_purged);
 
 /// One entry takes longer than openraft waits for a response, and a batch takes seconds.
-#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_with_a_slow_network_catches_up_with_large_entries() {
     const BYTES_PER_MS: u64 = 300;
     let mut cluster = Cluster::start(3).await;
@@ -215,9 +208,9 @@ async fn a_follower_with_a_slow_network_catches_up_with_large_entries() {
     cluster.created(cluster.node(leader), "after").await;
     cluster.stop().await;
 }
+scenario!(a_follower_with_a_slow_network_catches_up_with_large_entries);
 
 /// Otherwise its term would rise, and it would depose the leader when it returns.
-#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_without_a_quorum_starts_no_election() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -227,14 +220,14 @@ async fn a_follower_without_a_quorum_starts_no_election() {
     cluster.take_down(leader).await;
     let term = cluster.node(alone).status().term;
     // That takes longer than an election timeout.
-    cluster.eventually("the lease has expired", || !cluster.node(alone).holds_lease()).await;
+    holds(|| !cluster.node(alone).holds_lease()).await;
     assert_eq!(cluster.node(alone).status().term, term);
     cluster.bring_up(other).await;
     cluster.created(cluster.node(alone), "elected").await;
     cluster.stop().await;
 }
+scenario!(a_follower_without_a_quorum_starts_no_election);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_nothing_is_acknowledged() {
     let mut cluster = Cluster::start_with(3, |config| {
         config.propose_timeout_ms = 1_000;
@@ -247,24 +240,24 @@ async fn without_a_quorum_nothing_is_acknowledged() {
     let node = cluster.node(1).clone();
     node.propose(create("without-quorum")).await.unwrap_err();
     node.linearize().await.unwrap_err();
-    cluster.eventually("the node knows that it has no quorum", || !node.has_quorum()).await;
+    holds(|| !node.has_quorum()).await;
     cluster.bring_up(2).await;
-    cluster.eventually("the node has a quorum again", || node.has_quorum()).await;
+    holds(|| node.has_quorum()).await;
     cluster.created(&node, "with-quorum").await;
     cluster.stop().await;
 }
+scenario!(without_a_quorum_nothing_is_acknowledged);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_is_too_large_is_refused() {
     let cluster = Cluster::start(1).await;
     let error = cluster.node(1).propose(harness::usage(1_000)).await.unwrap_err();
     assert!(error.to_string().contains("bytes"), "{error}");
     cluster.node(1).propose(create("small")).await.unwrap().unwrap();
     assert!(account("small").as_str() == "small");
-    tokio::time::timeout(Duration::from_secs(10), cluster.stop()).await.unwrap();
+    done(cluster.stop()).await;
 }
+scenario!(a_command_that_is_too_large_is_refused);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_restarts_serves_no_stale_reads() {
     let mut cluster = Cluster::start(3).await;
     for round in 0..5 {
@@ -284,15 +277,15 @@ async fn a_leader_that_restarts_serves_no_stale_reads() {
     }
     cluster.stop().await;
 }
+scenario!(a_leader_that_restarts_serves_no_stale_reads);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_revocation_waits_for_all_nodes_or_until_their_leases_expire() {
     let cluster = Cluster::start_with(3, |config| {
         config.quorum_fresh_ms = 1_000;
         config.permission_lease_ms = 20_000;
     })
     .await;
-    cluster.eventually("all hold leases", || cluster.nodes().all(Consensus::holds_lease)).await;
+    holds(|| cluster.nodes().all(Consensus::holds_lease)).await;
     let writer = cluster.follower().clone();
     writer.propose(create("any-change")).await.unwrap().unwrap();
     let index = writer.state().applied_index();
@@ -306,7 +299,7 @@ async fn a_revocation_waits_for_all_nodes_or_until_their_leases_expire() {
         config.read_timeout_ms = 1_000;
     })
     .await;
-    cluster.eventually("all hold leases", || cluster.nodes().all(Consensus::holds_lease)).await;
+    holds(|| cluster.nodes().all(Consensus::holds_lease)).await;
     let writer = cluster.node(cluster.leader().await).clone();
     let stopped = cluster.nodes().map(Consensus::node).find(|id| *id != writer.node()).unwrap().0;
     cluster.take_down(stopped).await;
@@ -315,29 +308,30 @@ async fn a_revocation_waits_for_all_nodes_or_until_their_leases_expire() {
     tokio::time::timeout(Duration::from_secs(10), writer.wait_for_revocations()).await.unwrap();
     let last = cluster.nodes().find(|node| node.node() != writer.node()).unwrap().node().0;
     cluster.take_down(last).await;
-    cluster.eventually("the lease expires without a quorum", || !writer.holds_lease()).await;
+    holds(|| !writer.holds_lease()).await;
     cluster.stop().await;
 }
+scenario!(a_revocation_waits_for_all_nodes_or_until_their_leases_expire);
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_one_task_stops_the_node() {
     let cluster = Cluster::start(3).await;
     let broken = cluster.follower().clone();
     let other = cluster.nodes().find(|node| node.node() != broken.node()).unwrap();
     cluster.make_panic(broken.node());
-    let end = Instant::now() + Duration::from_secs(30);
-    let reason = loop {
-        if let Ok(reason) = tokio::time::timeout(Duration::from_secs(1), broken.stopped()).await {
-            break reason;
+    let stopped = || async {
+        let reason = tokio::time::timeout(Duration::from_secs(1), broken.stopped()).await;
+        if reason.is_err() {
+            // The node panics only when it asks the leader, so it must not lead itself.
+            let _transferred_or_not = other.transfer_leadership(Some(other.node())).await;
         }
-        assert!(Instant::now() < end, "the node still runs");
-        // The node panics only when it asks the leader, so it must not lead itself.
-        let _transferred_or_not = other.transfer_leadership(Some(other.node())).await;
+        Ok(reason?)
     };
+    let reason = until("the node stops", stopped).await.unwrap();
     assert_eq!(reason, "one of its tasks panicked");
     other.propose(create("after-the-panic")).await.unwrap().unwrap();
     cluster.stop().await;
 }
+scenario!(a_panic_in_one_task_stops_the_node);
 
 #[tokio::test(start_paused = true)]
 async fn consecutive_writes_take_one_request_each_and_the_last_commit_follows_at_once() {

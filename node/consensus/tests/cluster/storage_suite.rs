@@ -33,6 +33,10 @@ impl StoreBuilder<TypeConfig, LogStore<TypeConfig>, Machine, Guard> for Builder 
 }
 
 #[test]
+#[ignore = "left to .ci/full: openraft's suite sleeps for 11 s"]
 fn openrafts_storage_suite_passes() {
-    Suite::test_all(Builder).expect("openraft's storage suite");
+    // Without optimization, the suite keeps many copies of the state machine on the stack.
+    let thread = std::thread::Builder::new().stack_size(16 << 20);
+    let suite = thread.spawn(|| Suite::test_all(Builder).expect("openraft's storage suite"));
+    suite.unwrap().join().unwrap();
 }

@@ -2,20 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::io::Cursor;
-use std::time::{Duration, Instant};
 
 use muster_consensus::{Member, RecoveryError, StartError, SurvivingData};
 use muster_core::ids::{Incarnation, NodeId};
 use muster_core::units::Timestamp;
 use muster_core::version::{self, Range, Support, Version};
 use muster_core::{Command, Entry, ProposalId};
+use muster_testing::wait::done;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{EntryPayload, LogId};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::harness::{Cluster, bootstrap, create};
+use crate::harness::{Cluster, bootstrap, create, scenario, write_until};
 
-const SOON: Duration = Duration::from_secs(30);
 /// The versions of two consecutive releases.
 const OLD: Range = Range { oldest: Version(1), newest: Version(1) };
 const NEW: Range = Range { oldest: Version(1), newest: Version(2) };
@@ -44,12 +43,11 @@ async fn with_an_old_node(snapshot_after_entries: u64) -> Cluster {
 }
 
 async fn stops_at_version_2(cluster: &Cluster, id: u64) {
-    let reason = tokio::time::timeout(SOON, cluster.node(id).stopped()).await.expect("it stops");
+    let reason = done(cluster.node(id).stopped()).await;
     assert!(reason.contains("at version 2") && reason.contains("supports only 1 to 1"), "{reason}");
     assert_eq!(cluster.node(id).version(), Version(1), "it has not applied the new version");
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_node_stops_at_a_version_that_it_does_not_support_and_continues_with_the_newer_release() {
     let mut cluster = with_an_old_node(20_000).await;
     cluster.node(1).propose(raise()).await.unwrap().unwrap();
@@ -63,22 +61,13 @@ async fn a_node_stops_at_a_version_that_it_does_not_support_and_continues_with_t
     assert_eq!(cluster.node(3).version(), Version(2));
     cluster.stop().await;
 }
+scenario!(a_node_stops_at_a_version_that_it_does_not_support_and_continues_with_the_newer_release);
 
-/// Waiting is not enough, because openraft starts a delayed snapshot only with the next entry.
-async fn write_until(cluster: &Cluster, what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    for turn in (0..).take_while(|_| !holds()) {
-        assert!(Instant::now() < deadline, "not after {turn} entries: {what}");
-        cluster.node(1).propose(create(&format!("a{turn}"))).await.unwrap().unwrap();
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_node_does_not_install_a_snapshot_of_a_version_that_it_does_not_support() {
     let mut cluster = with_an_old_node(50).await;
     cluster.take_down(3).await;
     cluster.node(1).propose(raise()).await.unwrap().unwrap();
-    write_until(&cluster, "the log is purged", || {
+    write_until(cluster.node(1), "the log is purged", |_| {
         cluster.nodes().all(|node| node.log_metrics().purged.is_some_and(|purged| purged.index > 60))
     })
     .await;
@@ -90,6 +79,7 @@ async fn a_node_does_not_install_a_snapshot_of_a_version_that_it_does_not_suppor
     cluster.converged().await;
     cluster.stop().await;
 }
+scenario!(a_node_does_not_install_a_snapshot_of_a_version_that_it_does_not_support);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_does_not_start_on_data_of_a_version_it_does_not_support() {
@@ -111,7 +101,7 @@ async fn a_node_does_not_start_on_data_of_a_version_it_does_not_support() {
     cluster.bring_up(1).await;
     cluster.leader().await;
     cluster.node(1).propose(raise()).await.unwrap().unwrap();
-    write_until(&cluster, "the new version is in a snapshot", || {
+    write_until(cluster.node(1), "the new version is in a snapshot", |_| {
         cluster.node(1).log_metrics().snapshot.is_some_and(|snapshot| snapshot.index > 20)
     })
     .await;
@@ -125,7 +115,6 @@ async fn a_node_does_not_start_on_data_of_a_version_it_does_not_support() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn the_leader_collects_the_supported_versions_and_distributes_them() {
     let mut cluster = with_an_old_node(20_000).await;
     let range = NEW;
@@ -142,7 +131,7 @@ async fn the_leader_collects_the_supported_versions_and_distributes_them() {
             }
         }
     };
-    let leader = tokio::time::timeout(SOON, distributed).await.expect("all nodes know what all support");
+    let leader = done(distributed).await;
     for node in cluster.nodes() {
         assert!(matches!(node.next_version(), version::Step::Held { .. }));
     }
@@ -153,6 +142,7 @@ async fn the_leader_collects_the_supported_versions_and_distributes_them() {
     assert_eq!(supports[&NodeId(stopped)], None, "an earlier answer of a stopped node does not count");
     cluster.stop().await;
 }
+scenario!(the_leader_collects_the_supported_versions_and_distributes_them);
 
 /// Log entries of a later release, with commands that this one does not know.
 #[derive(Clone, Debug, Serialize)]

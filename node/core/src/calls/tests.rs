@@ -108,6 +108,7 @@ fn rng(seed: u64) -> impl FnMut() -> u64 {
 
 /// Blocks save memory and change nothing else.
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn long_queues_behave_like_short_ones() {
     for seed in 0..4 {
         let (mut calls, mut rng, mut known) = (Calls::default(), rng(seed), Vec::new());

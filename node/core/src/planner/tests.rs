@@ -567,6 +567,7 @@ fn warm_secs(world: &mut World, secs: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn a_function_called_every_20_minutes_is_warm_only_around_the_20th_minute() {
     let mut world = called_every_20_minutes(5);
     for round in 0..3 {
@@ -584,6 +585,7 @@ fn a_function_called_every_20_minutes_is_warm_only_around_the_20th_minute() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn idle_times_survive_a_change_of_the_leader() {
     let mut world = called_every_20_minutes(6);
     call(&mut world);
@@ -631,6 +633,7 @@ fn idle_times_are_committed_regularly() {
 /// With an adaptive keep-alive, load that returns after some minutes finds all instances. With a fixed one, only the
 /// last instance is kept.
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn instances_are_kept_for_load_that_returns_regularly() {
     for (keep_alive, left) in [(KeepAlive::Adaptive, 5), (KeepAlive::Fixed(Millis::from_secs(600)), 1)] {
         let mut world = World::new(2);

@@ -134,6 +134,7 @@ fn a_published_version_stays_until_it_is_deleted() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn published_versions_are_limited() {
     let mut world = example().upgraded();
     for _ in 0..PUBLISHED_MAX {

@@ -78,7 +78,7 @@ pub(super) async fn invoke(
     if let Some(kind) = kind {
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     }
-    let response = visitor.ask(request).await?;
+    let response = visitor.client.ask(request).await?;
     let id = response.headers().get(muster_api::headers::INVOCATION_ID).and_then(|id| id.to_str().ok());
     Ok(Redirect::to(&format!("/ui/calls/{}", id.unwrap_or_default())))
 }

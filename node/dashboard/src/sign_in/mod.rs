@@ -111,7 +111,9 @@ async fn create_session(visitor: &Visitor) -> Result<Option<CreatedSession>, Fai
         return Ok(None);
     }
     match visitor.send_body(Method::POST, "/v1/sessions", Body::empty()).await {
-        Err(Failure::Problem(problem)) if problem.status == 429 || problem.status >= 500 => Ok(None),
+        Err(Failure::Problem(problem)) if problem.status == 429 || problem.status.is_server_error() => {
+            Ok(None)
+        }
         created => parse(&created?).map(Some),
     }
 }

@@ -37,12 +37,8 @@ async fn ask<T: DeserializeOwned>(
     extensions: Extensions,
     request: http::Result<Request<Body>>,
 ) -> Result<T, Failure> {
-    let mut request = request.map_err(Failure::bad_request)?;
-    *request.extensions_mut() = extensions;
-    let response = (dashboard.api)(request).await;
-    let status = response.status();
-    let body = read(response).await?;
-    if status.is_success() { parse(&body) } else { Err(Failure::of(status, &body)) }
+    let response = dashboard.client(extensions).ask(request.map_err(Failure::bad_request)?).await;
+    parse(&read(response.map_err(Failure::Problem)?).await?)
 }
 
 /// Where the provider sends the person back to.

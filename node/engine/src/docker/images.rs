@@ -7,10 +7,10 @@ use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
 use bollard::query_parameters::{RemoveImageOptionsBuilder, TagImageOptionsBuilder};
 use muster_core::functions::{ImageDigest, ImageRef, PinnedImage};
+use muster_registry::credentials::{self, DockerCredential};
 
 use super::DockerEngine;
 use super::api::{READ_DEADLINE, docker_status, within};
-use crate::credentials;
 use crate::error::EngineError;
 use crate::images::{PullFailure, WantedImage};
 use crate::instance::Progress;
@@ -72,6 +72,7 @@ impl DockerEngine {
                     None => self.default_registry().await?,
                 };
                 let found = credentials::find(file, &registry).await;
+                let found = found.map(|found| found.map(|credential| for_docker(credential, registry)));
                 let operation = "get the credentials for the registry";
                 found.map_err(|problem| EngineError::Refused {
                     operation,
@@ -189,6 +190,16 @@ fn not_allowed(wanted: &WantedImage) -> EngineError {
     EngineError::ImageNotAllowed { image: wanted.image.to_string(), account: wanted.account.clone() }
 }
 
+fn for_docker(credential: DockerCredential, registry: String) -> DockerCredentials {
+    let server = DockerCredentials { serveraddress: Some(registry), ..Default::default() };
+    match credential {
+        DockerCredential::UsernamePassword(user, password) => {
+            DockerCredentials { username: Some(user), password: Some(password), ..server }
+        }
+        DockerCredential::IdentityToken(token) => DockerCredentials { identitytoken: Some(token), ..server },
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,5 +225,18 @@ mod tests {
         ] {
             assert_eq!(is_called(&found, name), is_found, "{name}");
         }
+    }
+
+    #[test]
+    fn docker_gets_credentials_with_their_registry() {
+        let fields = |credential| {
+            let it = for_docker(credential, "r.test".into());
+            [it.serveraddress, it.username, it.password, it.identitytoken].map(Option::unwrap_or_default)
+        };
+        assert_eq!(
+            fields(DockerCredential::UsernamePassword("a".into(), "b".into())),
+            ["r.test", "a", "b", ""]
+        );
+        assert_eq!(fields(DockerCredential::IdentityToken("c".into())), ["r.test", "", "", "c"]);
     }
 }

@@ -18,7 +18,6 @@ use super::load::packaged;
 use super::{CONFLICT_PAUSE, DockerEngine, missing_image, network};
 use crate::adapter::MountedAdapter;
 use crate::error::EngineError;
-use crate::firewall;
 use crate::instance::Launch;
 use crate::watchdog::Watchdog;
 
@@ -276,7 +275,7 @@ impl DockerEngine {
                         within("inspect a pause container", READ_DEADLINE, inspection).await?
                     }
                     None => {
-                        firewall::limit_lookups(&found).await;
+                        network::limit_lookups(&found).await;
                         found
                     }
                 };

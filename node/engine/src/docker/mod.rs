@@ -44,6 +44,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
 use muster_core::ids::{ClusterId, FunctionName, InstanceId, NodeId, PackageDigest};
 use muster_core::units::{Millis, Timestamp};
+use muster_hostnet::firewall;
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -55,7 +56,7 @@ use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
 use crate::package::StoredPackage;
-use crate::{adapter, firewall, secrets};
+use crate::{adapter, secrets};
 use api::{CREATE_DEADLINE, PROBE_DEADLINE, READ_DEADLINE, docker_status, within};
 use container::{ListedContainer, Platform};
 use exits::{Exits, tail};

@@ -26,7 +26,6 @@ use super::api::{CREATE_DEADLINE, READ_DEADLINE, REMOVE_DEADLINE, docker_status,
 use super::container::{self, Namespace};
 use super::{network, pause_image};
 use crate::error::EngineError;
-use crate::firewall;
 
 /// The most namespaces that a node may keep ready. Each takes a process and a network device.
 pub const PREPARED_MAX: usize = 32;
@@ -277,7 +276,7 @@ impl Pool {
             within("start a pause container", CREATE_DEADLINE, start).await?;
             let inspection = self.docker.inspect_container(&holder, None::<InspectContainerOptions>);
             let found = within("inspect a pause container", READ_DEADLINE, inspection).await?;
-            firewall::limit_lookups(&found).await;
+            network::limit_lookups(&found).await;
             container::own_address(&found).ok_or(EngineError::Unexpected {
                 operation: "start a pause container",
                 problem: "it has no address".into(),

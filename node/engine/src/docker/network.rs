@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bollard::Docker;
-use bollard::models::NetworkCreateRequest;
+use bollard::models::{ContainerInspectResponse, NetworkCreateRequest};
 use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptionsBuilder};
 use muster_core::ids::ClusterId;
+use muster_hostnet::firewall;
 use tokio::sync::Mutex;
 
 use super::api::{READ_DEADLINE, docker_status, within};
@@ -120,6 +121,12 @@ impl ClusterNetwork {
 
 fn name(cluster: ClusterId) -> String {
     format!("muster-{cluster}")
+}
+
+pub(super) async fn limit_lookups(container: &ContainerInspectResponse) {
+    if let Some(namespace) = container.network_settings.as_ref().and_then(|net| net.sandbox_key.as_ref()) {
+        firewall::limit_lookups(namespace).await;
+    }
 }
 
 /// Whether the error means that the network does not exist.

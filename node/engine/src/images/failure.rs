@@ -1,7 +1,8 @@
-//! Whether and when a failed pull is worth repeating.
+//! Classifies the errors of an engine's pulls.
 
 use std::io;
-use std::time::Duration;
+
+use muster_registry::{PullFailure, RegistryError};
 
 use crate::error::{Cause, EngineError, status};
 
@@ -24,60 +25,17 @@ const DOCKER_PERMANENT: [&str; 13] = [
     "verification failed",
 ];
 
-/// Ordered by how soon another attempt may succeed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PullFailure {
-    /// The network, the registry or this host may recover soon.
-    Temporary,
-    /// The registry has asked for a pause, which ends after this time. Until then the engine sends it nothing.
-    Throttled(Duration),
-    /// The registry has asked for a pause of unknown length, which the caller must keep.
-    RateLimited,
-    /// Somebody must change the image, the credentials or the configuration.
-    Permanent,
-}
-
-/// A request to a registry has failed.
-#[derive(Debug, thiserror::Error)]
-#[error("{message}")]
-pub(crate) struct RegistryError {
-    pub(crate) failure: PullFailure,
-    pub(crate) message: String,
-}
-
-impl RegistryError {
-    pub(crate) fn temporary(message: impl Into<String>) -> Self {
-        RegistryError { failure: PullFailure::Temporary, message: message.into() }
-    }
-
-    pub(crate) fn permanent(message: impl Into<String>) -> Self {
-        RegistryError { failure: PullFailure::Permanent, message: message.into() }
-    }
-
-    /// The failures of two servers together. The one that may end first decides when to try again.
-    pub(crate) fn and(self, other: RegistryError) -> Self {
-        let message = format!("{}; {}", self.message, other.message);
-        RegistryError { failure: self.failure.min(other.failure), message }
-    }
-}
-
-impl From<io::Error> for RegistryError {
-    fn from(error: io::Error) -> Self {
-        RegistryError::temporary(format!("cannot store the download: {error}"))
-    }
-}
-
 impl From<RegistryError> for EngineError {
     fn from(error: RegistryError) -> Self {
         EngineError::Refused { operation: "pull the image", source: io::Error::other(error).into() }
     }
 }
 
-impl PullFailure {
+impl From<&EngineError> for PullFailure {
     /// Classifies an error of [`Engine::pull`](crate::Engine::pull).
-    pub fn of(error: &EngineError) -> PullFailure {
+    fn from(error: &EngineError) -> PullFailure {
         match error {
-            EngineError::Refused { source: Cause::Docker(error), .. } => PullFailure::of_docker(error),
+            EngineError::Refused { source: Cause::Docker(error), .. } => of_docker(error),
             EngineError::Refused { source: Cause::Io(error), .. } => {
                 let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<RegistryError>());
                 inner.map_or(PullFailure::Temporary, |inner| inner.failure)
@@ -86,18 +44,18 @@ impl PullFailure {
             _ => PullFailure::Permanent,
         }
     }
+}
 
-    fn of_docker(error: &bollard::errors::Error) -> PullFailure {
-        // The message of an error in the middle of a pull is only in this form.
-        let text = format!("{error:?}").to_lowercase();
-        let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
-        match status(error) {
-            Some(429) => PullFailure::RateLimited,
-            _ if says(&DOCKER_RATE_LIMITED) => PullFailure::RateLimited,
-            Some(400..500) => PullFailure::Permanent,
-            _ if says(&DOCKER_PERMANENT) => PullFailure::Permanent,
-            _ => PullFailure::Temporary,
-        }
+fn of_docker(error: &bollard::errors::Error) -> PullFailure {
+    // The message of an error in the middle of a pull is only in this form.
+    let text = format!("{error:?}").to_lowercase();
+    let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
+    match status(error) {
+        Some(429) => PullFailure::RateLimited,
+        _ if says(&DOCKER_RATE_LIMITED) => PullFailure::RateLimited,
+        Some(400..500) => PullFailure::Permanent,
+        _ if says(&DOCKER_PERMANENT) => PullFailure::Permanent,
+        _ => PullFailure::Temporary,
     }
 }
 

@@ -13,10 +13,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_hostnet::tools::run;
 use muster_sandbox::devices;
 
 use crate::cgroup::{self, MOUNT};
-use crate::tools::run;
 
 /// The child for the processes that are not functions.
 const LEAF: &str = "node";

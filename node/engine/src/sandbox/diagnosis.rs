@@ -5,15 +5,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use muster_hostnet::Finding;
+use muster_hostnet::firewall::{self, Tool};
+use muster_hostnet::names;
+use muster_hostnet::network::SandboxNetwork;
 use muster_sandbox::devices::{self, Uplink};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::network::SandboxNetwork;
 use super::{SandboxEngine, SandboxSettings, trial};
-use crate::finding::Finding;
-use crate::firewall::{self, Tool};
-use crate::names;
 
 /// Stands for any other host. It is reserved for documentation (RFC 5737).
 const ANY_HOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 443);
@@ -138,7 +138,8 @@ async fn connect(target: SocketAddr) -> Result<String, Finding> {
 }
 
 /// The host's routes to addresses that sandboxes may get. Wider ones, such as the default route, do not count.
-fn overlaps(SandboxNetwork(range): SandboxNetwork) -> Vec<Finding> {
+fn overlaps(network: SandboxNetwork) -> Vec<Finding> {
+    let range = network.range();
     let mut routes = devices::routes();
     routes.retain(|(device, to, length)| {
         !devices::is_of_sandboxes(device) && range.contains(to) && *length >= range.prefix_len()

@@ -8,6 +8,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_hostnet::gate::Gate;
+use muster_hostnet::network::Network;
 use muster_sandbox::{CONTROL, ENDED, ExitRecord, OUTPUTS, Request};
 use nix::sys::stat::Mode;
 use serde::de::DeserializeOwned;
@@ -19,7 +21,7 @@ use tokio::net::unix::pipe;
 use tokio::time::{sleep, timeout};
 
 use super::cgroups::Cgroups;
-use super::steps::{STEP_LIMIT, blocking, random};
+use super::steps::{STEP_LIMIT, blocking};
 use super::store::Key;
 use crate::logs::Origin;
 
@@ -70,7 +72,7 @@ impl Folder {
 
     /// Chooses the path and cgroups of a new sandbox, without creating them.
     pub(super) fn new(engine: &Path, cgroups: &Cgroups) -> Folder {
-        let name = format!("{:08x}{:08x}", random(), random());
+        let name = format!("{:016x}", muster_util::random::id());
         Folder { path: engine.join(PARENT).join(&name), cgroups: cgroups.child(&name) }
     }
 
@@ -146,6 +148,10 @@ impl Folder {
         let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
         // It still runs, so the id was not that of another process.
         self.connect().await.map(|_| namespace)
+    }
+
+    pub(super) async fn gate(&self, network: &Network) -> io::Result<Gate> {
+        Ok(Gate::new(self.network().await?, self.path.join(OUTPUTS[1]), network))
     }
 
     /// Kills the sandbox, and removes its cgroups and this folder. After a failure, the next start of the node tries again.

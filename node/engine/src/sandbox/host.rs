@@ -10,6 +10,9 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_hostnet::Finding;
+use muster_hostnet::names::Resolver;
+use muster_hostnet::network::Network;
 use muster_sandbox::{Failure, Plan, Setup, Spawner};
 use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags};
@@ -21,13 +24,10 @@ use tokio::time::{sleep, timeout};
 use super::SandboxSettings;
 use super::cgroups::Cgroups;
 use super::folder::{Folder, Outputs};
-use super::network::Network;
 use super::remedies;
 use super::steps::{STEP_LIMIT, blocking, refused};
 use super::user_ids::UserIds;
 use crate::error::EngineError;
-use crate::finding::Finding;
-use crate::names::Resolver;
 
 /// Attempts to prepare a sandbox. Its random address may be taken.
 const ATTEMPTS: usize = 8;

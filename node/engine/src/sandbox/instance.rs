@@ -6,6 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use muster_hostnet::Reach;
+use muster_hostnet::gate::Gate;
+use muster_hostnet::names::Resolver;
+use muster_hostnet::network::Network;
 use muster_sandbox::{ExitRecord, Request};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -13,18 +17,14 @@ use tokio::time::timeout;
 
 use super::folder::{Folder, Occupant, Outputs};
 use super::freezer;
-use super::gate::Gate;
-use super::network::Network;
 use super::steps::{STEP_LIMIT, blocking, refused};
 use crate::engine::OUTPUT_MAX;
 use crate::error::EngineError;
 use crate::instance::{Exit, Launch, LocalInstance, RunState};
 use crate::listening::{self, ListeningPorts};
 use crate::logs::{Origin, Writer};
-use crate::names::Resolver;
 use crate::output::{Copier, Tail};
 use crate::paging::Processes;
-use crate::reach::Reach;
 
 #[derive(Debug)]
 pub(super) struct Instance {
@@ -102,7 +102,7 @@ impl Instance {
         match &mut *gate {
             _ if self.exit.borrow().is_some() => Ok(()),
             Some(gate) => gate.set(reach).await,
-            None => gate.insert(Gate::open(&self.folder, network).await?).set(reach).await,
+            None => gate.insert(self.folder.gate(network).await?).set(reach).await,
         }
     }
 

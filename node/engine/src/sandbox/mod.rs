@@ -10,11 +10,9 @@ mod cgroups;
 mod diagnosis;
 mod folder;
 mod freezer;
-mod gate;
 mod host;
 mod instance;
 mod layer;
-mod network;
 mod plan;
 mod registry;
 mod remedies;
@@ -37,6 +35,10 @@ use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
 use muster_core::services::DOMAIN;
 use muster_core::units::{Millis, Timestamp};
+use muster_hostnet::Reach;
+use muster_hostnet::gate::{self, Gate};
+use muster_hostnet::names::Resolver;
+use muster_hostnet::network;
 use muster_sandbox::{Names, Request};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -44,10 +46,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::diagnosis::{Diagnosis, Probes};
 use self::folder::{Folder, Occupant};
-use self::gate::Gate;
 use self::host::Host;
 use self::instance::Instance;
-pub use self::network::{SandboxNetwork, host_addresses};
 use self::plan::Planner;
 pub use self::settings::SandboxSettings;
 use self::steps::{blocking, refused};
@@ -59,10 +59,8 @@ use crate::images::{ImageRules, WantedImage};
 use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
-use crate::names::Resolver;
 use crate::package::StoredPackage;
 use crate::paging::Processes;
-use crate::reach::Reach;
 use crate::watchdog::Watchdog;
 
 /// The most instances, including ended ones. Each takes five files of the node.
@@ -257,7 +255,7 @@ impl Inner {
         };
         let (host, mut gate) = (network.host_address(), None);
         if !reach.is_usual() {
-            gate.insert(Gate::open(folder, network).await?).set(reach).await?;
+            gate.insert(folder.gate(network).await?).set(reach).await?;
         }
         let names = gate::names(reach, host);
         let services = names.services.iter().map(|(address, name)| (*address, format!("{name}{DOMAIN}")));
@@ -417,7 +415,7 @@ impl Engine for SandboxEngine {
 
     async fn close_ports(&self, names: BTreeSet<String>) {
         if let Some(network) = &self.inner.host.network {
-            network.firewall.close(crate::firewall::resolve(names).await).await;
+            network.firewall.close(muster_hostnet::firewall::resolve(names).await).await;
         }
     }
 

@@ -283,7 +283,7 @@ pub(super) fn complete(
         plan.env.insert("MUSTER_BIND_ADDRESS".into(), ip.to_string());
         ["/etc/resolv.conf", "/etc/hosts"].map(|file| fs::read_to_string(file).unwrap_or_default()).into()
     } else {
-        (crate::names::HostNames::current().resolv_conf(), String::new())
+        (muster_hostnet::names::HostNames::current().resolv_conf(), String::new())
     };
     plan.files.insert("/etc/resolv.conf".into(), resolv_conf.into());
     let names: String = names.iter().map(|(address, name)| format!("{address} {name}\n")).collect();

@@ -1,16 +1,4 @@
-//! Pulls images from registries into the store (the OCI distribution specification).
-//!
-//! A pull tries the mirrors and then the registry, each in a [`session`], which has the [`http`] client and does the
-//! [`auth`]entication. It finds the [`manifest`] and fetches each [`blob`]. Later pulls get what it has left in the
-//! [`downloads`], and obey the [`throttle`]s that it has met.
-
-mod auth;
-mod blob;
-mod downloads;
-mod http;
-mod manifest;
-mod session;
-mod throttle;
+//! Pulls images from registries into the store. A pull tries the mirrors and then the registry.
 
 use std::io;
 use std::path::Path;
@@ -22,16 +10,14 @@ use muster_core::with_causes;
 use muster_image::image_archive::{LAYERS_MAX, TEXT_MAX, uncompressed};
 use muster_image::program_image::architecture;
 use muster_image::tarball::{PackageError, UNPACKED_BYTES_MAX, UnpackedSize};
+use muster_registry::hosts::{self, DEFAULT_REGISTRY, Endpoint};
+use muster_registry::manifest::{self, Descriptor, Document, Manifests};
+use muster_registry::{Arrived, RegistryError, Session, blob};
 
-use self::downloads::Arrived;
-pub(super) use self::downloads::Downloads;
-use self::manifest::{Descriptor, Document, Manifests};
-use self::session::Session;
-pub(super) use self::throttle::Throttles;
 use super::steps::{blocking, refused};
 use super::store::{Image, ImageStore, Key};
 use crate::error::EngineError;
-use crate::images::{self, DEFAULT_REGISTRY, Endpoint, ImageRules, RegistryError, WantedImage};
+use crate::images::{ImageRules, WantedImage};
 use crate::instance::Progress;
 
 const OPERATION: &str = "pull the image";
@@ -60,7 +46,7 @@ pub(super) async fn pull(
 ) -> Result<PinnedImage, EngineError> {
     let (exact, auth_file) = permitted(rules, wanted)?;
     let endpoints =
-        images::endpoints(&rules.hosts, images::registry_of(&exact)).map_err(RegistryError::permanent)?;
+        hosts::endpoints(&rules.hosts, hosts::registry_of(&exact)).map_err(RegistryError::permanent)?;
     let pull = Pull { store, wanted, repository: repository_of(&exact), exact, auth_file, on_progress };
     let pulled = pull.try_each(endpoints).await;
     if pulled.is_err() {
@@ -266,7 +252,7 @@ fn permitted<'r>(
     wanted: &WantedImage,
 ) -> Result<(ImageRef, Option<&'r Path>), EngineError> {
     let WantedImage { image, account, is_admin, pinned } = wanted;
-    let registry = images::registry_of(image);
+    let registry = hosts::registry_of(image);
     if !registry.contains(['.', ':']) && registry != "localhost" {
         return Err(EngineError::BadImageName { image: image.to_string(), rule: "no registry accepts it" });
     }
@@ -279,7 +265,7 @@ fn permitted<'r>(
 }
 
 fn repository_of(image: &ImageRef) -> String {
-    format!("{}/{}", images::registry_of(image), image.path())
+    format!("{}/{}", hosts::registry_of(image), image.path())
 }
 
 fn find_in(

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::finding::Finding;
+use muster_hostnet::Finding;
 
 pub(super) fn without_root() -> Finding {
     Finding::new("sandboxes share the host's network: the node is not root", "Run it as root")

@@ -5,12 +5,12 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
+use muster_hostnet::tools::run;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::settings::SandboxSettings;
 use super::steps::blocking;
 use crate::disk::Disk;
-use crate::tools::run;
 
 /// The file is needed only until the sandbox runs.
 pub(super) async fn create(size_mb: u32, settings: &SandboxSettings, disk: &Disk) -> io::Result<File> {

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use super::network::SandboxNetwork;
+use muster_hostnet::network::SandboxNetwork;
+
 use crate::images::ImageRules;
 
 #[derive(Clone, Debug)]

@@ -17,7 +17,3 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await?
 }
-
-pub(super) fn random() -> u32 {
-    getrandom::u32().expect("the system's random generator works")
-}

@@ -15,6 +15,7 @@ use muster_core::functions::{ImageDigest, Source};
 use muster_core::ids::PackageDigest;
 use muster_image::image_archive::{Config, ImageArchive, Settings};
 use muster_image::tarball::{self, PackageError, SizeCappedReader, UNPACKED_BYTES_MAX, UnpackedSize};
+use muster_registry::{Downloads, Throttles};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -22,7 +23,6 @@ use sha2::{Digest, Sha256};
 use tokio::sync::RwLock;
 
 use super::layer::Unpacker;
-use super::registry::{Downloads, Throttles};
 use crate::disk::Disk;
 use crate::error::EngineError;
 use crate::instance::Launch;

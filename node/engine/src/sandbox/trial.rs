@@ -5,6 +5,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
+use muster_hostnet::Finding;
+use muster_hostnet::firewall::{RulesCopy, Tool};
+use muster_hostnet::tools::{block_on, on_own_thread};
 use muster_sandbox::devices::{self, Uplink};
 use muster_sandbox::{Link, network};
 use nix::sched::{CloneFlags, unshare};
@@ -12,9 +15,6 @@ use nix::sched::{CloneFlags, unshare};
 use super::folder::Folder;
 use super::host::Host;
 use super::{SandboxSettings, remedies};
-use crate::finding::Finding;
-use crate::firewall::{RulesCopy, Tool};
-use crate::tools::{block_on, on_own_thread};
 
 /// Stand-ins respond at once, unless a firewall drops the packet.
 const CONNECT_LIMIT: Duration = Duration::from_millis(1500);

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
+use anyhow::Context;
 use bollard::Docker;
 use bollard::query_parameters::{
     ListContainersOptionsBuilder, RemoveContainerOptionsBuilder, RemoveImageOptions,
@@ -19,14 +19,14 @@ use muster_engine::{
     DockerEngine, Engine, Launch, ProcessEngine, RunState, SandboxEngine, SandboxSettings, WantedImage,
     readiness,
 };
+use muster_testing::wait::{self, DEADLINE};
+pub(crate) use muster_util::random::id as random;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use crate::{image, program};
 
-/// Long enough for a busy machine. Only failing tests wait this long.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) const NODE: NodeId = NodeId(1);
 /// For stops that are not part of the test.
 pub(crate) const NO_GRACE: Millis = Millis(0);
@@ -167,13 +167,12 @@ impl Bench {
         if self.engine.kind() != EngineKind::Process {
             return std::future::pending().await;
         }
-        loop {
+        until("the instance serves or has lost its port", async || {
             let state = self.state(instance).await;
-            if matches!(state, Some(RunState::Exited(exit)) if exit.last_output.contains("AddrInUse")) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+            matches!(state, Some(RunState::Exited(exit)) if exit.last_output.contains("AddrInUse"))
+                .then_some(())
+        })
+        .await;
     }
 
     /// The state of an instance in the engine's list. `None` if it is not listed.
@@ -231,12 +230,8 @@ async fn remove_all(cluster: ClusterId, images: Vec<String>) -> anyhow::Result<(
     let docker = client();
     let folder = tempfile::tempdir()?;
     let engine = DockerEngine::connect(None, cluster, NODE, logs_in(folder.path())).await?;
-    let deadline = Instant::now() + DEADLINE;
     // Docker may still be creating a container that a dropped engine has requested.
-    while let Err(error) = remove_containers(&docker, cluster, &engine).await {
-        anyhow::ensure!(Instant::now() < deadline, "{error:#}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait::until("the containers are removed", || remove_containers(&docker, cluster, &engine)).await?;
     engine.retain_packages(&BTreeSet::new()).await?;
     for image in images {
         docker.remove_image(&image, None::<RemoveImageOptions>, None).await?;
@@ -273,12 +268,6 @@ pub(crate) fn client() -> Docker {
     Docker::connect_with_unix_defaults().expect("Docker answered before")
 }
 
-pub(crate) fn random() -> u64 {
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).expect("the system has randomness");
-    u64::from_le_bytes(bytes)
-}
-
 pub(crate) async fn ready(addr: SocketAddr) {
     readiness::wait_ready(addr, None, Instant::now() + DEADLINE).await.expect("it becomes ready");
 }
@@ -299,14 +288,7 @@ pub(crate) async fn try_get(addr: SocketAddr, path: &str) -> std::io::Result<Str
     Ok(text)
 }
 
-/// Calls `look` until it returns a value. Fails with `what` after [`DEADLINE`].
-pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        if let Some(found) = look().await {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "not within {DEADLINE:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+/// [`wait::until`] for a check that returns an `Option`.
+pub(crate) async fn until<T>(what: &str, look: impl AsyncFn() -> Option<T>) -> T {
+    wait::until(what, || async { look().await.context("it has not happened") }).await.unwrap()
 }

@@ -64,11 +64,13 @@ pub(crate) async fn pause_containers(bench: &Bench) -> BTreeSet<String> {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn a_container_is_hardened_and_limited() {
     is_hardened(&Bench::docker().await).await;
 }
 
 #[test(needs(DOCKER, PAUSE))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn a_container_in_a_prepared_namespace_is_hardened_and_limited() {
     let mut bench = Bench::docker().await;
     let engine = prepared(&mut bench, 1).await;
@@ -111,11 +113,13 @@ async fn is_hardened(bench: &Bench) {
 }
 
 #[test(needs(DOCKER, ROOT, NETNS))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn containers_cannot_connect_to_the_host_or_to_link_local_addresses() {
     assert_isolated(0).await;
 }
 
 #[test(needs(DOCKER, ROOT, NETNS, PAUSE))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn containers_in_prepared_namespaces_cannot_connect_to_them_either() {
     assert_isolated(1).await;
 }
@@ -163,6 +167,7 @@ async fn gateway(bench: &Bench) -> String {
 }
 
 #[test(needs(DOCKER, PAUSE))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn each_instance_joins_a_prepared_namespace_of_its_own() {
     let mut bench = Bench::docker().await;
     let engine = prepared(&mut bench, 2).await;
@@ -202,6 +207,7 @@ async fn each_instance_joins_a_prepared_namespace_of_its_own() {
 }
 
 #[test(needs(DOCKER, PAUSE))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn an_instance_gets_a_new_namespace_if_the_prepared_one_is_gone() {
     let mut bench = Bench::docker().await;
     let engine = prepared(&mut bench, 1).await;
@@ -241,6 +247,7 @@ fn assert_hardened(host: &HostConfig) {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn containers_run_as_the_user_of_their_image() {
     let mut bench = Bench::docker().await;
     let (_leftovers, image) = image(&bench, native(), "1234", &["/program"]).await;
@@ -251,6 +258,7 @@ async fn containers_run_as_the_user_of_their_image() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn containers_cannot_connect_to_each_other() {
     let bench = Bench::docker().await;
     let (_, one) = bench.serving("serve").await;
@@ -260,6 +268,7 @@ async fn containers_cannot_connect_to_each_other() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn a_restarted_node_finds_its_instances() {
     let mut bench = Bench::docker().await;
     let (serving, addr) = bench.serving("serve").await;
@@ -280,6 +289,7 @@ async fn a_restarted_node_finds_its_instances() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn output_is_kept_while_the_node_does_not_run() {
     let mut bench = Bench::docker().await;
     let (launch, addr) = bench.serving("serve").await;
@@ -305,6 +315,7 @@ async fn output_is_kept_while_the_node_does_not_run() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn a_created_container_is_started_by_the_next_launch() {
     let bench = Bench::docker().await;
     let (launch, _) = bench.serving("serve").await;
@@ -330,6 +341,7 @@ async fn a_created_container_is_started_by_the_next_launch() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn running_out_of_memory_is_reported() {
     let bench = Bench::docker().await;
     let launch = bench.launch("grow");
@@ -340,6 +352,7 @@ async fn running_out_of_memory_is_reported() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn errors_name_the_image() {
     let bench = Bench::docker().await;
     let absent = "muster-engine-test:absent";
@@ -373,6 +386,7 @@ async fn errors_name_the_image() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn nodes_that_share_docker_share_one_network() {
     let bench = Bench::docker().await;
     let launches = (1..=3).map(|node| {
@@ -393,6 +407,7 @@ async fn nodes_that_share_docker_share_one_network() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn a_removed_network_is_created_again() {
     let bench = Bench::docker().await;
     let (launch, _) = bench.serving("serve").await;
@@ -402,6 +417,7 @@ async fn a_removed_network_is_created_again() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn instances_run_with_the_smallest_limits_of_a_spec() {
     let bench = Bench::docker().await;
     let mut launch = bench.launch("serve");
@@ -410,6 +426,7 @@ async fn instances_run_with_the_smallest_limits_of_a_spec() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn the_watch_ends_with_the_engine() {
     let mut bench = Bench::docker().await;
     let changes = Arc::downgrade(&bench.engine.changes());

@@ -9,6 +9,7 @@ use std::time::Duration;
 use muster_testing::{DOCKER, Need, ROOT};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::bench::{Bench, get, until};
@@ -74,6 +75,7 @@ async fn assert_link_local_is_blocked(instance: SocketAddr, device: &str) {
 }
 
 #[test(needs(DOCKER, ROOT, NETNS))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn the_rules_block_link_local_addresses_for_containers() {
     let (bench, device) = docker().await;
     let (_, addr) = bench.serving("serve").await;
@@ -88,6 +90,7 @@ async fn the_rules_block_link_local_addresses_for_sandboxes() {
 }
 
 #[test(needs(DOCKER, ROOT))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn lost_rules_of_containers_are_restored() {
     let (bench, device) = docker().await;
     bench.serving("serve").await;
@@ -99,6 +102,7 @@ async fn lost_rules_of_containers_are_restored() {
 }
 
 #[test(needs(SANDBOX, IPTABLES))]
+#[ignore = "left to .ci/full: waits for the firewall's periodic check"]
 async fn lost_rules_of_sandboxes_are_restored() {
     let bench = Bench::sandbox().await;
     let (_, addr) = bench.serving("serve").await;
@@ -118,6 +122,7 @@ const FORWARD_RULES: Need = Need::new("docker-before-28", || {
 });
 
 #[test(needs(DOCKER, ROOT, FORWARD_RULES))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn containers_stay_apart_without_the_rules_of_docker() {
     let (bench, device) = docker().await;
     let ((_, own), (_, other)) = (bench.serving("serve").await, bench.serving("serve").await);
@@ -131,6 +136,7 @@ async fn containers_stay_apart_without_the_rules_of_docker() {
 }
 
 #[test(needs(DOCKER, ROOT))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn a_connection_to_the_host_ends_when_the_rules_are_restored() {
     let (bench, device) = docker().await;
     let (_, addr) = bench.serving("serve").await;
@@ -141,9 +147,9 @@ async fn a_connection_to_the_host_ends_when_the_rules_are_restored() {
         get(addr, &stream).await;
         timeout(Duration::from_secs(1), listener.accept()).await.ok()
     });
-    let (mut connection, _) = accepted.await.unwrap();
+    let connection = Mutex::new(accepted.await.unwrap().0);
     until("nothing arrives any more", async || {
-        let read = timeout(Duration::from_secs(1), connection.read(&mut [0; 4096])).await;
+        let read = timeout(Duration::from_secs(1), connection.lock().await.read(&mut [0; 4096])).await;
         (!matches!(read, Ok(Ok(1..)))).then_some(())
     })
     .await;

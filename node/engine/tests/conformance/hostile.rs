@@ -13,11 +13,12 @@ use futures_util::TryStreamExt;
 use muster_core::functions::Program;
 use muster_engine::{Engine, EngineError, RunState};
 use muster_testing::DOCKER;
+use muster_testing::wait::done;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
-use crate::bench::{Bench, DEADLINE, Leftovers, NO_GRACE, NODE, client, get, random, until};
+use crate::bench::{Bench, Leftovers, NO_GRACE, NODE, client, get, random, until};
 use crate::docker::{inspect, pause_containers, prepared, settled};
 use crate::image::{Image, native, tar_of};
 use crate::needs::PAUSE;
@@ -75,11 +76,13 @@ async fn image_with(
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn a_container_inherits_only_safe_settings_from_its_image() {
     assert_inherits_only_safe_settings(0).await;
 }
 
 #[test(needs(DOCKER, PAUSE))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn a_container_in_a_prepared_namespace_inherits_only_safe_settings() {
     assert_inherits_only_safe_settings(1).await;
 }
@@ -142,6 +145,7 @@ async fn assert_inherits_only_safe_settings(ready: usize) {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn containers_of_other_programs_are_not_touched() {
     let bench = Bench::docker().await;
     let launch = bench.launch("serve");
@@ -174,6 +178,7 @@ async fn containers_of_other_programs_are_not_touched() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn images_with_too_many_settings_are_rejected() {
     let bench = Bench::docker().await;
     let volumes: Value =
@@ -194,6 +199,7 @@ async fn images_with_too_many_settings_are_rejected() {
 
 /// Docker would open the files at the start, and hang if one is a pipe.
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn images_with_special_files_as_user_files_are_rejected() {
     let bench = Bench::docker().await;
     let pipe = ("dev/pipe", EntryType::Fifo, "");
@@ -206,8 +212,7 @@ async fn images_with_special_files_as_user_files_are_rejected() {
     ] {
         let (_leftovers, image) = image_with(&bench, &json!({ "User": "7" }), special).await;
         let launch = bench.launch_of(Program::Image(image).into(), "serve");
-        let launched = tokio::time::timeout(Duration::from_secs(30), bench.engine.launch(&launch)).await;
-        let error = launched.expect("Docker must not open the pipe").unwrap_err();
+        let error = done(bench.engine.launch(&launch)).await.unwrap_err();
         assert!(matches!(error, EngineError::BadImage { .. }), "{special:?}: {error:?}");
         assert!(error.reason().contains("must be a regular file"), "{}", error.reason());
         assert_eq!(bench.engine.list().await.unwrap(), []);
@@ -219,6 +224,7 @@ async fn images_with_special_files_as_user_files_are_rejected() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn output_is_slowed_down() {
     let bench = Bench::docker().await;
     let (launch, addr) = bench.serving("flood").await;
@@ -232,11 +238,11 @@ async fn output_is_slowed_down() {
     })
     .await;
     // The limit does not block the stop, which may copy the output for 20 s.
-    let stop = bench.engine.stop(launch.instance, NO_GRACE);
-    tokio::time::timeout(DEADLINE, stop).await.expect("it stops").unwrap();
+    done(bench.engine.stop(launch.instance, NO_GRACE)).await.unwrap();
 }
 
 #[test(needs(DOCKER, PAUSE))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn killed_pause_containers_are_replaced() {
     let mut bench = Bench::docker().await;
     let engine = prepared(&mut bench, 2).await;
@@ -254,6 +260,7 @@ async fn killed_pause_containers_are_replaced() {
 
 /// Docker may give its address to a container of another function.
 #[test(needs(DOCKER, PAUSE))]
+#[ignore = "left to .ci/full: starts Docker containers"]
 async fn an_instance_without_its_pause_container_has_ended() {
     let mut bench = Bench::docker().await;
     let engine = prepared(&mut bench, 1).await;

@@ -131,16 +131,19 @@ fn assert_works_behind(tools: &str, firewall: &str) {
 }
 
 #[test(needs(SANDBOX, NFT))]
+#[ignore = "left to .ci/full: waits for the firewall's periodic check"]
 fn sandboxes_work_with_nftables_alone() {
     assert_works_behind(WITHOUT_IPTABLES, DROPPING);
 }
 
 #[test(needs(SANDBOX, NFT))]
+#[ignore = "left to .ci/full: waits for the firewall's periodic check"]
 fn sandboxes_work_beside_the_table_of_firewalld() {
     assert_works_behind("", REJECTING);
 }
 
 #[test(needs(SANDBOX, NFT, crate::needs::IPTABLES))]
+#[ignore = "left to .ci/full: waits for the firewall's periodic check"]
 fn sandboxes_work_beside_iptables_chains_that_refuse_everything() {
     let rules = "iptables -N last; iptables -A last -j REJECT; iptables -A FORWARD -j last; iptables -P INPUT DROP
                  iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT\n";
@@ -148,6 +151,7 @@ fn sandboxes_work_beside_iptables_chains_that_refuse_everything() {
 }
 
 #[test(needs(SANDBOX, NFT))]
+#[ignore = "left to .ci/full: waits for the firewall's periodic check"]
 fn a_host_that_did_not_forward_becomes_no_router() {
     for tools in ["", WITHOUT_IPTABLES] {
         on_own_host(&format!("{tools}echo 0 >/proc/sys/net/ipv4/conf/all/accept_redirects"), async || {
@@ -223,6 +227,7 @@ fn a_diagnosis_finds_what_blocks_sandboxes_and_changes_nothing() {
 }
 
 #[test(needs(SANDBOX, NFT, crate::needs::IPTABLES))]
+#[ignore = "left to .ci/full: waits for the firewall's periodic check"]
 fn rules_that_the_operator_appends_later_apply_to_sandboxes() {
     let in_iptables = "iptables -N later; iptables -A FORWARD -j later; iptables -A later -d TO -j REJECT";
     for (firewall, rule) in
@@ -240,6 +245,7 @@ fn rules_that_the_operator_appends_later_apply_to_sandboxes() {
 }
 
 #[test(needs(SANDBOX, crate::needs::IPTABLES))]
+#[ignore = "left to .ci/full: waits for the firewall's periodic check"]
 fn a_policy_that_dropped_before_a_reload_is_left_in_place() {
     on_own_host("iptables -P FORWARD DROP", async || {
         let drops = || shell("iptables -S FORWARD").starts_with("-P FORWARD DROP");

@@ -26,6 +26,7 @@ async fn id_of(name: &str) -> Option<String> {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: works with images in Docker"]
 async fn the_image_of_a_package_does_not_replace_another_one_with_its_name() {
     let bench = Bench::docker().await;
     // An image on the host has the same name as the one in the package.
@@ -66,6 +67,7 @@ async fn the_image_of_a_package_does_not_replace_another_one_with_its_name() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: works with images in Docker"]
 async fn a_package_without_an_image_is_rejected() {
     let bench = Bench::docker().await;
     let source = Source { program: Program::Image("a:1".into()), package: Some(PackageDigest([8; 32])) };
@@ -76,6 +78,7 @@ async fn a_package_without_an_image_is_rejected() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: works with images in Docker"]
 async fn a_pinned_image_runs_after_its_name_was_moved() {
     let bench = Bench::docker().await;
     let (_leftovers, tag) = image(&bench, native(), "1", &["/program"]).await;
@@ -101,6 +104,7 @@ async fn a_pinned_image_runs_after_its_name_was_moved() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: works with images in Docker"]
 async fn ids_and_names_of_internal_images_are_not_accepted() {
     let bench = Bench::docker().await;
     let tag = bench.source.image().expect("an image").to_owned();
@@ -118,6 +122,7 @@ async fn ids_and_names_of_internal_images_are_not_accepted() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: works with images in Docker"]
 async fn pulled_images_can_be_used_only_by_accounts_that_may_pull_them() {
     let bench = Bench::docker().await;
     let name = format!("muster-engine-test/{:x}", crate::bench::random());
@@ -184,6 +189,7 @@ async fn pulled_images_can_be_used_only_by_accounts_that_may_pull_them() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: works with images in Docker"]
 async fn only_some_accounts_may_use_restricted_images() {
     let bench = Bench::docker().await;
     let (_leftovers, tag): (Leftovers, String) = image(&bench, native(), "", &["/program"]).await;

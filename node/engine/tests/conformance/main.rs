@@ -33,17 +33,25 @@ fn main() -> std::process::ExitCode {
     muster_testing::run("tests")
 }
 
-/// Defines each test of the suite for all engines.
+/// Defines each test of the suite for all engines. On Docker, only the first one is part of the gate.
 macro_rules! on_every_engine {
-    ($($test:ident),* $(,)?) => {
+    ($first:ident, $($test:ident),* $(,)?) => {
         mod on_docker {
+            #[test(needs(muster_testing::DOCKER))]
+            async fn $first() {
+                crate::suite::$first(&crate::bench::Bench::docker().await).await;
+            }
             $(
                 #[test(needs(muster_testing::DOCKER))]
+                #[ignore = "left to .ci/full: starts Docker containers"]
                 async fn $test() {
                     crate::suite::$test(&crate::bench::Bench::docker().await).await;
                 }
             )*
         }
+        on_every_engine!(@without_docker $first, $($test),*);
+    };
+    (@without_docker $($test:ident),*) => {
         mod on_sandboxes {
             $(
                 #[test(needs(crate::needs::SANDBOX))]

@@ -36,7 +36,7 @@ pub(crate) fn settings() -> String {
 
 /// A name server that has this IPv4 address for every name.
 pub(crate) fn serve_names(socket: UdpSocket, address: Ipv4Addr) {
-    socket.set_read_timeout(Some(crate::bench::DEADLINE)).unwrap();
+    socket.set_read_timeout(Some(muster_testing::wait::DEADLINE)).unwrap();
     std::thread::spawn(move || {
         let mut buffer = [0; 512];
         while let Ok((length, client)) = socket.recv_from(&mut buffer) {

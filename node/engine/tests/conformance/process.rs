@@ -9,9 +9,10 @@ use muster_core::ids::{InstanceId, PackageDigest};
 use muster_engine::package::StoredPackage;
 use muster_engine::{EngineError, ProcessEngine};
 use muster_testing::Need;
+use muster_testing::wait::{self, DEADLINE};
 use tokio::time::Instant;
 
-use crate::bench::{Bench, DEADLINE, NO_GRACE, NODE, get, logs_in, random, try_get, until};
+use crate::bench::{Bench, NO_GRACE, NODE, get, logs_in, random, try_get, until};
 use crate::suite::ended;
 
 #[test]
@@ -125,7 +126,7 @@ async fn processes_started_by_an_instance_end_with_it() {
 #[tokio::main(flavor = "current_thread")]
 async fn processes_with_a_session_of_their_own_end_with_their_instance() {
     let bench = Bench::process();
-    let script = "echo $(setsid sh -c 'sleep 60 >/dev/null 2>&1 & echo $!')";
+    let script = "echo $(setsid sh -c 'sleep 300 >/dev/null 2>&1 & echo $!')";
     let command = ["sh", "-c", script].map(str::to_owned).to_vec();
     let launch = bench.launch_of(Program::Command(command).into(), "serve");
     bench.engine.launch(&launch).await.unwrap();
@@ -155,7 +156,7 @@ async fn daemons_without_an_environment_end_with_their_instance_and_no_other() {
 #[tokio::main(flavor = "current_thread")]
 async fn the_master_and_the_worker_of_nginx_end_with_their_instance() {
     let bench = Bench::process();
-    let script = r#"echo 'pid nginx.pid; events {}' >nginx.conf; nginx -e stderr -p "$PWD" -c nginx.conf; exec sleep 60"#;
+    let script = r#"echo 'pid nginx.pid; events {}' >nginx.conf; nginx -e stderr -p "$PWD" -c nginx.conf; exec sleep 300"#;
     let command = ["sh", "-c", script].map(str::to_owned).to_vec();
     let launch = bench.launch_of(Program::Command(command).into(), "serve");
     bench.engine.launch(&launch).await.unwrap();
@@ -169,7 +170,7 @@ async fn the_master_and_the_worker_of_nginx_end_with_their_instance() {
 
 /// A program that starts a daemon by a double fork, in a new session and without variables. It writes its id to `file`.
 fn with_daemon(file: &std::path::Path) -> Source {
-    let script = r#"(env -i setsid sh -c 'echo $$ >"$0"; exec sleep 60' "$0" &); exec sleep 60"#;
+    let script = r#"(env -i setsid sh -c 'echo $$ >"$0"; exec sleep 300' "$0" &); exec sleep 300"#;
     Program::Command(["sh", "-c", script, file.to_str().unwrap()].map(str::to_owned).to_vec()).into()
 }
 
@@ -210,23 +211,19 @@ async fn instances_die_with_a_killed_node() {
     let daemon = pid_in(&folder.path().join("daemon")).await;
     owner.kill().unwrap();
     owner.wait().unwrap();
-    let deadline = Instant::now() + DEADLINE;
-    let mut survivors = addrs;
-    while !survivors.is_empty() && Instant::now() < deadline {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        let mut serving = Vec::new();
-        for addr in survivors {
-            if !refuses(addr).await {
-                serving.push(addr);
-            }
+    let ended = wait::until("the instances end with their node", || async {
+        for addr in &addrs {
+            anyhow::ensure!(refuses(*addr).await, "{addr} still serves");
         }
-        survivors = serving;
+        Ok(())
+    });
+    if let Err(error) = ended.await {
+        // Do not leave them running.
+        for addr in addrs {
+            let _ = try_get(addr, "/exit").await;
+        }
+        panic!("{error}");
     }
-    // Do not leave them running.
-    for addr in &survivors {
-        let _ = try_get(*addr, "/exit").await;
-    }
-    assert_eq!(survivors, [], "instances still run after their node was killed");
     until("the end of the daemon", async || (!is_alive(daemon)).then_some(())).await;
 }
 

@@ -4,8 +4,9 @@ use std::io::Read;
 use std::net::{SocketAddr, TcpListener};
 
 use muster_engine::{Launch, Reach};
+use muster_testing::wait::{DEADLINE, done};
 
-use crate::bench::{Bench, DEADLINE, get, sandbox_engine, until};
+use crate::bench::{Bench, get, sandbox_engine, until};
 use crate::needs::{NETNS, SANDBOX};
 use crate::sandbox::serve;
 use crate::stand_in::StandIn;
@@ -57,7 +58,7 @@ async fn a_service_on_the_hosts_loopback_is_reached_until_it_is_taken_away() {
     reach.services.insert("db".into(), None);
     bench.engine.set_reach(launch.instance, &reach).await.unwrap();
     let ending = tokio::task::spawn_blocking(move || connection.read_to_end(&mut Vec::new()));
-    tokio::time::timeout(DEADLINE, ending).await.expect("the connection ends").unwrap().ok();
+    done(ending).await.unwrap().ok();
     assert!(!connects(own, format!("db.internal:{port}")).await);
 }
 

@@ -14,11 +14,12 @@ use muster_engine::{
     CallCredentials, EngineError, Exit, Launch, LocalInstance, OUTPUT_MAX, RunState, SecretValue,
 };
 use muster_testing::DOCKER;
+use muster_testing::wait::{DEADLINE, done};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use crate::bench::{Bench, DEADLINE, NO_GRACE, NODE, get, random, try_get, until};
+use crate::bench::{Bench, NO_GRACE, NODE, get, random, try_get, until};
 
 pub(crate) async fn serves_from_launch_to_stop(bench: &Bench) {
     let (launch, addr) = bench.serving("serve").await;
@@ -147,7 +148,7 @@ pub(crate) async fn a_crash_is_noticed(bench: &Bench) {
             }
         }
     };
-    let exit = timeout(DEADLINE, noticed).await.expect("the crash is notified");
+    let exit = done(noticed).await;
     let message = exit.to_string();
     let output = message.strip_prefix("exited with code 7: ").expect("the exit code is reported");
     // One line is from stdout and one from stderr, so their order can differ.
@@ -170,7 +171,7 @@ pub(crate) async fn a_program_that_handles_sigterm_ends_within_the_grace(bench: 
     let (launch, _) = bench.serving("serve").await;
     // If SIGTERM were not sent, or the exit not noticed, the stop would take longer than the deadline.
     let grace = Millis(10 * 60 * 1000);
-    timeout(DEADLINE, bench.engine.stop(launch.instance, grace)).await.expect("it ends by itself").unwrap();
+    done(bench.engine.stop(launch.instance, grace)).await.unwrap();
     assert_eq!(bench.engine.list().await.unwrap(), []);
 }
 
@@ -206,14 +207,14 @@ pub(crate) async fn a_paused_instance_answers_after_it_is_resumed(bench: &Bench)
         assert!(early.is_err(), "the paused program has answered {answer}");
         bench.engine.resume(id).await.unwrap();
         bench.engine.resume(id).await.unwrap();
-        timeout(DEADLINE, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
+        done(stream.read_to_string(&mut answer)).await.unwrap();
         assert!(answer.ends_with("you asked for /late"), "{answer}");
         assert!(!bench.engine.list().await.unwrap().remove(0).paused);
     }
     // A paused program also handles SIGTERM.
     bench.engine.pause(id).await.unwrap();
     let grace = Millis(10 * 60 * 1000);
-    timeout(DEADLINE, bench.engine.stop(id, grace)).await.expect("it ends by itself").unwrap();
+    done(bench.engine.stop(id, grace)).await.unwrap();
     bench.engine.pause(id).await.unwrap();
     bench.engine.resume(id).await.unwrap();
     assert_eq!(bench.engine.list().await.unwrap(), []);
@@ -346,7 +347,7 @@ pub(crate) async fn a_reader_that_follows_gets_new_lines_and_the_end(bench: &Ben
     let follow = LogRead { follow: true, ..LogRead::default() };
     let mut follower = bench.engine.logs(&launch.function, launch.instance, follow).await.unwrap();
     let mut next = async || {
-        let next = timeout(DEADLINE, follower.next()).await.expect("there is a line or the end");
+        let next = done(follower.next()).await;
         next.map(|line| String::from_utf8(line.unwrap().text).unwrap())
     };
     assert_eq!(next().await, Some(format!("listening on {}", addr.port())));
@@ -379,6 +380,7 @@ pub(crate) async fn output_of_deleted_functions_is_removed(bench: &Bench) {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: works with images in Docker"]
 async fn docker_rejects_a_command_of_the_host() {
     assert_rejected(&Bench::docker().await, Program::Command(vec!["true".into()])).await;
 }

@@ -8,8 +8,8 @@ use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Uri};
-use muster_api::OPENFAAS_NAMESPACE;
-use muster_core::accounts::{Action, Unauthenticated};
+use muster_api::{ErrorCode, OPENFAAS_NAMESPACE, ProblemSubject};
+use muster_core::accounts::{Action, Role, Unauthenticated};
 use muster_core::functions::{Callee, Function, Protocol, Qualifier, Spec, Version, Webhook};
 use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
 use muster_core::instance_key::is_instance_key;
@@ -19,7 +19,7 @@ use muster_core::{ClusterState, Rejection};
 use crate::admission::aliases::{AliasCalls, Sender};
 use crate::admission::webhook::{SignatureCheck, is_signed, unsigned};
 use crate::config::Config;
-use crate::error::{ErrorKind, InvocationError};
+use crate::error::{ErrorKind, InvocationError, Refusal};
 use crate::headers::api_key::no_api_key;
 use crate::headers::prefix::PREFIX;
 use crate::queue::unserved::fails_to_start;
@@ -124,8 +124,10 @@ pub(crate) fn admit(
             return Err(no_key(&head.headers));
         }
         check_version(state, caller, &callee.function, called.version, alias.is_none()).map_err(refused)?;
-        let removed =
-            |error: Rejection| InvocationError::not_started(ErrorKind::NoFunction, error.to_string());
+        let removed = |error: Rejection| {
+            InvocationError::not_started(ErrorKind::NoFunction, error.to_string())
+                .with_code(ErrorCode::NoPackage)
+        };
         state.check_package(&callee.function, called.version).map_err(removed)?;
     }
     let body_max_bytes = config.body_limit(&called.version.spec);
@@ -136,12 +138,15 @@ pub(crate) fn admit(
         return Err(InvocationError::not_started(ErrorKind::BodyTooLarge, detail));
     }
     if called.version.spec.protocol == Protocol::Lambda
-        && caller.is_some_and(|caller| !state.allows(caller, Action::Invoke, &callee.function))
+        && let Some(caller) = caller
+        && !state.allows(caller, Action::Invoke, &callee.function)
         && LAMBDA_EVENT_HEADERS.iter().any(|name| head.headers.contains_key(*name))
     {
         let detail =
             "only the URL of this function is public: to send it other events, the account needs a grant";
-        return Err(InvocationError::not_started(ErrorKind::Forbidden, detail));
+        let cause =
+            Refusal::of_action(caller, role_of(state, caller), Action::Invoke, Some(&callee.function));
+        return Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_cause(cause));
     }
     // The current secret also applies to earlier versions.
     let webhook = known.current().spec.webhook.as_ref().or(called.version.spec.webhook.as_ref());
@@ -247,7 +252,7 @@ fn no_version(function: &FunctionName, version: impl fmt::Display) -> Invocation
     // The client chose the text, so it may be long.
     let shown: String = version.to_string().chars().take(2 * NAME_MAX).collect();
     let detail = format!("function `{function}` has no version or alias `{shown}`");
-    InvocationError::not_started(ErrorKind::NoFunction, detail)
+    InvocationError::not_started(ErrorKind::NoFunction, detail).with_code(ErrorCode::NoVersion)
 }
 
 /// The error for a callee that keeps failing to start, if it has no instance, none is being launched, and no version
@@ -274,7 +279,7 @@ fn check_calls(
     }
     let detail =
         format!("the instance may not invoke `{function}`: name it in `calls` of the instance's function");
-    Err(InvocationError::not_started(ErrorKind::Forbidden, detail))
+    Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_code(ErrorCode::NotDeclared))
 }
 
 /// The account of a key, or `None` without a key. The key of an instance belongs to the owner of its function.
@@ -283,8 +288,13 @@ fn authenticate<'a>(
     key: Option<&str>,
     now: Timestamp,
 ) -> Result<Option<&'a AccountName>, InvocationError> {
-    let refused =
-        |error: Unauthenticated| InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string());
+    let refused = |error: Unauthenticated| {
+        let code = match error {
+            Unauthenticated::Expired { .. } => ErrorCode::KeyExpired,
+            Unauthenticated::Malformed | Unauthenticated::Unknown => ErrorCode::InvalidKey,
+        };
+        InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string()).with_code(code)
+    };
     let account = |key| match is_instance_key(key) {
         true => state.calling_instance(key).map(|instance| instance.owner),
         false => state.authenticate(key, now),
@@ -317,17 +327,23 @@ fn permitted_as<'a>(
         None if known.current().spec.webhook.is_some() => Ok(known),
         None => Err(no_key(&HeaderMap::new())),
         Some(account) if !state.allows(account, Action::Invoke, function) => {
-            let role = state.accounts.get(account.as_str()).map(|known| known.role);
-            let excluded = role.and_then(|role| role.excludes(Action::Invoke, account));
+            let role = role_of(state, account);
             let no_grant = || format!("the account `{account}` has no grant to invoke `{function}`");
-            Err(InvocationError::not_started(ErrorKind::Forbidden, excluded.unwrap_or_else(no_grant)))
+            let detail = role.excludes(Action::Invoke, account).unwrap_or_else(no_grant);
+            let cause = Refusal::of_action(account, role, Action::Invoke, Some(function));
+            Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_cause(cause))
         }
         Some(_) => Ok(known),
     }
 }
 
+/// A deleted account is refused like a user without grants.
+fn role_of(state: &ClusterState, account: &AccountName) -> Role {
+    state.accounts.get(account.as_str()).map_or(Role::User, |known| known.role)
+}
+
 pub(crate) fn no_key(headers: &HeaderMap) -> InvocationError {
-    InvocationError::not_started(ErrorKind::Unauthenticated, no_api_key(headers))
+    InvocationError::not_started(ErrorKind::Unauthenticated, no_api_key(headers)).with_code(ErrorCode::NoKey)
 }
 
 /// The error for a function that does not exist. An anonymous caller gets the same as for one that does.
@@ -338,6 +354,7 @@ fn missing(caller: Option<&AccountName>, name: &str) -> InvocationError {
     // The client chose the name, so it may be long.
     let shown: String = name.chars().take(2 * NAME_MAX).collect();
     InvocationError::not_started(ErrorKind::NoFunction, format!("there is no function `{shown}`"))
+        .with_cause((ErrorCode::NoFunction, ProblemSubject::default().with_function(shown)))
 }
 
 /// The name of the function that a path calls.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 #[derive(Default)]
 pub(crate) struct AliasCalls(Mutex<HashMap<(FunctionName, AliasName), u64>>);
 
-/// Who sent a call: an account, or else an address. Neither is known in a simulation of an anonymous caller.
+/// Who sent a call: an account, or else an address.
 #[derive(Clone, Copy)]
 pub(crate) struct Sender<'a> {
     pub(crate) account: Option<&'a AccountName>,

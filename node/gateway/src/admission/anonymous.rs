@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
+use muster_api::ErrorCode;
 use muster_core::functions::Spec;
 use muster_core::ids::FunctionName;
 use muster_net::network;
@@ -90,8 +91,10 @@ impl AnonymousLimits {
         function: &FunctionName,
         spec: &Spec,
     ) -> Result<Permit, InvocationError> {
-        let refused = |detail: String| {
-            Err(InvocationError::not_started(ErrorKind::RateLimited, detail).retry_after(RETRY_AFTER_S))
+        let refused = |code, detail: String| {
+            Err(InvocationError::not_started(ErrorKind::RateLimited, detail)
+                .with_code(code)
+                .retry_after(RETRY_AFTER_S))
         };
         let (client, slots) = (network(client), spec.scaling.max.saturating_mul(spec.concurrency).max(1));
         let by_capacity = self.per_second.is_none().then(|| slots.saturating_mul(PER_SECOND_PER_SLOT));
@@ -102,10 +105,13 @@ impl AnonymousLimits {
             if let Some(limit) = limit
                 && !self.rates.lock().admits((client, function.cloned()), limit)
             {
-                return refused(format!(
-                    "this node accepts {limit} requests per second from one address without an API key \
+                return refused(
+                    ErrorCode::RateLimited,
+                    format!(
+                        "this node accepts {limit} requests per second from one address without an API key \
                      ({setting}anonymous_requests_per_second`)"
-                ));
+                    ),
+                );
             }
         }
         let (limit, setting) = match (spec.traffic.anonymous_in_flight, self.in_flight_max) {
@@ -119,10 +125,13 @@ impl AnonymousLimits {
         let mut in_flight = self.in_flight.lock();
         let count = in_flight.entry(function.clone()).or_default();
         if *count >= limit {
-            return refused(format!(
-                "{limit} requests without an API key are in flight to `{function}` through this node, which is the limit \
+            return refused(
+                ErrorCode::ConcurrencyLimited,
+                format!(
+                    "{limit} requests without an API key are in flight to `{function}` through this node, which is the limit \
                  ({setting}anonymous_in_flight`)"
-            ));
+                ),
+            );
         }
         *count += 1;
         Ok(Permit { limits: Arc::clone(self), function: function.clone() })
@@ -143,7 +152,9 @@ impl AnonymousLimits {
         let permit = Arc::clone(&self.unverified).try_acquire_many_owned(kib).ok();
         let permit = permit.filter(|_| used + kib <= UNVERIFIED_KIB_PER_ADDRESS).ok_or_else(|| {
             let detail = "this node checks the signatures of too many large requests at the same time";
-            InvocationError::not_started(ErrorKind::RateLimited, detail).retry_after(RETRY_AFTER_S)
+            InvocationError::not_started(ErrorKind::RateLimited, detail)
+                .with_code(ErrorCode::Overloaded)
+                .retry_after(RETRY_AFTER_S)
         })?;
         by_address.insert(address, used + kib);
         Ok(UnverifiedMemory { limits: Arc::clone(self), address, kib, _permit: permit })
@@ -246,7 +257,9 @@ mod tests {
                 permits.push(permit);
                 "admitted"
             }
-            Err(error) if error.detail.contains("per_second") => "rate",
+            Err(error) if error.code() == ErrorCode::RateLimited && error.detail.contains("per_second") => {
+                "rate"
+            }
             Err(_) => "in flight",
         };
         for (from, function, outcome, times) in [

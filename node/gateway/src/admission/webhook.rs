@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use data_encoding::{BASE64_NOPAD, Encoding, HEXLOWER_PERMISSIVE};
 use http::HeaderMap;
+use muster_api::ErrorCode;
 use muster_core::functions::{Scheme, Webhook};
 use muster_core::ids::AccountName;
 use muster_core::units::{Millis, Timestamp};
@@ -99,6 +100,7 @@ impl SignatureCheck {
 
 fn refused(error: SignatureError) -> InvocationError {
     InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string())
+        .with_code(ErrorCode::InvalidSignature)
 }
 
 /// The error for a request with neither a key nor a signature.

@@ -11,16 +11,17 @@ use std::time::Duration;
 use muster_core::ids::AccountName;
 use muster_net::workers::Home;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
+use tokio_util::either::Either;
 
 use crate::config::Config;
 use crate::instance::reuse::Reuse;
+use crate::instance::socket::{InstanceSocket, Upstream};
 
-pub(crate) type Connection = muster_http1::Connection<TcpStream>;
+pub(crate) type Connection = muster_http1::Connection<InstanceSocket>;
 
 pub(crate) struct Connections {
-    address: SocketAddr,
+    upstream: Upstream,
     connect_timeout: Duration,
     idle_timeout: Duration,
     /// Idle connections, the last used one at the end. At most one for each slot of the instance.
@@ -38,9 +39,9 @@ struct IdleInstanceConnection {
 }
 
 impl Connections {
-    pub(crate) fn new(address: SocketAddr, reuse: Reuse, config: &Config) -> Self {
+    pub(crate) fn new(upstream: Upstream, reuse: Reuse, config: &Config) -> Self {
         Connections {
-            address,
+            upstream,
             reuse,
             connect_timeout: config.connect_timeout(),
             idle_timeout: Duration::from_millis(config.upstream_idle_ms),
@@ -50,7 +51,7 @@ impl Connections {
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
-        self.address
+        self.upstream.address
     }
 
     /// The server guarantees that it reads each request to its end or closes the connection, and that it sends only
@@ -82,7 +83,10 @@ impl Connections {
             drop(idle);
             if since.elapsed() < self.idle_timeout
                 && connection.is_idle()
-                && home.hand_over(connection.get_mut()).is_ok()
+                && match connection.get_mut() {
+                    Either::Left(tcp) => home.hand_over(tcp).is_ok(),
+                    Either::Right(_) => true,
+                }
             {
                 return Some(connection);
             }
@@ -90,7 +94,7 @@ impl Connections {
     }
 
     pub(crate) async fn connect(&self) -> io::Result<Connection> {
-        let connecting = timeout(self.connect_timeout, super::socket::connect(self.address));
+        let connecting = timeout(self.connect_timeout, self.upstream.connect());
         let stream = connecting.await.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))??;
         Ok(Connection::new(stream))
     }

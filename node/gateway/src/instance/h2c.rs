@@ -4,7 +4,6 @@
 
 use std::error::Error;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::header::{HOST, HeaderValue};
@@ -18,13 +17,14 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::config::Config;
+use crate::instance::socket::Upstream;
 
 /// Bytes that a server may send for one request before they are read.
 const STREAM_WINDOW: u32 = 64 * 1024;
 const CONNECTION_WINDOW_MAX: u32 = i32::MAX.unsigned_abs();
 
 pub(crate) struct H2cClient {
-    address: SocketAddr,
+    upstream: Upstream,
     connect_timeout: Duration,
     head_max_bytes: u32,
     /// Enough for all requests together, so that a client that does not read its answer holds up no other one.
@@ -49,9 +49,9 @@ pub(crate) struct H2cError {
 
 impl H2cClient {
     /// `concurrency`: the requests that the instance serves at a time.
-    pub(crate) fn new(address: SocketAddr, concurrency: u32, config: &Config) -> Self {
+    pub(crate) fn new(upstream: Upstream, concurrency: u32, config: &Config) -> Self {
         H2cClient {
-            address,
+            upstream,
             connect_timeout: config.connect_timeout(),
             head_max_bytes: u32::try_from(config.upstream_head_max_bytes).unwrap_or(u32::MAX),
             connection_window: STREAM_WINDOW
@@ -103,7 +103,7 @@ impl H2cClient {
         let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let host = match host {
             Some(host) => host,
-            None => Authority::try_from(self.address.to_string())?,
+            None => Authority::try_from(self.upstream.address.to_string())?,
         };
         let target = target.path_and_query().map_or("/", |target| target.as_str());
         Uri::builder().scheme(Scheme::HTTP).authority(host).path_and_query(target).build()
@@ -115,7 +115,7 @@ impl H2cClient {
             return Ok(sender.clone());
         }
         let connecting = async {
-            let stream = super::socket::connect(self.address).await?;
+            let stream = self.upstream.connect().await?;
             let mut http = http2::Builder::new(TokioExecutor::new());
             http.timer(TokioTimer::new())
                 .initial_stream_window_size(STREAM_WINDOW)

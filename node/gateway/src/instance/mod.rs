@@ -7,7 +7,7 @@ pub(crate) mod pause;
 pub(crate) mod reuse;
 pub(crate) mod runs;
 pub(crate) mod sessions;
-mod socket;
+pub(crate) mod socket;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, RETRY_AFTER};
+use http::Response;
+use http::header::CONTENT_LENGTH;
 use http::request::Parts;
-use http::{HeaderMap, Response};
 use muster_api::InvocationState;
 use muster_net::{Body, ClientConnection};
 use tokio::time::{Instant, sleep};
@@ -68,16 +68,7 @@ pub struct AttemptResult {
 impl AttemptResult {
     /// How long the function or the gateway asks to wait before the next attempt.
     pub fn retry_after(&self) -> Option<Duration> {
-        retry_after(self.response.headers())
-    }
-}
-
-/// The pause that `Retry-After` asks for, in seconds or until a date.
-pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    let value = headers.get(RETRY_AFTER)?.to_str().ok()?;
-    match value.parse() {
-        Ok(seconds) => Some(Duration::from_secs(seconds)),
-        Err(_) => httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).ok(),
+        muster_outbound::retry_after(self.response.headers())
     }
 }
 
@@ -242,26 +233,5 @@ async fn let_callers_go_first(pool: &Pool) {
     let end = Instant::now() + YIELD_MAX;
     while pool.queued() > pool.background_waiting.load(Relaxed) && Instant::now() < end {
         sleep(YIELD_PAUSE).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn retry_after_is_in_seconds_or_a_date() {
-        let hour = Duration::from_secs(3600);
-        for (value, least) in [
-            ("120".to_owned(), Some(Duration::from_secs(120))),
-            (httpdate::fmt_http_date(SystemTime::now() + 2 * hour), Some(hour)),
-            ("Sun, 06 Nov 1994 08:49:37 GMT".to_owned(), None),
-            ("soon".to_owned(), None),
-        ] {
-            let headers = HeaderMap::from_iter([(RETRY_AFTER, value.parse().unwrap())]);
-            let pause = retry_after(&headers);
-            assert_eq!(pause.is_some(), least.is_some(), "{value}");
-            assert!(pause >= least, "{value}: {pause:?}");
-        }
     }
 }

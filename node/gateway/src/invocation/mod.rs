@@ -1,8 +1,8 @@
 //! One invocation on its entry node.
 //!
-//! An [`Invocation`] comes from a client that waits (`entry`, with its `stages`), from the node on behalf of an account
-//! (`background`), or from the `simulation`. `attempts` then runs it and retries if that is safe, and `routing` finds a
-//! slot for each attempt, through `affinity` if the request belongs to a session.
+//! An [`Invocation`] comes from a client that waits (`entry`, with its `stages`), or from the node on behalf of an account
+//! (`background`). `attempts` then runs it and retries if that is safe, and `routing` finds a slot for each attempt,
+//! through `affinity` if the request belongs to a session.
 
 mod affinity;
 mod attempts;
@@ -12,7 +12,6 @@ mod entry;
 mod payload;
 mod permits;
 mod routing;
-pub(crate) mod simulation;
 mod stages;
 
 use std::sync::Arc;

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use muster_api::ErrorCode;
 use muster_net::Body;
 
 use crate::admission::anonymous::Permit;
@@ -66,13 +67,14 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for PermittedBody<B> {
 /// `is_anonymous`: the caller learns nothing about the owner's limits.
 pub(super) fn not_reserved(why: CallLimitError, is_anonymous: bool) -> InvocationError {
     match why {
-        CallLimitError::LimitReached { mut detail, retry_after } => {
+        CallLimitError::LimitReached { mut code, mut detail, retry_after } => {
             if is_anonymous {
+                code = ErrorCode::TooManyRequests;
                 detail = "the function has reached a limit of its owner".to_owned();
             }
             let seconds = retry_after.as_millis().div_ceil(1000).max(1);
             let seconds = u64::try_from(seconds).unwrap_or(u64::MAX);
-            InvocationError::not_started(ErrorKind::RateLimited, detail).retry_after(seconds)
+            InvocationError::not_started(ErrorKind::RateLimited, detail).with_code(code).retry_after(seconds)
         }
         CallLimitError::NoLeader => {
             let detail =

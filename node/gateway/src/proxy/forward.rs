@@ -40,7 +40,7 @@ use crate::queue::instances::Instances;
 use crate::queue::pool::SlotGuard;
 
 /// How long an instance gets no requests after it refused a connection.
-pub(crate) const AVOID_FOR: Duration = Duration::from_millis(100);
+const AVOID_FOR: Duration = Duration::from_millis(100);
 
 /// Sends the request to the slot's instance. The slot is free when the function has finished.
 pub(crate) async fn forward(

@@ -8,11 +8,11 @@ use std::time::Duration;
 use http::response::Parts;
 use muster_core::ids::AccountName;
 use muster_http1::{BoxError, End, Finish, Unfinished};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use crate::headers::MUSTER_KEEP_ALIVE;
 use crate::instance::Instance;
+use crate::instance::socket::InstanceSocket;
 use crate::proxy::metering::{AttemptMeter, Outcome, UsageWrite};
 use crate::proxy::request_body::RequestBody;
 
@@ -23,7 +23,7 @@ const UNWANTED_MAX_BYTES: u64 = 64 * 1024;
 const UNWANTED_MAX: Duration = Duration::from_secs(1);
 
 /// The answer of an instance.
-pub(crate) type InstanceResponse = muster_http1::ResponseBody<TcpStream, RequestBody, InstanceCall>;
+pub(crate) type InstanceResponse = muster_http1::ResponseBody<InstanceSocket, RequestBody, InstanceCall>;
 
 /// Owns the slot of a request until the function has finished, also if the caller gave up before.
 pub(crate) struct InstanceCall {
@@ -54,7 +54,7 @@ impl InstanceCall {
 
     /// Waits until the function has finished, and then frees the slot. The connection stays open meanwhile: it is the
     /// only way to see when the function has finished.
-    fn await_end(&self, mut unfinished: Unfinished<TcpStream>, mut meter: AttemptMeter) {
+    fn await_end(&self, mut unfinished: Unfinished<InstanceSocket>, mut meter: AttemptMeter) {
         let outcome = match meter.has_response && !self.has_failed {
             true => Outcome::Answered,
             false => Outcome::Failed,
@@ -93,7 +93,7 @@ impl InstanceCall {
     }
 }
 
-impl Finish<TcpStream> for InstanceCall {
+impl Finish<InstanceSocket> for InstanceCall {
     fn answered(&mut self, head: &Parts) {
         self.instance.unanswered.store(0, Relaxed);
         if let Some(meter) = &mut self.meter {
@@ -110,7 +110,7 @@ impl Finish<TcpStream> for InstanceCall {
         }
     }
 
-    fn finish(&mut self, outcome: muster_http1::Outcome<TcpStream>) {
+    fn finish(&mut self, outcome: muster_http1::Outcome<InstanceSocket>) {
         let Some(mut meter) = self.meter.take() else { return };
         meter.sent = outcome.is_sent;
         meter.has_response = outcome.is_answered;

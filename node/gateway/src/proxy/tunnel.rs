@@ -12,10 +12,10 @@ use hyper_util::rt::TokioIo;
 use muster_http1::Upgraded;
 use muster_net::http1::{Lease, Socket};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional};
-use tokio::net::TcpStream;
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::admission::anonymous::Permit;
+use crate::instance::socket::InstanceSocket;
 use crate::limits::Limits;
 use crate::proxy::instance_call::InstanceCall;
 use crate::proxy::metering::Outcome;
@@ -62,7 +62,7 @@ impl Upgrade {
     /// reached.
     pub(crate) fn connect_instance(
         self,
-        upgraded: Upgraded<TcpStream, InstanceCall>,
+        upgraded: Upgraded<InstanceSocket, InstanceCall>,
         mut limits: Limits,
     ) -> tokio::task::JoinHandle<()> {
         tokio::spawn(async move {

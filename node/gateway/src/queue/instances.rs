@@ -12,6 +12,7 @@ use muster_core::functions::{Callee, Protocol};
 use muster_core::ids::{Generation, InstanceId};
 use muster_core::mutant;
 use muster_core::observation::InstanceLoad;
+use muster_net::simulated::Network;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -26,6 +27,7 @@ use crate::instance::pause::{PauseState, Rest, SharedPauser};
 use crate::instance::reuse::Reuse;
 use crate::instance::runs::Runs;
 use crate::instance::sessions::Sessions;
+use crate::instance::socket::Upstream;
 use crate::metrics::Metrics;
 use crate::metrics::functions::FunctionMetrics;
 use crate::queue::pool::Pool;
@@ -63,6 +65,7 @@ pub struct Instances {
     pools: RwLock<HashMap<Callee, Arc<Pool>>>,
     instances: Mutex<HashMap<InstanceId, Entry>>,
     pub(super) pauser: SharedPauser,
+    simulated: Option<Arc<dyn Network>>,
 }
 
 #[derive(Clone)]
@@ -72,7 +75,12 @@ pub(crate) struct Entry {
 }
 
 impl Instances {
-    pub(crate) fn new(config: &Config, meter: Arc<dyn Meter>, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(
+        config: &Config,
+        meter: Arc<dyn Meter>,
+        metrics: Arc<Metrics>,
+        simulated: Option<Arc<dyn Network>>,
+    ) -> Self {
         Instances {
             config: config.clone(),
             meter,
@@ -83,6 +91,7 @@ impl Instances {
             pools: RwLock::default(),
             instances: Mutex::default(),
             pauser: SharedPauser::default(),
+            simulated,
         }
     }
 
@@ -99,6 +108,7 @@ impl Instances {
 
     pub(super) fn add_as(&self, ready: ReadyInstance, reuse: Reuse, rest: Rest) {
         let pool = self.pool(&ready.callee);
+        let upstream = Upstream { address: ready.addr, simulated: self.simulated.clone() };
         let instance = Arc::new(Instance {
             id: ready.instance,
             generation: ready.generation,
@@ -107,9 +117,9 @@ impl Instances {
             memory_mb: ready.memory_mb,
             ready_at: Instant::now(),
             adopted: ready.adopted,
-            connections: Connections::new(ready.addr, reuse, &self.config),
+            connections: Connections::new(upstream.clone(), reuse, &self.config),
             h2c: (ready.protocol == Protocol::H2c)
-                .then(|| H2cClient::new(ready.addr, ready.concurrency, &self.config)),
+                .then(|| H2cClient::new(upstream, ready.concurrency, &self.config)),
             ends_with_connection: ready.protocol == Protocol::Stdio,
             connection_token: ready.connection_token,
             removal: Arc::default(),

@@ -257,7 +257,7 @@ impl RemoteGateways {
     }
 
     pub(super) fn peer(&self, node: NodeId) -> Option<Peer> {
-        self.client.peer(node, &self.control.peer_address(node)?)
+        Some(self.client.peer(node, &self.control.peer_address(node)?))
     }
 }
 

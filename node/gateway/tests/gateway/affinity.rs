@@ -51,7 +51,7 @@ async fn a_session_survives_scaling_and_moves_when_its_instance_drains() {
     let (cluster, alpha) = (Cluster::start(3).await, Function::start().await);
     cluster.deploy("alpha", |spec| spec.traffic.affinity = by_header());
     let cold = spawn(in_session(&cluster.url(1, "alpha"), "0"));
-    until(|| cluster.waiting(1) == 1).await;
+    holds(|| cluster.waiting(1) == 1).await;
     let first = cluster.run(0, "alpha", alpha.addr);
     assert_eq!(read(cold.await.unwrap()).await.0.get("muster-cold-start"), "true");
     let sessions: Vec<String> = (0..12).map(|number| number.to_string()).collect();
@@ -81,7 +81,7 @@ async fn a_session_waits_for_its_busy_instance_in_a_bounded_queue() {
         cluster.deploy("alpha", |spec| (spec.traffic.affinity, spec.max_waiting) = (by_header(), 1));
         let own = cluster.run(0, "alpha", alpha.addr);
         let held = spawn(in_session(&cluster.url(entry, "alpha/hold"), "a"));
-        until(|| alpha.seen().len() == 1).await;
+        holds(|| alpha.seen().len() == 1).await;
         let other = cluster.run(0, "alpha", alpha.addr);
         let two = [(); 2].map(|()| spawn(in_session(&cluster.url(entry, "alpha"), "a")));
         let (refused, _, mut waiting) = select_all(two).await;

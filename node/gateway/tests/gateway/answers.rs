@@ -107,13 +107,13 @@ async fn bodies_stream_both_ways() {
         let mut response = call(request(&cluster.url(entry, "alpha/stream"), "")).await;
         for n in 0..3 {
             alpha.gate.add_permits(1);
-            let frame = within(response.body_mut().frame()).await.unwrap().unwrap();
+            let frame = done(response.body_mut().frame()).await.unwrap().unwrap();
             assert_eq!(frame.into_data().unwrap(), format!("chunk {n}\n"));
             assert_eq!(cluster.in_flight(), 1, "the slot is held to the end");
         }
         alpha.gate.add_permits(1);
-        assert!(within(response.body_mut().frame()).await.is_none());
-        until(|| cluster.in_flight() == 0).await;
+        assert!(done(response.body_mut().frame()).await.is_none());
+        holds(|| cluster.in_flight() == 0).await;
 
         // The request: the function receives it while the client still sends.
         let before = alpha.seen().len();
@@ -125,10 +125,10 @@ async fn bodies_stream_both_ways() {
         let request = request(&cluster.url(entry, "alpha"), "").map(|_| StreamBody::new(body).boxed_unsync());
         let answer = spawn(request);
         chunks.send("one, ".into()).await.unwrap();
-        until(|| alpha.seen().len() == before + 1).await;
+        holds(|| alpha.seen().len() == before + 1).await;
         chunks.send("two".into()).await.unwrap();
         drop(chunks);
-        let (head, body) = read(within(answer).await.unwrap()).await;
+        let (head, body) = read(done(answer).await.unwrap()).await;
         let seen: ReceivedRequest = serde_json::from_slice(&body).unwrap();
         assert_eq!((head.status, seen.body.as_str()), (200, "one, two"));
 
@@ -151,7 +151,7 @@ async fn small_chunks_are_joined_and_all_are_sent() {
     cluster.run(0, "alpha", listener.local_addr().unwrap());
     for entry in [0, 1] {
         let answer = spawn(request(&cluster.url(entry, "alpha"), ""));
-        let (mut function, _) = within(listener.accept()).await.unwrap();
+        let (mut function, _) = done(listener.accept()).await.unwrap();
         let head = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
         let pieces = head.to_owned() + &"1\r\nx\r\n".repeat(PIECES);
         let writing = tokio::spawn(async move {
@@ -159,11 +159,11 @@ async fn small_chunks_are_joined_and_all_are_sent() {
             function.write_all(pieces.as_bytes()).await.unwrap();
             function
         });
-        let mut body = within(answer).await.unwrap().into_body();
+        let mut body = done(answer).await.unwrap().into_body();
         let (mut bytes, mut frames) = (0, 0);
         // The function has not ended its response.
         while bytes < PIECES {
-            let frame = within(body.frame()).await.unwrap().unwrap();
+            let frame = done(body.frame()).await.unwrap().unwrap();
             bytes += frame.into_data().unwrap().len();
             frames += 1;
         }
@@ -222,7 +222,7 @@ async fn answers_without_a_body() {
         assert_eq!((head.status, body.len()), (200, 0));
         assert_ne!(head.get("content-length"), "0");
     }
-    until(|| cluster.usage().0 == 4 && cluster.in_flight() == 0).await;
+    holds(|| cluster.usage().0 == 4 && cluster.in_flight() == 0).await;
 }
 
 #[tokio::test]
@@ -237,7 +237,7 @@ async fn a_function_may_answer_before_the_end_of_the_request() {
         let response = call(request(&cluster.url(entry, "alpha/early"), "").map(|_| body)).await;
         let (head, body) = read(response).await;
         assert_eq!((head.status, &body[..]), (200, &b"before the request's end"[..]));
-        until(|| cluster.in_flight() == 0).await;
+        holds(|| cluster.in_flight() == 0).await;
     }
 }
 

@@ -78,7 +78,7 @@ async fn public_functions_accept_anonymous_callers_and_never_receive_api_keys() 
             assert!(!seen.headers.contains_key("x-muster-key"), "{headers:?}");
         }
     }
-    until(|| cluster.in_flight() == 0).await;
+    holds(|| cluster.in_flight() == 0).await;
     let rows = cluster.nodes[0].meter.rows();
     let of = |account: &str| rows.iter().filter(|row| row.account.as_str() == account).count();
     assert_eq!((of("root"), of("alice"), of("bob")), (4, 8, 2), "the owner pays for anonymous callers");
@@ -143,7 +143,7 @@ async fn anonymous_callers_have_limits_of_their_own() {
     for entry in [0, 1] {
         let url = cluster.url(entry, "open/hold");
         let held = spawn(plain(Method::GET, &url, &[]));
-        until(|| cluster.in_flight() == 1).await;
+        holds(|| cluster.in_flight() == 1).await;
         let (head, problem) = problem(call(plain(Method::GET, &url, &[])).await).await;
         assert_eq!((head.status, head.get("retry-after")), (429, "1"));
         assert!(problem.detail.contains("gateway.anonymous_in_flight"), "{}", problem.detail);
@@ -153,8 +153,8 @@ async fn anonymous_callers_have_limits_of_their_own() {
             "callers with a key are served"
         );
         function.gate.add_permits(1);
-        read(within(held).await.unwrap()).await;
-        until(|| cluster.in_flight() == 0).await;
+        read(done(held).await.unwrap()).await;
+        holds(|| cluster.in_flight() == 0).await;
         assert_eq!(
             read(call(plain(Method::GET, &cluster.url(entry, "open"), &[])).await).await.0.status,
             200

@@ -32,6 +32,8 @@ use muster_gateway::{
 };
 use muster_net::rpc::{Router, Server};
 use muster_net::{CONNECTIONS_MAX, Caller, Limits, ListenerTls, LogLimiter, serve};
+use muster_testing::use_stepped_clock;
+pub(crate) use muster_testing::wait::{done, holds};
 use muster_tls::{Authority, Credentials, PeerTls, Validity};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -39,7 +41,6 @@ use tokio_util::sync::CancellationToken;
 
 /// The value of all secrets.
 const SECRET: &str = "It's a Secret to Everybody";
-const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The replicated state, shared by all nodes.
 pub(crate) struct TestControlPlane {
@@ -183,6 +184,7 @@ impl Cluster {
     pub(crate) async fn with(count: u64, config: Config) -> Cluster {
         #[cfg(feature = "mutants")]
         muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
+        use_stepped_clock();
         let plane = Arc::new(TestControlPlane {
             state: RwLock::default(),
             changes: watch::channel(0).0,
@@ -453,7 +455,7 @@ pub(crate) async fn call_peer(node: &Node, request: Request<ClientBody>) -> Resp
     let stream = peer_tls(NodeId(99)).connect(node.id, stream).await.unwrap();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
-    within(sender.send_request(request)).await.unwrap()
+    done(sender.send_request(request)).await.unwrap()
 }
 
 pub(crate) type ClientBody = UnsyncBoxBody<Bytes, std::io::Error>;
@@ -481,7 +483,7 @@ pub(crate) fn request_by(account: &str, url: &str, body: impl Into<Bytes>) -> Re
 }
 
 pub(crate) async fn call(request: Request<ClientBody>) -> Response<Incoming> {
-    within(client().request(request)).await.unwrap()
+    done(client().request(request)).await.unwrap()
 }
 
 /// Calls by alice.
@@ -504,7 +506,7 @@ impl Head {
 
 pub(crate) async fn read(response: Response<Incoming>) -> (Head, Bytes) {
     let (parts, body) = response.into_parts();
-    let body = within(body.collect()).await.unwrap().to_bytes();
+    let body = done(body.collect()).await.unwrap().to_bytes();
     (Head { status: parts.status.as_u16(), headers: parts.headers }, body)
 }
 
@@ -514,6 +516,8 @@ pub(crate) async fn problem(response: Response<Incoming>) -> (Head, Problem) {
     assert_eq!(head.get("content-type"), "application/problem+json", "{head:?} {body:?}");
     let problem: Problem = serde_json::from_slice(&body).unwrap();
     assert_eq!(problem.status, head.status);
+    let code = serde_json::from_slice::<muster_api::ProblemDetails>(&body).unwrap().code;
+    assert_eq!((code.as_str(), code.status().as_u16()), (head.get("muster-error-code"), head.status));
     assert_eq!(problem.invocation_id.as_deref(), Some(head.get("muster-invocation-id")));
     assert!(problem.invocation_state.is_some() && !problem.detail.is_empty());
     (head, problem)
@@ -522,25 +526,6 @@ pub(crate) async fn problem(response: Response<Incoming>) -> (Head, Problem) {
 /// Runs a call in the background.
 pub(crate) fn spawn(request: Request<ClientBody>) -> tokio::task::JoinHandle<Response<Incoming>> {
     tokio::spawn(call(request))
-}
-
-pub(crate) async fn within<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(DEADLINE, future).await.expect("done before the test's deadline")
-}
-
-/// Waits until the condition holds.
-#[track_caller]
-pub(crate) fn until(condition: impl Fn() -> bool) -> impl Future<Output = ()> {
-    let place = std::panic::Location::caller();
-    async move {
-        let waiting = async {
-            while !condition() {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        let held = tokio::time::timeout(DEADLINE, waiting).await;
-        assert!(held.is_ok(), "the condition at {place} did not come true");
-    }
 }
 
 pub(crate) fn function(name: &str) -> FunctionName {

@@ -19,7 +19,7 @@ async fn get(stream: &mut TcpStream, rest: &str) {
 async fn head(stream: &mut TcpStream) -> String {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        head.push(within(stream.read_u8()).await.unwrap().into());
+        head.push(done(stream.read_u8()).await.unwrap().into());
     }
     head
 }
@@ -34,7 +34,7 @@ async fn hints_arrive_before_the_function_responds() {
         let mut client = TcpStream::connect(node.public).await.unwrap();
         for (first, later) in [(HINTS, OK), (&format!("{HINTS}{OK}"), ""), (HINTS, OK)] {
             get(&mut client, " HTTP/1.1").await;
-            let (mut server, _) = within(listener.accept()).await.unwrap();
+            let (mut server, _) = done(listener.accept()).await.unwrap();
             head(&mut server).await;
             server.write_all(first.as_bytes()).await.unwrap();
             assert_eq!(head(&mut client).await, FORWARDED);
@@ -60,7 +60,7 @@ async fn other_http_versions_get_the_links_with_the_response() {
         let stream = TokioIo::new(TcpStream::connect(cluster.nodes[entry].public).await.unwrap());
         let (mut client, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
         tokio::spawn(connection);
-        let response = within(client.send_request(request(&cluster.url(entry, "alpha"), ""))).await.unwrap();
+        let response = done(client.send_request(request(&cluster.url(entry, "alpha"), ""))).await.unwrap();
         assert_eq!(response.headers()["link"], "</a.css>; rel=preload");
     }
 }
@@ -97,7 +97,7 @@ async fn a_raw_quote_in_a_query_is_refused_with_the_reason() {
         get(&mut client, "?q=\"a\" HTTP/1.1").await;
         assert!(head(&mut client).await.starts_with("HTTP/1.1 400"));
         let mut body = Vec::new();
-        within(client.read_to_end(&mut body)).await.unwrap();
+        done(client.read_to_end(&mut body)).await.unwrap();
         assert!(serde_json::from_slice::<muster_api::Problem>(&body).unwrap().detail.contains("%22"));
     }
 }

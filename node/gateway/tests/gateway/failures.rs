@@ -38,7 +38,7 @@ async fn functions_that_close_the_connection_or_send_invalid_responses() {
             assert_eq!(head.get("muster-instance"), instance.to_string());
         }
         assert_eq!(requests.load(SeqCst), 2, "{name}: nothing is tried again");
-        until(|| cluster.in_flight() == 0).await;
+        holds(|| cluster.in_flight() == 0).await;
     }
     let (rows, usage) = cluster.usage();
     assert_eq!((rows, usage.invocations, usage.failures), (6, 6, 6));
@@ -135,12 +135,12 @@ async fn the_head_of_an_incomplete_response_is_sent() {
                 let response = call(request(&cluster.url(entry, name), "")).await;
                 assert_eq!(response.status(), 200, "{name} {entry} {round}");
                 assert_eq!(response.headers()["muster-node"], "1");
-                let body = within(http_body_util::BodyExt::collect(response.into_body())).await;
+                let body = done(http_body_util::BodyExt::collect(response.into_body())).await;
                 assert!(body.is_err(), "{name} {entry} {round}: the response must not look complete");
             }
         }
     }
-    until(|| cluster.in_flight() == 0).await;
+    holds(|| cluster.in_flight() == 0).await;
     let (rows, usage) = cluster.usage();
     assert_eq!((rows, usage.invocations, usage.failures), (120, 120, 120));
 }
@@ -156,7 +156,7 @@ async fn requests_to_idempotent_functions_are_tried_again() {
         cluster.run(0, &name, addr);
         let (head, _) = problem(call(request(&cluster.url(entry, &name), "again")).await).await;
         assert_eq!((head.status, requests.load(SeqCst)), (502, 3), "three runs and no more");
-        until(|| cluster.in_flight() == 0).await;
+        holds(|| cluster.in_flight() == 0).await;
         let (rows, usage) = cluster.usage();
         assert_eq!((rows, usage.invocations, usage.failures), (3, 1, 1), "one invocation, three runs");
 
@@ -196,10 +196,10 @@ async fn requests_fail_when_their_instance_is_removed() {
     cluster.deploy("alpha", |spec| spec.concurrency = 2);
     let instance = cluster.run(0, "alpha", alpha.addr);
     let calls = [0, 1].map(|entry| spawn(request(&cluster.url(entry, "alpha/hold"), "")));
-    until(|| alpha.seen().len() == 2).await;
+    holds(|| alpha.seen().len() == 2).await;
     cluster.nodes[0].gateway.instances().remove(instance);
     for call in calls {
-        let (head, problem) = problem(within(call).await.unwrap()).await;
+        let (head, problem) = problem(done(call).await.unwrap()).await;
         assert_eq!((head.status, problem.invocation_state), (502, Some(InvocationState::Started)));
     }
     assert_eq!((cluster.in_flight(), cluster.usage().1.failures), (0, 2));
@@ -209,28 +209,28 @@ async fn requests_fail_when_their_instance_is_removed() {
 async fn deadlines() {
     let cluster = Cluster::start(2).await;
     let alpha = Function::start().await;
-    cluster.deploy("alpha", |spec| spec.timeout = Millis(1_500));
+    cluster.deploy("alpha", |spec| spec.timeout = Millis(400));
     cluster.run(0, "alpha", alpha.addr);
     for entry in [0, 1] {
         let (head, problem) = problem(call(request(&cluster.url(entry, "alpha/hold"), "")).await).await;
         assert_eq!((head.status, problem.invocation_state), (504, Some(InvocationState::Started)));
         assert_eq!(head.get("muster-node"), "1");
         alpha.gate.add_permits(1);
-        until(|| cluster.in_flight() == 0).await;
+        holds(|| cluster.in_flight() == 0).await;
     }
     // After the head of the response, the connection is closed.
     for entry in [0, 1] {
         alpha.gate.add_permits(1);
         let response = call(request(&cluster.url(entry, "alpha/stream"), "")).await;
         assert_eq!(response.status(), 200);
-        let cut = within(http_body_util::BodyExt::collect(response.into_body())).await;
+        let cut = done(http_body_util::BodyExt::collect(response.into_body())).await;
         assert!(cut.is_err(), "the response must not look complete");
-        until(|| cluster.in_flight() == 0).await;
+        holds(|| cluster.in_flight() == 0).await;
     }
     // A client that does not read cannot keep the slot longer.
     for entry in [0, 1] {
         let response = call(request(&cluster.url(entry, "alpha/endless"), "")).await;
-        until(|| cluster.in_flight() == 0).await;
+        holds(|| cluster.in_flight() == 0).await;
         drop(response);
     }
     let (rows, usage) = cluster.usage();
@@ -254,29 +254,29 @@ async fn a_slot_is_free_when_the_function_has_finished() {
                 std::future::pending::<()>().await;
                 drop((response, client));
             });
-            until(|| alpha.seen().len() == before + 1).await;
+            holds(|| alpha.seen().len() == before + 1).await;
             assert_eq!(cluster.in_flight(), 1);
             impatient.abort();
             let next = spawn(self::request(&cluster.url(entry, "alpha"), ""));
             // A function that has begun to answer notices the closed connection.
             if path.ends_with("hold") {
-                until(|| cluster.waiting(entry) == 1).await;
+                holds(|| cluster.waiting(entry) == 1).await;
                 alpha.gate.add_permits(1);
             }
-            assert_eq!(within(next).await.unwrap().status(), 200);
-            until(|| cluster.in_flight() == 0).await;
+            assert_eq!(done(next).await.unwrap().status(), 200);
+            holds(|| cluster.in_flight() == 0).await;
         }
     }
     assert_eq!(alpha.peak.load(SeqCst), 1, "requests at a time");
     // A queued request is removed.
     let held = spawn(request(&cluster.url(0, "alpha/hold"), ""));
-    until(|| cluster.in_flight() == 1).await;
+    holds(|| cluster.in_flight() == 1).await;
     let waiting = spawn(request(&cluster.url(0, "alpha"), ""));
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     waiting.abort();
-    until(|| cluster.waiting(0) == 0).await;
+    holds(|| cluster.waiting(0) == 0).await;
     alpha.gate.add_permits(1);
-    assert_eq!(within(held).await.unwrap().status(), 200);
+    assert_eq!(done(held).await.unwrap().status(), 200);
 }
 
 #[tokio::test]
@@ -312,13 +312,13 @@ async fn requests_to_a_node_that_stops_answering_fail() {
         let (closed, _kept) = closed_port();
         cluster.ready(far, closed);
         let call = spawn(request(&cluster.url(0, "alpha"), ""));
-        within(arrivals.recv()).await.unwrap();
+        done(arrivals.recv()).await.unwrap();
         if restarted {
             cluster.restart(NodeId(9), &address, Incarnation(2));
         } else {
             cluster.apply(vec![is_down(NodeId(9))]);
         }
-        let (head, problem) = problem(within(call).await.unwrap()).await;
+        let (head, problem) = problem(done(call).await.unwrap()).await;
         assert_eq!((head.status, problem.invocation_state), (502, Some(InvocationState::Unknown)));
     }
 }
@@ -331,7 +331,7 @@ async fn a_restarted_node_answers_requests_from_before_the_state_changed() {
         let alpha = Function::start().await;
         cluster.run(1, "alpha", alpha.addr);
         let call = spawn(request(&cluster.url(0, "alpha/hold"), ""));
-        until(|| cluster.in_flight() == 1).await;
+        holds(|| cluster.in_flight() == 1).await;
         let node = &cluster.nodes[1];
         if down_first {
             cluster.apply(vec![is_down(node.id)]);
@@ -344,7 +344,7 @@ async fn a_restarted_node_answers_requests_from_before_the_state_changed() {
         cluster.run(0, "beta", beta.addr);
         assert_eq!(post(&cluster.url(0, "beta"), "").await.0.status, 200);
         alpha.gate.add_permits(1);
-        assert_eq!(read(within(call).await.unwrap()).await.0.status, 200);
+        assert_eq!(read(done(call).await.unwrap()).await.0.status, 200);
     }
 }
 
@@ -373,10 +373,10 @@ async fn no_request_fails_because_of_an_unreachable_node() {
         cluster.ready(far, closed);
         // The state says that the node is ready. The requests are queued, and an instance on another node serves them.
         let calls: Vec<_> = (0..4).map(|_| spawn(request(&cluster.url(0, "alpha"), ""))).collect();
-        until(|| cluster.waiting(0) == 4).await;
+        holds(|| cluster.waiting(0) == 4).await;
         cluster.run(1, "alpha", alpha.addr);
         for call in calls {
-            let (head, _) = read(within(call).await.unwrap()).await;
+            let (head, _) = read(done(call).await.unwrap()).await;
             assert_eq!((head.status, head.get("muster-node")), (200, "2"));
         }
     }

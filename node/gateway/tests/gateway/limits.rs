@@ -19,7 +19,7 @@ pub(crate) async fn raw(addr: SocketAddr, text: &str) -> (TcpStream, String) {
     let _cut = stream.write_all(text.as_bytes()).await;
     let mut answer = Vec::new();
     while !answer.windows(4).any(|w| w == b"\r\n\r\n") {
-        if within(stream.read_buf(&mut answer)).await.unwrap_or(0) == 0 {
+        if done(stream.read_buf(&mut answer)).await.unwrap_or(0) == 0 {
             break;
         }
     }
@@ -28,7 +28,7 @@ pub(crate) async fn raw(addr: SocketAddr, text: &str) -> (TcpStream, String) {
 
 #[tokio::test]
 async fn a_slow_body_gets_a_408() {
-    let cluster = Cluster::with(2, Config { body_idle_ms: 1_000, ..Config::default() }).await;
+    let cluster = Cluster::with(2, Config { body_idle_ms: 200, ..Config::default() }).await;
     let alpha = Function::start().await;
     cluster.deploy("alpha", |_| ());
     cluster.run(0, "alpha", alpha.addr);
@@ -46,9 +46,9 @@ async fn a_slow_body_gets_a_408() {
             );
             let (_stream, answer) = raw(node.public, &head).await;
             assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
-            until(|| alpha.seen().len() >= before + seen).await;
+            holds(|| alpha.seen().len() >= before + seen).await;
             assert_eq!(alpha.seen().len(), before + seen, "{length}");
-            until(|| cluster.in_flight() == 0).await;
+            holds(|| cluster.in_flight() == 0).await;
         }
     }
 }
@@ -95,12 +95,12 @@ async fn one_account_with_slow_bodies_does_not_keep_other_accounts_out() {
             let mut slow = socket.connect(addr).await.unwrap();
             // After a response the client is authenticated.
             slow.write_all(post("alice", "content-length: 1\r\n\r\na").as_bytes()).await.unwrap();
-            assert_ne!(within(slow.read(&mut [0; 4096])).await.unwrap(), 0);
+            assert_ne!(done(slow.read(&mut [0; 4096])).await.unwrap(), 0);
             slow.write_all(post("alice", "content-length: 9\r\n\r\na").as_bytes()).await.unwrap();
             held.push(slow);
         }
         let call = post("bob", "content-length: 1\r\n\r\nb");
         // The first attempt may be closed at once, if the last free connection was just taken.
-        within(async { while !raw(addr, &call).await.1.starts_with("HTTP/1.1 200 ") {} }).await;
+        done(async { while !raw(addr, &call).await.1.starts_with("HTTP/1.1 200 ") {} }).await;
     }
 }

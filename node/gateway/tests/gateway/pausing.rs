@@ -82,7 +82,7 @@ async fn the_next_request_on_any_node_resumes_an_instance() {
     let id = cluster.run(0, "alpha", alpha.addr);
     let pauser = TestPauser::at(&cluster, 0);
     for round in 0..20 {
-        until(|| pauser.has_paused(id)).await;
+        holds(|| pauser.has_paused(id)).await;
         // Also after an error, the instance may be paused.
         pauser.pause_fails.store(round % 2 == 0, SeqCst);
         let urls = [0, 1, 0, 1].map(|index| cluster.url(index, "alpha"));
@@ -104,30 +104,30 @@ async fn an_instance_with_a_request_is_not_paused() {
     let alpha = Function::start().await;
     let id = cluster.run(0, "alpha", alpha.addr);
     let pauser = TestPauser::at(&cluster, 0);
-    until(|| pauser.has_paused(id)).await;
+    holds(|| pauser.has_paused(id)).await;
     let url = cluster.url(0, "alpha/hold");
     let holding = tokio::spawn(async move { post(&url, "").await });
-    until(|| alpha.seen().len() == 1).await;
+    holds(|| alpha.seen().len() == 1).await;
     let pauses = pauser.pauses.load(SeqCst);
     // Another instance is paused meanwhile, so there was time to pause this one.
     cluster.deploy("beta", |_| {});
     let beta = Function::start().await;
     let other = cluster.run(0, "beta", beta.addr);
-    until(|| pauser.has_paused(other)).await;
+    holds(|| pauser.has_paused(other)).await;
     assert_eq!((pauser.has_paused(id), pauser.pauses.load(SeqCst)), (false, pauses + 1));
     alpha.gate.add_permits(1);
-    assert_eq!(within(holding).await.unwrap().0.status, 200);
-    until(|| pauser.has_paused(id)).await;
+    assert_eq!(done(holding).await.unwrap().0.status, 200);
+    holds(|| pauser.has_paused(id)).await;
 }
 
 #[tokio::test]
 async fn an_instance_that_cannot_be_resumed_is_skipped_and_not_billed() {
     let cluster = Cluster::start(2).await;
-    cluster.deploy("alpha", |spec| spec.timeout = Millis(2_000));
+    cluster.deploy("alpha", |spec| spec.timeout = Millis(600));
     let (broken, good) = (Function::start().await, Function::start().await);
     let id = cluster.run(0, "alpha", broken.addr);
     let pauser = TestPauser::at(&cluster, 0);
-    until(|| pauser.has_paused(id)).await;
+    holds(|| pauser.has_paused(id)).await;
     pauser.resume_fails.store(true, SeqCst);
     let (head, problem) = problem(call(request(&cluster.url(0, "alpha"), "")).await).await;
     // Resuming is tried again until the deadline.
@@ -145,7 +145,7 @@ async fn an_instance_that_cannot_be_resumed_is_skipped_and_not_billed() {
 #[tokio::test]
 async fn an_instance_paused_before_a_node_restart_is_resumed_by_the_first_request() {
     let cluster = Cluster::start(1).await;
-    cluster.deploy("alpha", |spec| spec.timeout = Millis(2_000));
+    cluster.deploy("alpha", |spec| spec.timeout = Millis(600));
     let alpha = Function::start().await;
     let id = cluster.place(cluster.nodes[0].id, "alpha");
     let pauser = Arc::new(TestPauser::default());
@@ -186,13 +186,13 @@ async fn a_sleeper_is_woken_only_when_no_other_instance_is_free() {
     assert_eq!(cluster.nodes[0].gateway.instances().loads().len(), 1);
     let url = cluster.url(0, "alpha/hold");
     let holding = tokio::spawn(async move { post(&url, "").await });
-    until(|| second.seen().len() == 1).await;
+    holds(|| second.seen().len() == 1).await;
     assert!(pauser.has_paused(sleeper));
     let (head, body) = post(&cluster.url(1, "alpha"), "").await;
     assert_eq!(head.status, 200, "{body:?}");
     assert_eq!((head.get("muster-wake"), head.get("muster-cold-start")), ("true", "false"));
     second.gate.add_permits(1);
-    assert_eq!(within(holding).await.unwrap().0.status, 200);
+    assert_eq!(done(holding).await.unwrap().0.status, 200);
 }
 
 #[tokio::test]
@@ -206,11 +206,11 @@ async fn a_request_stays_queued_until_a_sleeper_has_room() {
     pauser.is_full.store(true, SeqCst);
     let (gateway, url) = (&cluster.nodes[0].gateway, cluster.url(0, "alpha"));
     let waiting = tokio::spawn(async move { post(&url, "").await });
-    until(|| !gateway.queues().is_empty()).await;
+    holds(|| !gateway.queues().is_empty()).await;
     assert!(!gateway.instances().wake(id).await && pauser.has_paused(id));
     pauser.is_full.store(false, SeqCst);
     gateway.instances().offer(id);
-    let (head, _) = within(waiting).await.unwrap();
+    let (head, _) = done(waiting).await.unwrap();
     assert_eq!((head.status, head.get("muster-wake")), (200, "true"));
 }
 
@@ -223,10 +223,10 @@ async fn a_busy_instance_falls_asleep_after_its_requests() {
     let pauser = sleep_only(&cluster);
     let url = cluster.url(0, "alpha/hold");
     let holding = tokio::spawn(async move { post(&url, "").await });
-    until(|| alpha.seen().len() == 1).await;
+    holds(|| alpha.seen().len() == 1).await;
     let mut falling = Box::pin(put_to_sleep(&cluster, id, None));
     assert!((&mut falling).now_or_never().is_none() && !pauser.has_paused(id));
     alpha.gate.add_permits(1);
-    assert!(within(falling).await && pauser.has_paused(id));
-    assert_eq!(within(holding).await.unwrap().0.status, 200);
+    assert!(done(falling).await && pauser.has_paused(id));
+    assert_eq!(done(holding).await.unwrap().0.status, 200);
 }

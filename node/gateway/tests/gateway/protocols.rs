@@ -31,7 +31,7 @@ async fn listen() -> (TcpListener, SocketAddr) {
 async fn read_head(stream: &mut BufStream<TcpStream>) -> String {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        assert_ne!(within(stream.read_line(&mut head)).await.unwrap(), 0, "{head}");
+        assert_ne!(done(stream.read_line(&mut head)).await.unwrap(), 0, "{head}");
     }
     head.to_lowercase()
 }
@@ -71,11 +71,11 @@ async fn a_client_and_a_function_change_the_protocol() {
         client.write_all(b" there").await.unwrap();
         client.flush().await.unwrap();
         let mut echo = [0; 8];
-        within(client.read_exact(&mut echo)).await.unwrap();
+        done(client.read_exact(&mut echo)).await.unwrap();
         assert_eq!(echo, *b"hi there");
         assert_eq!(cluster.in_flight(), 1);
         drop(client);
-        until(|| cluster.in_flight() == 0).await;
+        holds(|| cluster.in_flight() == 0).await;
     }
     let (rows, usage) = cluster.usage();
     assert_eq!((rows, usage.request_bytes, usage.response_bytes, usage.failures), (2, 12, 16, 0));
@@ -156,15 +156,15 @@ async fn grpc_with_trailers() {
             let mut request = request(&cluster.url(entry, "grpc/echo.Echo/Say"), "").map(|_| body);
             request.headers_mut().insert("te", "trailers".parse().unwrap());
             request.headers_mut().insert("content-type", "application/grpc".parse().unwrap());
-            let response = within(client.send_request(request)).await.unwrap();
+            let response = done(client.send_request(request)).await.unwrap();
             let status = response.status();
-            let body = within(response.into_body().collect()).await.unwrap();
+            let body = done(response.into_body().collect()).await.unwrap();
             assert_eq!(status, 200, "entry {entry}: {body:?}");
             assert_eq!(body.trailers().unwrap()["grpc-status"], "0", "entry {entry}");
             assert_eq!(body.to_bytes(), "hello");
         }
     }
-    until(|| cluster.in_flight() == 0).await;
+    holds(|| cluster.in_flight() == 0).await;
     let (rows, usage) = cluster.usage();
     assert_eq!((rows, usage.invocations, usage.failures, usage.response_bytes), (4, 4, 0, 20));
 

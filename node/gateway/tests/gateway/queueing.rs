@@ -23,24 +23,24 @@ async fn first_come_first_served() {
     // The requests enter at both nodes in turn. Their order is by age.
     let queue_grew = cluster.nodes[0].gateway.queue_grew();
     let mut calls = vec![spawn(request(&cluster.url(0, "alpha/hold"), "0"))];
-    until(|| cluster.in_flight() == 1).await;
+    holds(|| cluster.in_flight() == 1).await;
     for (n, entry) in [(1, 0), (2, 1), (3, 0), (4, 0), (5, 1)] {
         let before = cluster.waiting(entry);
         calls.push(spawn(request(&cluster.url(entry, "alpha/hold"), n.to_string())));
-        until(|| cluster.waiting(entry) == before + 1).await;
+        holds(|| cluster.waiting(entry) == before + 1).await;
         // Ages on different nodes are compared with the accuracy of a message's delay, so the poll must have arrived.
-        until(|| entry == 0 || cluster.nodes[0].asked.load(SeqCst) > 0).await;
+        holds(|| entry == 0 || cluster.nodes[0].asked.load(SeqCst) > 0).await;
     }
-    within(queue_grew.notified()).await;
+    done(queue_grew.notified()).await;
     let queue = &cluster.nodes[0].gateway.queues()[0];
     let alice = AccountName::new("alice").unwrap();
     assert_eq!((queue.waiting, queue.accounts.as_slice()), (3, &[(alice, 3)][..]));
     for n in 1..=6 {
-        until(|| alpha.seen().len() == n).await;
+        holds(|| alpha.seen().len() == n).await;
         alpha.gate.add_permits(1);
     }
     for call in calls {
-        assert_eq!(read(within(call).await.unwrap()).await.0.status, 200);
+        assert_eq!(read(done(call).await.unwrap()).await.0.status, 200);
     }
     let order: Vec<_> = alpha.seen().into_iter().map(|seen| seen.body).collect();
     assert_eq!(order, ["0", "1", "2", "3", "4", "5"]);
@@ -55,15 +55,15 @@ async fn a_request_to_a_full_queue_gets_a_429() {
     cluster.deploy("alpha", |spec| spec.max_waiting = 1);
     cluster.run(0, "alpha", alpha.addr);
     let held = spawn(request(&cluster.url(0, "alpha/hold"), ""));
-    until(|| cluster.in_flight() == 1).await;
+    holds(|| cluster.in_flight() == 1).await;
     let waiting = spawn(request(&cluster.url(0, "alpha"), ""));
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     let (head, problem) = problem(call(request(&cluster.url(0, "alpha"), "")).await).await;
     assert_eq!((head.status, head.get("retry-after")), (429, "1"));
     assert_eq!(problem.invocation_state, Some(InvocationState::NotStarted));
     alpha.gate.add_permits(1);
     for call in [held, waiting] {
-        assert_eq!(within(call).await.unwrap().status(), 200);
+        assert_eq!(done(call).await.unwrap().status(), 200);
     }
 }
 
@@ -76,14 +76,14 @@ async fn a_request_whose_client_leaves_the_queue_is_not_charged_to_a_budget() {
     cluster.deploy("alpha", |_| ());
     cluster.run(0, "alpha", alpha.addr);
     let held = spawn(request(&cluster.url(0, "alpha/hold"), ""));
-    until(|| cluster.in_flight() == 1).await;
+    holds(|| cluster.in_flight() == 1).await;
     let waiting = spawn(request(&cluster.url(0, "alpha"), ""));
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     waiting.abort();
-    until(|| charged().len() == 1).await;
+    holds(|| charged().len() == 1).await;
     alpha.gate.add_permits(1);
-    assert_eq!(read(within(held).await.unwrap()).await.0.status, 200);
-    until(|| charged().len() == 2).await;
+    assert_eq!(read(done(held).await.unwrap()).await.0.status, 200);
+    holds(|| charged().len() == 2).await;
     assert_eq!(charged(), [false, true]);
 }
 
@@ -93,10 +93,10 @@ async fn a_single_queued_request_is_served_when_an_instance_is_ready() {
     let alpha = Function::start().await;
     cluster.deploy("alpha", |_| ());
     let cold = spawn(request(&cluster.url(0, "alpha"), ""));
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     cluster.run(0, "alpha", alpha.addr);
     // There are no other requests, so only the new instance can wake this one.
-    let (head, _) = read(within(cold).await.unwrap()).await;
+    let (head, _) = read(done(cold).await.unwrap()).await;
     assert_eq!((head.status, head.get("muster-cold-start")), (200, "true"));
 }
 
@@ -108,20 +108,20 @@ async fn waiting_for_a_ready_instance_is_not_a_cold_start() {
     let calls = [0, 1].map(|entry| spawn(request(&cluster.url(entry, "alpha"), "")));
     // Times on different nodes are compared with the accuracy of a message's delay.
     let waited = |entry: usize| cluster.nodes[entry].gateway.queues().iter().any(|q| q.oldest_ms >= 1_000);
-    until(|| waited(0) && waited(1)).await;
+    holds(|| waited(0) && waited(1)).await;
     cluster.run(0, "alpha", alpha.addr);
     for call in calls {
-        let (head, _) = read(within(call).await.unwrap()).await;
+        let (head, _) = read(done(call).await.unwrap()).await;
         assert_eq!((head.status, head.get("muster-cold-start")), (200, "true"));
     }
     // These wait for an instance that is ready already.
     let held = spawn(request(&cluster.url(0, "alpha/hold"), ""));
-    until(|| cluster.in_flight() == 1).await;
+    holds(|| cluster.in_flight() == 1).await;
     let calls = [0, 1].map(|entry| spawn(request(&cluster.url(entry, "alpha"), "")));
-    until(|| cluster.waiting(0) == 1 && cluster.waiting(1) == 1).await;
+    holds(|| cluster.waiting(0) == 1 && cluster.waiting(1) == 1).await;
     alpha.gate.add_permits(1);
     for call in calls.into_iter().chain([held]) {
-        let (head, _) = read(within(call).await.unwrap()).await;
+        let (head, _) = read(done(call).await.unwrap()).await;
         assert_eq!((head.status, head.get("muster-cold-start")), (200, "false"));
     }
     let (rows, usage) = cluster.usage();
@@ -159,10 +159,10 @@ async fn queued_requests_fail_when_their_function_is_deleted() {
     let cluster = Cluster::start(1).await;
     cluster.deploy("alpha", |_| ());
     let waiting = spawn(request(&cluster.url(0, "alpha"), ""));
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     let name = function("alpha");
     cluster.apply(vec![Command::Functions(functions::Command::Delete { name, force: false })]);
-    let (head, problem) = problem(within(waiting).await.unwrap()).await;
+    let (head, problem) = problem(done(waiting).await.unwrap()).await;
     assert_eq!((head.status, problem.invocation_state), (404, Some(InvocationState::NotStarted)));
 }
 
@@ -174,9 +174,9 @@ async fn no_quorum() {
     cluster.deploy("beta", |_| ());
     cluster.run(0, "beta", alpha.addr);
     let waiting = spawn(request(&cluster.url(0, "alpha"), ""));
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     cluster.plane.quorum.store(false, SeqCst);
-    let (head, problem) = problem(within(waiting).await.unwrap()).await;
+    let (head, problem) = problem(done(waiting).await.unwrap()).await;
     assert_eq!((head.status, head.get("retry-after")), (503, "2"));
     assert_eq!(problem.invocation_state, Some(InvocationState::NotStarted));
     // Running instances still serve requests, and requests for them stay queued.
@@ -184,14 +184,14 @@ async fn no_quorum() {
         assert_eq!(post(&cluster.url(entry, "beta"), "").await.0.status, 200);
     }
     let held = spawn(request(&cluster.url(0, "beta/hold"), ""));
-    until(|| cluster.in_flight() == 1).await;
+    holds(|| cluster.in_flight() == 1).await;
     let queued = [0, 1].map(|entry| spawn(request(&cluster.url(entry, "beta"), "")));
     let unservable = spawn(request(&cluster.url(1, "alpha"), ""));
-    assert_eq!(within(unservable).await.unwrap().status(), 503);
+    assert_eq!(done(unservable).await.unwrap().status(), 503);
     assert!(queued.iter().all(|call| !call.is_finished()));
     alpha.gate.add_permits(1);
     for call in queued.into_iter().chain([held]) {
-        assert_eq!(within(call).await.unwrap().status(), 200);
+        assert_eq!(done(call).await.unwrap().status(), 200);
     }
 }
 
@@ -203,17 +203,17 @@ async fn the_concurrency_limit_is_never_exceeded() {
     cluster.run(0, "alpha", functions[0].addr);
     cluster.run(1, "alpha", functions[1].addr);
     let calls: Vec<_> = (0..200).map(|n| spawn(request(&cluster.url(n % 3, "alpha/hold"), ""))).collect();
-    until(|| functions.iter().map(|f| f.seen().len()).sum::<usize>() == 4).await;
+    holds(|| functions.iter().map(|f| f.seen().len()).sum::<usize>() == 4).await;
     functions.iter().for_each(|f| f.gate.add_permits(200));
     for call in calls {
-        let (head, body) = read(within(call).await.unwrap()).await;
+        let (head, body) = read(done(call).await.unwrap()).await;
         assert_eq!((head.status, &body[..]), (200, &b"held"[..]));
     }
     for function in &functions {
         assert_eq!(function.peak.load(SeqCst), 2);
         assert!(function.seen().len() > 20, "both served: {}", function.seen().len());
     }
-    until(|| cluster.in_flight() == 0).await;
+    holds(|| cluster.in_flight() == 0).await;
     let (rows, usage) = cluster.usage();
     assert_eq!((rows, usage.invocations, usage.failures), (200, 200, 0));
     let completed = cluster.nodes.iter().flat_map(|n| n.gateway.instances().loads()).map(|l| l.completed);

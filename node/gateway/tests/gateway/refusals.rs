@@ -67,7 +67,7 @@ async fn who_may_call_what() {
         assert_eq!(problem.invocation_state, Some(InvocationState::NotStarted));
         assert_eq!(!head.get("www-authenticate").is_empty(), status == 401);
     }
-    until(|| cluster.in_flight() == 0).await;
+    holds(|| cluster.in_flight() == 0).await;
     assert_eq!(alpha.seen().len(), 1, "only the permitted call reached the function");
     assert_eq!(cluster.usage().0, 1);
     let metrics = metrics(&cluster.nodes[0].gateway);
@@ -97,15 +97,15 @@ async fn revoked_permissions_apply_at_once() {
     assert_eq!(post(&cluster.url(0, "alpha"), "").await.0.status, 403);
     cluster.account("bob", &["alpha"]);
     let held = spawn(request_by("bob", &cluster.url(0, "alpha/hold"), ""));
-    until(|| cluster.in_flight() == 1).await;
+    holds(|| cluster.in_flight() == 1).await;
     let waiting = spawn(request_by("bob", &cluster.url(0, "alpha"), ""));
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     let bob = AccountName::new("bob").unwrap();
     cluster.apply(vec![Command::Accounts(accounts::Command::Delete { name: bob })]);
     alpha.gate.add_permits(1);
-    assert_eq!(within(held).await.unwrap().status(), 200, "running requests are not aborted");
-    assert_eq!(within(waiting).await.unwrap().status(), 401, "queued requests are refused");
-    until(|| cluster.in_flight() == 0).await;
+    assert_eq!(done(held).await.unwrap().status(), 200, "running requests are not aborted");
+    assert_eq!(done(waiting).await.unwrap().status(), 401, "queued requests are refused");
+    holds(|| cluster.in_flight() == 0).await;
     cluster.plane.lease.store(false, SeqCst);
     let (head, _) = problem(call(request(&cluster.url(0, "alpha"), "")).await).await;
     assert_eq!((head.status, head.get("retry-after")), (503, "1"), "no lease, no calls");
@@ -131,7 +131,7 @@ async fn a_key_revoked_while_the_body_arrives_is_refused() {
         cluster.apply(vec![Command::Accounts(accounts::Command::Delete { name })]);
         stream.write_all(b"body").await.unwrap();
         let mut answer = [0; 12];
-        within(stream.read_exact(&mut answer)).await.unwrap();
+        done(stream.read_exact(&mut answer)).await.unwrap();
         assert_eq!(&answer, b"HTTP/1.1 401");
     }
     assert!(alpha.seen().is_empty());
@@ -168,7 +168,7 @@ async fn a_body_over_the_limit_gets_a_413() {
         let body = http_body_util::BodyExt::boxed_unsync(http_body_util::StreamBody::new(chunks));
         let (head, _) = problem(call(request(&url, "").map(|_| body)).await).await;
         assert_eq!(head.status, 413);
-        until(|| cluster.in_flight() == 0).await;
+        holds(|| cluster.in_flight() == 0).await;
     }
 }
 
@@ -178,7 +178,7 @@ async fn a_function_that_fails_to_start() {
     cluster.deploy("alpha", |_| ());
     let first = cluster.place(cluster.nodes[0].id, "alpha");
     let waiting = spawn(request(&cluster.url(0, "alpha"), ""));
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     cluster.fail(first, "exited with code 1");
     for _ in 0..2 {
         let id = cluster.place(cluster.nodes[0].id, "alpha");
@@ -190,7 +190,7 @@ async fn a_function_that_fails_to_start() {
     // see its output.
     let url = cluster.url(0, "alpha");
     let later = [call(request(&url, "")).await, call(request_by("root", &url, "")).await];
-    let responses = [within(waiting).await.unwrap()].into_iter().chain(later);
+    let responses = [done(waiting).await.unwrap()].into_iter().chain(later);
     for (response, manages) in responses.zip([false, false, true]) {
         let (head, problem) = problem(response).await;
         assert_eq!(head.status, 502);

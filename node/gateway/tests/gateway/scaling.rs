@@ -37,11 +37,11 @@ async fn scaling_down_loses_no_request() {
         let next = cluster.run(index, "alpha", function.addr);
         functions.push(function);
         let before = served.load(SeqCst);
-        until(|| served.load(SeqCst) > before + 20).await;
+        holds(|| served.load(SeqCst) > before + 20).await;
         let old_index = (round + 1) % 2;
         cluster.drain(old_index, running);
         let instances = cluster.nodes[old_index].gateway.instances();
-        within(instances.drained(running)).await;
+        done(instances.drained(running)).await;
         instances.remove(running);
         let gone = functions.remove(0);
         let at_stop = gone.seen().len();
@@ -49,11 +49,11 @@ async fn scaling_down_loses_no_request() {
         assert!(at_stop > 0, "the old instance served before");
         running = next;
         let before = served.load(SeqCst);
-        until(|| served.load(SeqCst) > before + 20).await;
+        holds(|| served.load(SeqCst) > before + 20).await;
     }
     stop.store(true, SeqCst);
     for client in clients {
-        within(client).await.unwrap();
+        done(client).await.unwrap();
     }
     let (rows, usage) = cluster.usage();
     assert_eq!((rows, usage.failures), (served.load(SeqCst), 0));
@@ -66,17 +66,17 @@ async fn a_new_instance_serves_queued_requests_of_all_nodes() {
     cluster.deploy("alpha", |_| ());
     cluster.run(0, "alpha", busy.addr);
     let held = spawn(request(&cluster.url(0, "alpha/hold"), ""));
-    until(|| cluster.in_flight() == 1).await;
+    holds(|| cluster.in_flight() == 1).await;
     let calls = [0, 1, 2].map(|entry| spawn(request(&cluster.url(entry, "alpha"), "")));
-    until(|| (0..3).all(|entry| cluster.waiting(entry) == 1)).await;
+    holds(|| (0..3).all(|entry| cluster.waiting(entry) == 1)).await;
     let free = Function::start().await;
     cluster.run(2, "alpha", free.addr);
     for call in calls {
-        let (head, _) = read(within(call).await.unwrap()).await;
+        let (head, _) = read(done(call).await.unwrap()).await;
         assert_eq!((head.status, head.get("muster-node")), (200, "3"));
     }
     busy.gate.add_permits(1);
-    assert_eq!(within(held).await.unwrap().status(), 200);
+    assert_eq!(done(held).await.unwrap().status(), 200);
 }
 
 #[tokio::test]
@@ -120,20 +120,20 @@ async fn slot_time_is_counted_while_requests_run() {
     let load = || instances.loads().into_iter().find(|load| load.instance == instance).unwrap();
     assert_eq!((load().in_flight, load().busy_ms), (0, 0));
     let calls = [0, 0].map(|entry| spawn(request(&cluster.url(entry, "alpha/hold"), "")));
-    until(|| load().in_flight == 2).await;
+    holds(|| load().in_flight == 2).await;
     let before = load();
-    until(|| load().ready_ms >= before.ready_ms + 100).await;
+    holds(|| load().ready_ms >= before.ready_ms + 100).await;
     let after = load();
     let (busy, passed) = (after.busy_ms - before.busy_ms, after.ready_ms - before.ready_ms);
     assert!((2 * passed - 4..=2 * passed + 4).contains(&busy), "{busy} ms of two slots in {passed} ms");
     assert_eq!(after.completed, 0);
     alpha.gate.add_permits(2);
     for call in calls {
-        within(call).await.unwrap();
+        done(call).await.unwrap();
     }
-    until(|| load().in_flight == 0).await;
+    holds(|| load().in_flight == 0).await;
     let idle = load();
-    until(|| load().ready_ms > idle.ready_ms + 20).await;
+    holds(|| load().ready_ms > idle.ready_ms + 20).await;
     assert_eq!((load().busy_ms, load().completed), (idle.busy_ms, 2));
     assert!(idle.busy_ms <= 2 * idle.ready_ms);
 }
@@ -162,17 +162,17 @@ async fn adding_and_removing_instances_is_idempotent() {
     instances.add(ready.clone());
     assert_eq!(instances.loads().len(), 1);
     let held = spawn(request(&cluster.url(0, "alpha/hold"), ""));
-    until(|| cluster.in_flight() == 1).await;
+    holds(|| cluster.in_flight() == 1).await;
     instances.drain(instance);
     let waiting = spawn(request(&cluster.url(0, "alpha"), ""));
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     alpha.gate.add_permits(1);
-    within(held).await.unwrap();
-    within(instances.drained(instance)).await;
+    done(held).await.unwrap();
+    done(instances.drained(instance)).await;
     assert_eq!(cluster.waiting(0), 1, "a draining instance gets no requests");
     instances.remove(instance);
     instances.remove(instance);
-    within(instances.drained(instance)).await;
+    done(instances.drained(instance)).await;
     instances.add(ready);
-    assert_eq!(within(waiting).await.unwrap().status(), 200);
+    assert_eq!(done(waiting).await.unwrap().status(), 200);
 }

@@ -1,12 +1,11 @@
 //! Each invocation has one usage row, and its response waits for the row if the function requires that.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use muster_core::functions::UsageDurability;
 use muster_core::units::Millis;
 use muster_gateway::MeterError;
+use tokio::time::Instant;
 
 use crate::cluster::*;
 use crate::function::Function;
@@ -22,13 +21,13 @@ async fn rows_contain_the_usage() {
     for (account, entry) in [("alice", 0), ("bob", 1)] {
         let began = Instant::now();
         let held = spawn(request_by(account, &cluster.url(entry, "alpha/hold"), "12345"));
-        until(|| cluster.in_flight() == 1).await;
+        holds(|| cluster.in_flight() == 1).await;
         let busy = || cluster.nodes[0].gateway.instances().loads()[0].busy_ms;
         let before = busy();
-        until(|| busy() >= before + 20).await;
+        holds(|| busy() >= before + 20).await;
         alpha.gate.add_permits(1);
-        read(within(held).await.unwrap()).await;
-        until(|| cluster.in_flight() == 0).await;
+        read(done(held).await.unwrap()).await;
+        holds(|| cluster.in_flight() == 0).await;
         // The row's time is rounded up.
         limits_ms.push(began.elapsed().as_millis() + 1);
     }
@@ -65,14 +64,14 @@ async fn a_response_completes_after_its_usage_is_durable() {
                     let response = call(request).await;
                     (response.status().as_u16(), response.into_body().collect().await.map(|b| b.to_bytes()))
                 });
-                until(|| !meter.pending.lock().unwrap().is_empty()).await;
-                until(|| cluster.in_flight() == 0).await;
+                holds(|| !meter.pending.lock().unwrap().is_empty()).await;
+                holds(|| cluster.in_flight() == 0).await;
                 // The response would complete during this call if it did not wait for the record.
                 assert_eq!(post(&cluster.url(entry, "beta"), "").await.0.status, 200);
                 assert!(!answer.is_finished(), "{path} must wait");
                 let failed = outcome.is_err();
                 next().unwrap().send(outcome).unwrap();
-                let (status, body) = within(answer).await.unwrap();
+                let (status, body) = done(answer).await.unwrap();
                 match (path, failed) {
                     ("alpha/nothing", false) => assert_eq!(status, 204),
                     ("alpha/nothing", true) => assert_eq!(status, 503),
@@ -91,11 +90,11 @@ async fn a_response_does_not_wait_for_its_record_after_the_deadline() {
     let alpha = Function::start().await;
     cluster.deploy("alpha", |spec| {
         spec.usage_durability = UsageDurability::Replicated;
-        spec.timeout = Millis(1_500);
+        spec.timeout = Millis(400);
     });
     cluster.run(0, "alpha", alpha.addr);
     let response = call(request(&cluster.url(0, "alpha"), "")).await;
-    assert!(within(response.into_body().collect()).await.is_err());
+    assert!(done(response.into_body().collect()).await.is_err());
     let (head, _) = problem(call(request(&cluster.url(0, "alpha/nothing"), "")).await).await;
     assert_eq!(head.status, 504);
 }
@@ -114,12 +113,12 @@ async fn an_answer_outlives_its_instance_while_its_usage_is_recorded() {
             let request = request(&cluster.url(entry, path), "");
             let answer = tokio::spawn(async move { read(call(request).await).await });
             let meter = &cluster.nodes[0].meter;
-            until(|| !meter.pending.lock().unwrap().is_empty()).await;
+            holds(|| !meter.pending.lock().unwrap().is_empty()).await;
             cluster.nodes[0].gateway.instances().remove(instance);
             // The answer would fail during this call.
             assert_eq!(post(&cluster.url(entry, "beta"), "").await.0.status, 200);
             meter.pending.lock().unwrap().pop().unwrap().send(Ok(())).unwrap();
-            assert_eq!(within(answer).await.unwrap().0.status, status, "{path} through {entry}");
+            assert_eq!(done(answer).await.unwrap().0.status, status, "{path} through {entry}");
         }
     }
 }

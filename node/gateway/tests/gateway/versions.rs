@@ -114,13 +114,13 @@ async fn a_version_that_does_not_start_gets_no_calls_of_an_alias() {
     set_alias(&cluster, &[(1, 1), (3, 1)], false);
     // This call waits for an instance of version 3.
     let waiting: Vec<_> = (0..2).map(|_| spawn(request(&cluster.url(0, "alpha:live"), ""))).collect();
-    until(|| cluster.waiting(0) == 1).await;
+    holds(|| cluster.waiting(0) == 1).await;
     for _ in 0..3 {
         let id = cluster.place_version(cluster.nodes[0].id, "alpha", 3, true);
         cluster.fail(id, "exited with code 1");
     }
     for call in waiting {
-        let (head, _) = read(within(call).await.unwrap()).await;
+        let (head, _) = read(done(call).await.unwrap()).await;
         assert_eq!((head.status, head.get("muster-version")), (200, "1"));
     }
     for _ in 0..4 {
@@ -158,7 +158,7 @@ async fn calls_and_failures_are_reported_by_version() {
         rows.iter().map(|row| (row.version, (row.calls.ended, row.calls.failed))).collect::<BTreeMap<_, _>>()
     };
     let wanted: BTreeMap<_, _> = (1..).zip(replies.map(|(_, failed)| (1, failed))).collect();
-    until(|| reported() == wanted).await;
+    holds(|| reported() == wanted).await;
     let metrics = metrics(&cluster.nodes[0].gateway);
     let count = "muster_function_duration_seconds_count{function=\"alpha\"} 5";
     assert!(metrics.lines().any(|line| line == count), "all versions count for the function:\n{metrics}");

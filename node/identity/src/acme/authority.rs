@@ -1,11 +1,11 @@
 //! HTTP requests to the certificate authority, and its `Retry-After`.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::header::{DATE, HeaderMap, RETRY_AFTER};
+use http::header::{HeaderMap, RETRY_AFTER};
 use http_body_util::{BodyExt, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use muster_core::units::Millis;
@@ -93,14 +93,11 @@ pub(super) fn retry_after(error: &anyhow::Error) -> Option<Millis> {
     }
 }
 
-/// `Retry-After` is a number of seconds, or a date by the authority's clock.
+/// `None` for a date that has passed, so that the response is an ordinary error.
 fn pause(headers: &HeaderMap) -> Option<Millis> {
-    let date = |name| httpdate::parse_http_date(headers.get(name)?.to_str().ok()?).ok();
-    let pause = match headers.get(RETRY_AFTER)?.to_str().ok()?.trim().parse() {
-        Ok(seconds) => Duration::from_secs(seconds),
-        Err(_) => date(RETRY_AFTER)?.duration_since(date(DATE).unwrap_or_else(SystemTime::now)).ok()?,
-    };
-    Some(bounded(pause))
+    muster_outbound::retry_after(headers)
+        .filter(|pause| !pause.is_zero() || headers[RETRY_AFTER] == "0")
+        .map(bounded)
 }
 
 fn bounded(pause: Duration) -> Millis {
@@ -109,6 +106,8 @@ fn bounded(pause: Duration) -> Millis {
 
 #[cfg(test)]
 mod tests {
+    use http::header::DATE;
+
     use super::*;
 
     #[test]
@@ -118,6 +117,7 @@ mod tests {
             ("Tue, 01 Dec 2026 13:00:00 GMT", Some(Millis(3_600_000))),
             ("Tue, 01 Dec 2026 11:00:00 GMT", None),
             ("18446744073709551615", Some(PAUSE_MAX)),
+            ("0", Some(Millis(0))),
             ("soon", None),
         ] {
             let headers = [(DATE, "Tue, 01 Dec 2026 12:00:00 GMT"), (RETRY_AFTER, value)];

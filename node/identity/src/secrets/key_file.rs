@@ -1,12 +1,11 @@
 //! The file with the keys that encrypt secrets: one key a line, in hexadecimal. It is outside of the data directory, so
 //! that a copy of the data reveals no secret.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
 use anyhow::Context;
+use muster_files::atomic;
 
 use super::sealing::SealingKey;
 
@@ -39,23 +38,13 @@ pub(super) fn add(path: &Path, new: &[SealingKey]) -> anyhow::Result<()> {
         return Ok(());
     }
     let text: String = keys.iter().map(|key| key.reveal() + "\n").collect();
-    let mut partial = path.as_os_str().to_owned();
-    partial.push(format!(".{}", std::process::id()));
-    let partial = PathBuf::from(partial);
-    let write = || {
-        let _incomplete = fs::remove_file(&partial);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&partial, path)?;
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        fs::File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
-    };
-    write().with_context(|| format!("cannot write `secrets.key_file` {}", path.display()))
+    atomic::write_shared(path, text.as_bytes(), atomic::PRIVATE)
+        .with_context(|| format!("cannot write `secrets.key_file` {}", path.display()))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::MetadataExt;
 
     use super::*;

@@ -91,9 +91,13 @@ pub(super) fn interval(pattern: &str) -> Option<Result<Millis, &'static str>> {
     let is_valid =
         |interval: &Millis| (1..=DELAY_MAX.0).contains(&interval.0) && interval.0.is_multiple_of(1000);
     let rule = "`@every` needs a duration of whole seconds, from 1s to 366d, such as `@every 5m`";
+    // The leader parses the stored text, and may run an earlier release, which reads only these spellings.
+    let duration = duration.trim();
+    let is_portable =
+        duration.bytes().all(|byte| byte.is_ascii_digit()) || duration.parse::<jiff::Span>().is_ok();
     keyword
         .eq_ignore_ascii_case("@every")
-        .then(|| parse_duration(duration.trim()).filter(is_valid).ok_or(rule))
+        .then(|| parse_duration(duration).filter(|interval| is_portable && is_valid(interval)).ok_or(rule))
 }
 
 /// Explains a step that is longer than its field, as in `*/90`. Cron would run it once in each hour.

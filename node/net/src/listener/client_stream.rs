@@ -113,13 +113,12 @@ impl ClientStream {
         Poll::Ready(Ok(()))
     }
 
-    /// To be called before hyper's bytes are written. Returns false if they are its own 400 for a request that it cannot
+    /// To be called before hyper's bytes are written. Returns false if they are its own refusal of a request that it cannot
     /// parse. That gives no reason, so another is sent when the connection closes.
     fn begin_write(&mut self, bytes: &[u8]) -> bool {
         let Some(watch) = &self.watch else { return true };
         let exchange = &watch.client().exchange;
-        if !exchange.is_within_response() && bytes.starts_with(b"HTTP/1.1 400 ") {
-            self.io.refuse_malformed();
+        if !exchange.is_within_response() && self.io.replace_refusal(bytes) {
             return false;
         }
         exchange.set_within_response(true);

@@ -124,7 +124,7 @@ impl Connection {
     }
 }
 
-fn http1(limits: &Limits, is_peer: bool) -> http1::Builder {
+pub(super) fn http1(limits: &Limits, is_peer: bool) -> http1::Builder {
     let mut http = http1::Builder::new();
     // `Lifetime` limits the time for a head. `ClientWatch` finds out whether a client that closed its end is gone. A
     // node that closed its end is always gone.

@@ -21,7 +21,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper::rt::{Read, ReadBuf, ReadBufCursor, Write};
-use muster_api::{InvocationState, PROBLEM_JSON, Problem};
+use muster_api::{ErrorCode, InvocationState, ProblemDetails};
 use tokio::time::{Instant, Sleep};
 
 /// How long the server waits for the client to close its end, or to send more.
@@ -33,34 +33,36 @@ const READ_LIMIT: Duration = Duration::from_secs(30);
 
 static CLOSING: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let detail = "the node is closing this connection and did not start the request; send the request again";
-    last_response(503, "Service Unavailable", "No capacity", detail)
+    last_response(ErrorCode::ConnectionClosing, "No capacity", detail)
 });
 static HEAD_TOO_SLOW: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let detail = "the headers of the request took too long to arrive";
-    last_response(408, "Request Timeout", "Client too slow", detail)
+    last_response(ErrorCode::RequestTooSlow, "Client too slow", detail)
 });
 static MALFORMED: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let detail = "the request line or a header is malformed; in the path and query, percent-encode characters such as a \
                   double quote `\"` (%22), `<` (%3C), `>` (%3E) and space (%20)";
-    last_response(400, "Bad Request", "Bad Request", detail)
+    last_response(ErrorCode::InvalidRequest, "Bad Request", detail)
+});
+static URI_TOO_LONG: LazyLock<Vec<u8>> =
+    LazyLock::new(|| last_response(ErrorCode::UriTooLong, "URI Too Long", "the path and query are too long"));
+static HEAD_TOO_LARGE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let detail = "the headers of the request are too large or too many";
+    last_response(ErrorCode::HeadersTooLarge, "Request Header Fields Too Large", detail)
 });
 
-fn last_response(status: u16, reason: &str, title: &str, detail: &str) -> Vec<u8> {
-    let problem = Problem {
-        status,
-        title: title.to_owned(),
-        detail: detail.to_owned(),
-        invocation_id: None,
-        invocation_state: Some(InvocationState::NotStarted),
-    };
-    let body = serde_json::to_string(&problem).expect("a problem is plain data");
-    let retry = if status == 400 { "" } else { "retry-after: 1\r\n" };
-    let head = format!(
-        "HTTP/1.1 {status} {reason}\r\ncontent-type: {PROBLEM_JSON}\r\n{retry}connection: close\r\n\
-         content-length: {}\r\n\r\n",
-        body.len()
-    );
-    (head + &body).into_bytes()
+fn last_response(code: ErrorCode, title: &str, detail: &str) -> Vec<u8> {
+    let mut problem = ProblemDetails::new(code, title, detail);
+    problem.invocation_state = Some(InvocationState::NotStarted);
+    let (head, body) = problem.to_response().into_parts();
+    let mut bytes = format!("HTTP/1.1 {}\r\n", head.status).into_bytes();
+    for (name, value) in &head.headers {
+        bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
+    }
+    let retry = if matches!(problem.status, 408 | 503) { "retry-after: 1\r\n" } else { "" };
+    bytes.extend(format!("{retry}connection: close\r\ncontent-length: {}\r\n\r\n", body.len()).bytes());
+    bytes.extend(body);
+    bytes
 }
 
 /// Decides whether a last response is written. Clones share the same state.
@@ -126,9 +128,15 @@ impl<T> GracefulClose<T> {
         GracefulClose { io, state, stage: Stage::Open }
     }
 
-    /// Makes the last response a 400 that gives the likely reason.
-    pub(super) fn refuse_malformed(&mut self) {
-        self.stage = Stage::Writing(&MALFORMED);
+    /// If `response` is one of hyper's refusals, makes the last response a problem document with the same status.
+    pub(super) fn replace_refusal(&mut self, response: &[u8]) -> bool {
+        self.stage = match response.first_chunk() {
+            Some(b"HTTP/1.1 400 ") => Stage::Writing(&MALFORMED),
+            Some(b"HTTP/1.1 414 ") => Stage::Writing(&URI_TOO_LONG),
+            Some(b"HTTP/1.1 431 ") => Stage::Writing(&HEAD_TOO_LARGE),
+            _ => return false,
+        };
+        true
     }
 
     pub(super) fn get_mut(&mut self) -> &mut T {

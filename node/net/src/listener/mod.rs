@@ -17,6 +17,7 @@ mod request_rules;
 mod response_body;
 mod service;
 mod settings;
+pub(crate) mod simulated;
 mod write_timeout;
 mod write_turn;
 

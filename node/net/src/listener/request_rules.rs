@@ -1,8 +1,8 @@
 //! Rules for requests of clients that hyper does not check, and the form in which handlers get them.
 
-use http::header::{CONNECTION, CONTENT_TYPE, COOKIE, HOST, HeaderValue, TRANSFER_ENCODING};
-use http::{HeaderMap, Method, Request, Response, StatusCode, Version};
-use muster_api::{PROBLEM_JSON, Problem};
+use http::header::{CONNECTION, COOKIE, HOST, HeaderValue, TRANSFER_ENCODING};
+use http::{HeaderMap, Method, Request, Response, Version};
+use muster_api::{ErrorCode, ProblemDetails};
 
 use crate::body::Body;
 
@@ -11,24 +11,21 @@ const HEADERS_MAX: usize = 100;
 /// A DNS name with a port. Functions get the host three times, so a longer one could exceed the limits between nodes.
 const HOST_MAX_BYTES: usize = 255 + ":65535".len();
 
-/// Why a request is refused: the status, and what was wrong.
-pub(super) type Refusal = (StatusCode, &'static str);
+/// Why a request is refused: the code, and what was wrong.
+pub(super) type Refusal = (ErrorCode, &'static str);
 
 /// Checks the head of a request. Afterwards it has exactly one `Host` header (over HTTP/1.0 perhaps none) and one
 /// `Cookie` header, whatever version the client speaks.
 pub(super) fn apply<B>(request: &mut Request<B>) -> Result<(), Refusal> {
     if request.method() == Method::CONNECT {
-        return Err((StatusCode::NOT_IMPLEMENTED, "the node is not a proxy and does not support CONNECT"));
+        return Err((ErrorCode::NotImplemented, "the node is not a proxy and does not support CONNECT"));
     }
     check_transfer_encoding(request.headers())?;
     set_host(request)?;
     if request.version() == Version::HTTP_2 {
         join_cookies(request.headers_mut());
         if request.headers().len() > HEADERS_MAX {
-            return Err((
-                StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-                "the request has more than 100 headers",
-            ));
+            return Err((ErrorCode::HeadersTooLarge, "the request has more than 100 headers"));
         }
     }
     Ok(())
@@ -45,10 +42,10 @@ fn check_transfer_encoding(headers: &HeaderMap) -> Result<(), Refusal> {
         (None, _) => Ok(()),
         (Some(only), None) if is_chunked(only) => Ok(()),
         (Some(first), Some(second)) if is_chunked(first) && is_chunked(second) => {
-            Err((StatusCode::BAD_REQUEST, "the request's body is `chunked` more than once"))
+            Err((ErrorCode::InvalidRequest, "the request's body is `chunked` more than once"))
         }
         _ => Err((
-            StatusCode::NOT_IMPLEMENTED,
+            ErrorCode::NotImplemented,
             "the only transfer encoding that this node supports is `chunked`",
         )),
     }
@@ -56,7 +53,7 @@ fn check_transfer_encoding(headers: &HeaderMap) -> Result<(), Refusal> {
 
 /// The host in the request's target overrides the header (RFC 9112, section 3.2.2, and RFC 9113, section 8.3.1).
 fn set_host<B>(request: &mut Request<B>) -> Result<(), Refusal> {
-    let refuse = |detail| Err((StatusCode::BAD_REQUEST, detail));
+    let refuse = |detail| Err((ErrorCode::InvalidRequest, detail));
     let mut hosts = request.headers().get_all(HOST).iter();
     let (host, second) = (hosts.next(), hosts.next());
     if second.is_some() {
@@ -104,18 +101,9 @@ fn join_cookies(headers: &mut HeaderMap) {
 
 /// The response to a refused request. The connection closes after it, because it is not certain where the next request
 /// begins.
-pub(super) fn response((status, detail): Refusal, version: Version) -> Response<Body> {
-    let problem = Problem {
-        status: status.as_u16(),
-        title: status.canonical_reason().unwrap_or_default().to_owned(),
-        detail: detail.to_owned(),
-        invocation_id: None,
-        invocation_state: None,
-    };
-    let body = serde_json::to_vec(&problem).expect("a problem is plain data");
-    let mut response = Response::new(Body::from(body));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
+pub(super) fn response((code, detail): Refusal, version: Version) -> Response<Body> {
+    let title = code.status().canonical_reason().unwrap_or_default();
+    let mut response = ProblemDetails::new(code, title, detail).to_response().map(Body::from);
     if version < Version::HTTP_2 {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }

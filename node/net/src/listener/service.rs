@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Version};
 use hyper::body::{Body as _, Incoming};
+use muster_api::{ErrorCode, headers};
 use muster_core::ids::NodeId;
 use tokio_util::sync::CancellationToken;
 
@@ -69,6 +70,9 @@ impl Service {
                 Ok(response) => response.await,
                 Err(refusal) => request_rules::response(refusal, version),
             };
+            if !self.is_peer {
+                ensure_error_code(&mut response);
+            }
             if !client.exchange.takes_informational() {
                 client.hints.move_to(response.headers_mut());
             }
@@ -112,5 +116,15 @@ impl Service {
             && response.body().size_hint().exact().is_none();
         let framing = if is_chunked { Framing::Chunked } else { Framing::Plain };
         response.map(|body| ResponseBody::new(body, client, framing, active))
+    }
+}
+
+/// Gives the general code of its status to an error of Muster that has none, such as a rejection by axum. The response
+/// of a function names its instance, and a stored response its invocation.
+fn ensure_error_code(response: &mut Response<Body>) {
+    let status = response.status().as_u16();
+    let exempting = [headers::ERROR_CODE, headers::INSTANCE, headers::INVOCATION_ID];
+    if status >= 400 && !exempting.iter().any(|name| response.headers().contains_key(*name)) {
+        response.headers_mut().extend([ErrorCode::general(status).header()]);
     }
 }

@@ -78,7 +78,7 @@ impl<Q, R> Endpoint<Q, R> {
         self.decode_response(post(peer, self.path(), self.encode_request(request)?, limit).await?)
     }
 
-    /// As [`call`](Self::call), over a transport that the simulation can replace.
+    /// As [`call`](Self::call), over any transport.
     ///
     /// # Errors
     /// Says whether the node may have received the request.

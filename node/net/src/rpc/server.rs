@@ -51,7 +51,7 @@ impl Server {
 
     #[inline(never)]
     pub fn handle(&self, request: Request<Incoming>, caller: Caller) -> BoxFuture<'static, Response<Body>> {
-        let Inner { router, is_member, .. } = &*self.0;
+        let router = &self.0.router;
         let (method, path) = (request.method(), request.uri().path());
         let route = router.route(path);
         if method == Method::POST && matches!(route, Some(Route { handler: Handler::Anonymous(_), .. })) {
@@ -64,7 +64,7 @@ impl Server {
         if method == Method::GET && path == GREETING_PATH {
             return Box::pin(ready(with_status(StatusCode::NO_CONTENT, Body::empty())));
         }
-        if !route.is_some_and(|route| route.rules.is_open_to_removed) && !is_member(node) {
+        if !self.admits(node, route) {
             return self.deny(&caller, path, StatusCode::FORBIDDEN, "the node was removed from the cluster");
         }
         if route.is_none()
@@ -72,8 +72,26 @@ impl Server {
         {
             return handler(request, caller);
         }
-        let max_bytes = route.map_or(MESSAGE_MAX_BYTES, |route| route.rules.request_max_bytes);
-        Box::pin(self.clone().answer_node(request, max_bytes, node, caller.address))
+        Box::pin(self.clone().answer_node(request, request_max_bytes(route), node, caller.address))
+    }
+
+    /// Handles a message of a simulated network, with the same checks as [`handle`](Self::handle).
+    ///
+    /// # Errors
+    /// With the status of the refusal.
+    pub async fn answer(&self, caller: NodeId, path: &str, body: Bytes) -> Result<Bytes, StatusCode> {
+        let route = self.0.router.route(path);
+        if !self.admits(caller, route) {
+            return Err(StatusCode::FORBIDDEN);
+        }
+        if body.len() > request_max_bytes(route) {
+            return Err(StatusCode::BAD_REQUEST);
+        }
+        self.0.router.answer(caller, path, body).await.map_err(|refusal| refusal.status)
+    }
+
+    fn admits(&self, node: NodeId, route: Option<&Route>) -> bool {
+        route.is_some_and(|route| route.rules.is_open_to_removed) || (self.0.is_member)(node)
     }
 
     async fn answer_node(
@@ -143,6 +161,10 @@ impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Server").field(&self.0.router).finish()
     }
+}
+
+fn request_max_bytes(route: Option<&Route>) -> usize {
+    route.map_or(MESSAGE_MAX_BYTES, |route| route.rules.request_max_bytes)
 }
 
 async fn read(body: Incoming, max_bytes: usize) -> Result<Bytes, Refusal> {

@@ -6,17 +6,16 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::{Response, StatusCode};
 use muster_core::ids::NodeId;
+use muster_testing::wait::{DEADLINE, done};
 use muster_tls::{Authority, Credentials, JoinTls, PeerTls, Validity};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::*;
 use crate::peers::Peer;
 use crate::{Body, CONNECTIONS_MAX, CallError, Limits, ListenerTls, LogLimiter, PeerClient, serve};
 
-const LIMIT: Duration = Duration::from_secs(30);
 /// Responds with the caller's id plus the request.
 const ADD: Endpoint<u64, u64> = Endpoint::new("/peer/test/add", 4, Codec::json(), Codec::json());
 const BUSY: Endpoint<u64, ()> = Endpoint::new("/peer/busy", 4, Codec::json(), Codec::EMPTY)
@@ -46,6 +45,7 @@ fn router() -> Router {
 /// Node 1 serves the router, and node 2 calls it.
 struct Fixture {
     peer: Peer,
+    server: Server,
     tls: PeerTls,
     stranger: JoinTls,
     is_member: Arc<AtomicBool>,
@@ -62,12 +62,13 @@ impl Fixture {
         let (is_member, stop) = (Arc::new(AtomicBool::new(true)), CancellationToken::new());
         let member = Arc::clone(&is_member);
         let server = Server::new(Arc::new(router()), LogLimiter::default(), move |_| member.load(Relaxed));
-        let handler = move |request, caller| server.handle(request, caller);
+        let listening = server.clone();
+        let handler = move |request, caller| listening.handle(request, caller);
         let own = ListenerTls::Peers(tls(1), LogLimiter::default());
         tokio::spawn(serve(listener, own, handler, Limits::for_peers(CONNECTIONS_MAX), stop.clone()));
-        let peer = PeerClient::new(tls(2), LIMIT, 16 << 10).peer(NodeId(1), &address).unwrap();
+        let peer = PeerClient::new(tls(2), DEADLINE, 16 << 10).peer(NodeId(1), &address);
         let stranger = JoinTls::new(authority.fingerprint()).unwrap();
-        Fixture { peer, tls: tls(2), stranger, is_member, _stop: stop.drop_guard() }
+        Fixture { peer, server, tls: tls(2), stranger, is_member, _stop: stop.drop_guard() }
     }
 
     async fn tcp(&self) -> TcpStream {
@@ -86,9 +87,9 @@ fn status<T>(result: Result<T, CallError>) -> u16 {
 #[tokio::test]
 async fn a_handler_gets_the_caller_and_the_request() {
     let fixture = Fixture::start().await;
-    assert_eq!(ADD.call(&fixture.peer, &40, LIMIT).await.unwrap(), 42);
+    assert_eq!(ADD.call(&fixture.peer, &40, DEADLINE).await.unwrap(), 42);
     assert_eq!(router().answer(NodeId(7), ADD.path(), "1".into()).await.unwrap(), "8");
-    assert_eq!(fixture.peer.call("/peer/raw/a?b", Bytes::new(), LIMIT).await.unwrap(), "/peer/raw/a?b");
+    assert_eq!(fixture.peer.call("/peer/raw/a?b", Bytes::new(), DEADLINE).await.unwrap(), "/peer/raw/a?b");
 }
 
 #[tokio::test]
@@ -112,11 +113,26 @@ async fn statuses_by_caller_and_request() {
         let mut found = Vec::new();
         for is_member in [true, false] {
             fixture.is_member.store(is_member, Relaxed);
-            found.push(status(fixture.peer.call(path, body.into(), LIMIT).await));
+            found.push(status(fixture.peer.call(path, body.into(), DEADLINE).await));
         }
         let endpoint = Endpoint::new(path, 0, Codec::RAW, Codec::RAW);
         found.push(status(endpoint.call_anonymously(&fixture.stranger, address, &body.into()).await));
         assert_eq!(found, statuses, "{path} with {body:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_simulated_message_gets_the_status_of_a_real_one() {
+    let fixture = Fixture::start().await;
+    for is_member in [true, false] {
+        fixture.is_member.store(is_member, Relaxed);
+        for path in [ADD.path(), BUSY.path(), STANDING.path(), "/peer/test/unknown", "/peer/unknown"] {
+            for body in ["", "1", "12345"] {
+                let real = status(fixture.peer.call(path, body.into(), DEADLINE).await);
+                let simulated = fixture.server.answer(NodeId(2), path, body.into()).await;
+                assert_eq!(simulated.err().unwrap_or(StatusCode::OK), real, "{path} with {body:?}");
+            }
+        }
     }
 }
 
@@ -130,7 +146,7 @@ async fn a_caller_is_refused_before_its_body_arrives() {
         .unwrap();
     stream.flush().await.unwrap();
     let mut start = [0; 12];
-    timeout(LIMIT, stream.read_exact(&mut start)).await.unwrap().unwrap();
+    done(stream.read_exact(&mut start)).await.unwrap();
     assert_eq!(&start, b"HTTP/1.1 401");
 }
 
@@ -142,11 +158,11 @@ async fn a_stream_is_cut_off_when_its_reader_is_removed() {
     stream.flush().await.unwrap();
     let mut received = Vec::new();
     while !received.ends_with(b"first\r\n") {
-        received.push(timeout(LIMIT, stream.read_u8()).await.unwrap().unwrap());
+        received.push(done(stream.read_u8()).await.unwrap());
     }
     fixture.is_member.store(false, Relaxed);
     let mut rest = Vec::new();
-    let _closed_or_reset = timeout(LIMIT, stream.read_to_end(&mut rest)).await.unwrap();
+    let _closed_or_reset = done(stream.read_to_end(&mut rest)).await;
     assert_eq!(rest, b"", "the body has no last chunk");
 }
 

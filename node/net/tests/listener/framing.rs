@@ -28,13 +28,14 @@ async fn record(request: Request<Incoming>, seen: Arc<Mutex<Vec<String>>>) -> Re
 
 #[tokio::test]
 async fn requests_by_their_framing() {
+    use_stepped_clock();
     let (seen, stop) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
     let _stopped = stop.clone().drop_guard();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let recorder = Arc::clone(&seen);
     let handler = move |request, _| record(request, Arc::clone(&recorder));
-    tokio::spawn(serve(listener, ListenerTls::None, handler, Limits::for_public(10, 10), stop));
+    tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::for_public(10, 10)), stop));
 
     const CHUNKS: &str = "5\r\nhello\r\n0\r\n\r\n";
     let mut wrong = Vec::new();
@@ -137,7 +138,7 @@ async fn requests_by_their_framing() {
         stream.write_all(text.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
         let mut answer = String::new();
-        within(stream.read_to_string(&mut answer)).await.unwrap();
+        done(stream.read_to_string(&mut answer)).await.unwrap();
         let next = if is_next_read { "GET /next a" } else { "" };
         let want: Vec<_> = [first, next].into_iter().filter(|text| !text.is_empty()).collect();
         let seen = std::mem::take(&mut *seen.lock());
@@ -150,20 +151,21 @@ async fn requests_by_their_framing() {
 
 #[tokio::test]
 async fn a_body_that_ends_early_is_an_error() {
+    use_stepped_clock();
     let (seen, stop) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
     let _stopped = stop.clone().drop_guard();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let recorder = Arc::clone(&seen);
     let handler = move |request, _| record(request, Arc::clone(&recorder));
-    tokio::spawn(serve(listener, ListenerTls::None, handler, Limits::for_public(10, 10), stop));
+    tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::for_public(10, 10)), stop));
     for framing in ["content-length: 9\r\n\r\nhello", "transfer-encoding: chunked\r\n\r\n5\r\nhello\r\n"] {
         let mut stream = TcpStream::connect(addr).await.unwrap();
         let text = format!("POST / HTTP/1.1\r\nhost: a\r\n{framing}");
         stream.write_all(text.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
         let mut answer = String::new();
-        within(stream.read_to_string(&mut answer)).await.unwrap();
+        done(stream.read_to_string(&mut answer)).await.unwrap();
         assert!(answer.starts_with("HTTP/1.1 400 "), "{answer:?}");
         assert_eq!(std::mem::take(&mut *seen.lock()), ["POST / a cut off"], "{framing}");
     }

@@ -72,14 +72,15 @@ async fn listen_http2(gate: Arc<Semaphore>, limits: Limits, stop: CancellationTo
 }
 
 async fn text(response: Response<Incoming>) -> String {
-    String::from_utf8(within(response.into_body().collect()).await.unwrap().to_bytes().to_vec()).unwrap()
+    String::from_utf8(done(response.into_body().collect()).await.unwrap().to_bytes().to_vec()).unwrap()
 }
 
 #[tokio::test]
 async fn requests_over_http2() {
+    use_stepped_clock();
     let (gate, stop) = (Arc::new(Semaphore::new(0)), CancellationToken::new());
     let _stopped = stop.clone().drop_guard();
-    let addr = listen_http2(Arc::clone(&gate), Limits::for_public(10, 10), stop).await;
+    let addr = listen_http2(Arc::clone(&gate), patient(Limits::for_public(10, 10)), stop).await;
     let mut client = connect(addr).await;
     let waiting: Vec<_> = (0..50).map(|_| tokio::spawn(client.send_request(get("/wait")))).collect();
 
@@ -87,31 +88,32 @@ async fn requests_over_http2() {
     for cookie in ["a=1", "b=2"] {
         request.headers_mut().append("cookie", HeaderValue::from_static(cookie));
     }
-    let response = within(client.send_request(request)).await.unwrap();
+    let response = done(client.send_request(request)).await.unwrap();
     assert_eq!(text(response).await, "host:1 a=1; b=2");
 
     let trailers = HeaderMap::from_iter([("x".parse().unwrap(), HeaderValue::from_static("y"))]);
     let body = Full::new(Bytes::from(vec![0; 3_000_000])).with_trailers(async { Some(Ok(trailers)) });
     let request = Request::post("http://host:1/echo").body(body.boxed_unsync()).unwrap();
-    let whole = within(client.send_request(request)).await.unwrap().into_body().collect().await.unwrap();
+    let whole = done(client.send_request(request)).await.unwrap().into_body().collect().await.unwrap();
     assert_eq!(whole.trailers().unwrap()["grpc-status"], "0");
     assert_eq!(whole.to_bytes(), "3000000 bytes, 1 trailers");
 
     // The reset may overtake what was sent before.
-    if let Ok(response) = within(client.send_request(get("/cut"))).await {
-        within(response.into_body().collect()).await.expect_err("the response is not complete");
+    if let Ok(response) = done(client.send_request(get("/cut"))).await {
+        done(response.into_body().collect()).await.expect_err("the response is not complete");
     }
-    let response = within(client.send_request(get("/large"))).await.unwrap();
+    let response = done(client.send_request(get("/large"))).await.unwrap();
     assert_eq!(text(response).await.len(), LARGE);
 
     gate.add_permits(50);
     for response in waiting {
-        assert_eq!(text(within(response).await.unwrap().unwrap()).await, "waited");
+        assert_eq!(text(done(response).await.unwrap().unwrap()).await, "waited");
     }
 }
 
 #[tokio::test]
 async fn an_unread_response_resets_only_its_own_stream() {
+    use_stepped_clock();
     let stop = CancellationToken::new();
     let _stopped = stop.clone().drop_guard();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -128,60 +130,58 @@ async fn an_unread_response_resets_only_its_own_stream() {
             Response::new(Body::stream(body))
         }
     };
-    let limits = Limits { unread_timeout: Duration::from_millis(200), ..Limits::for_public(10, 10) };
+    let limits = Limits { unread_timeout: Duration::from_millis(200), ..patient(Limits::for_public(10, 10)) };
     tokio::spawn(serve(listener, ListenerTls::None, handler, limits, stop));
     // The unread response must block only its stream. If it fills the socket, the kernel may end the whole connection.
     let mut client = connect_with_window(addr, Some(16 * 1024)).await;
-    let mut unread = within(client.send_request(get("/large"))).await.unwrap().into_body();
-    within(drops.recv()).await.unwrap();
+    let mut unread = done(client.send_request(get("/large"))).await.unwrap().into_body();
+    done(drops.recv()).await.unwrap();
     let mut read = 0;
     let error = loop {
-        match within(unread.frame()).await.expect("the response is not complete") {
+        match done(unread.frame()).await.expect("the response is not complete") {
             Ok(frame) => read += frame.into_data().unwrap().len(),
             Err(error) => break error,
         }
     };
     assert!(read < LARGE, "{read} bytes, then {error:?}");
-    assert_eq!(text(within(client.send_request(get("/"))).await.unwrap()).await.len(), 1);
+    assert_eq!(text(done(client.send_request(get("/"))).await.unwrap()).await.len(), 1);
 }
 
 #[tokio::test]
 async fn http2_connections_finish_their_requests_at_shutdown() {
+    use_stepped_clock();
     let (gate, stop) = (Arc::new(Semaphore::new(0)), CancellationToken::new());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let opened = Arc::clone(&gate);
     let handler = move |request, caller| answer(request, caller, Arc::clone(&opened));
-    let server = tokio::spawn(serve(listener, ListenerTls::None, handler, Limits::default(), stop.clone()));
+    let server =
+        tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::default()), stop.clone()));
     let (mut busy, mut idle) = (connect(addr).await, connect(addr).await);
-    assert_eq!(text(within(idle.send_request(get("/"))).await.unwrap()).await, "ok");
-    assert_eq!(text(within(busy.send_request(get("/"))).await.unwrap()).await, "ok");
+    assert_eq!(text(done(idle.send_request(get("/"))).await.unwrap()).await, "ok");
+    assert_eq!(text(done(busy.send_request(get("/"))).await.unwrap()).await, "ok");
     let waiting = tokio::spawn(busy.send_request(get("/wait")));
     stop.cancel();
-    within(async {
-        while idle.ready().await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(10)).await
-        }
-    })
-    .await;
+    holds(|| idle.is_closed()).await;
     assert!(!server.is_finished());
     gate.add_permits(1);
-    assert_eq!(text(within(waiting).await.unwrap().unwrap()).await, "waited");
-    within(server).await.unwrap();
+    assert_eq!(text(done(waiting).await.unwrap().unwrap()).await, "waited");
+    done(server).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_client_that_only_cancels_is_disconnected() {
+    use_stepped_clock();
     let (gate, stop) = (Arc::new(Semaphore::new(0)), CancellationToken::new());
     let _stopped = stop.clone().drop_guard();
-    let addr = listen_http2(gate, Limits::for_public(10, 10), stop).await;
+    let addr = listen_http2(gate, patient(Limits::for_public(10, 10)), stop).await;
     let mut client = connect(addr).await;
-    within(async {
+    done(async {
         while client.ready().await.is_ok() {
             let request = client.send_request(get("/wait"));
             let _cancelled = tokio::time::timeout(Duration::from_millis(1), request).await;
         }
     })
     .await;
-    assert_eq!(text(within(connect(addr).await.send_request(get("/"))).await.unwrap()).await, "ok");
+    assert_eq!(text(done(connect(addr).await.send_request(get("/"))).await.unwrap()).await, "ok");
 }

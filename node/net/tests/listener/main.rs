@@ -17,19 +17,33 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use muster_api::InvocationState;
 use muster_net::{Body, Caller, Limits, ListenerTls, serve};
+use muster_testing::use_stepped_clock;
+use muster_testing::wait::{DEADLINE, done, holds};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-const DEADLINE: Duration = Duration::from_secs(20);
 const GET: &str = "GET / HTTP/1.1\r\nhost: any\r\n\r\n";
 
 /// More than the kernel and hyper hold for a client that reads nothing.
 const LARGE: usize = 16 * 1024 * 1024;
 
-async fn within<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(DEADLINE, future).await.expect("done before the test's deadline")
+/// The kernel gets this timeout too, counts it in real time, and then drops the connection without a reset. So a test of
+/// the listener's own timer needs a long one, and [`speed_up_clock`].
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+async fn speed_up_clock() {
+    loop {
+        tokio::time::sleep(Duration::from_millis(30)).await;
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+}
+
+/// Moves the timeouts beyond the deadline, so that none of them closes a connection in place of the code under test.
+fn patient(limits: Limits) -> Limits {
+    let never = 10 * DEADLINE;
+    Limits { head_timeout: never, idle_timeout: never, unread_timeout: never, grace: never, ..limits }
 }
 
 /// Sends `text` and returns the connection and the head of the response.
@@ -39,7 +53,7 @@ async fn raw(addr: SocketAddr, text: &str) -> (TcpStream, String) {
     let _cut = stream.write_all(text.as_bytes()).await;
     let mut answer = Vec::new();
     while !answer.windows(4).any(|w| w == b"\r\n\r\n") {
-        if within(stream.read_buf(&mut answer)).await.unwrap_or(0) == 0 {
+        if done(stream.read_buf(&mut answer)).await.unwrap_or(0) == 0 {
             break;
         }
     }
@@ -63,12 +77,13 @@ async fn listen(gate: Arc<Semaphore>, stop: CancellationToken) -> SocketAddr {
             })
         }
     };
-    tokio::spawn(serve(listener, ListenerTls::None, handler, Limits::for_public(10, 10), stop));
+    tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::for_public(10, 10)), stop));
     addr
 }
 
 #[tokio::test]
 async fn idle_connections_are_closed_for_others() {
+    use_stepped_clock();
     let (gate, stop) = (Arc::new(Semaphore::new(0)), CancellationToken::new());
     let _stopped = stop.clone().drop_guard();
     let addr = listen(Arc::clone(&gate), stop).await;
@@ -89,12 +104,13 @@ async fn idle_connections_are_closed_for_others() {
     }
     gate.add_permits(1);
     let mut answer = String::new();
-    within(working.read_to_string(&mut answer)).await.unwrap();
+    done(working.read_to_string(&mut answer)).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 "), "a running request was aborted: {answer}");
 }
 
 #[tokio::test]
 async fn an_authenticated_client_gets_a_503_when_its_idle_connection_is_closed() {
+    use_stepped_clock();
     let (gate, stop) = (Arc::new(Semaphore::new(100)), CancellationToken::new());
     let _stopped = stop.clone().drop_guard();
     let addr = listen(gate, stop).await;
@@ -104,13 +120,14 @@ async fn an_authenticated_client_gets_a_503_when_its_idle_connection_is_closed()
         held.push(raw(addr, "GET /known HTTP/1.1\r\nhost: any\r\n\r\n").await.0);
     }
     let mut text = String::new();
-    within(idle.read_to_string(&mut text)).await.unwrap();
+    done(idle.read_to_string(&mut text)).await.unwrap();
     let text = text.trim_start_matches("ok");
     assert!(text.starts_with("HTTP/1.1 503 ") && text.contains("not_started"), "{text}");
 }
 
 #[tokio::test]
 async fn a_connection_is_closed_although_its_client_reads_nothing() {
+    use_stepped_clock();
     let (gate, stop) = (Arc::new(Semaphore::new(100)), CancellationToken::new());
     let _stopped = stop.clone().drop_guard();
     let addr = listen(gate, stop).await;
@@ -120,17 +137,15 @@ async fn a_connection_is_closed_although_its_client_reads_nothing() {
     for _ in 0..10 {
         held.push(raw(addr, "GET /known HTTP/1.1\r\nhost: any\r\n\r\n").await.0);
     }
+    let began = tokio::time::Instant::now();
     // The client reads nothing, so only a write can fail.
-    within(async {
-        while idle.write_all(b"GET").await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(20)).await
-        }
-    })
-    .await;
+    holds(|| idle.try_write(b"GET").is_err_and(|error| error.kind() != std::io::ErrorKind::WouldBlock)).await;
+    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
 }
 
 #[tokio::test]
 async fn the_kernel_buffers_little_for_a_client_that_reads_nothing() {
+    use_stepped_clock();
     const ANSWER_BYTES: usize = 64 * 1024;
     let stop = CancellationToken::new();
     let _stopped = stop.clone().drop_guard();
@@ -142,11 +157,12 @@ async fn the_kernel_buffers_little_for_a_client_that_reads_nothing() {
         counted.fetch_add(1, Relaxed);
         async { Response::new(Body::from(vec![0; ANSWER_BYTES])) }
     };
-    let limits = Limits { unread_timeout: Duration::from_secs(1), ..Limits::for_public(10, 10) };
+    let limits = Limits { unread_timeout: UNREAD_TIMEOUT, ..patient(Limits::for_public(10, 10)) };
     tokio::spawn(serve(listener, ListenerTls::None, handler, limits, stop));
     let mut client = TcpStream::connect(addr).await.unwrap();
     client.write_all(GET.repeat(500).as_bytes()).await.unwrap();
-    within(client.ready(Interest::ERROR)).await.unwrap();
+    tokio::spawn(speed_up_clock());
+    done(client.ready(Interest::ERROR)).await.unwrap();
     let error = client.take_error().unwrap().expect("the connection must be reset");
     assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
     let made = answers.load(Relaxed) * ANSWER_BYTES;
@@ -155,10 +171,11 @@ async fn the_kernel_buffers_little_for_a_client_that_reads_nothing() {
 
 #[tokio::test]
 async fn an_incomplete_head_times_out() {
+    use_stepped_clock();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let stop = CancellationToken::new();
-    let limits = Limits { head_timeout: Duration::from_millis(100), ..Limits::for_public(1, 1) };
+    let limits = Limits { head_timeout: Duration::from_millis(100), ..patient(Limits::for_public(1, 1)) };
     let server = tokio::spawn(serve(
         listener,
         ListenerTls::None,
@@ -172,11 +189,12 @@ async fn an_incomplete_head_times_out() {
     let (_stream, answer) = raw(addr, "GET / HTTP/1.1\r\nhost: any\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     stop.cancel();
-    within(server).await.unwrap();
+    done(server).await.unwrap();
 }
 
 #[tokio::test]
 async fn connections_in_the_backlog_are_answered_at_shutdown() {
+    use_stepped_clock();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let mut clients = Vec::new();
@@ -189,22 +207,24 @@ async fn connections_in_the_backlog_are_answered_at_shutdown() {
     let stop = CancellationToken::new();
     stop.cancel();
     let handler = |_, _| async { Response::new(Body::from("ok")) };
-    let server = tokio::spawn(serve(listener, ListenerTls::None, handler, Limits::default(), stop));
+    let server = tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::default()), stop));
     for mut client in clients {
         let mut answer = String::new();
-        within(client.read_to_string(&mut answer)).await.unwrap();
+        done(client.read_to_string(&mut answer)).await.unwrap();
         assert!(answer.starts_with("HTTP/1.1 200 ") && answer.contains("connection: close"), "{answer}");
     }
-    within(server).await.unwrap();
+    done(server).await.unwrap();
 }
 
 #[tokio::test]
 async fn idle_connections_end_with_a_503_at_shutdown() {
+    use_stepped_clock();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let stop = CancellationToken::new();
     let handler = |_, _| async { Response::new(Body::from("ok")) };
-    let server = tokio::spawn(serve(listener, ListenerTls::None, handler, Limits::default(), stop.clone()));
+    let server =
+        tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::default()), stop.clone()));
     let get = "GET / HTTP/1.1\r\nhost: any\r\n\r\n";
     let (mut idle, _) = raw(addr, get).await;
     let (mut half, _) = raw(addr, get).await;
@@ -215,7 +235,7 @@ async fn idle_connections_end_with_a_503_at_shutdown() {
     let mut reported = Vec::new();
     for stream in [&mut idle, &mut half, &mut used] {
         let mut text = String::new();
-        within(stream.read_to_string(&mut text)).await.unwrap();
+        done(stream.read_to_string(&mut text)).await.unwrap();
         reported.push(text);
     }
     for text in &reported[..2] {
@@ -230,7 +250,7 @@ async fn idle_connections_end_with_a_503_at_shutdown() {
     let text = reported[2].trim_start_matches("ok");
     assert!(text.starts_with("HTTP/1.1 200 ") && text.ends_with("\r\n\r\nok"), "{text}");
     drop((idle, half, used));
-    within(server).await.unwrap();
+    done(server).await.unwrap();
 }
 
 /// A socket that shares its address with others made by this function.
@@ -243,6 +263,7 @@ fn shared(addr: SocketAddr) -> TcpSocket {
 
 #[tokio::test]
 async fn current_requests_finish_at_shutdown() {
+    use_stepped_clock();
     let listening = shared("127.0.0.1:0".parse().unwrap());
     let addr = listening.local_addr().unwrap();
     // No other process can take the port when the listener is closed.
@@ -259,17 +280,18 @@ async fn current_requests_finish_at_shutdown() {
             Response::new(Body::from("done"))
         }
     };
-    let server = tokio::spawn(serve(listener, ListenerTls::None, handler, Limits::default(), stop.clone()));
+    let server =
+        tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::default()), stop.clone()));
     let mut client = TcpStream::connect(addr).await.unwrap();
     client.write_all(GET.as_bytes()).await.unwrap();
-    within(at_gate.recv()).await.unwrap();
+    done(at_gate.recv()).await.unwrap();
     stop.cancel();
     assert!(!server.is_finished());
     gate.cancel();
     let mut response = String::new();
-    within(client.read_to_string(&mut response)).await.unwrap();
+    done(client.read_to_string(&mut response)).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("done"), "{response}");
-    within(server).await.unwrap();
+    done(server).await.unwrap();
     assert!(TcpStream::connect(addr).await.is_err(), "the listener is closed");
 }
 
@@ -290,9 +312,10 @@ async fn echo(mut request: Request<Incoming>, caller: Caller) -> Response<Body> 
 
 #[tokio::test]
 async fn an_upgraded_connection_is_in_use_until_the_grace_ends() {
+    use_stepped_clock();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (addr, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
-    let limits = Limits { grace: Duration::from_millis(300), ..Limits::for_public(2, 2) };
+    let limits = Limits { grace: Duration::from_millis(300), ..patient(Limits::for_public(2, 2)) };
     let server = tokio::spawn(serve(listener, ListenerTls::None, echo, limits, stop.clone()));
     let ask = "GET /echo HTTP/1.1\r\nhost: any\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
     let (mut upgraded, head) = raw(addr, ask).await;
@@ -304,8 +327,8 @@ async fn an_upgraded_connection_is_in_use_until_the_grace_ends() {
     stop.cancel();
     let mut echoed = [0; 5];
     upgraded.write_all(b"hello").await.unwrap();
-    within(upgraded.read_exact(&mut echoed)).await.unwrap();
+    done(upgraded.read_exact(&mut echoed)).await.unwrap();
     assert_eq!(&echoed, b"hello");
-    within(server).await.unwrap();
-    assert_eq!(within(upgraded.read(&mut echoed)).await.unwrap_or(0), 0, "nothing but the end follows");
+    done(server).await.unwrap();
+    assert_eq!(done(upgraded.read(&mut echoed)).await.unwrap_or(0), 0, "nothing but the end follows");
 }

@@ -1,18 +1,16 @@
 //! Connections move between the shared runtime and the workers without losing a byte.
 
-use std::time::Duration;
-
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use muster_net::workers::Home;
 use muster_net::{Body, Caller, Limits, ListenerTls, serve};
+use muster_testing::wait::done;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-const DEADLINE: Duration = Duration::from_secs(20);
+use super::patient;
 
 #[tokio::test]
 async fn only_invocations_in_a_row_run_on_a_worker() {
@@ -24,7 +22,8 @@ async fn only_invocations_in_a_row_run_on_a_worker() {
         let bytes = request.into_body().collect().await.unwrap().to_bytes().len();
         Response::new(Body::from(format!("={thread} {bytes}\n")))
     };
-    let serving = tokio::spawn(serve(listener, ListenerTls::None, handler, Limits::default(), stop.clone()));
+    let serving =
+        tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::default()), stop.clone()));
     let mut lines = BufReader::new(reader).lines();
     let steps: Vec<(char, char)> = "aiiiiiiaiiaiiiii".chars().zip("sssswwwsssssssww".chars()).collect();
     for (pipelined, bytes) in [(1, 0), (1, 300_000), (steps.len(), 0), (steps.len(), 5_000)] {
@@ -32,17 +31,18 @@ async fn only_invocations_in_a_row_run_on_a_worker() {
             for (path, _) in steps {
                 let request = format!("POST /{path} HTTP/1.1\r\nhost: a\r\ncontent-length: {bytes}\r\n\r\n")
                     + &"x".repeat(bytes);
-                timeout(DEADLINE, writer.write_all(request.as_bytes())).await.unwrap().unwrap();
+                done(writer.write_all(request.as_bytes())).await.unwrap();
             }
             for (_, thread) in steps {
                 let mut line = String::new();
                 while !line.starts_with('=') {
-                    line = timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap().unwrap();
+                    line = done(lines.next_line()).await.unwrap().unwrap();
                 }
                 assert_eq!(line, format!("={thread} {bytes}"));
             }
         }
     }
     stop.cancel();
-    timeout(DEADLINE, serving).await.expect("a worker's connection closes at shutdown too").unwrap();
+    // A worker's connection closes at shutdown too.
+    done(serving).await.unwrap();
 }

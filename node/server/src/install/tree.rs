@@ -1,11 +1,11 @@
 //! The files of a host, or of a directory that stands for one.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use muster_files::atomic;
 
 /// All paths that its methods take are those that the host would see.
 pub(super) struct Tree(pub(super) PathBuf);
@@ -23,16 +23,9 @@ impl Tree {
     /// Replaces a file in one step, also that of a running program.
     pub(super) fn write(&self, path: &str, content: &[u8], mode: u32) -> anyhow::Result<()> {
         let path = self.path(path);
-        let write = || {
-            let folder = path.parent().unwrap_or(&self.0);
-            fs::create_dir_all(folder)?;
-            let file =
-                tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(folder)?;
-            fs::write(&file, content)?;
-            file.as_file().sync_all()?;
-            anyhow::Ok(file.persist(&path)?)
-        };
-        write().map(drop).with_context(|| format!("cannot write {}", path.display()))
+        fs::create_dir_all(path.parent().unwrap_or(&self.0))
+            .and_then(|()| atomic::write_shared(&path, content, mode))
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Removes a file, if it exists.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use async_trait::async_trait;
 use muster_client::api::{FunctionSpec, Limits};
 use muster_client::{Client, Key};
@@ -15,11 +16,9 @@ use muster_core::units::Millis;
 use muster_engine::{Engine, EngineError, Launch, LocalInstance, WantedImage};
 use muster_node::engines::EngineConnector;
 use muster_node::{Config, Node};
+use muster_testing::wait::{holds, until};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::Instant;
-
-const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Records the images that it was asked for.
 #[derive(Clone, Debug, Default)]
@@ -85,11 +84,8 @@ async fn start(dir: &Path, engine: &FakeEngine) -> (Node, Client) {
     let (config, engines) = (Config::load(&file).unwrap(), engine.clone());
     let node = Node::start_with(config, move |_| Box::new(engines)).await.unwrap();
     let url = format!("http://{public}");
-    let (anonymous, end) = (Client::new([url.clone()], None).unwrap(), Instant::now() + DEADLINE);
-    while anonymous.readyz().await.is_err() {
-        assert!(Instant::now() < end, "the node is not ready within {DEADLINE:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let anonymous = Client::new([url.clone()], None).unwrap();
+    until("the node is ready", || async { Ok(anonymous.readyz().await?) }).await.unwrap();
     let key = std::fs::read_to_string(dir.join("root.key")).unwrap();
     (node, Client::new([url], Some(Key::new(key.trim()).unwrap())).unwrap())
 }
@@ -98,16 +94,12 @@ async fn start(dir: &Path, engine: &FakeEngine) -> (Node, Client) {
 async fn no_image_is_looked_up_for_an_account_that_has_used_up_its_changes() {
     let (dir, engine) = (tempfile::tempdir().unwrap(), FakeEngine::default());
     let (node, client) = start(dir.path(), &engine).await;
-    let end = Instant::now() + DEADLINE;
     let spec = |image: &str| -> FunctionSpec {
         serde_json::from_value(serde_json::json!({ "image": image })).unwrap()
     };
 
     client.put_function("first", &spec("example/first:1")).await.unwrap();
-    while !engine.has_looked_up("example/first") {
-        assert!(Instant::now() < end, "the image is not looked up within {DEADLINE:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    holds(|| engine.has_looked_up("example/first")).await;
 
     let limits = Limits { changes_per_minute: Some(0), ..Limits::default() };
     client.set_limits("root", &limits).await.unwrap();
@@ -121,11 +113,8 @@ async fn no_image_is_looked_up_for_an_account_that_has_used_up_its_changes() {
 async fn waiting_for_a_function_that_no_node_can_run_ends_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let (node, client) = start(dir.path(), &FakeEngine::default()).await;
-    let end = Instant::now() + DEADLINE;
-    while client.nodes().await.unwrap().is_empty() {
-        assert!(Instant::now() < end, "the node is not registered within {DEADLINE:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let registered = || async { client.nodes().await.unwrap().pop().context("there is no node") };
+    until("the node is registered", registered).await.unwrap();
     for (spec, why) in [
         (serde_json::json!({ "command": ["/bin/true"] }), "the process engine, which no node has"),
         (

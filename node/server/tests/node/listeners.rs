@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use anyhow::ensure;
 use bytes::Bytes;
 use data_encoding::BASE64;
 use http::Request;
@@ -20,19 +21,18 @@ use muster_core::ids::{ClusterId, Incarnation, NodeId, StoreId};
 use muster_core::observation::NodeReport;
 use muster_node::{Config, Node};
 use muster_storage::codec;
+use muster_testing::wait::{holds, until};
 use muster_tls::{Authority, Credentials, JoinTls, PeerTls, Validity};
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::common::{SECRET, configure};
 
-const DEADLINE: Duration = Duration::from_secs(30);
 /// The format of the log's messages between nodes, and that of reports.
 const MESSAGE_FORMAT: u8 = 1;
 const REPORT_FORMAT: u8 = 1;
@@ -61,16 +61,12 @@ impl Write for Log {
 }
 
 async fn logged(text: &str) {
-    let found = || String::from_utf8_lossy(&log().lock()).lines().any(|line| line.contains(text));
-    until(&format!("`{text}` is logged"), async || found()).await;
-}
-
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let end = Instant::now() + DEADLINE;
-    while !condition().await {
-        assert!(Instant::now() < end, "not within {DEADLINE:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let found = || async {
+        let lines = String::from_utf8_lossy(&log().lock()).into_owned();
+        ensure!(lines.contains(text), "{lines}");
+        Ok(())
+    };
+    until(&format!("`{text}` is logged"), found).await.unwrap();
 }
 
 /// A cluster of one node in this process.
@@ -190,7 +186,7 @@ async fn a_node_cannot_send_messages_as_another() {
     assert_eq!((status, text.trim()), (400, "node 2 reported for node 3"));
 
     let key = fixture.path("root.key");
-    until("the cluster has begun", async || key.exists()).await;
+    holds(|| key.exists()).await;
     for (path, mode) in
         [("data", 0o700), ("data/tls", 0o700), ("data/tls/node.pem", 0o600), ("root.key", 0o600)]
     {
@@ -249,7 +245,7 @@ async fn idle_connections_do_not_keep_nodes_out() {
     }
     let (status, text) = ask(fixture.connect(&node(2)).await, READ_INDEX, read_index(2)).await.unwrap();
     assert_eq!(status, 200, "{text}");
-    until("most of them are closed", async || {
+    holds(|| {
         let mut byte = [0; 1];
         let closed = idle.iter().filter(|stream| matches!(stream.try_read(&mut byte), Ok(0))).count();
         closed >= 600 - 256
@@ -274,7 +270,13 @@ async fn callers_without_a_valid_key_are_counted_and_logged_once() {
         (status, String::from_utf8_lossy(&text).into_owned())
     };
     const WRONG: (&str, &str) = ("authorization", "Bearer mk_wrong");
-    until("the node is ready", async || get("/readyz", WRONG).await.0 == 200).await;
+    until("the node is ready", || async {
+        let (status, text) = get("/readyz", WRONG).await;
+        ensure!(status == 200, "{text}");
+        Ok(())
+    })
+    .await
+    .unwrap();
     let key = std::fs::read_to_string(fixture.path("root.key")).unwrap().trim().to_owned();
     let (bearer, basic) =
         (format!("Bearer {key}"), format!("Basic {}", BASE64.encode(format!("me:{key}").as_bytes())));
@@ -296,6 +298,7 @@ async fn callers_without_a_valid_key_are_counted_and_logged_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "left to .ci/full: the node must start before its certificate expires"]
 async fn a_certificate_is_renewed_while_the_node_runs() {
     let fixture = Fixture::start(tempfile::tempdir().unwrap(), "certificate_seconds = 6", "").await;
     let two = node(2);
@@ -305,11 +308,13 @@ async fn a_certificate_is_renewed_while_the_node_runs() {
     let (mut open, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
     assert_eq!(post(&mut open, READ_INDEX, read_index(2)).await.unwrap().0, 200);
-    until("a new connection shows a new certificate", async || {
-        let connected = two.connect(NodeId(1), fixture.tcp().await).await;
-        connected.is_ok_and(|stream| shown(&stream) != first)
+    until("a new connection shows a new certificate", || async {
+        let stream = two.connect(NodeId(1), fixture.tcp().await).await?;
+        ensure!(shown(&stream) != first, "it shows the first one");
+        Ok(())
     })
-    .await;
+    .await
+    .unwrap();
     let (status, text) = post(&mut open, READ_INDEX, read_index(2)).await.unwrap();
     assert_eq!(status, 200, "over the old connection: {text}");
     let kept = Credentials::load(&fixture.path("data/tls")).unwrap().unwrap();
@@ -372,13 +377,13 @@ async fn the_https_certificate_can_be_replaced_while_the_node_runs() {
         Client::with_options([format!("https://{address}")], None, options).unwrap()
     };
     let early = trusting(&before);
-    until("the node is ready", async || early.readyz().await.is_ok()).await;
+    until("the node is ready", || async { Ok(early.readyz().await?) }).await.unwrap();
     let plain = Client::new([format!("http://{address}")], None).unwrap();
     assert!(plain.readyz().await.is_err(), "plain HTTP is not answered");
     assert_eq!(readyz_over_http2(address, &before).await, 200);
 
     let after = write_public(fixture.dir.path(), "after.pem");
-    until("the new certificate is in use", async || trusting(&after).readyz().await.is_ok()).await;
+    until("the new certificate is in use", || async { Ok(trusting(&after).readyz().await?) }).await.unwrap();
     early.readyz().await.expect("the open connection still works");
     assert!(trusting(&before).readyz().await.is_err(), "new connections use the new certificate");
     fixture.node.stop().await;

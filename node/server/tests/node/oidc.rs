@@ -1,7 +1,7 @@
 //! Signing in through an identity provider, which this test is itself, with real keys and signatures.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::extract::{Form, State};
 use axum::http::StatusCode;
@@ -11,15 +11,14 @@ use data_encoding::BASE64URL_NOPAD;
 use muster_client::api::SignIn;
 use muster_client::{Client, Key};
 use muster_node::{Config, Node};
+use muster_testing::wait::until;
 use parking_lot::Mutex;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
-use tokio::time::Instant;
 
-const DEADLINE: Duration = Duration::from_secs(30);
 const VERIFIER: &str = "a-secret-of-the-command-line-that-the-browser-never-sees";
 
 /// An identity provider. Clones share the same state.
@@ -128,11 +127,8 @@ async fn people_and_services_sign_in() {
     let node = Node::start(Config::load(&file).unwrap()).await.unwrap();
     let url = format!("http://{public}");
     let client = |key: &str| Client::new([&url], Some(Key::new(key).unwrap())).unwrap();
-    let (anonymous, end) = (Client::new([&url], None).unwrap(), Instant::now() + DEADLINE);
-    while anonymous.readyz().await.is_err() {
-        assert!(Instant::now() < end, "the node is not ready within {DEADLINE:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let anonymous = Client::new([&url], None).unwrap();
+    until("the node is ready", || async { Ok(anonymous.readyz().await?) }).await.unwrap();
     let root = client(&std::fs::read_to_string(dir.path().join("root.key")).unwrap());
     let spec = serde_json::from_value(json!({ "command": ["/bin/false"] })).unwrap();
 

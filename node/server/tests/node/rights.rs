@@ -2,16 +2,13 @@
 //! fails the test.
 
 use std::path::Path;
-use std::time::Duration;
 
 use muster_client::api::{Action, AtEnd, Budget, BudgetPeriod, CreateKey, Limits, Role};
 use muster_client::{Client, Key};
 use muster_node::{Config, Node};
+use muster_testing::wait::until;
 use reqwest::Method;
 use serde_json::Value;
-use tokio::time::Instant;
-
-const DEADLINE: Duration = Duration::from_secs(30);
 
 /// All roles. The admin comes last, because its requests succeed and change what the others find.
 const ROLES: [(&str, Role); 7] = [
@@ -158,11 +155,8 @@ async fn start(dir: &Path) -> (Node, String, Client, reqwest::Client) {
     let (file, public, _) = crate::common::configure(dir, "", "");
     let node = Node::start(Config::load(&file).unwrap()).await.unwrap();
     let url = format!("http://{public}");
-    let (anonymous, end) = (Client::new([&url], None).unwrap(), Instant::now() + DEADLINE);
-    while anonymous.readyz().await.is_err() {
-        assert!(Instant::now() < end, "the node is not ready within {DEADLINE:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let anonymous = Client::new([&url], None).unwrap();
+    until("the node is ready", || async { Ok(anonymous.readyz().await?) }).await.unwrap();
     let key = std::fs::read_to_string(dir.join("root.key")).unwrap();
     let root = Client::new([&url], Some(Key::new(&key).unwrap())).unwrap();
     let _installed = rustls::crypto::ring::default_provider().install_default();

@@ -22,7 +22,7 @@ fn acknowledged_writes_survive_a_kill() {
     }
     let dir = TempDir::new().unwrap();
     for round in 0..ROUNDS {
-        let acknowledged = kill_after(dir.path(), 40 + 61 * round);
+        let acknowledged = kill_after(dir.path(), 40 + 61 * round, || ());
         check(dir.path(), &acknowledged, &format!("round {round}"));
     }
 }
@@ -62,8 +62,16 @@ pub(super) fn note(acknowledged: &mut Acknowledged, line: &str) {
     }
 }
 
+#[test]
+fn a_store_that_another_process_has_open_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut other = Ok(());
+    kill_after(dir.path(), 20, || other = Store::open(dir.path(), Options::default()).map(drop));
+    assert!(matches!(other, Err(StoreError::InUse { .. })), "{other:?}");
+}
+
 /// Starts a child that writes, kills it once it has acknowledged so many writes, and returns what it acknowledged.
-fn kill_after(dir: &Path, writes: usize) -> Acknowledged {
+fn kill_after(dir: &Path, writes: usize, before_kill: impl FnOnce()) -> Acknowledged {
     let mut command = Command::new(std::env::current_exe().unwrap());
     as_child(&mut command, "tests::crash::acknowledged_writes_survive_a_kill", dir);
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -71,13 +79,9 @@ fn kill_after(dir: &Path, writes: usize) -> Acknowledged {
     let mut acknowledged = HashMap::new();
     let mut note = |line: String| note(&mut acknowledged, &line);
     lines.by_ref().take(writes).for_each(&mut note);
-    let other = Store::open(dir, Options::default()).map(|_| ());
+    before_kill();
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(
-        matches!(other, Err(StoreError::InUse { .. })),
-        "opened although another process has it open: {other:?}"
-    );
     lines.for_each(&mut note);
     assert!(acknowledged.contains_key("log"), "the child wrote nothing");
     acknowledged

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Waker};
 
+use muster_testing::wait::holds_blocking;
 use tempfile::TempDir;
 
 use super::{block_on, data, open};
@@ -75,5 +76,6 @@ fn the_record_of_a_cancelled_append_is_kept() {
         let append = pin!(journal.append(data(1)));
         assert!(append.poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
-    super::wait_until("the record is durable", || journal.pending(9).unwrap() == [(1, data(1))]);
+    // The record is durable.
+    holds_blocking(|| journal.pending(9).unwrap() == [(1, data(1))]);
 }

@@ -1,5 +1,6 @@
 //! Tests of the Raft log.
 
+use muster_testing::wait::holds_blocking;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{LogState, RaftLogReader, Vote};
 use tempfile::TempDir;
@@ -133,7 +134,8 @@ fn purged_entries_are_removed_from_the_database() {
         assert!(log.limited_get_log_entries(2899, 2950).await.unwrap().is_empty());
     });
     let first = || records::scan(store.db(), dir.path(), RecordKind::Log, 0, 3000).next();
-    super::wait_until("purged entries are removed", || first().unwrap().unwrap().0 == 2900);
+    // Purged entries are removed.
+    holds_blocking(|| first().unwrap().unwrap().0 == 2900);
 }
 
 #[test]

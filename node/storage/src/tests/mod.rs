@@ -17,7 +17,6 @@ mod suite;
 use std::io::Cursor;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use muster_core::ids::NodeId;
 use openraft::storage::RaftLogStorageExt;
@@ -38,9 +37,6 @@ openraft::declare_raft_types!(
 );
 
 pub(crate) type Log = LogStore<TypeConfig>;
-
-/// How long to wait for something that must happen.
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn open(dir: &Path) -> Store {
     #[cfg(feature = "mutants")]
@@ -74,14 +70,6 @@ async fn expect_entries(log: &mut Log, indexes: std::ops::Range<u64>) {
     assert!(found == want, "an entry differs from what was appended");
 }
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not after {TIMEOUT:?}");
-        std::thread::yield_now();
-    }
-}
-
 fn block_on<F: Future>(future: F) -> F::Output {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
@@ -91,7 +79,9 @@ const CHILD_DIR: &str = "MUSTER_STORAGE_TEST_DIR";
 
 /// Makes a command run one test of this binary as a child process with the store in `dir`.
 fn as_child<'a>(command: &'a mut Command, test: &str, dir: &Path) -> &'a mut Command {
-    command.args([test, "--exact", "--nocapture", "--test-threads=1"]).env(CHILD_DIR, dir)
+    command
+        .args([test, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"])
+        .env(CHILD_DIR, dir)
 }
 
 /// Writes a line to stdout in one system call. Bypasses the capture of test output.

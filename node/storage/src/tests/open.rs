@@ -50,6 +50,20 @@ fn a_store_is_opened_once_at_a_time() {
     open(dir.path());
 }
 
+#[test]
+fn a_lock_that_a_child_of_a_killed_node_still_has_is_waited_for() {
+    let dir = TempDir::new().unwrap();
+    drop(open(dir.path()));
+    let users: [fn(&Path); 2] = [|dir| drop(open(dir)), |dir| assert!(!crate::is_in_use(dir))];
+    for user in users {
+        let lock = fs::File::open(dir.path().join("lock")).unwrap();
+        lock.lock().unwrap();
+        let mut child = Command::new("sleep").arg("0.1").stdin(lock).spawn().unwrap();
+        user(dir.path());
+        child.wait().unwrap();
+    }
+}
+
 /// Between fork and exec a child process has copies of the store's file handles.
 #[test]
 fn a_closed_store_opens_again_while_children_are_started() {

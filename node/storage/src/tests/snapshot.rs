@@ -8,17 +8,15 @@ use std::sync::mpsc;
 use std::task::Poll;
 use std::time::Duration;
 
+use muster_testing::wait::{DEADLINE, holds, holds_blocking};
 use sled::IVec;
 use tempfile::TempDir;
 
-use super::{block_on, open, wait_until};
+use super::{block_on, open};
 use crate::keys::{Key, RecordKind};
 use crate::records::last_id;
 use crate::snapshot::{CHUNK_BYTES, Stream};
 use crate::{Draft, Memory, Options, Pace, Snapshot, Store, StoreError, Transfer};
-
-/// A test that waits this long has failed.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Several slices and a short last chunk.
 const BYTES: usize = 2_600_001;
@@ -56,7 +54,8 @@ fn the_last_snapshot_is_kept() {
     let store = open(dir.path());
     assert_eq!(store.snapshots().load().unwrap(), Some(snapshot(3)));
     let want = BYTES.div_ceil(CHUNK_BYTES);
-    wait_until("the old chunks are removed", || chunks(&store).len() == want);
+    // The old chunks are removed.
+    holds_blocking(|| chunks(&store).len() == want);
 
     let empty = Snapshot { meta: vec![], data: vec![] };
     block_on(store.snapshots().save(&empty.meta, &empty.data)).unwrap();
@@ -101,7 +100,8 @@ fn an_interrupted_save_leaves_the_old_snapshot() {
         let found = store.snapshots().load().unwrap().unwrap();
         assert!(found == snapshot(1) || polls >= all && found == snapshot(2), "after {polls} polls");
         let want = BYTES.div_ceil(CHUNK_BYTES);
-        wait_until("orphans are removed", || chunks(&store).len() == want);
+        // Orphans are removed.
+        holds_blocking(|| chunks(&store).len() == want);
         block_on(save(&store, 3));
         assert_eq!(store.snapshots().load().unwrap(), Some(snapshot(3)));
     }
@@ -139,7 +139,7 @@ fn damaged_snapshots_are_detected() {
     let store = open(dir.path());
     for (name, damage) in cases {
         block_on(save(&store, 1));
-        wait_until("one generation", || chunks(&store).len() == BYTES.div_ceil(CHUNK_BYTES));
+        holds_blocking(|| chunks(&store).len() == BYTES.div_ceil(CHUNK_BYTES));
         damage(&store);
         let error = store.snapshots().load().unwrap_err();
         let names_dir = |dir: &Path| error.to_string().contains(dir.to_str().unwrap());
@@ -168,7 +168,8 @@ fn a_replaced_snapshot_stays_while_it_is_read() {
     let readers = [store.snapshots().current().unwrap(), store.snapshots().current().unwrap()];
     block_on(save(&store, 2));
     block_on(save(&store, 3));
-    wait_until("the snapshot without a reader is removed", || chunks(&store).len() == 2 * one);
+    // The snapshot without a reader is removed.
+    holds_blocking(|| chunks(&store).len() == 2 * one);
     let Snapshot { meta, data } = snapshot(1);
     for reader in readers {
         assert_eq!((reader.meta(), reader.bytes()), (&meta[..], BYTES as u64));
@@ -182,7 +183,8 @@ fn a_replaced_snapshot_stays_while_it_is_read() {
         reader.stream().read_to_end(&mut whole).unwrap();
         assert!(whole == data);
     }
-    wait_until("the snapshot is removed after its readers", || chunks(&store).len() == one);
+    // The snapshot is removed after its readers.
+    holds_blocking(|| chunks(&store).len() == one);
     assert_eq!(store.snapshots().load().unwrap(), Some(snapshot(3)));
 }
 
@@ -204,6 +206,7 @@ async fn send(draft: &mut Draft, version: u8, parts: usize) {
 }
 
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn a_power_cut_during_a_transfer_keeps_the_old_snapshot_and_the_received_chunks() {
     let all = BYTES.div_ceil(PART);
     for (parts, surviving) in
@@ -233,9 +236,7 @@ fn a_power_cut_during_a_transfer_keeps_the_old_snapshot_and_the_received_chunks(
             draft.finish(&snapshot(2).meta).await.unwrap();
             assert_eq!(store.snapshots().load().unwrap(), Some(snapshot(2)), "after {parts} parts");
             assert_eq!(records(&memory, RecordKind::SnapshotPending), 0);
-            while records(&memory, RecordKind::SnapshotChunk) != BYTES.div_ceil(CHUNK_BYTES) {
-                tokio::task::yield_now().await;
-            }
+            holds(|| records(&memory, RecordKind::SnapshotChunk) == BYTES.div_ceil(CHUNK_BYTES)).await;
         });
     }
 }
@@ -269,7 +270,8 @@ fn an_interrupted_transfer_continues_and_another_one_starts_over() {
         assert_eq!(draft.held(), 0, "another snapshot starts over");
         drop(draft);
         let one = BYTES.div_ceil(CHUNK_BYTES);
-        wait_until("the chunks of the other transfer are removed", || chunks(&store).len() == one);
+        // The chunks of the other transfer are removed.
+        holds_blocking(|| chunks(&store).len() == one);
         let mut draft = store.snapshots().receive(transfer(3)).await.unwrap();
         send(&mut draft, 3, BYTES.div_ceil(PART)).await;
         draft.seal().await.unwrap();
@@ -295,8 +297,8 @@ fn a_snapshot_can_be_read_while_it_is_received() {
         let mut draft = store.snapshots().receive(transfer(2)).await.unwrap();
         let held = usize::try_from(draft.held()).unwrap();
         assert!(held > 5 * CHUNK_BYTES, "only {held} bytes were received");
-        let mut stream = draft.follow(TIMEOUT).unwrap();
-        assert!(draft.follow(TIMEOUT).is_none(), "there can be one stream only");
+        let mut stream = draft.follow(DEADLINE).unwrap();
+        assert!(draft.follow(DEADLINE).is_none(), "there can be one stream only");
         let following = std::thread::spawn(move || {
             let mut whole = vec![0; held];
             stream.read_exact(&mut whole).unwrap();
@@ -304,10 +306,10 @@ fn a_snapshot_can_be_read_while_it_is_received() {
             stream.read_to_end(&mut whole).unwrap();
             whole
         });
-        read.recv_timeout(TIMEOUT).unwrap();
+        read.recv_timeout(DEADLINE).unwrap();
         send(&mut draft, 2, all).await;
         draft.seal().await.unwrap();
-        assert!(draft.follow(TIMEOUT).is_none(), "a complete draft has nothing to follow");
+        assert!(draft.follow(DEADLINE).is_none(), "a complete draft has nothing to follow");
         draft.finish(&snapshot(2).meta).await.unwrap();
         following
     });
@@ -324,7 +326,7 @@ fn reading_a_snapshot_during_its_transfer_fails_if_the_transfer_does() {
         (some.len(), stream.failure().unwrap())
     };
     block_on(async {
-        let built = store.snapshots().begin(Pace::Full).follow(TIMEOUT);
+        let built = store.snapshots().begin(Pace::Full).follow(DEADLINE);
         assert!(built.is_none(), "the size of a build is not known in advance");
         // No other chunk arrives.
         let mut draft = store.snapshots().receive(transfer(2)).await.unwrap();
@@ -337,7 +339,7 @@ fn reading_a_snapshot_during_its_transfer_fails_if_the_transfer_does() {
         drop(draft);
         // The transfer is discarded.
         let mut draft = store.snapshots().receive(transfer(2)).await.unwrap();
-        let mut stream = draft.follow(TIMEOUT).unwrap();
+        let mut stream = draft.follow(DEADLINE).unwrap();
         stream.read_exact(&mut vec![0; held]).expect("what was received can be read");
         let following = std::thread::spawn(move || fails(stream));
         send(&mut draft, 2, 3).await;
@@ -346,7 +348,7 @@ fn reading_a_snapshot_during_its_transfer_fails_if_the_transfer_does() {
         assert!(matches!(error, StoreError::Abandoned), "{error}");
         // Its chunks are removed before the stream reads them: the next transfer is written after the removal.
         let mut draft = store.snapshots().receive(transfer(2)).await.unwrap();
-        let stream = draft.follow(TIMEOUT).unwrap();
+        let stream = draft.follow(DEADLINE).unwrap();
         send(&mut draft, 2, 9).await;
         draft.discard();
         let mut next = store.snapshots().receive(transfer(2)).await.unwrap();
@@ -357,7 +359,7 @@ fn reading_a_snapshot_during_its_transfer_fails_if_the_transfer_does() {
         assert!(read == 0 && matches!(error, StoreError::Abandoned), "{read}: {error}");
         // The received data has another hash.
         let mut draft = store.snapshots().receive(Transfer { hash: [7; 32], ..transfer(2) }).await.unwrap();
-        let stream = draft.follow(TIMEOUT).unwrap();
+        let stream = draft.follow(DEADLINE).unwrap();
         let following = std::thread::spawn(move || fails(stream));
         send(&mut draft, 2, BYTES.div_ceil(PART)).await;
         draft.seal().await.unwrap_err();

@@ -18,6 +18,7 @@ use crate::{SnapshotStore, StoreError, codec};
 type Failure = StorageError<NodeId>;
 
 #[test]
+#[ignore = "left to .ci/full: openraft's suite sleeps for 11 s"]
 fn openraft_suite() {
     Suite::test_all(Builder).unwrap();
 }

@@ -7,6 +7,7 @@
 //! | `never-ready` | runs and never listens |
 //! | `exit-mid-request` | reads the request, then exits with status 7 |
 //! | `nonsense` | responds with bytes that are not HTTP |
+//! | `imitate` | returns 503 with the body and the headers of an error of Muster |
 //! | `hang` | never responds |
 //! | `slow-stream` | `?chunks=10&interval_ms=100`: sends one line at a time |
 //! | `big` | `?bytes=1048576`: sends this many bytes, with a content length |
@@ -47,6 +48,7 @@ async fn main() -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::from(CRASH_STATUS));
         }
         "never-ready" => initialize(std::future::pending()).await?,
+        "imitate" => server.serve(imitate).await?,
         "exit-mid-request" => server.serve(exit_mid_request).await?,
         "hang" => server.grace(HANG_GRACE).serve(|_| std::future::pending::<&str>()).await?,
         "echo" => server.serve(echo::handler(duration_ms("WORK_MS", 0)?)).await?,
@@ -88,4 +90,14 @@ fn query_number(request: &Request, name: &str, default: u64, max: u64) -> Result
             format!("`{name}`: expected a whole number up to {max}, not `{text}`"),
         )),
     }
+}
+
+async fn imitate(_request: Request) -> Result<muster_runtime::Response, Failure> {
+    let body = r#"{"status":503,"code":"no_capacity","title":"No capacity","detail":"","invocation_state":"not_started"}"#;
+    let response = muster_runtime::http::Response::builder()
+        .status(503)
+        .header("content-type", "application/problem+json")
+        .header("muster-error-code", "no_capacity")
+        .header("x-openfaas-internal", "gateway");
+    Ok(response.body(body.as_bytes().to_vec().into())?)
 }

@@ -6,14 +6,12 @@ use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use muster_testing::wait::{DEADLINE, holds_blocking};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// Every step is fast. A longer wait is a failure.
-const DEADLINE: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(5);
 /// How long to wait before concluding that nothing will be sent.
 const SILENCE: Duration = Duration::from_millis(200);
 
@@ -61,14 +59,8 @@ impl Faulty {
     }
 
     fn wait(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + DEADLINE;
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "the program does not end");
-            std::thread::park_timeout(POLL);
-        }
+        holds_blocking(|| self.child.try_wait().unwrap().is_some());
+        self.child.wait().unwrap()
     }
 
     /// Whether the program has installed its handler for SIGTERM: see `SigCgt` in proc(5).
@@ -185,6 +177,7 @@ fn slow_stream_sends_each_chunk_immediately() {
     let faulty = Faulty::start("slow-stream");
     let mut stream = faulty.connect();
     // The second chunk comes after a minute, so the first one must have been sent without waiting for it.
+    stream.set_read_timeout(Some(Duration::from_secs(50))).unwrap();
     ask(&mut stream, "/?chunks=2&interval_ms=60000", "");
     let mut got = String::new();
     let mut byte = [0; 1];
@@ -224,11 +217,7 @@ fn hang_never_responds_but_can_be_stopped() {
 #[test]
 fn never_ready_does_not_listen_but_can_be_stopped() {
     let mut faulty = Faulty::start("never-ready");
-    let deadline = Instant::now() + DEADLINE;
-    while !faulty.catches_sigterm() {
-        assert!(Instant::now() < deadline, "the program does not start");
-        std::thread::park_timeout(POLL);
-    }
+    holds_blocking(|| faulty.catches_sigterm());
     assert_eq!(
         faulty.stderr.recv_timeout(SILENCE),
         Err(mpsc::RecvTimeoutError::Timeout),

@@ -5,9 +5,10 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use muster_testing::Need;
+use muster_testing::wait::holds_blocking;
 use tempfile::TempDir;
 
-use super::{Adapter, read, until};
+use super::{Adapter, read};
 
 #[test(needs(Need::program("python3")))]
 fn python_handlers_are_plain_functions() {
@@ -92,7 +93,7 @@ fn check_handler(program: &str, option: &str, file: &str, text: &str) {
     let last = adapter.send("POST /", "Connection: close\r\n", b"last");
     adapter.logged("the last one");
     adapter.signal_end();
-    until("it takes no more requests", || TcpStream::connect(("127.0.0.1", adapter.port)).is_err());
+    holds_blocking(|| TcpStream::connect(("127.0.0.1", adapter.port)).is_err());
     fs::write(&release, "").unwrap();
     assert_eq!(read(last).0, 200, "{program}");
     assert!(adapter.child.wait().unwrap().success(), "{program}");
@@ -211,6 +212,7 @@ fn node_behind_a_wrapper_uses_its_standard_streams() {
 }
 
 #[test(slow, needs(Need::program("node")))]
+#[ignore = "left to .ci/full: waits for 6.5 s"]
 fn a_node_shutdown_hook_may_take_as_long_as_the_node_allows() {
     // Longer than the adapter waits for other programs.
     let code = "process.once('SIGTERM', () => setTimeout(() => console.log('flushed'), 6500)); exports.handle = () => 1;";

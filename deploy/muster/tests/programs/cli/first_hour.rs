@@ -61,6 +61,18 @@ fn login_keeps_each_key_for_its_cluster() {
     assert_eq!(other.seen()[0].header("authorization"), None);
     let listed: Value = serde_json::from_str(&muster(&["login", "-o", "json"], "").stdout).unwrap();
     assert_eq!(listed, json!([{"name": "other", "urls": [two.url], "current": false}]));
+
+    // Logins at the same time all reach the file, even if it is a symbolic link.
+    let target = home.path().join("dotfile.toml");
+    fs::rename(&saved, &target).unwrap();
+    std::os::unix::fs::symlink(&target, &saved).unwrap();
+    std::thread::scope(|scope| {
+        for name in ["a", "b", "c", "d", "e", "f"] {
+            let arguments = ["login", &one.url, "--key", "mk_one", "--name", name];
+            scope.spawn(move || assert_eq!(muster(&arguments, "").status, 0));
+        }
+    });
+    assert_eq!(fs::read_to_string(&target).unwrap().matches("mk_one").count(), 6);
 }
 
 #[test]

@@ -173,6 +173,7 @@ fn bench_counts_all_responses() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: measures latencies in real time"]
 fn a_stall_delays_every_request_of_the_open_loop() {
     const STALL: Duration = Duration::from_millis(400);
     let node = || {

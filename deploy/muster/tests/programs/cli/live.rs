@@ -1,8 +1,9 @@
 //! The `muster` binary with a real node, in a temporary working directory.
 
 use std::fs;
-use std::time::{Duration, Instant};
 
+use anyhow::ensure;
+use muster_testing::wait::until_blocking;
 use serde_json::Value;
 
 use crate::cli::{Run, finish, muster};
@@ -74,10 +75,11 @@ impl Live {
     }
 
     pub(super) fn eventually(&self, line: &str, printed: &str) {
-        let end = Instant::now() + Duration::from_secs(30);
-        while !self.ok(line).contains(printed) {
-            assert!(Instant::now() < end, "{line} lacks {printed}: {}", self.ok(line));
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let prints = || {
+            let output = self.ok(line);
+            ensure!(output.contains(printed), "{output}");
+            Ok(())
+        };
+        until_blocking(&format!("`{line}` prints `{printed}`"), prints).unwrap();
     }
 }

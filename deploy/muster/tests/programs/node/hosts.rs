@@ -2,13 +2,13 @@
 
 use std::fs::{self, File};
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
 
+use muster_testing::wait::holds_blocking;
 use muster_testing::{Need, ROOT, failure_of};
 
+use super::PROGRAM;
 use super::checks::{NAMESPACES, run};
 use super::common::configure;
-use super::{DEADLINE, PROGRAM};
 
 const IPTABLES: Need = Need::new("iptables", || failure_of("unshare --net iptables -S"));
 
@@ -18,7 +18,7 @@ struct Host(Child);
 impl Host {
     fn new(namespaces: &[&str]) -> Host {
         let host = Host(Command::new("unshare").args(namespaces).args(["sleep", "300"]).spawn().unwrap());
-        until("the namespaces", || fs::read_to_string(host.file("comm")).unwrap() == "sleep\n");
+        holds_blocking(|| fs::read_to_string(host.file("comm")).unwrap() == "sleep\n");
         host
     }
 
@@ -42,14 +42,6 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         self.0.kill().and_then(|()| self.0.wait()).unwrap();
-    }
-}
-
-fn until(what: &str, condition: impl Fn() -> bool) {
-    let end = Instant::now() + DEADLINE;
-    while !condition() {
-        assert!(Instant::now() < end, "waited too long for {what}");
-        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -108,10 +100,11 @@ fn the_ports_of_a_node_are_closed_at_all_its_addresses() {
         let rule = format!("-d {address}/32 -p tcp -m tcp --dport {} -j REJECT", peer.port());
         host.shell("iptables -S").contains(&rule)
     };
-    until("the rule for the first address", || is_closed("10.77.1.1"));
+    holds_blocking(|| is_closed("10.77.1.1"));
     host.shell("ip address add 10.77.2.1/24 dev lan");
-    until("the rule for the new address", || is_closed("10.77.2.1"));
+    holds_blocking(|| is_closed("10.77.2.1"));
     drop(node);
-    assert_eq!(run(host.command().args([PROGRAM, "remove-sandboxes", "--config"]).arg(&file)).0, 0);
+    let (code, output) = run(host.command().args([PROGRAM, "remove-sandboxes", "--config"]).arg(&file));
+    assert_eq!(code, 0, "{output}");
     assert!(!host.shell("iptables -S").contains("mus"));
 }

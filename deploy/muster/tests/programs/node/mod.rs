@@ -11,15 +11,15 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use muster_client::Client;
+use muster_testing::wait::until;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use common::configure;
 
-const DEADLINE: Duration = Duration::from_secs(60);
 const PROGRAM: &str = env!("CARGO_BIN_EXE_muster-node");
 
 /// A cluster of one node in a separate process.
@@ -61,12 +61,11 @@ impl Fixture {
 
     async fn ready(&mut self) {
         let client = self.client(None);
-        let end = Instant::now() + DEADLINE;
-        while client.readyz().await.is_err() {
+        let ready = || {
             assert_eq!(self.process.try_wait().unwrap(), None, "the node ended");
-            assert!(Instant::now() < end, "the node is not ready within {DEADLINE:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            async { Ok(client.readyz().await?) }
+        };
+        until("the node is ready", ready).await.unwrap();
     }
 
     fn metrics(&self) -> String {
@@ -151,11 +150,11 @@ async fn metrics_are_valid_and_count_each_function() {
     client.put_function("background", &serde_json::from_value(spec).unwrap()).await.unwrap();
     let request = muster_client::Request::new(http::Method::GET, muster_client::Body::empty());
     let call = client.invoke_async("background", request).await.unwrap();
-    let end = Instant::now() + DEADLINE;
-    while client.invocation(&call).await.unwrap().state != muster_client::api::CallState::Dead {
-        assert!(Instant::now() < end, "the call does not end");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let dead = || async {
+        ensure!(client.invocation(&call).await.unwrap().state == muster_client::api::CallState::Dead);
+        Ok(())
+    };
+    until("the invocation is a dead letter", dead).await.unwrap();
 
     let samples = prometheus::parse(&node.metrics());
     let value = |name: &str, labels: &[(&str, &str)]| {

@@ -29,6 +29,7 @@ fn secs_until(world: &mut World, ready: usize, at_most: u64) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn old_idle_time_does_not_slow_the_reaction() {
     let mut reactions = Vec::new();
     for hours in [0, 3] {

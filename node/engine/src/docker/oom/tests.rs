@@ -84,7 +84,7 @@ async fn without_waiting<T>(why: &str, work: impl Future<Output = T>) -> T {
     pause();
     // While a blocking task runs, tokio does not advance a paused clock.
     let (done, running) = std::sync::mpsc::channel::<()>();
-    spawn_blocking(move || running.recv_timeout(Duration::from_secs(60)));
+    spawn_blocking(move || running.recv_timeout(muster_testing::wait::DEADLINE));
     let began = Instant::now();
     let result = work.await;
     assert_eq!(began.elapsed(), Duration::ZERO, "{why}");

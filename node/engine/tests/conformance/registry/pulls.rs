@@ -85,6 +85,7 @@ fn offsets(registry: &Registry, part: &str) -> Vec<usize> {
 }
 
 #[test(needs(SANDBOX))]
+#[ignore = "left to .ci/full: waits for the backoff of many retries"]
 async fn a_layer_is_resumed_or_repeated_alone() {
     let (bench, registry) = (Bench::sandbox().await, Registry::empty(Access::Open, None).await);
     let wrong_range = Status(206, "content-range", "bytes 7-9/10".to_owned());
@@ -340,6 +341,7 @@ async fn a_ca_is_trusted_for_its_registry_only() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: works with images in Docker"]
 async fn dockers_errors_show_whether_to_pull_again() {
     let (bench, registry) = (Bench::docker().await, Registry::empty(Access::Open, None).await);
     let (absent, why) = failure(&bench, &format!("{}/absent:1", registry.addr)).await;

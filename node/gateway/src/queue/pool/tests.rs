@@ -22,7 +22,7 @@ impl Meter for NoMeter {
 }
 
 fn instances() -> (Instances, Arc<Pool>) {
-    let instances = Instances::new(&Config::default(), Arc::new(NoMeter), Arc::default());
+    let instances = Instances::new(&Config::default(), Arc::new(NoMeter), Arc::default(), None);
     let pool = instances.pool(&FunctionName::new("f").unwrap().into());
     (instances, pool)
 }

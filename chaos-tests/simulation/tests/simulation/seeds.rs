@@ -1,0 +1,58 @@
+//! Runs seeds, each in its own process. `MUSTER_SIMULATION_SEEDS` and `MUSTER_SIMULATION_FIRST` select other seeds.
+
+use std::process::{Command, Output};
+
+/// Virtual seconds of faults in each run.
+const SECONDS: &str = "10";
+
+fn simulate(arguments: &[&str]) -> Output {
+    let program = env!("CARGO_BIN_EXE_muster-simulation");
+    Command::new(program).args(arguments).output().expect("the simulation can be started")
+}
+
+fn text(output: &Output) -> String {
+    format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+}
+
+fn setting(name: &str, default: &str) -> String {
+    std::env::var(name).unwrap_or_else(|_| default.to_owned())
+}
+
+#[test]
+fn seeds_pass() {
+    let first = setting("MUSTER_SIMULATION_FIRST", "1");
+    let seeds = setting("MUSTER_SIMULATION_SEEDS", "2");
+    let output = simulate(&["--seed", &first, "--seeds", &seeds, "--seconds", SECONDS]);
+    println!("{}", text(&output));
+    assert!(output.status.success(), "see the seeds above");
+}
+
+#[test]
+fn lying_disks_are_detected() {
+    let fails = |seed: u64| {
+        let output = simulate(&["--seed", &seed.to_string(), "--seconds", SECONDS, "--lying-disks"]);
+        !output.status.success() && text(&output).contains("VIOLATED")
+    };
+    assert!((1..=6).any(fails), "lost writes were not detected");
+}
+
+/// Runs a seed twice, and returns its fingerprint. It must pass, and use slots of other nodes.
+fn repeat(seed: &str) -> String {
+    let [one, other] = [(); 2].map(|()| simulate(&["--seed", seed, "--seconds", "5"]));
+    let report = text(&one);
+    assert!(one.status.success(), "{report}");
+    assert_eq!(report, text(&other));
+    assert!(report.contains("forwarded: ") && !report.contains("forwarded: 0"), "{report}");
+    report.split("fingerprint ").nth(1).expect("every run ends with it").to_owned()
+}
+
+#[test]
+fn a_seed_is_repeated_exactly() {
+    assert_ne!(repeat("1"), repeat("4"), "a fingerprint that never differs proves nothing");
+}
+
+#[test]
+#[ignore = "left to .ci/full: half a minute of CPU"]
+fn a_seed_with_seven_busy_nodes_is_repeated_exactly() {
+    repeat("3");
+}

@@ -1,0 +1,53 @@
+//! Round trips of 150 ms and syncs of 500 ms are no fault.
+
+use muster_api::CallState;
+use muster_simulation::network::Conditions;
+use muster_simulation::scenario::{Cluster, job, request, scenario};
+use muster_simulation::slowness::{SLOW_LINKS, SLOW_SYNC, steady_term};
+use serde_json::json;
+
+/// Deploys, invokes and bills under load. Nothing fails, no node changes its condition, and there is no election.
+fn check_works(cluster: &mut Cluster, links: Conditions, slow_disks: &[u64]) {
+    cluster.deploy("warm", json!({ "concurrency": 8, "scaling": { "min": 1, "max": 1 } }));
+    let standing = |cluster: &Cluster| {
+        let changes: Vec<_> = cluster.state().nodes.iter().map(|(_, node)| node.changed_at).collect();
+        (steady_term(cluster.hosts(), cluster.now_ms()).expect("it is steady"), changes)
+    };
+    let before = standing(cluster);
+    cluster.network.set_conditions(links);
+    slow_disks.iter().for_each(|node| cluster.host(*node).disk.set_barrier(SLOW_SYNC));
+    let load = cluster.load(&[1, 2, 3], 200, request("warm"));
+
+    cluster.deploy("cold", json!({}));
+    assert_eq!(cluster.invoke(3, request("cold")).status, 200);
+    let id = cluster.invoke(2, job("cold")).id;
+    assert_eq!(cluster.outcome(&id).state, CallState::Succeeded);
+    cluster.pass(3_000);
+
+    let served = cluster.stop_served(load).len() as u64 + 2;
+    cluster.until("all invocations are billed", |cluster| cluster.billed() >= served);
+    cluster.stays("none is billed twice", 1_000, |cluster| cluster.billed() == served);
+    assert_eq!(standing(cluster), before);
+}
+
+#[test]
+fn a_cluster_works_over_slow_links() {
+    scenario(3, |cluster| {
+        check_works(cluster, SLOW_LINKS, &[]);
+    });
+}
+
+#[test]
+fn a_cluster_works_with_one_slow_disk() {
+    scenario(3, |cluster| {
+        let leader = cluster.leader();
+        check_works(cluster, Conditions::CALM, &cluster.others(leader)[..1]);
+    });
+}
+
+#[test]
+fn a_cluster_works_with_slow_links_and_disks() {
+    scenario(3, |cluster| {
+        check_works(cluster, SLOW_LINKS, &[1, 2, 3]);
+    });
+}

@@ -1,0 +1,287 @@
+//! Prevents instances from connecting to this host, to the nodes of the cluster, and to the address where clouds offer
+//! credentials. It also limits the connections of each instance, since all share the host's connection table. The rules
+//! reject:
+//!
+//! * connections from instances to this host, also those that were opened while the rules were missing;
+//! * their packets to other instances, to link-local addresses or to the port of a node;
+//! * new connections of an instance that opens too many.
+//!
+//! Only the port at which instances invoke other functions is open, once an instance needs it.
+//!
+//! The rules are set with `iptables` where that works, and otherwise with `nftables`. They name the engine's devices, so
+//! they affect nothing else. They are checked every few seconds, because they are lost when a firewall is reloaded.
+//!
+//! A packet must pass every table of the host, so the instances are also admitted to `other_tables`. For sandboxes, the node
+//! does what Docker does for its containers: it blocks connections from elsewhere, turns on `forwarding`, and gives their
+//! packets the host's address.
+//!
+//! The Docker engines of a cluster on one host share the rules, and other clusters have rules of their own. So a node adds
+//! missing rules and does not move existing ones.
+
+mod copy;
+mod forwarding;
+mod iptables;
+mod nftables;
+mod other_tables;
+mod rules;
+mod ruleset;
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::Ipv4Net;
+use muster_sandbox::devices;
+use parking_lot::Mutex;
+use tokio::net::lookup_host;
+use tokio::sync::Mutex as AsyncMutex;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+pub use self::copy::RulesCopy;
+pub use self::iptables::limit_lookups;
+pub(crate) use self::iptables::restore as iptables_restore;
+pub(crate) use self::nftables::apply as nft_apply;
+use crate::finding::Finding;
+use crate::names::HostNames;
+use crate::tools::is_installed;
+
+/// Clouds offer credentials to their machines at one of these addresses.
+const LINK_LOCAL: &str = "169.254.0.0/16";
+/// The interval between checks of the rules. Instances can connect to the host that long after a reload of its
+/// firewall.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const LOOKUP_DEADLINE: Duration = Duration::from_secs(10);
+
+/// New connections of one instance per second, and the burst that is allowed before. A function that serves a hundred
+/// requests per second, with a name lookup and a connection for each, opens 300.
+const OPENED_PER_SEC: u32 = 500;
+const OPENED_AT_ONCE: u32 = 5_000;
+/// Tracked connections of one instance at a time: a 32nd of the connection table of a usual host. A name lookup counts
+/// for 30 seconds.
+const CONNECTIONS_MAX: u32 = 8_192;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tool {
+    Iptables,
+    Nftables,
+}
+
+/// What the rules must say.
+#[derive(Clone, Debug, Default)]
+struct Policy {
+    /// The name of Docker's bridge, or how the names of the sandboxes' devices begin.
+    device: String,
+    /// The addresses of sandboxes. `None` for containers of Docker.
+    routed: Option<Ipv4Net>,
+    /// The ports of the nodes, on this host and others.
+    closed: BTreeSet<SocketAddr>,
+    /// The ports of this host that instances may connect to.
+    open: BTreeSet<SocketAddr>,
+    /// Docker before version 28 asks these from the container, also if they are link-local or on this host.
+    name_servers: BTreeSet<Ipv4Addr>,
+}
+
+impl Policy {
+    /// The instances' devices. `any` is the tool's wildcard.
+    fn devices(&self, any: char) -> String {
+        self.device.chars().chain(self.routed.map(|_| any)).collect()
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The first one that has worked.
+    tool: Option<Tool>,
+    /// The rules as the tool listed them after they were set. `None` before the first attempt, and empty if the last one
+    /// has left them incomplete.
+    installed: Option<BTreeSet<String>>,
+    /// What the last attempt has logged.
+    warnings: Vec<String>,
+}
+
+#[derive(Debug)]
+pub struct Firewall {
+    policy: Mutex<Policy>,
+    /// Locked while the rules are set.
+    state: AsyncMutex<State>,
+    /// It works on a copy of the host's rules, so it must not talk to the host's firewalld.
+    is_trial: bool,
+}
+
+impl Firewall {
+    pub fn new(device: String) -> Self {
+        let policy = Mutex::new(Policy { device, ..Policy::default() });
+        Firewall { policy, state: AsyncMutex::default(), is_trial: false }
+    }
+
+    /// For sandboxes with these addresses, whose devices have names that begin with `device`.
+    pub(crate) fn routed(device: String, addresses: Ipv4Net, is_trial: bool) -> Self {
+        let policy = Mutex::new(Policy { device, routed: Some(addresses), ..Policy::default() });
+        Firewall { policy, state: AsyncMutex::default(), is_trial }
+    }
+
+    /// Sets the rules. Returns the tool that has worked, and the other firewalls that still block instances.
+    pub(crate) async fn install(&self) -> Result<(Tool, Vec<Finding>), String> {
+        let mut state = self.state.lock().await;
+        // Another program may have changed the rules at the same moment.
+        match self.update(&mut state, true).await {
+            Err(_) => self.update(&mut state, true).await,
+            installed => installed,
+        }
+    }
+
+    /// Starts a task that restores lost rules while the network exists.
+    pub fn watch(self: &Arc<Self>) -> AbortOnDropHandle<()> {
+        let firewall = Arc::clone(self);
+        let device = self.policy.lock().device.clone();
+        let watching = async move {
+            loop {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                if devices::exists(&device) {
+                    firewall.ensure().await;
+                }
+            }
+        };
+        AbortOnDropHandle::new(tokio::spawn(watching))
+    }
+
+    /// Blocks connections from instances to these ports, and only these.
+    pub async fn close(&self, ports: BTreeSet<SocketAddr>) {
+        let before = std::mem::replace(&mut self.policy.lock().closed, ports.clone());
+        // The first launch sets the rules. There are no containers before it.
+        if before != ports && self.was_installed().await {
+            self.update_and_log(false).await;
+        }
+    }
+
+    /// Lets instances connect to a port of this host.
+    pub async fn open(&self, port: SocketAddr) {
+        let is_new = self.policy.lock().open.insert(port);
+        if is_new && self.was_installed().await {
+            self.ensure().await;
+        }
+    }
+
+    /// Whether this process has set the rules, or tried to.
+    pub async fn was_installed(&self) -> bool {
+        self.state.lock().await.installed.is_some()
+    }
+
+    /// Sets the rules if some are missing.
+    pub async fn ensure(&self) {
+        self.update_and_log(true).await;
+    }
+
+    /// Logs each failure once.
+    async fn update_and_log(&self, keep: bool) {
+        let mut state = self.state.lock().await;
+        let warnings = match self.update(&mut state, keep).await {
+            Ok((_, obstacles)) => obstacles.iter().map(Finding::to_string).collect(),
+            Err(why) => {
+                // The next check tries again, but not the next launch.
+                state.installed = Some(BTreeSet::new());
+                vec![format!(
+                    "instances can connect to this host and to the ports of the nodes, because the firewall rules \
+                     cannot be set: {why}"
+                )]
+            }
+        };
+        for warning in warnings.iter().filter(|warning| !state.warnings.contains(warning)) {
+            tracing::warn!("{warning}");
+        }
+        state.warnings = warnings;
+    }
+
+    /// With `keep`, complete rules are left alone, and ports that other nodes have blocked stay blocked.
+    async fn update(&self, state: &mut State, keep: bool) -> Result<(Tool, Vec<Finding>), String> {
+        let mut policy = self.policy.lock().clone();
+        if policy.routed.is_none() {
+            let servers = HostNames::current().ipv4_servers();
+            policy.name_servers = servers.into_iter().filter(|server| !server.is_loopback()).collect();
+        }
+        let installed = state.installed.clone().filter(|_| keep).unwrap_or_default();
+        let (tool, installed) = match state.tool {
+            Some(Tool::Iptables) => (Tool::Iptables, iptables::update(&policy, installed, keep).await?),
+            Some(Tool::Nftables) => (Tool::Nftables, nftables::update(&policy, installed, keep).await?),
+            None => first_that_works(&policy).await?,
+        };
+        (state.tool, state.installed) = (Some(tool), Some(installed));
+        if policy.routed.is_some() {
+            forwarding::enable(tool).await?;
+        }
+        Ok((tool, other_tables::admit(&policy, tool, self.is_trial).await))
+    }
+
+    /// Removes the rules, with the network.
+    pub async fn remove(&self) {
+        *self.state.lock().await = State::default();
+        let device = self.policy.lock().device.clone();
+        remove(&device).await;
+    }
+}
+
+/// Also removes the rules that an earlier run has set with the other tool.
+async fn first_that_works(policy: &Policy) -> Result<(Tool, BTreeSet<String>), String> {
+    let with_iptables = async || iptables::update(policy, BTreeSet::new(), true).await;
+    let failure = match with_iptables().await {
+        Ok(rules) => Ok(rules),
+        Err(_) => with_iptables().await,
+    };
+    let why = match failure {
+        Ok(rules) => {
+            nftables::remove(&policy.device).await;
+            return Ok((Tool::Iptables, rules));
+        }
+        Err(why) => why,
+    };
+    let rules = nftables::update(policy, BTreeSet::new(), true).await;
+    let rules = rules.map_err(|also| format!("{why}; {also}"))?;
+    iptables::remove(&policy.device).await;
+    Ok((Tool::Nftables, rules))
+}
+
+/// Removes all rules for an engine's devices.
+pub(crate) async fn remove(device: &str) {
+    other_tables::leave_firewalld(device).await;
+    other_tables::remove(|of| of == device).await;
+    iptables::remove(device).await;
+    nftables::remove(device).await;
+}
+
+/// Removes the rules of engines whose network is gone. After the last one, it also restores forwarding and the host's own
+/// tables as they were.
+pub async fn restore_host() {
+    other_tables::remove(|device| !devices::exists(device)).await;
+    iptables::remove_stale().await;
+    nftables::remove_stale().await;
+    forwarding::restore().await;
+    if !devices::has_engine() {
+        iptables::remove_shared().await;
+        nftables::remove_empty_iptables().await;
+    }
+}
+
+/// Whether firewalld runs, and its rules cannot be read.
+pub fn is_blind() -> bool {
+    std::path::Path::new("/run/firewalld").exists() && !is_installed("nft")
+}
+
+/// The addresses for `host:port` names.
+pub async fn resolve(names: BTreeSet<String>) -> BTreeSet<SocketAddr> {
+    let mut ports = BTreeSet::new();
+    for name in names {
+        match timeout(LOOKUP_DEADLINE, lookup_host(&name)).await {
+            Ok(Ok(addresses)) => ports.extend(addresses),
+            Ok(Err(error)) => tracing::debug!(name, %error, "the address of a node cannot be resolved"),
+            Err(_elapsed) => tracing::debug!(name, "the lookup of a node's address timed out"),
+        }
+    }
+    ports
+}
+
+/// Instances have no IPv6, and their loopback addresses are their own, so these need no rule.
+fn needs_rule(port: &&SocketAddr) -> bool {
+    matches!(port.ip(), IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_unspecified())
+}

@@ -1,0 +1,140 @@
+//! The `services` and `egress` of one sandbox. Both are `rules` in its own network namespace, so they end with it, and the
+//! host's firewall still applies.
+//!
+//! Each service and each host name gets an address that exists only in the sandbox's `/etc/hosts`. The rules send the
+//! connections for a host name to its current address, and those for a service to a `relay` of the node.
+
+mod relay;
+mod rules;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_core::functions::{EGRESS_MAX, EgressTarget, USED_SERVICES_MAX};
+use muster_sandbox::Names;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use self::relay::{Log, Relay};
+use self::rules::Rules;
+use crate::firewall::{Tool, iptables_restore, nft_apply};
+use crate::names::HostNames;
+use crate::network::Network;
+use crate::reach::Reach;
+use crate::tools::{block_on, in_network};
+
+/// The addresses after the host's that no sandbox has, because names get them.
+pub(super) const NAMED_MAX: u32 = 254;
+const _: () = assert!(USED_SERVICES_MAX + EGRESS_MAX < NAMED_MAX as usize);
+/// Relays listen from this port on. Linux gives none of them to a program that asks for any port.
+const FIRST_RELAY_PORT: u16 = 61_900;
+const LOOKUP_LIMIT: Duration = Duration::from_secs(5);
+
+/// The addresses of names. Those of the spec's own come first, so they stay the same while an instance lives.
+pub fn names(reach: &Reach, host: Ipv4Addr) -> Names {
+    let mut free = (1..=NAMED_MAX).map(|number| Ipv4Addr::from_bits(host.to_bits() + number));
+    let mut hosts: Vec<&String> = Vec::new();
+    for rule in reach.egress.iter().flatten() {
+        if let EgressTarget::Name(name) = &rule.to
+            && !hosts.contains(&name)
+        {
+            hosts.push(name);
+        }
+    }
+    let hosts = hosts.into_iter().zip(&mut free).map(|(name, address)| (address, name.clone())).collect();
+    let services = free.zip(reach.services.keys().chain(&reach.unlisted).cloned()).collect();
+    Names { services, hosts }
+}
+
+#[derive(Debug)]
+pub struct Gate {
+    namespace: File,
+    stderr: PathBuf,
+    host: Ipv4Addr,
+    tool: Tool,
+    relays: BTreeMap<String, Relay>,
+    /// The last addresses that each host name had, the one in use first.
+    resolved: BTreeMap<String, Vec<Ipv4Addr>>,
+    /// The rules that this process has set.
+    installed: Option<String>,
+}
+
+impl Gate {
+    /// `stderr`: the instance's pipe, to which failed connections are reported.
+    pub fn new(namespace: File, stderr: PathBuf, network: &Network) -> Gate {
+        Gate {
+            namespace,
+            stderr,
+            host: network.host_address(),
+            tool: network.tool,
+            relays: BTreeMap::new(),
+            resolved: BTreeMap::new(),
+            installed: None,
+        }
+    }
+
+    pub async fn set(&mut self, reach: &Reach) -> io::Result<()> {
+        // This ends the connections to a service that has moved or was taken away.
+        let is_kept = |name: &String, relay: &Relay| reach.allowed().any(|it| it == (name, &relay.to));
+        for (_, relay) in self.relays.extract_if(.., |name, relay| !is_kept(name, relay)).collect::<Vec<_>>()
+        {
+            relay.close().await;
+        }
+        for (port, (name, to)) in (FIRST_RELAY_PORT..).zip(&reach.services) {
+            if let Some(to) = to.as_ref().filter(|_| !self.relays.contains_key(name)) {
+                let log = Log { pipe: self.stderr.clone(), service: name.clone() };
+                self.relays.insert(name.clone(), Relay::start(&self.namespace, port, to.clone(), log).await?);
+            }
+        }
+        let names = names(reach, self.host);
+        for (name, found) in
+            names.hosts.values().zip(join_all(names.hosts.values().map(|it| resolve(it))).await)
+        {
+            let known = self.resolved.entry(name.clone()).or_default();
+            if !found.is_empty() {
+                let in_use = known.first().copied().filter(|address| found.contains(address));
+                *known = found;
+                known.sort_by_key(|address| (Some(*address) != in_use, *address));
+            }
+        }
+        let relays = names.services.iter().filter_map(|(address, name)| {
+            self.relays.get(name).map(|relay| (*address, relay.to.port, relay.port))
+        });
+        let rules = Rules {
+            host: self.host,
+            relays: relays.collect(),
+            egress: reach.egress.as_deref(),
+            hosts: names
+                .hosts
+                .iter()
+                .map(|(address, name)| (name.as_str(), (*address, &self.resolved[name][..])))
+                .collect(),
+            name_servers: HostNames::current().ipv4_servers(),
+        };
+        let script = rules.script(self.tool, false);
+        if self.installed.as_ref() != Some(&script) {
+            let (tool, input) = (self.tool, rules.script(self.tool, self.installed.is_none()));
+            let setting = async move {
+                match tool {
+                    Tool::Iptables => iptables_restore(&input).await,
+                    Tool::Nftables => nft_apply(&input).await,
+                }
+            };
+            in_network(&self.namespace, || block_on(setting)?.map_err(io::Error::other)).await?;
+            self.installed = Some(script);
+        }
+        Ok(())
+    }
+}
+
+/// The IPv4 addresses of a name. Empty if the lookup fails.
+pub async fn resolve(name: &str) -> Vec<Ipv4Addr> {
+    let found = timeout(LOOKUP_LIMIT, lookup_host((name, 0))).await.ok().and_then(Result::ok);
+    let only_v4 = |address| if let IpAddr::V4(address) = address { Some(address) } else { None };
+    found.into_iter().flatten().filter_map(|address| only_v4(address.ip())).collect()
+}

@@ -1,0 +1,16 @@
+//! The network of the instances on a host, for the engines in `muster-engine`.
+//!
+//! The [`firewall`] keeps instances away from the host, the nodes and each other. Sandboxes also get their addresses from a
+//! [`network`], and look up [`names`] through the node. A [`gate`] limits one sandbox to its [`Reach`]. [`tools`] runs the
+//! host's binaries and enters network namespaces. What the operator must fix is a [`Finding`].
+
+mod finding;
+pub mod firewall;
+pub mod gate;
+pub mod names;
+pub mod network;
+mod reach;
+pub mod tools;
+
+pub use finding::Finding;
+pub use reach::Reach;

@@ -1,0 +1,133 @@
+//! The host's `/etc/resolv.conf` and `/etc/hosts`, as resolv.conf(5) and hosts(5) describe them.
+
+use std::collections::HashMap;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::RESOLVER;
+
+const FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
+const PORT: u16 = 53;
+/// The C library ignores further ones.
+const SERVERS_MAX: usize = 3;
+/// So many fit into a response of 512 bytes, whatever the name is.
+const ADDRESSES_MAX: usize = 8;
+
+/// Tells whether the files have changed.
+type Stamps = [Option<(u64, u64, i64, i64)>; 2];
+
+#[derive(Debug, Default)]
+pub struct HostNames {
+    pub(super) servers: Vec<SocketAddr>,
+    /// Clients try a name in each of these.
+    pub(super) domains: Vec<String>,
+    /// The lines of `resolv.conf` that apply to clients.
+    settings: String,
+    hosts: HashMap<String, Vec<IpAddr>>,
+}
+
+impl HostNames {
+    /// Reads the files again when they have changed.
+    pub fn current() -> Arc<HostNames> {
+        static KNOWN: Mutex<Option<(Stamps, Arc<HostNames>)>> = Mutex::new(None);
+        let stamps = FILES
+            .map(|file| fs::metadata(file).ok().map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec())));
+        let mut known = KNOWN.lock();
+        known.take_if(|(then, _)| *then != stamps);
+        let read = || {
+            let [resolv_conf, hosts] = FILES.map(|file| fs::read(file).unwrap_or_default());
+            let names =
+                HostNames::parse(&String::from_utf8_lossy(&resolv_conf), &String::from_utf8_lossy(&hosts));
+            (stamps, Arc::new(names))
+        };
+        Arc::clone(&known.get_or_insert_with(read).1)
+    }
+
+    pub(super) fn parse(resolv_conf: &str, hosts: &str) -> HostNames {
+        let normal = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
+        let mut names = HostNames::default();
+        for line in resolv_conf.lines() {
+            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
+            match words.next() {
+                Some("nameserver") => names.servers.extend(words.next().and_then(server)),
+                Some(key @ ("search" | "domain" | "options")) => {
+                    if key != "options" {
+                        names.domains = words.map(normal).filter(|domain| !domain.is_empty()).collect();
+                    }
+                    names.settings.extend([line, "\n"]);
+                }
+                _ => {}
+            }
+        }
+        names.servers.truncate(SERVERS_MAX);
+        if names.servers.is_empty() {
+            names.servers.push((Ipv4Addr::LOCALHOST, PORT).into());
+        }
+        for line in hosts.lines() {
+            let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+            let Some(Ok(address)) = words.next().map(str::parse) else { continue };
+            for name in words {
+                let addresses = names.hosts.entry(normal(name)).or_default();
+                if !addresses.contains(&address) && addresses.len() < ADDRESSES_MAX {
+                    addresses.push(address);
+                }
+            }
+        }
+        names
+    }
+
+    /// The addresses of a name in `/etc/hosts`. The host looks there before it appends a search domain, but a client's query
+    /// has the domain already.
+    pub(super) fn addresses(&self, name: &str) -> Option<&[IpAddr]> {
+        let short = self.domains.iter().filter_map(|domain| name.strip_suffix(domain)?.strip_suffix('.'));
+        std::iter::once(name).chain(short).find_map(|name| self.hosts.get(name)).map(Vec::as_slice)
+    }
+
+    pub(crate) fn ipv4_servers(&self) -> Vec<Ipv4Addr> {
+        let ipv4 = |server: &SocketAddr| if let IpAddr::V4(ip) = server.ip() { Some(ip) } else { None };
+        self.servers.iter().filter_map(ipv4).collect()
+    }
+
+    /// The `resolv.conf` of a sandbox.
+    pub fn resolv_conf(&self) -> String {
+        format!("nameserver {RESOLVER}\n{}", self.settings)
+    }
+}
+
+/// A link-local IPv6 address is followed by its device: `fe80::1%eth0`.
+fn server(text: &str) -> Option<SocketAddr> {
+    let Some((address, device)) = text.split_once('%') else {
+        return Some(SocketAddr::new(text.parse().ok()?, PORT));
+    };
+    let index = device.parse().ok().or_else(|| nix::net::if_::if_nametoindex(device).ok())?;
+    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, index).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_of_a_host_are_read() {
+        let names = HostNames::parse(
+            "# generated\nnameserver 127.0.0.53\r\nnameserver\tfe80::1%1\nnameserver x\nsearch Corp.example.\noptions ndots:2\n",
+            "10.0.0.5\tDB db.old # the first\n::1 db\n#10.0.0.6 db\nnot an address\n10.0.0.7 a.corp.example\n10.0.0.8 a",
+        );
+        assert_eq!(names.servers, ["127.0.0.53:53", "[fe80::1%1]:53"].map(|it| it.parse().unwrap()));
+        assert_eq!(names.resolv_conf(), "nameserver 127.0.0.11\nsearch Corp.example.\noptions ndots:2\n");
+        for (name, expected) in [
+            ("db", "Some([10.0.0.5, ::1])"),
+            ("db.corp.example", "Some([10.0.0.5, ::1])"),
+            ("a.corp.example", "Some([10.0.0.7])"),
+            ("dbcorp.example", "None"),
+            ("first", "None"),
+        ] {
+            assert_eq!(format!("{:?}", names.addresses(name)), expected, "{name}");
+        }
+        assert_eq!(HostNames::parse("", "").ipv4_servers(), [Ipv4Addr::LOCALHOST]);
+    }
+}
