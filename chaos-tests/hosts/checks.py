@@ -1,6 +1,7 @@
 """What must hold on each host. guest/setup.sh has the addresses and names of the stand-ins."""
 
 import difflib
+import re
 from collections.abc import Callable
 from pathlib import PurePosixPath
 
@@ -161,8 +162,13 @@ def conformance(node: Node) -> None:
     skips = " ".join(f"--skip {name}" for name in NOT_OF_SANDBOXES)
     node.guest.run("tar -xf /mnt/conformance.tar -C / --no-overwrite-dir")
     # A scope is what a login shell has. The guest agent's own unit is no place for the tests' cgroups.
-    tests = f"systemd-run --quiet --scope /mnt/conformance --test-threads 2 {skips}"
-    print(node.guest.run(f"MUSTER_TEST_REQUIRE=sandbox,netns {tests}", deadline_s=3600))
+    tests = "MUSTER_TEST_REQUIRE=sandbox,netns systemd-run --quiet --scope /mnt/conformance --test-threads 2"
+    report = node.guest.run(f"{tests} {skips}", deadline_s=3600)
+    print(report)
+    # By name, because `--include-ignored` alone would also force the tests that need Docker.
+    left = " ".join(re.findall(r"^test (\S+) +\.\.\. ignored.*left to \.ci/full", report, re.MULTILINE))
+    check(left, "the report names no test that is left to .ci/full")
+    print(node.guest.run(f"{tests} --include-ignored --exact {left}", deadline_s=3600))
 
 
 def findings(report: str, topic: str) -> list[str]:

@@ -7,11 +7,16 @@ import json
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
+
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from kit import wait
+from kit.wait import Failure, check
+
+__all__ = ["ADDRESS", "DEADLINE_S", "HTTP_PORT", "Failure", "Guest", "boot", "check", "kvm_works", "until"]
 
 QEMU = ["qemu-system-x86_64", "-nodefaults", "-display", "none", "-no-reboot"]
 ACCELERATED = ["-accel", "kvm", "-cpu", "host", "-smp", "2"]
@@ -25,23 +30,9 @@ DEADLINE_S = 900.0
 T = TypeVar("T")
 
 
-class Failure(Exception):
-    """The guest did not do what was expected."""
-
-
-def check(condition: object, problem: str) -> None:
-    if not condition:
-        raise Failure(problem)
-
-
 def until(what: str, probe: Callable[[], T | None], deadline_s: float = DEADLINE_S) -> T:
-    began = time.monotonic()
-    while not (found := probe()):
-        waited_s = time.monotonic() - began
-        check(waited_s < deadline_s, f"not within {deadline_s:.0f} s: {what}")
-        # Each probe takes CPU from the guest.
-        time.sleep(min(0.5 + waited_s / 10, 10))
-    return found
+    """Probes less and less often, because each probe takes CPU from the guest."""
+    return wait.until(probe, what, seconds=deadline_s, tolerate=(), pause_s=lambda waited_s: min(0.5 + waited_s / 10, 10))
 
 
 def kvm_works(image: Path) -> bool:

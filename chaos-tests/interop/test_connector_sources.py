@@ -200,7 +200,7 @@ def test_redis_entries_that_are_trimmed_before_their_acknowledgement_do_not_bloc
         events.status = 202
         with connector(source, events) as report:
             until(lambda: events.data() == [b"kept"])
-            until(lambda: report()["lag"] == 0, 10)
+            until(lambda: report()["lag"] == 0)
 
 
 def test_nats_goes_on_after_its_messages_or_its_consumer_are_deleted(events, tmp_path):
@@ -227,7 +227,7 @@ def test_kafka_records_with_binary_keys_and_headers_or_without_a_value_pass(even
         producer.produce("orders", b"odd name", b"\x00\x86", headers=[(b"\xff", b"x")])
         producer.produce("orders", b"last", b"\x00\x86")
         assert producer.flush(30) == 0
-        until(lambda: events.data() == [b"", b"odd name", b"last"], 20)
+        until(lambda: events.data() == [b"", b"odd name", b"last"])
         assert report()["reconnects"] == 0
     tombstone = events.accepted[0]
     assert {name: value for name, value in tombstone.items() if name.startswith("header")} == {"headerordertype": "tea"}
@@ -244,7 +244,7 @@ def test_rabbitmq_goes_on_after_odd_properties_and_with_a_new_queue(events, tmp_
         headers = {"at": datetime.now(UTC), "binary": b"\xff", "nested": {"a": [1]}, "number": 7}
         odd = pika.BasicProperties(headers=headers, timestamp=1_700_000_000_000, message_id=b"\xff", content_type=b"\xff")
         channel.basic_publish("", "orders", b"odd", odd)
-        until(lambda: events.data() == [b"odd"], 20)
+        until(lambda: events.data() == [b"odd"])
         assert events.accepted[0]["headernumber"] == "7" and "time" not in events.accepted[0]
 
         until(lambda: report()["lag"] == 0)
@@ -261,6 +261,6 @@ def test_an_mqtt_backlog_of_large_messages_fits_into_the_memory(events, tmp_path
             pass
         source.publish([("a", b"x" * ((32 << 20) + 1)), *[("a", b"\xff" * (4 << 20))] * 50])
         with connector(source, events) as report:
-            until(lambda: report()["sent"] == 50, 120)
+            until(lambda: report()["sent"] == 50)
             peak_kib = int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{report.pid}/status").read_text())[1])
             assert peak_kib < 128 << 10 and (report()["set_aside"], report()["reconnects"]) == (0, 0)

@@ -166,15 +166,15 @@ def test_10000_messages_arrive_in_order_while_everything_is_killed(kind, tmp_pat
         cluster.cli("service", "set", "bus", f"127.0.0.1:{source.port}")
         cluster.cli("connect", "feed", "--from", source.url("bus.internal"), "--to", "orders")
         for number, start in enumerate(range(0, count, step)):
-            until(lambda: status(cluster, "feed")["state"] == "connected", 120)
+            until(lambda: status(cluster, "feed")["state"] == "connected")
             pid = process_of(cluster, "feed")[0]
             # They are more than the connector takes at once, and the fault comes when the first has run.
             os.kill(pid, signal.SIGSTOP)
             source.publish(numbered(range(start, start + step)))
             os.kill(pid, signal.SIGCONT)
-            until(lambda start=start: arrived() > start, 120)
+            until(lambda start=start: arrived() > start)
             [partial(os.kill, pid, signal.SIGKILL), restart_broker, restart_leader][number % 3]()
-            until(lambda start=start: arrived() == start + step, 600)
+            until(lambda start=start: arrived() == start + step, seconds=600)
         until(lambda: status(cluster, "feed")["lag"] in (0, None))
         until(lambda: not cluster.api("GET", "/v1/invocations?function=orders&state=queued"))
 

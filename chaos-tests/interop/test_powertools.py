@@ -75,7 +75,7 @@ def test_schedules_and_events_have_the_form_of_eventbridge(shop):
         found = [cluster.api("GET", f"/v1/invocations/{one['id']}/result") for one in ended]
         return sorted(filter(None, found), key=json.dumps)
 
-    until(lambda: len(results()) == 2, seconds=30)
+    until(lambda: len(results()) == 2)
     assert results() == [
         ["aws.events", "Scheduled Event", ["arn:aws:events:eu-west-1:000000000000:rule/yearly"], {}, "000000000000", "eu-west-1"],
         ["till", "order", [], {"cups": 2}, "000000000000", "eu-west-1"],

@@ -143,7 +143,7 @@ def test_log_streams_arrive_at_once_and_end_with_the_function(front, tmp_path):
     with front.follow("talker", tmp_path / "out") as following:
         for line in ("first line", "second line"):
             front.cluster.http("POST", "/function/talker", data=line + "\n").raise_for_status()
-            until(lambda line=line: line in (tmp_path / "out").read_text(), 20)
+            until(lambda line=line: line in (tmp_path / "out").read_text(), seconds=20)
         for path in ("/ui/live/logs?function=talker", "/system/logs?name=talker&follow=true"):
             with front.get(path, stream=True) as response:
                 assert has_line(response, b"second line"), path
@@ -164,11 +164,11 @@ def test_top_shows_all_nodes(front):
         assert top.returncode == 0, top.stderr
         return [node["calls_per_second"] is not None for node in json.loads(top.stdout)["nodes"]] == [True] * 3
 
-    until(is_complete, 20)
+    until(is_complete)
     count = lambda node: re.findall(r'total\{function="headers",code="200"\} (\d+)', front.get(f"/v1/nodes/{node}/traffic").text)
     before = int((count(2) or [0])[0])
     front.cluster.api("GET", "/function/headers", node=2)
-    until(lambda: count(2) == [str(before + 1)] and count(3) == [], 20)
+    until(lambda: count(2) == [str(before + 1)] and count(3) == [])
 
 
 def test_an_upload_works_or_the_error_names_the_setting(front, tmp_path):

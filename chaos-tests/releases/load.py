@@ -141,7 +141,7 @@ def await_result(node: Node, invocation: str) -> Response:
         response = node.request("GET", f"/v1/invocations/{invocation}/result")
         return None if response.status == 202 else response
 
-    return until(f"the async invocation {invocation} has ended", result)
+    return until(result, f"the async invocation {invocation} has ended")
 
 
 def body(number: int) -> bytes:

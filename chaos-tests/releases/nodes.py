@@ -3,49 +3,32 @@
 import http.client
 import json
 import os
+import ssl
 import subprocess
-import time
-from collections.abc import Callable, Mapping, Sequence
+import sys
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
-# Debug builds on a busy machine are slow.
-DEADLINE_S = 120.0
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from kit.programs import ROOT, TARGET, package, run
+from kit.wait import DEADLINE_S, Failure, check, until
 
-T = TypeVar("T")
-
-
-class Failure(Exception):
-    """The cluster did not do what was expected."""
+__all__ = ["DEADLINE_S", "ROOT", "TARGET", "Failure", "Node", "Response", "build", "check", "check_out", "package", "run", "send", "until"]
 
 
-def check(condition: object, problem: str) -> None:
-    if not condition:
-        raise Failure(problem)
-
-
-def until(what: str, probe: Callable[[], T | None]) -> T:
-    """Repeats `probe` until it returns a true value."""
-    deadline, problem = time.monotonic() + DEADLINE_S, ""
-    while time.monotonic() < deadline:
-        try:
-            if value := probe():
-                return value
-        except (OSError, http.client.HTTPException, Failure) as error:
-            problem = f": {error}"
-        time.sleep(0.1)
-    raise Failure(f"waited {DEADLINE_S:.0f} s until {what}{problem}")
+def check_out(commit: str) -> Path:
+    source = TARGET / "releases" / commit
+    source.mkdir(parents=True, exist_ok=True)
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE)
+    subprocess.run(["tar", "-x"], cwd=source, input=archive.stdout, check=True)
+    return source
 
 
 def build(commit: str) -> Path:
     """Makes a debug build of a commit, and returns the directory with its binaries."""
-    source = TARGET / "releases" / commit
-    source.mkdir(parents=True, exist_ok=True)
-    archive = subprocess.run(["git", "archive", commit], cwd=REPOSITORY, check=True, stdout=subprocess.PIPE)
-    subprocess.run(["tar", "-x"], cwd=source, input=archive.stdout, check=True)
+    source = check_out(commit)
     subprocess.run(["cargo", "build", "--locked", "--workspace", "--target-dir", "target"], cwd=source, check=True)
     return source / "target" / "debug"
 
@@ -71,6 +54,7 @@ class Node:
         self.data = directory / f"node{number}"
         self.log = directory / f"node{number}.log"
         self.process: subprocess.Popen[bytes] | None = None
+        self.tls: ssl.SSLContext | None = None
 
     @property
     def root_key(self) -> str:
@@ -113,7 +97,7 @@ class Node:
             is_registered = host.get("incarnation", 0) >= incarnation and host["condition"] == "ready"
             return is_registered and self.request("GET", "/readyz").status == 200
 
-        until(f"node {self.number} is ready (see {self.log})", is_ready)
+        until(is_ready, f"node {self.number} is ready (see {self.log})")
 
     def host(self) -> dict[str, Any]:
         return next((host for host in self.get("/v1/nodes") if host["id"] == self.number), {})
@@ -134,18 +118,20 @@ class Node:
             self.process.wait()
 
     def connect(self) -> http.client.HTTPConnection:
+        if self.tls:
+            return http.client.HTTPSConnection("127.0.0.1", self.port, timeout=DEADLINE_S, context=self.tls)
         return http.client.HTTPConnection("127.0.0.1", self.port, timeout=DEADLINE_S)
 
-    def request(self, method: str, path: str, body: object = None, key: str | None = None) -> Response:
+    def request(self, method: str, path: str, body: object = None, key: str | None = None, **headers: str) -> Response:
         connection = self.connect()
         try:
-            return send(connection, method, path, body, key or self.root_key)
+            return send(connection, method, path, body, key or self.root_key, **headers)
         finally:
             connection.close()
 
-    def call(self, method: str, path: str, body: object = None, key: str | None = None) -> Response:
+    def call(self, method: str, path: str, body: object = None, key: str | None = None, **headers: str) -> Response:
         """Like `request`, for one that must succeed."""
-        response = self.request(method, path, body, key)
+        response = self.request(method, path, body, key, **headers)
         check(response.status < 300, f"{method} {path}: {response.status} {response.body!r}")
         return response
 
@@ -157,9 +143,10 @@ class Node:
         return next((float(line.split()[1]) for line in lines if line.startswith(f"{name} ")), 0.0)
 
 
-def send(connection: http.client.HTTPConnection, method: str, path: str, body: object, key: str) -> Response:
-    """A body other than `bytes` is sent as JSON."""
+def send(connection: http.client.HTTPConnection, method: str, path: str, body: object, key: str, **headers: str) -> Response:
+    """A body other than `bytes` is sent as JSON. In the names of `headers`, `_` stands for `-`."""
     content = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
-    connection.request(method, path, content, {"Authorization": f"Bearer {key}"})
+    headers = {name.replace("_", "-"): value for name, value in headers.items()}
+    connection.request(method, path, content, {"Authorization": f"Bearer {key}", **headers})
     response = connection.getresponse()
     return Response(response.status, response.headers, response.read())

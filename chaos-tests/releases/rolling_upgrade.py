@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Upgrades three nodes from release d51ae4f to this one under load, goes back, and upgrades for good.
+"""Upgrades three nodes from an earlier release to this one under load, goes back, and upgrades for good.
 
 Exit code 1: a request failed, something acknowledged is missing, replicas differ, or a step did not do what
 docs/operations/upgrade.md says. The nodes' logs and data are kept then.
@@ -18,20 +18,25 @@ from pathlib import Path
 from typing import Any
 
 from load import Load
-from nodes import REPOSITORY, TARGET, Failure, Node, build, check, until
+from nodes import ROOT, TARGET, Failure, Node, build, check, until
 
-RELEASE = "d51ae4f"
+# The newest cluster version of each release.
+RELEASES = {"d51ae4f": 1, "3cc5843": 7}
+LAST_RELEASE = list(RELEASES)[-1]
+NEW_VERSION = 7
 # Frequent snapshots and a short log, so that each release has to read snapshots of the other.
 SETTINGS = ["raft.snapshot_after_entries = 100", "raft.keep_entries = 20"]
 HOLD = "raft.hold_version = true"
 SPEC = {"command": ["faulty"], "memory_mb": 16, "cpu_millis": 20, "concurrency": 8, "scaling": {"min": 3, "max": 3}}
 NEW_SPEC = SPEC | {"serve_without_quorum": True}
 PUBLISH = {"if_revision": 1, "settings": {"1": {"description": "before the upgrade"}}}
+# Requests that the cluster refuses before a cluster version.
+GATED = [(2, "PUT", "/v1/functions/resilient", NEW_SPEC), (7, "PATCH", "/v1/functions/echo/settings", PUBLISH)]
 
 
 class Upgrade:
-    def __init__(self, directory: Path, old: Path, new: Path, port_base: int) -> None:
-        self.old, self.new = old, new
+    def __init__(self, directory: Path, release: str, old: Path, new: Path, port_base: int) -> None:
+        self.release, self.old, self.new = release, old, new
         self.nodes = [Node(directory, number, port_base) for number in (1, 2, 3)]
         self.load = Load(self.nodes, "echo")
         self.restarts = 0
@@ -40,37 +45,39 @@ class Upgrade:
         (directory / "peer.secret").write_text(secrets.token_hex(32))
 
     def run(self) -> None:
-        first = self.nodes[0]
-        self.say(f"start {RELEASE}")
+        first, old_version = self.nodes[0], RELEASES[self.release]
+        self.say(f"start {self.release}")
         for node in self.nodes:
             self.start(node, self.old)
         for node in self.nodes:
             node.await_ready()
+        self.await_version(old_version)
         self.deploy("echo", SPEC)
         with self.load:
             self.say("upgrade with raft.hold_version")
             self.roll(self.new, HOLD)
             for node in self.nodes:
-                refusal = node.request("PUT", "/v1/functions/resilient", NEW_SPEC)
-                check(refusal.status == 409, f"the new field at version 1: {refusal.status} {refusal.body!r}")
-                refusal = node.request("PATCH", "/v1/functions/echo/settings", PUBLISH)
-                check(refusal.status == 409, f"the new command at version 1: {refusal.status} {refusal.body!r}")
+                for since, method, path, body in GATED:
+                    if since > old_version:
+                        refusal = node.request(method, path, body)
+                        check(refusal.status == 409, f"{method} {path} before version {since}: {refusal.status} {refusal.body!r}")
             self.await_snapshots()
             self.use_old_cli()
-            check(self.versions() == {1}, "the version was raised though it is held")
+            check(self.versions() == {old_version}, "the version was raised though it is held")
 
-            self.say(f"go back to {RELEASE}")
+            self.say(f"go back to {self.release}")
             self.roll(self.old)
 
             self.say("upgrade for good")
             self.roll(self.new)
-            until("the version is 7", lambda: self.versions() == {7})
+            self.await_version(NEW_VERSION)
             self.nodes[0].call("PATCH", "/v1/functions/echo/settings", PUBLISH)
             self.deploy("resilient", NEW_SPEC)
             self.await_snapshots()
             self.compare_digests()
             self.use_old_cli()
-            self.see_old_release_refused(self.nodes[-1])
+            if old_version < NEW_VERSION:
+                self.see_old_release_refused(self.nodes[-1])
         self.load.verify(first)
         self.compare_digests()
 
@@ -88,10 +95,13 @@ class Upgrade:
         self.await_instances(name)
 
     def await_instances(self, name: str) -> None:
-        until(f"`{name}` is ready", lambda: self.nodes[0].get(f"/v1/functions/{name}")["instances"]["ready"] == 3)
+        until(lambda: self.nodes[0].get(f"/v1/functions/{name}")["instances"]["ready"] == 3, f"`{name}` is ready")
 
     def versions(self) -> set[int]:
         return {node.get("/v1/cluster")["version"] for node in self.nodes}
+
+    def await_version(self, version: int) -> None:
+        until(lambda: self.versions() == {version}, f"the version is {version}")
 
     def roll(self, binaries: Path, *settings: str) -> None:
         """Restarts each node. The first one stays down until it needs a snapshot from the other release."""
@@ -113,12 +123,12 @@ class Upgrade:
             is_leader = node.get("/v1/cluster")["leader"] == node.number
             return is_leader or node.call("POST", "/v1/cluster/transfer", {"to": node.number})
 
-        until(f"node {node.number} leads", leads)
+        until(leads, f"node {node.number} leads")
 
     def await_index(self, metric: str, nodes: list[Node]) -> None:
         """Waits until a log index of these nodes has passed all that was applied so far."""
         applied = max(node.get("/v1/cluster")["digest"]["index"] for node in nodes)
-        until(f"{metric} is above {applied}", lambda: all(node.metric(metric) > applied for node in nodes))
+        until(lambda: all(node.metric(metric) > applied for node in nodes), f"{metric} is above {applied}")
 
     def await_snapshots(self) -> None:
         self.await_index("muster_raft_snapshot_index", self.nodes)
@@ -131,7 +141,7 @@ class Upgrade:
             return digests if len({digest["index"] for digest in digests}) == 1 else None
 
         with self.load.paused():
-            digests = until("all nodes have applied the same entries", at_one_index)
+            digests = until(at_one_index, "all nodes have applied the same entries")
         check(len({digest["digest"] for digest in digests}) == 1, f"the replicas differ: {digests}")
         self.comparisons += 1
 
@@ -158,7 +168,7 @@ class Upgrade:
         ]:
             arguments = [str(self.old / "muster"), *command.split()]
             done = subprocess.run(arguments, cwd=first.directory, env=env, capture_output=True, text=True, check=False)
-            check(done.returncode == 0, f"`muster {command}` of {RELEASE}: {done.stderr}")
+            check(done.returncode == 0, f"`muster {command}` of {self.release}: {done.stderr}")
         (first.directory / "cli.backup").unlink()
 
     def see_old_release_refused(self, node: Node) -> None:
@@ -168,9 +178,9 @@ class Upgrade:
         # It binds its port before it reads its store, so its exit would reset the connections of clients.
         with self.load.paused():
             self.start(node, self.old)
-            check(node.wait() != 0, f"{RELEASE} ran at version 7")
+            check(node.wait() != 0, f"{self.release} ran at version {NEW_VERSION}")
         reason = node.log.read_bytes()[logged:].decode()
-        check("Rolling upgrade" in reason, f"{RELEASE} does not say why it cannot start: {reason}")
+        check("Rolling upgrade" in reason, f"{self.release} does not say why it cannot start: {reason}")
         self.start(node, self.new)
         node.await_ready(incarnation + 1)
         self.restarts += 1
@@ -183,23 +193,24 @@ class Upgrade:
         for node in self.nodes:
             if node is not survivor:
                 node.kill()
-        until("other functions are refused", lambda: survivor.request("GET", "/function/echo").status == 503)
+        until(lambda: survivor.request("GET", "/function/echo").status == 503, "other functions are refused")
         for _ in range(20):
             survivor.call("GET", "/function/resilient")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--old", type=Path, help=f"the binaries of {RELEASE}; by default they are built from git")
+    parser.add_argument("--release", choices=RELEASES, default=LAST_RELEASE, help="by default the last one")
+    parser.add_argument("--old", type=Path, help="the binaries of that release; by default they are built from git")
     parser.add_argument("--new", type=Path, help="the binaries to upgrade to; by default the workspace is built")
     parser.add_argument("--port-base", type=int, default=18600)
     arguments = parser.parse_args()
-    old = (arguments.old or build(RELEASE)).resolve()
+    old = (arguments.old or build(arguments.release)).resolve()
     if arguments.new is None:
-        subprocess.run(["cargo", "build", "--workspace"], cwd=REPOSITORY, check=True)
+        subprocess.run(["cargo", "build", "--workspace"], cwd=ROOT, check=True)
     new = (arguments.new or TARGET / "debug").resolve()
     directory = Path(tempfile.mkdtemp(prefix="muster-upgrade-"))
-    upgrade = Upgrade(directory, old, new, arguments.port_base)
+    upgrade = Upgrade(directory, arguments.release, old, new, arguments.port_base)
     try:
         upgrade.run()
     except (Failure, OSError, http.client.HTTPException, subprocess.TimeoutExpired) as error:

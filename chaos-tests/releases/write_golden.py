@@ -9,10 +9,9 @@ The node's clock is set to fixed dates. The files of a release are written once 
 """
 
 import argparse
-import hashlib
-import io
 import json
 import shutil
+import ssl
 import struct
 import subprocess
 import tarfile
@@ -23,7 +22,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from nodes import REPOSITORY, Node, build, check, until
+from authority import Authority
+from nodes import ROOT, Node, build, check, package, until
 
 # Usage of the first date is rolled up by month at the last one, and usage of the second by day.
 DATES = ["2026-01-15T12:00:00+00:00", "2026-05-20T12:00:00+00:00", "2026-06-15T12:00:00+00:00"]
@@ -89,14 +89,8 @@ class Release:
 
     def upload(self, comment: str) -> str:
         """Uploads a package whose program `serve` runs `faulty`, and returns its digest."""
-        script = f"#!/bin/sh\n# {comment}\nexec faulty\n".encode()
-        entry = tarfile.TarInfo("serve")
-        entry.size, entry.mode = len(script), 0o755
-        package = io.BytesIO()
-        with tarfile.open(fileobj=package, mode="w:gz") as archive:
-            archive.addfile(entry, io.BytesIO(script))
-        digest = f"sha256:{hashlib.sha256(package.getvalue()).hexdigest()}"
-        self.node.call("PUT", f"/v1/packages/{digest}", package.getvalue(), self.keys["alice"])
+        digest, content = package({"serve": f"#!/bin/sh\n# {comment}\nexec faulty\n"})
+        self.node.call("PUT", f"/v1/packages/{digest}", content, self.keys["alice"])
         return digest
 
     def invoke(self, function: str, *accounts: str) -> None:
@@ -105,7 +99,7 @@ class Release:
 
     def await_idle(self, function: str = "") -> None:
         query = f"?function={function}" if function else ""
-        until("the instances have stopped", lambda: not self.node.get(f"/v1/instances{query}"))
+        until(lambda: not self.node.get(f"/v1/instances{query}"), "the instances have stopped")
 
     def add_functions(self) -> None:
         self.deploy("echo", {"command": ["faulty"], "scaling": BRIEF, "payer": "callers"})
@@ -156,7 +150,7 @@ class Release:
         def periods() -> set[str]:
             return {row["period"] for row in self.node.get("/v1/usage?by=hour")}
 
-        until("usage is rolled up", lambda: periods() == {"hour", "day", "month"})
+        until(lambda: periods() == {"hour", "day", "month"}, "usage is rolled up")
 
     def record(self, name: str, paths: list[str], facts: dict[str, Any] | None = None) -> None:
         """Writes a backup, and the responses for the same log index."""
@@ -174,6 +168,7 @@ class Release:
                 if instance["ended_at"] is None:
                     # A restore ends it.
                     del instance["ended_at"], instance["reason"]
+                    instance.pop("sleeping", None)
                     instance["phase"] = "lost"
             # 36a0362 has no such path, so the versions come from its responses to the deployments.
             for function, versions in self.versions.items():
@@ -185,7 +180,7 @@ class Release:
             (self.out / f"{name}.backup").write_bytes(backup.body)
             return True
 
-        until("the cluster is quiet", attempt)
+        until(attempt, "the cluster is quiet")
 
     def keep_data(self) -> None:
         node = self.node
@@ -218,12 +213,12 @@ def write_36a0362(release: Release) -> None:
     release.record("version-1", [])
 
     release.start_at(DATES[1], {"MUSTER_CLAIM_VERSIONS": "1..2"})
-    until("the version is 2", lambda: release.node.get("/v1/cluster")["version"] == 2)
+    until(lambda: release.node.get("/v1/cluster")["version"] == 2, "the version is 2")
     release.add_packages()
     release.record("version-2", [])
 
     release.start_at(DATES[2])
-    until("the version is 3", lambda: release.node.get("/v1/cluster")["version"] == 3)
+    until(lambda: release.node.get("/v1/cluster")["version"] == 3, "the version is 3")
     release.add_and_remove_node()
     release.upload("unused")
     release.add_idle_history()
@@ -263,7 +258,7 @@ def add_all_of_d51ae4f(release: Release) -> tuple[list[str], dict[str, Any]]:
     call("PUT", "/v1/functions/packaged/aliases/live", {"weights": {"1": 100}})
     release.add_idle_history()
     # Its instance would stay for minutes.
-    until("`adaptive` is ready", lambda: node.get("/v1/functions/adaptive")["instances"]["ready"])
+    until(lambda: node.get("/v1/functions/adaptive")["instances"]["ready"], "`adaptive` is ready")
     call("PUT", "/v1/nodes/1/drain")
     release.await_idle()
     call("DELETE", "/v1/nodes/1/drain")
@@ -293,7 +288,7 @@ def add_all_of_d51ae4f(release: Release) -> tuple[list[str], dict[str, Any]]:
     large = accept("later", b"x" * 10_000)
     ended = [accept("echo", b"succeeds"), accept("echo?status=400", b"is refused")]
     retrying = "/v1/invocations?function=later&state=retrying&limit=1000"
-    until("each invocation has failed once", lambda: len(node.get(retrying)) == WAITING + 1)
+    until(lambda: len(node.get(retrying)) == WAITING + 1, "each invocation has failed once")
     release.deploy("later", later)
     release.await_idle()
     release.await_rollups()
@@ -311,24 +306,113 @@ def write_d51ae4f(release: Release) -> None:
     release.keep_data()
 
 
-def write_fa31001e(release: Release) -> None:
+def add_all_of_fa31001e(release: Release) -> tuple[list[str], dict[str, Any]]:
     paths, facts = add_all_of_d51ae4f(release)
     release.node.call("PUT", "/v1/services/db", {"address": "127.0.0.1:1", "accounts": ["alice"]})
     spec: dict[str, Any] = {"command": ["faulty"], "serve_without_quorum": True, "startup_probe": False}
     release.deploy("hosted", spec | {"services": ["db"], "disk_mb": 5, "body_max_bytes": 7})
-    release.record("version-4", [*paths, "/v1/services"], facts)
+    return [*paths, "/v1/services"], facts
+
+
+def write_fa31001e(release: Release) -> None:
+    release.record("version-4", *add_all_of_fa31001e(release))
+    release.keep_data()
+
+
+def add_versions_5_to_7(release: Release, name: str, authority: Authority) -> tuple[list[str], str]:
+    """Uses `name` for all that it adds, and leaves an instance asleep. Returns paths to record, and a delayed invocation."""
+    node, call, alice, function = release.node, release.node.call, release.keys["alice"], f"/v1/functions/{name}"
+    call("PUT", f"/v1/plans/{name}", {"model": "instance_time", "currency": "EUR", "prices": {"gib_second": "2", "sleep_gib_second": "0.5"}})
+    release.keys[name] = call("POST", "/v1/sessions", key=release.keys["bob"]).json()["token"]
+    call("PUT", f"/v1/secrets/{name}", b"Bearer token")
+    webhook = {"url": f"{authority.url}/usage", "interval_ms": 3_600_000, "header_secrets": {"Authorization": name}}
+    call("PUT", "/v1/usage/webhook", webhook)
+
+    spec: dict[str, Any] = {"command": ["faulty"], "anonymous_in_flight": 3, "anonymous_requests_per_second": 4}
+    release.deploy(name, spec | {"reuse_connections": "never", "affinity": {"cookie": "user"}, "scaling": BRIEF})
+    release.deploy(name, spec | {"reuse_connections": "always", "scaling": {"sleep_after_ms": "adaptive"}})
+    release.deploy(name, spec)
+    spec |= {"reuse_connections": "auto", "affinity": {"header": "x-user"}, "events": [{"source": f"/{name}"}]}
+    release.deploy(name, spec | {"scaling": {"max": 1, "sleep_after_ms": 1000, "keep_alive_ms": 15_000, "window_ms": 500}})
+    background = {"retry": {"attempts": 2}, "max_age_ms": 21_600_000, "on_failure": "echo"}
+    live = {"primary": 1, "public": True, "cors": {"origins": ["https://app.example"]}, "cors_max_age_s": 5, "background": background}
+    settings = {"1": {"description": "published"}, "2": {}, "3": {}, "live": live, "$LATEST": {"annotations": {"a": "b"}}}
+    aliases = {"live": {"weights": {"1": 100}}, "newest": {"weights": {"4": 100}}}
+    edit = {"aliases": aliases, "settings": settings | {"newest": {"follows_current": True}}}
+    call("PATCH", f"{function}/settings", {"if_revision": node.get(f"{function}/settings")["revision"], **edit}, alice)
+    call("DELETE", f"{function}/versions/3")
+    delayed = call("POST", f"/async-function/{name}:live", name.encode(), alice, Muster_Delay="1h").headers["Muster-Invocation-Id"]
+
+    issued, limited = f"{name}.example", f"limited.{name}.example"
+    routes = [{"host": issued}, {"host": limited}]
+    release.deploy(f"{name}-source", {"command": ["faulty"], "sends_events_to": name, "routes": routes}, by="carol")
+
+    def has_advice() -> object:
+        domains = {domain["host"]: domain for domain in node.get("/v1/domains")}
+        check(str(domains[issued]["next_order_at"]).startswith("2026-08-01"), str(domains))
+        return domains[limited]["problem"]
+
+    until(has_advice, "the authority has named a time for each host")
+
+    def is_asleep() -> bool:
+        return [instance.get("sleeping") for instance in node.get("/v1/instances")] == [True]
+
+    # Events with one key are accepted as a chain.
+    events = [{"specversion": "1.0", "id": str(n), "source": f"/{name}", "type": "order", "partitionkey": "a"} for n in range(3)]
+    call("POST", "/events", events, alice, Content_Type="application/cloudevents-batch+json")
+    until(lambda: len(node.get(f"/v1/invocations?function={name}&state=succeeded")) == len(events), "the events have run")
+    until(is_asleep, "the instance sleeps")
+    check(call("GET", f"/function/{name}", key=alice).headers["Muster-Wake"], "the request has woken no instance")
+    until(lambda: not is_asleep(), "the instance is awake")
+    until(is_asleep, "the instance sleeps again")
+    paths = [f"{function}/{part}" for part in ["settings", "aliases", "versions"]]
+    return [*paths, f"/v1/invocations?function={name}", "/v1/accounts/bob/sessions"], delayed
+
+
+def write_3cc5843(release: Release) -> None:
+    """The store has what cluster versions 5 to 7 add twice: in its snapshot, and in the log entries after it."""
+    node = release.node
+    paths, facts = add_all_of_fa31001e(release)
+    authority = Authority(node.directory)
+    node.tls = ssl.create_default_context(cafile=node.directory / "own.pem")
+    release.settings += [
+        'http.tls = { certificate_file = "own.pem", key_file = "key.pem" }',
+        f'acme = {{ directory = "{authority.url}/directory", ca_file = "own.pem", listen = "127.0.0.1:{release.port_base}" }}',
+        "callbacks.allow_private = true",
+    ]
+    release.start_at("2026-06-15T12:10:00+00:00")
+    early, facts["in-snapshot"] = add_versions_5_to_7(release, "in-snapshot", authority)
+    applied = node.get("/v1/cluster")["digest"]["index"]
+
+    def has_snapshot() -> object:
+        node.call("PUT", "/v1/accounts/bob/grants/echo", {"actions": ["invoke"]})
+        return node.metric("muster_raft_snapshot_index") >= applied
+
+    until(has_snapshot, "a snapshot has the sleeping instance")
+    check(node.get("/v1/instances"), "the sleeping instance has stopped too early")
+    release.await_idle()
+
+    release.settings.remove("raft.snapshot_after_entries = 100")
+    release.start_at("2026-06-15T12:20:00+00:00")
+    applied = node.get("/v1/cluster")["digest"]["index"]
+    late, facts["in-log"] = add_versions_5_to_7(release, "in-log", authority)
+    release.record("asleep", [*early, *late])
+    check(node.get("/v1/instances"), "the sleeping instance has stopped too early")
+    release.await_idle()
+    release.record("version-7", [*paths, *early, *late], facts)
+    check(node.metric("muster_raft_snapshot_index") <= applied, "a snapshot has replaced the log entries")
     release.keep_data()
 
 
 def main() -> None:
-    writers = {"36a0362": write_36a0362, "d51ae4f": write_d51ae4f, "fa31001e": write_fa31001e}
+    writers = {"36a0362": write_36a0362, "d51ae4f": write_d51ae4f, "fa31001e": write_fa31001e, "3cc5843": write_3cc5843}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", choices=writers)
     parser.add_argument("--binaries", type=Path, help="a debug build of the commit; by default it is built")
     parser.add_argument("--clock", type=Path, help="libmuster_clock.so; by default the one beside the binaries")
     parser.add_argument("--port-base", type=int, default=18600)
     arguments = parser.parse_args()
-    out = REPOSITORY / "chaos-tests/tests/golden" / arguments.commit
+    out = ROOT / "chaos-tests/tests/golden" / arguments.commit
     if out.exists():
         parser.error(f"{out} exists, and golden files are never rewritten")
     binaries = (arguments.binaries or build(arguments.commit)).resolve()

@@ -1,11 +1,15 @@
 import os
 
 import pytest
-from local_cluster import Cluster, sign_in
+from kit.cluster import Cluster
+from local_cluster import PORT_BASE, sign_in
 from offline import offline
 from playwright.sync_api import expect, sync_playwright
 
 expect.set_options(timeout=30_000)
+# No proxy can be reached from the cluster's network namespace.
+for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+    del os.environ[name]
 
 
 def pytest_configure(config):
@@ -14,13 +18,9 @@ def pytest_configure(config):
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
-    with offline():
-        cluster = Cluster(tmp_path_factory.mktemp("dashboard") / "cluster")
-        try:
-            cluster.up()
-            yield cluster
-        finally:
-            cluster.muster("dev", "wipe")
+    folder, small = tmp_path_factory.mktemp("dashboard"), {"cpu_millis": 50, "memory_mb": 32}
+    with offline(), Cluster(folder, engine="process", base=PORT_BASE, timers="", empty=True, resources=small) as started:
+        yield started
 
 
 @pytest.fixture(scope="session")

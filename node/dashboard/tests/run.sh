@@ -6,6 +6,5 @@ cd "$(dirname "$0")"
 
 venv="$HOME/.cache/muster-ci/playwright"
 [ -x "$venv/bin/python" ] || python3 -m venv "$venv"
-[ -x "$venv/bin/pytest" ] || "$venv/bin/pip" install --quiet playwright pytest
-PYTHONPATH=$PWD/../../../chaos-tests/interop PYTHONDONTWRITEBYTECODE=1 \
-    exec "$venv/bin/pytest" -p no:cacheprovider -q -rfEs -m 'not slow' "$@"
+"$venv/bin/pip" install --quiet --disable-pip-version-check -r requirements.txt
+PYTHONDONTWRITEBYTECODE=1 exec "$venv/bin/pytest" -p no:cacheprovider -q -rfEs -m 'not slow' "$@"

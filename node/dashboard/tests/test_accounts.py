@@ -9,7 +9,7 @@ def token_of(page):
 
 
 def test_an_account_gets_a_key_a_grant_and_a_budget_and_is_deleted(cluster, page):
-    cluster.script("shop-api", "echo open")
+    cluster.deploy("shop-api", "echo open")
     page.get_by_role("link", name="Accounts").click()
     page.get_by_label("Name").fill("team")
     press(page, "Create account", "is created")
@@ -36,11 +36,11 @@ def test_an_account_gets_a_key_a_grant_and_a_budget_and_is_deleted(cluster, page
     press(page, "Remove", "is removed")
     page.get_by_label("to confirm").fill("team")
     press(page, "Delete account", "is deleted")
-    assert cluster.http("GET", "/v1/accounts/team")[0] == 404
+    assert cluster.http("GET", "/v1/accounts/team").status_code == 404
 
 
 def test_the_sign_in_returns_to_the_link_and_its_session_can_be_revoked(cluster, stranger):
-    page, key = stranger, cluster.account("guest")
+    page, key = stranger, cluster.account("guest")["key"]
     sign_in(page, key, "/ui/calls?state=dead")
     assert page.url == dashboard("/ui/calls?state=dead")
     assert key.split("_")[2] not in str(page.context.cookies())
@@ -53,4 +53,4 @@ def test_the_sign_in_returns_to_the_link_and_its_session_can_be_revoked(cluster,
     token = token_of(page)
     page.get_by_role("button", name="Sign out").click()
     expect(page.get_by_label("API key")).to_be_visible()
-    assert [cluster.http("GET", "/v1/functions", key=bearer, node=3)[0] for bearer in [token, key]] == [401, 200]
+    assert [cluster.http("GET", "/v1/functions", key=bearer, node=3).status_code for bearer in [token, key]] == [401, 200]

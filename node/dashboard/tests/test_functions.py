@@ -1,10 +1,12 @@
 """Creating, changing and deleting functions."""
 
 import io
+import os
 import subprocess
 import tarfile
 
-from local_cluster import dashboard, press, sign_in, until
+from kit.wait import until
+from local_cluster import dashboard, press, sign_in
 from playwright.sync_api import expect
 
 
@@ -13,7 +15,7 @@ def spec_of(cluster, name):
 
 
 def test_a_developer_creates_edits_invokes_and_deletes_a_function(cluster, stranger):
-    page, key = stranger, cluster.account("dev", "developer")
+    page, key = stranger, cluster.account("dev", "developer")["key"]
     sign_in(page, key)
     page.get_by_role("link", name="New function").click()
     page.get_by_label("Name").fill("greeter")
@@ -25,7 +27,7 @@ def test_a_developer_creates_edits_invokes_and_deletes_a_function(cluster, stran
 
     page.get_by_role("link", name="Monitor").click()
     line = page.locator("code", has_text="curl").inner_text()
-    done = subprocess.run(["sh", "-c", line], env={**cluster.env, "MUSTER_KEY": key}, capture_output=True, text=True, check=True)
+    done = subprocess.run(["sh", "-c", line], env={**os.environ, "MUSTER_URL": cluster.url(), "MUSTER_KEY": key}, capture_output=True, text=True, check=True)
     assert done.stdout == "</textarea> grüß\n"
 
     page.get_by_role("link", name="Settings").click()
@@ -35,7 +37,7 @@ def test_a_developer_creates_edits_invokes_and_deletes_a_function(cluster, stran
     assert cluster.api("GET", "/v1/functions/greeter")["owner"] == "dev"
     page.get_by_label("to confirm").fill("greeter")
     press(page, "Delete function", "is deleted")
-    assert cluster.http("GET", "/v1/functions/greeter")[0] == 404
+    assert cluster.http("GET", "/v1/functions/greeter").status_code == 404
 
 
 def test_an_edit_takes_effect_in_a_package_with_bytecode(cluster, page, tmp_path):
@@ -43,26 +45,26 @@ def test_an_edit_takes_effect_in_a_package_with_bytecode(cluster, page, tmp_path
     (tmp_path / "function.toml").write_text(spec)
     (tmp_path / "handler.py").write_text("import words\ndef handle(event, context):\n    return words.WORD\n")
     (tmp_path / "words.py").write_text("WORD = 'old'\n")
-    cluster.muster("up", str(tmp_path))
+    cluster.cli("up", str(tmp_path))
     page.goto(dashboard("/ui/functions/compiled/code"))
     page.get_by_role("link", name="words.py").click()
     page.get_by_label("words.py").fill("WORD = 'new'\n")
     press(page, "Deploy", "Version 2 is deployed")
-    until(lambda: cluster.invoke("compiled") == (200, "new"))
+    until(lambda: cluster.invoke("compiled") == (200, "new"), tolerate=())
 
 
 def test_a_colleague_edits_one_file_and_all_else_stays(cluster, stranger):
     def files():
-        package = cluster.http("GET", f"/v1/packages/{spec_of(cluster, 'shared')['package']}/content")[1]
+        package = cluster.http("GET", f"/v1/packages/{spec_of(cluster, 'shared')['package']}/content").content
         with tarfile.open(fileobj=io.BytesIO(package)) as archive:
             return {entry.name: (entry.mode, archive.extractfile(entry).read()) for entry in archive}
 
     layer = cluster.upload({"library": "from the layer"})
     package = cluster.upload({".muster/dependencies": layer, "run": "#!/bin/sh\necho old\n", "data/ü" + "x" * 120: "\0"})
-    cluster.script("shared", "", command=["./run"], package=package, annotations={"a": "b"}, retry={"attempts": 2})
-    before, spec, key = files(), spec_of(cluster, "shared"), cluster.account("colleague")
+    cluster.deploy("shared", "", command=["./run"], package=package, annotations={"a": "b"}, retry={"attempts": 2})
+    before, spec, key = files(), spec_of(cluster, "shared"), cluster.account("colleague")["key"]
     cluster.api("PUT", "/v1/accounts/colleague/grants/shared", {"actions": ["invoke"]})
-    assert cluster.http("GET", f"/v1/packages/{package}/content", key=key)[0] == 404
+    assert cluster.http("GET", f"/v1/packages/{package}/content", key=key).status_code == 404
     sign_in(stranger, key, "/ui/functions/shared")
     expect(stranger.get_by_role("link", name="Code", exact=True)).to_have_count(0)
     assert stranger.goto(dashboard("/ui/functions/shared/code")).status == 403
@@ -73,13 +75,13 @@ def test_a_colleague_edits_one_file_and_all_else_stays(cluster, stranger):
     press(stranger, "Deploy", "Version 2 is deployed")
     assert files() == {**before, "run": (0o755, b"#!/bin/sh\ncat library\n")}
     assert {**spec_of(cluster, "shared"), "package": package} == spec
-    until(lambda: cluster.invoke("shared") == (200, "from the layer"))
+    until(lambda: cluster.invoke("shared") == (200, "from the layer"), tolerate=())
 
 
 def test_settings_keep_other_fields_and_never_replace_a_newer_version(cluster, page):
     schedule = {"name": "yearly", "cron": "@yearly", "body": {"a": [1]}}
     fields = {"env": {"PEM": "\na\r\nb\n", "GONE": "1"}, "schedules": [schedule], "cors": {"origins": ["*"]}, "startup_probe": False}
-    before = cluster.script("tuned", "true", scaling={"step": 3, "target_utilization": 0.35}, **fields)["spec"]
+    before = cluster.deploy("tuned", "true", scaling={"step": 3, "target_utilization": 0.35}, **fields)["spec"]
     page.goto(dashboard("/ui/functions/tuned/settings"))
     press(page, "Save and deploy", "Nothing has changed")
     page.get_by_label("Memory (MiB)").fill("1")
@@ -93,7 +95,7 @@ def test_settings_keep_other_fields_and_never_replace_a_newer_version(cluster, p
     assert spec_of(cluster, "tuned") == {**before, "memory_mb": 48, "env": {"PEM": "\na\r\nb\n", "NEW": "a=b"}}
 
     page.get_by_label("Memory (MiB)").fill("64")
-    other = cluster.script("tuned", "echo from a pipeline")["spec"]
+    other = cluster.deploy("tuned", "echo from a pipeline")["spec"]
     page.get_by_role("button", name="Save and deploy").click()
     expect(page.get_by_role("alert")).to_contain_text("version 3 now")
     expect(page.get_by_label("Memory (MiB)")).to_have_value("64")
@@ -106,8 +108,8 @@ def test_aliases_routes_and_secrets(cluster, page):
     page.get_by_label("Value").fill("two\nlines")
     press(page, "Set secret", "is set")
     assert "two" not in page.content()
-    cluster.script("routed", 'cat "$MUSTER_SECRETS_DIR/word"', secrets=["word"])
-    cluster.script("routed", "echo second")
+    cluster.deploy("routed", 'cat "$MUSTER_SECRETS_DIR/word"', secrets=["word"])
+    cluster.deploy("routed", "echo second")
 
     page.goto(dashboard("/ui/functions/routed/routing"))
     page.get_by_label("Alias", exact=True).fill("stable")
@@ -116,7 +118,8 @@ def test_aliases_routes_and_secrets(cluster, page):
     page.get_by_label("Host").fill("shop.test")
     page.get_by_label("Goes to").select_option("stable")
     press(page, "Add route", "Version 3 is deployed")
-    assert cluster.http("GET", "/", host="shop.test") == (200, b"two\nlines")
+    response = cluster.http("GET", "/", headers={"Host": "shop.test"})
+    assert (response.status_code, response.content) == (200, b"two\nlines")
 
     page.get_by_text("Change stable").click()
     change = page.locator("details", has_text="Change stable")

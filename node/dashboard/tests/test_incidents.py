@@ -1,18 +1,18 @@
 """Finding out what is wrong."""
 
-import json
 import re
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from local_cluster import PORT_BASE, dashboard, press, sign_in, until
+from kit.wait import until
+from local_cluster import PORT_BASE, dashboard, press, sign_in
 from playwright.sync_api import expect
 
 
 def test_failures_come_first_and_are_in_the_charts(cluster, page):
-    cluster.script("steady", "echo fine")
-    cluster.script("flaky", 'test "$(cat)" = good')
+    cluster.deploy("steady", "echo fine")
+    cluster.deploy("flaky", 'test "$(cat)" = good')
     assert cluster.invoke("steady")[0] == 200
     assert [cluster.invoke("flaky", body, node=2)[0] for body in ["good", "bad", "bad"]] == [200, 500, 500]
     problem = page.locator("#problems tr", has_text="flaky")
@@ -37,8 +37,8 @@ def test_failures_come_first_and_are_in_the_charts(cluster, page):
 
 
 def test_traffic_that_an_account_may_not_see_is_not_shown_as_zero(cluster, stranger):
-    cluster.script("borrowed", "echo fine")
-    key = cluster.account("caller")
+    cluster.deploy("borrowed", "echo fine")
+    key = cluster.account("caller")["key"]
     cluster.api("PUT", "/v1/accounts/caller/grants/borrowed", {"actions": ["invoke"]})
     assert cluster.invoke("borrowed", key=key)[0] == 200
     sign_in(stranger, key)
@@ -56,10 +56,10 @@ def test_the_deployment_that_made_a_function_slow_is_found_and_rolled_back(clust
             return cluster.api("GET", "/v1/series?function=checkout&range=10s")["times"][-1] // 10
 
         last = steps() + 2
-        until(lambda: cluster.invoke("checkout")[0] == 200 and steps() >= last, 60)
+        until(lambda: cluster.invoke("checkout")[0] == 200 and steps() >= last, tolerate=())
 
     for delay, note in [("0", "first"), ("0.5", "second"), ("0.5", "third")]:
-        cluster.script("checkout", 'sleep "$DELAY"; echo "$DELAY"', env={"DELAY": delay}, labels={"note": note})
+        cluster.deploy("checkout", 'sleep "$DELAY"; echo "$DELAY"', env={"DELAY": delay}, labels={"note": note})
         serve_for_two_steps()
 
     page.get_by_label("Order").select_option("Slowest")
@@ -68,14 +68,14 @@ def test_the_deployment_that_made_a_function_slow_is_found_and_rolled_back(clust
     expect(page.locator("#version-list tr", has_text="slower").get_by_role("rowheader")).to_have_text("2")
     press(page, "Roll back to 1", "Version 4 is deployed")
     expect(page.locator("#suspect")).to_have_count(0)
-    until(lambda: cluster.invoke("checkout") == (200, "0\n"))
+    until(lambda: cluster.invoke("checkout") == (200, "0\n"), tolerate=())
 
 
 @pytest.mark.parametrize("count", [60, pytest.param(2000, marks=pytest.mark.slow)])
 def test_search_and_pages_reach_every_function(cluster, page, count):
     names = [f"of{count}-{number:04}" for number in range(count)]
     with ThreadPoolExecutor(16) as pool:
-        list(pool.map(lambda name: cluster.script(name, "true", labels={"team": name[::-1]}), names))
+        list(pool.map(lambda name: cluster.deploy(name, "true", labels={"team": name[::-1]}), names))
     page.get_by_label("Search").fill(f"OF{count}-")
     shown = []
     for first in range(0, count, 50):
@@ -91,7 +91,7 @@ def test_search_and_pages_reach_every_function(cluster, page, count):
 
 
 def test_the_log_has_colors_and_filters_and_each_line_once(cluster, page):
-    cluster.script("talker", "cat >&2")
+    cluster.deploy("talker", "cat >&2")
 
     def say(text):
         assert cluster.invoke("talker", text)[0] == 200
@@ -122,8 +122,8 @@ def test_the_log_has_colors_and_filters_and_each_line_once(cluster, page):
     expect(page.locator("#log")).to_have_attribute("data-empty", "No line matches.")
     expect(lines).to_have_count(0)
 
-    assert cluster.http("POST", "/async-function/talker", b"only this\n")[0] == 202
-    call = json.loads(cluster.http("GET", "/v1/invocations?function=talker")[1])[0]["id"]
+    assert cluster.http("POST", "/async-function/talker", data=b"only this\n").status_code == 202
+    call = cluster.api("GET", "/v1/invocations?function=talker")[0]["id"]
     page.goto(dashboard(f"/ui/calls/{call}"))
     page.get_by_role("link", name="Its log").click()
     expect(lines).to_have_text(["only this"])
@@ -144,7 +144,7 @@ def test_the_event_stream_of_a_log_continues_through_another_node(cluster):
                     return texts, value
         pytest.fail(f"the stream ended after {texts}")
 
-    cluster.script("resumed", "cat >&2")
+    cluster.deploy("resumed", "cat >&2")
     assert cluster.invoke("resumed", "said a\nsaid a\nsaid b\n")[0] == 200
     texts, last_id = read(1, "", 1)
     assert texts + read(2, last_id, 2)[0] == ["a", "a", "b"]

@@ -8,12 +8,12 @@ OVERFLOWING = """() => [document.documentElement, ...document.querySelectorAll('
 
 
 def test_ten_tabs_stay_live_and_keep_what_was_typed(cluster, page):
-    cluster.script("watched", "cat >&2")
+    cluster.deploy("watched", "cat >&2")
     tabs = [page.context.new_page() for _ in range(10)]
     for tab in tabs:
         tab.goto(dashboard("/ui/functions/watched"))
     tabs[0].get_by_label("Body").fill("half a thought")
-    cluster.script("watched", "cat >&2", timeout_ms=29_000)
+    cluster.deploy("watched", "cat >&2", timeout_ms=29_000)
     assert cluster.invoke("watched", "for all tabs\n")[0] == 200
     for tab in tabs:
         expect(tab.locator("#version-list")).to_contain_text("timeout_ms 30000 → 29000")
@@ -22,12 +22,12 @@ def test_ten_tabs_stay_live_and_keep_what_was_typed(cluster, page):
 
 
 def test_an_update_keeps_the_scroll_position_and_the_focus(cluster, page):
-    cluster.script("scrolled", "true")
+    cluster.deploy("scrolled", "true")
     page.goto(dashboard("/ui/functions/scrolled"))
     versions = page.get_by_role("region", name="Versions")
     versions.focus()
     top = page.evaluate("scrollY")
-    cluster.script("scrolled", "true", timeout_ms=29_000)
+    cluster.deploy("scrolled", "true", timeout_ms=29_000)
     expect(versions).to_contain_text("29000")
     expect(versions).to_be_focused()
     assert page.evaluate("scrollY") >= top > 0
@@ -35,8 +35,8 @@ def test_an_update_keeps_the_scroll_position_and_the_focus(cluster, page):
 
 def test_every_page_fits_a_phone(cluster, page):
     name = "w" * 64
-    cluster.script(name, "true", routes=[{"host": "a-rather-long-name.of.a.shop.test", "path": "/api/v2/orders"}])
-    assert cluster.http("POST", f"/async-function/{name}", b"")[0] == 202
+    cluster.deploy(name, "true", routes=[{"host": "a-rather-long-name.of.a.shop.test", "path": "/api/v2/orders"}])
+    assert cluster.http("POST", f"/async-function/{name}", data=b"").status_code == 202
     page.set_viewport_size({"width": 360, "height": 740})
     of_function = [f"functions/{name}{tab}" for tab in ["", "/logs", "/code", "/settings", "/routing"]]
     for path in ["", "calls", "nodes", "secrets", "usage", "accounts", "accounts/root", "new", *of_function]:
@@ -49,12 +49,12 @@ def test_lost_nodes_are_shown_and_pages_recover(cluster, page, browser):
     other.goto(dashboard("/ui/secrets", node=2))
     other.get_by_label("Name").fill("unsent")
     try:
-        cluster.muster("dev", "kill", "2")
+        cluster.dev("kill", "2")
         expect(other.locator("#connection")).to_contain_text("Connection lost")
         expect(page.locator("#problems")).to_contain_text("Node 2")
         expect(page.locator(".topology .node.bad .id")).to_have_text("2")
 
-        cluster.muster("dev", "kill", "3")
+        cluster.dev("kill", "3")
         expect(page.locator("#cluster")).to_contain_text("No quorum")
         with browser.new_context() as context:
             late = context.new_page()
@@ -68,7 +68,7 @@ def test_lost_nodes_are_shown_and_pages_recover(cluster, page, browser):
             late.goto(dashboard("/ui/"))
             expect(late.get_by_label("API key")).to_be_visible()
     finally:
-        cluster.up()
+        cluster.dev("up")
     expect(other.locator("#connection")).to_be_hidden()
     expect(other.get_by_label("Name")).to_have_value("unsent")
     expect(page.locator(".topology .node.good")).to_have_count(3)

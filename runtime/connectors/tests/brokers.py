@@ -14,6 +14,7 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 import threading
 import time
 from pathlib import Path
@@ -24,21 +25,14 @@ import paho.mqtt.client as paho
 import pika
 import redis
 
+sys.path.append(str(Path(__file__).resolve().parents[3] / "chaos-tests"))
+from kit.wait import until
+
 USER, PASSWORD = "ada", "s3cr3t/pass"
 WINDOW = 500
-CACHE = Path.home() / ".cache/muster-ci"  # .ci/run and unpack-rabbitmq.sh unpack servers there
+CACHE = Path.home() / ".cache/muster-ci"  # .ci/full and unpack-rabbitmq.sh unpack servers there
 PATH = f"{os.environ['PATH']}:/usr/sbin:{CACHE}/bin"
 RABBITMQ = CACHE / "servers/rabbitmq-server"
-
-
-def wait(check, seconds=120):
-    deadline = time.monotonic() + seconds
-    while True:
-        with contextlib.suppress(OSError, redis.RedisError, pika.exceptions.AMQPError):
-            if found := check():
-                return found
-        assert time.monotonic() < deadline, "the broker is not ready"
-        time.sleep(0.05)
 
 
 class Broker:
@@ -76,7 +70,7 @@ class Broker:
             self.processes.append(subprocess.Popen(
                 list(map(str, words)), cwd=self.folder, env=os.environ | (env or {}), stdin=subprocess.DEVNULL, stdout=log,
                 stderr=log, start_new_session=True))
-        wait(lambda: socket.create_connection(("127.0.0.1", port or self.port)).close() or True)
+        until(lambda: socket.create_connection(("127.0.0.1", port or self.port)).close() or True)
 
     def kill(self):
         while self.processes:
@@ -114,7 +108,7 @@ class Mqtt(Broker):
         """Mosquitto confirms messages that it has only in memory, so it saves them first."""
         (self.folder / "mosquitto.db").unlink(missing_ok=True)
         self.processes[0].send_signal(signal.SIGUSR1)
-        wait((self.folder / "mosquitto.db").exists)
+        until((self.folder / "mosquitto.db").exists)
         super().kill()
 
     def client(self, name=""):
@@ -201,7 +195,7 @@ class Redis(Broker):
         self.spawn(self.find(), self.configure(text))
         secured = {"username": USER, "password": PASSWORD, "ssl": True, "ssl_cert_reqs": "none"} if self.tls else {}
         self.client = redis.Redis("127.0.0.1", self.port, protocol=2, ssl_certfile=self.client_pem, **secured)
-        wait(self.client.ping)
+        until(self.client.ping, tolerate=(OSError, redis.RedisError))
 
     def publish(self, messages):
         pipeline = self.client.pipeline(transaction=False)
@@ -246,7 +240,7 @@ class Amqp(Broker):
         }
         env = {f"RABBITMQ_{name}": str(value) for name, value in env.items()}
         self.spawn(self.find(), env=env | erlang | {"HOME": str(self.folder), "ERL_EPMD_PORT": str(mapper)})
-        with wait(self.connect) as connection:
+        with until(self.connect, tolerate=(OSError, pika.exceptions.AMQPError)) as connection:
             channel = connection.channel()
             channel.queue_declare("orders", durable=True)
             channel.queue_bind("orders", "amq.topic", "#")
