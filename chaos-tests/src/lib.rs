@@ -1,8 +1,10 @@
 //! Real Muster clusters for tests, and for chaos runs.
 //!
 //! Start with [`cluster::Cluster`]: real `muster-node` processes in a temporary folder, with methods to kill, pause and
-//! restart nodes and to send requests. [`Settings`] describes the cluster; [`wait`] waits for conditions; [`load`] sends
+//! restart nodes and to send requests. [`Settings`] describes the cluster; [`load`] sends
 //! requests in the background and records their results; [`receiver`] gets callbacks; [`functions`] has specs to deploy. [`chaos`] is the chaos runner.
+//!
+//! Tests that disturb no node use the [`SharedCluster`]. Requests to either kind go through [`Access`].
 //!
 //! The tests of whole clusters are in `tests/`, one file per subject. At most [`cluster::CLUSTERS_MAX`] clusters run at the
 //! same time on one machine, also across processes, so tests can run in parallel.
@@ -16,6 +18,5 @@ pub mod functions;
 pub mod load;
 pub mod mutants;
 pub mod receiver;
-pub mod wait;
 
-pub use cluster::{Cluster, Engine, Settings};
+pub use cluster::{Access, Cluster, Engine, Settings, SharedCluster};

@@ -92,6 +92,9 @@ struct BoundArguments {
     /// The longest time without an acknowledged write while a majority of nodes has no fault.
     #[arg(long, default_value_t = Bounds::default().recovery_ms)]
     recovery_bound_ms: u64,
+    /// The timeout of the functions. Without a fault, every invocation must succeed within it, even with a cold start.
+    #[arg(long, default_value_t = Bounds::default().timeout_ms)]
+    function_timeout_ms: u64,
 }
 
 /// The exit status of a run without a violation that tested too little.
@@ -163,7 +166,7 @@ fn new_seed() -> Result<u64> {
 
 async fn run_soak(soaking: SoakArguments) -> Result<Verdict> {
     let engine = soaking.engine;
-    let recovery_bound_ms = soaking.bound_arguments.recovery_bound_ms.to_string();
+    let BoundArguments { recovery_bound_ms, function_timeout_ms } = soaking.bound_arguments;
     let total = soak::soak(&soak::Soak {
         // The running program itself, even if its file was rebuilt meanwhile.
         program: PathBuf::from("/proc/self/exe"),
@@ -171,7 +174,10 @@ async fn run_soak(soaking: SoakArguments) -> Result<Verdict> {
         seed: soaking.seed.map_or_else(new_seed, Ok)?,
         faults: expand_fault_names(soaking.faults, engine),
         engine,
-        bounds: vec!["--recovery-bound-ms".to_owned(), recovery_bound_ms],
+        bounds: vec![
+            format!("--recovery-bound-ms={recovery_bound_ms}"),
+            format!("--function-timeout-ms={function_timeout_ms}"),
+        ],
         dir: soaking.report.clone(),
     })
     .await?;
@@ -189,7 +195,11 @@ async fn run_once(chaos: RunArguments) -> Result<Verdict> {
     let seed = chaos.seed.map_or_else(new_seed, Ok)?;
     let plan = Plan::new(seed, chaos.seconds, chaos.nodes, engine, &names);
     eprintln!("to repeat this run: {}", plan.command());
-    let bounds = Bounds { recovery_ms: chaos.bound_arguments.recovery_bound_ms, ..Bounds::default() };
+    let bounds = Bounds {
+        recovery_ms: chaos.bound_arguments.recovery_bound_ms,
+        timeout_ms: chaos.bound_arguments.function_timeout_ms,
+        ..Bounds::default()
+    };
     let dir = chaos.report.unwrap_or_else(|| PathBuf::from(format!("target/chaos/seed-{seed}")));
     let evidence = run::run(plan, bounds, &dir).await?;
     let file = std::fs::File::create(dir.join("evidence.json")).context("cannot keep the evidence")?;

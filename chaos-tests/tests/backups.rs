@@ -6,26 +6,24 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::Duration;
 
 use anyhow::ensure;
 use http::{HeaderName, HeaderValue, Method};
 use muster_api::{CallState, CreateToken, InvocationStatus, UsageDurability};
 use muster_chaos::cluster::{programs, send};
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::archive::{self, Part, Writer};
 use muster_client::{Client, Request, UsageQuery};
+use muster_testing::wait::until;
 use muster_testing::{Need, ROOT};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-const SOON: Duration = Duration::from_secs(60);
 const NOBODY: u32 = 65534;
 
 #[test]
 async fn everything_that_was_acknowledged_is_restored() {
-    let mut cluster = Cluster::start(Settings::shipped()).await.unwrap();
+    let mut cluster = Cluster::start(Settings::shipped().patient()).await.unwrap();
     let client = cluster.client_at(1);
     deploy_echo(&cluster).await;
     let once = || {
@@ -51,7 +49,7 @@ async fn everything_that_was_acknowledged_is_restored() {
         ensure!(names(&stored(&cluster, 2)) == names(&stored(&cluster, 1)), "node 2 lacks files");
         Ok(())
     };
-    until("node 2 has all files", SOON, has_all).await.unwrap();
+    until("node 2 has all files", has_all).await.unwrap();
     for (number, file) in stored(&cluster, 2).iter().enumerate() {
         match number % 2 == 0 || file.ends_with(&unused) {
             true => fs::write(file, "damaged").unwrap(),
@@ -89,7 +87,7 @@ async fn everything_that_was_acknowledged_is_restored() {
         ensure!(names(&stored(&cluster, joined)).is_superset(&restored), "node {joined} lacks files");
         Ok(())
     };
-    until("a new node has the restored files", SOON, has_all).await.unwrap();
+    until("a new node has the restored files", has_all).await.unwrap();
     client.cancel(&blocker).await.unwrap();
     for (id, body) in waiting {
         reaches(&client, &id, CallState::Succeeded).await;
@@ -99,7 +97,7 @@ async fn everything_that_was_acknowledged_is_restored() {
 
 #[test]
 async fn an_incomplete_backup_fails_its_checks_and_restores_the_rest() {
-    let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
+    let cluster = Cluster::start(Settings::shipped().patient().nodes(1)).await.unwrap();
     let client = cluster.client();
     deploy_echo(&cluster).await;
     client.set_secret("token", "value").await.unwrap();
@@ -176,7 +174,7 @@ async fn the_last_node_writes_a_backup_and_shows_logs_after_its_lease_has_ended(
         );
         Ok(())
     };
-    until("the lease has ended", SOON, has_no_lease).await.unwrap();
+    until("the lease has ended", has_no_lease).await.unwrap();
     let dir = cluster.dir().join("backups");
     fs::create_dir(&dir).unwrap();
     for options in [&[][..], &["--no-packages"]] {
@@ -191,6 +189,7 @@ async fn the_last_node_writes_a_backup_and_shows_logs_after_its_lease_has_ended(
 }
 
 #[test]
+#[ignore = "left to .ci/full: restarts the whole cluster several times"]
 async fn a_damaged_package_never_runs_and_is_repaired_by_an_upload() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let (dir, package) = (cluster.dir(), cluster.dir().join("price.tar"));
@@ -210,7 +209,7 @@ async fn a_damaged_package_never_runs_and_is_repaired_by_an_upload() {
         Ok(())
     };
     deploy();
-    until("all nodes have the package", SOON, all_are_intact).await.unwrap();
+    until("all nodes have the package", all_are_intact).await.unwrap();
 
     let damaged = String::from_utf8(intact.clone()).unwrap().replace("price=100", "price=900");
     for (nodes, needs_upload) in [(vec![1], false), (cluster.numbers(), true)] {
@@ -220,21 +219,21 @@ async fn a_damaged_package_never_runs_and_is_repaired_by_an_upload() {
         if needs_upload {
             assert!(!deploy().contains("already has"));
         }
-        until("all copies are repaired", SOON, all_are_intact).await.unwrap();
+        until("all copies are repaired", all_are_intact).await.unwrap();
         for n in cluster.numbers() {
             let served = || async {
                 let answer = cluster.invoke(n, cluster.root_key(), "price", "").await?;
                 ensure!(answer.status == 200, "{answer:?}");
                 Ok(answer.body)
             };
-            assert_eq!(until("the function serves", SOON, served).await.unwrap(), "price=100\n");
+            assert_eq!(until("the function serves", served).await.unwrap(), "price=100\n");
         }
     }
 }
 
 #[test(needs(ROOT))]
 async fn commands_of_root_leave_the_files_to_the_user_of_the_node() {
-    let cluster = Cluster::start(Settings::shipped()).await.unwrap();
+    let cluster = Cluster::start(Settings::shipped().patient()).await.unwrap();
     upload(&cluster, "code").await;
     let file = cluster.dir().join("b.backup");
     succeeds(muster(&cluster).args(["cluster", "backup"]).arg(&file));
@@ -285,7 +284,7 @@ fn install_backup_service(root: &Path, port: &str) -> String {
 
 #[test]
 async fn the_installed_service_writes_backups_and_keeps_the_newest() {
-    let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
+    let cluster = Cluster::start(Settings::shipped().patient().nodes(1)).await.unwrap();
     let root = cluster.dir().join("host");
     let port = cluster.address(1).rsplit_once(':').unwrap().1;
     let unit = install_backup_service(&root, port);
@@ -367,7 +366,7 @@ async fn reaches(client: &Client, id: &str, state: CallState) -> InvocationStatu
         ensure!(found.state == state, "{found:?}");
         Ok(found)
     };
-    until("the invocation has its state", SOON, reached).await.unwrap()
+    until("the invocation has its state", reached).await.unwrap()
 }
 
 /// The body that the function saw, from its result.

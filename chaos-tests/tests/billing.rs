@@ -10,18 +10,23 @@ use muster_api::{
 };
 use muster_chaos::load::Load;
 use muster_chaos::receiver::Receiver;
-use muster_chaos::wait::{stays, until};
-use muster_chaos::{Cluster, Settings, functions};
+use muster_chaos::{Access, Cluster, Settings, SharedCluster, functions};
 use muster_client::Client;
+use muster_testing::wait::{DEADLINE, stays, until};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const SOON: Duration = Duration::from_secs(120);
-
-/// A cluster with functions on all nodes, and the key of Alice, who pays 0.01 for each call.
+/// A cluster after [`prepare`], and the key of Alice.
 async fn cluster(functions: &[(&str, UsageDurability)]) -> (Cluster, String) {
     let cluster = Cluster::start(Settings::default().set("callbacks.allow_private", true)).await.unwrap();
+    let key = prepare(&cluster, functions).await;
+    (cluster, key)
+}
+
+/// Deploys functions on all nodes. Returns the key of Alice, who pays 0.01 for each call.
+async fn prepare(cluster: &Access, functions: &[(&str, UsageDurability)]) -> String {
+    let [alice, calls] = cluster.names(["alice", "calls"]);
     let admin = cluster.client();
     for (name, usage_durability) in functions {
         let mut spec = FunctionSpec {
@@ -31,17 +36,17 @@ async fn cluster(functions: &[(&str, UsageDurability)]) -> (Cluster, String) {
         };
         (spec.scaling.min, spec.scaling.max) = (3, 3);
         admin.put_function(name, &spec).await.unwrap();
-        admin.wait_ready(name, SOON).await.unwrap();
+        admin.wait_ready(name, DEADLINE).await.unwrap();
     }
-    let key = cluster.key_for("alice").await.unwrap();
-    admin.put_grant("alice", "*", &[Action::Invoke]).await.unwrap();
+    let key = cluster.key_for(alice).await.unwrap();
+    admin.put_grant(alice, "*", &[Action::Invoke]).await.unwrap();
     let plan =
         r#"{"model": "per_invocation", "currency": "EUR", "prices": {"million_invocations": "10000"}}"#;
     let plan: Plan = serde_json::from_str(plan).unwrap();
-    admin.put_plan("calls", &plan).await.unwrap();
-    admin.assign_plan("alice", "calls", None).await.unwrap();
+    admin.put_plan(calls, &plan).await.unwrap();
+    admin.assign_plan(alice, calls, None).await.unwrap();
     cluster.await_applied().await.unwrap();
-    (cluster, key)
+    key
 }
 
 /// Calls the function through all nodes with several clients each, until `done`. Returns the number of calls that were
@@ -72,6 +77,7 @@ async fn load(
 }
 
 #[test]
+#[ignore = "left to .ci/full: checks rates or quotas in real time"]
 async fn a_budget_stops_calls_through_all_nodes_and_is_on_the_statement() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
     let admin = cluster.client();
@@ -91,12 +97,13 @@ async fn a_budget_stops_calls_through_all_nodes_and_is_on_the_statement() {
         ensure!(statement.lines[0].quantity == served.to_string(), "{statement:?}");
         Ok(())
     };
-    until("the statement has all calls", SOON, complete).await.unwrap();
+    until("the statement has all calls", complete).await.unwrap();
     // Other accounts are not limited.
     assert_eq!(cluster.invoke(1, cluster.root_key(), "echo", "").await.unwrap().status, 200);
 }
 
 #[test]
+#[ignore = "left to .ci/full: checks rates or quotas in real time"]
 async fn the_first_call_under_a_budget_waits_for_the_usage_of_earlier_calls() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
     let budget = Budget { amount: "1".to_owned(), period: BudgetPeriod::Month, at_end: AtEnd::Stop };
@@ -110,12 +117,14 @@ async fn the_first_call_under_a_budget_waits_for_the_usage_of_earlier_calls() {
 
 #[test]
 async fn broken_uploads_do_not_use_up_a_budget() {
-    let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
+    let cluster = SharedCluster::join().await.unwrap();
+    let [function, alice] = cluster.names(["echo", "alice"]);
+    let key = prepare(&cluster, &[(function, UsageDurability::Interval)]).await;
     let budget = Budget { amount: "0.05".to_owned(), period: BudgetPeriod::Month, at_end: AtEnd::Stop };
     let limits = Limits { budget: Some(budget), ..Limits::default() };
-    cluster.client().set_limits("alice", &limits).await.unwrap();
+    cluster.client().set_limits(alice, &limits).await.unwrap();
     let request = format!(
-        "POST /function/echo HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {key}\r\ncontent-length: 9\r\n\
+        "POST /function/{function} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {key}\r\ncontent-length: 9\r\n\
          expect: 100-continue\r\n\r\n"
     );
     for upload in 1..=10 {
@@ -128,7 +137,7 @@ async fn broken_uploads_do_not_use_up_a_budget() {
         stream.shutdown().await.unwrap();
         let _reset = stream.read_to_end(&mut Vec::new()).await;
     }
-    assert_eq!(cluster.invoke(1, &key, "echo", "").await.unwrap().status, 200);
+    assert_eq!(cluster.invoke(1, &key, function, "").await.unwrap().status, 200);
 }
 
 /// Calls `echo` in rounds of five seconds, until a round gets nine tenths of the rate. A stalled machine gets less, so it takes
@@ -137,7 +146,7 @@ async fn assert_rate(cluster: &Cluster, key: &str, per_second: u64) {
     let (began, mut rounds) = (Instant::now(), Vec::new());
     while rounds.last().is_none_or(|served| served * 10 < per_second * 5 * 9) {
         assert!(
-            began.elapsed() < SOON,
+            began.elapsed() < DEADLINE,
             "only {rounds:?} calls in 5 s, but {per_second} per second are allowed"
         );
         rounds.push(load(cluster, key, "echo", |_, passed| passed >= Duration::from_secs(5)).await.0);
@@ -150,6 +159,7 @@ async fn assert_rate(cluster: &Cluster, key: &str, per_second: u64) {
 }
 
 #[test]
+#[ignore = "left to .ci/full: checks rates or quotas in real time"]
 async fn rates_are_shared_by_all_nodes() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
     let admin = cluster.client();
@@ -169,7 +179,7 @@ async fn rates_are_shared_by_all_nodes() {
     let mut spec = admin.function("echo").await.unwrap().spec;
     spec.rate = Rate { requests_per_second: Some(40), in_flight: None };
     admin.put_function("echo", &spec).await.unwrap();
-    admin.wait_ready("echo", SOON).await.unwrap();
+    admin.wait_ready("echo", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
     assert_rate(&cluster, &key, 40).await;
 }
@@ -219,6 +229,7 @@ fn calls(cluster: &Cluster, key: &str, functions: &'static [&str]) -> Load<(&'st
 }
 
 #[test]
+#[ignore = "left to .ci/full: restarts nodes under load"]
 async fn answered_calls_are_charged_and_exported_once_though_nodes_are_killed() {
     const FUNCTIONS: &[&str] = &["acknowledged", "replicated"];
     let modes =
@@ -235,7 +246,7 @@ async fn answered_calls_are_charged_and_exported_once_though_nodes_are_killed() 
             ensure!(charged.len() == 2 && charged.values().all(|calls| *calls > turn * 50), "{charged:?}");
             Ok(())
         };
-        until("both functions are called", SOON, many).await.unwrap();
+        until("both functions are called", many).await.unwrap();
         cluster.kill(node).unwrap();
         cluster.restart(node).await.unwrap();
     }
@@ -255,7 +266,7 @@ async fn answered_calls_are_charged_and_exported_once_though_nodes_are_killed() 
         }
         Ok(charged)
     };
-    until("all answered calls are on the statement", SOON, once).await.unwrap();
+    until("all answered calls are on the statement", once).await.unwrap();
     stays("no call is charged twice", Duration::from_millis(500), || async { once().await.map(drop) })
         .await
         .unwrap();
@@ -264,7 +275,7 @@ async fn answered_calls_are_charged_and_exported_once_though_nodes_are_killed() 
         ensure!(charged == exported, "charged: {charged:?}, exported: {exported:?}");
         Ok(())
     };
-    until("the events have the same calls", SOON, all_sent).await.unwrap();
+    until("the events have the same calls", all_sent).await.unwrap();
     let received = receiver.received();
     assert_eq!(
         (received[0].header("webhook-id"), &received[0].body),
@@ -274,6 +285,7 @@ async fn answered_calls_are_charged_and_exported_once_though_nodes_are_killed() 
 }
 
 #[test]
+#[ignore = "left to .ci/full: checks rates or quotas in real time"]
 async fn a_budget_is_enforced_even_if_the_leader_is_killed() {
     let (cluster, key) = cluster(&[("echo", UsageDurability::Replicated)]).await;
     let admin = cluster.client();
@@ -288,11 +300,11 @@ async fn a_budget_is_enforced_even_if_the_leader_is_killed() {
             Ok(())
         }
     };
-    until("a part of the budget is used", SOON, spent(200)).await.unwrap();
+    until("a part of the budget is used", spent(200)).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     cluster.kill(leader).unwrap();
     cluster.restart(leader).await.unwrap();
-    until("the budget is used up", SOON, spent(990)).await.unwrap();
+    until("the budget is used up", spent(990)).await.unwrap();
     stays("no further call is admitted", Duration::from_secs(1), spent(990)).await.unwrap();
     let refused = load.stop().await.iter().filter(|result| result.value.1 == Some(false)).count();
     assert!(refused > 0, "calls are refused in the end");

@@ -13,15 +13,13 @@ use muster_api::{
 use muster_chaos::cluster::send;
 use muster_chaos::load::Load;
 use muster_chaos::receiver::Receiver;
-use muster_chaos::wait::until;
-use muster_chaos::{Cluster, Settings, functions};
+use muster_chaos::{Cluster, Settings, SharedCluster, functions};
 use muster_client::{Client, Request, UsageQuery};
+use muster_testing::wait::{DEADLINE, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-const SOON: Duration = Duration::from_secs(60);
 
 fn echo() -> FunctionSpec {
     let mut spec = functions::faulty("echo");
@@ -40,7 +38,7 @@ async fn ends(client: &Client, id: &str, state: CallState) -> muster_api::Invoca
         ensure!(found.state == state, "{found:?}");
         Ok(found)
     };
-    until("the invocation has ended", SOON, ended).await.unwrap()
+    until("the invocation has ended", ended).await.unwrap()
 }
 
 /// What the function saw of the request.
@@ -51,13 +49,14 @@ async fn seen(client: &Client, id: &str) -> Value {
 
 #[test]
 async fn a_call_is_repeated_until_it_is_dead_and_can_be_sent_again_or_cancelled() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let function = cluster.name("echo");
     let client = cluster.client();
-    client.put_function("echo", &echo()).await.unwrap();
+    client.put_function(function, &echo()).await.unwrap();
 
     let request =
         Request::post("hello").path("/items?x=1").header(name("x-mine"), HeaderValue::from_static("1"));
-    let id = client.invoke_async("echo", request).await.unwrap();
+    let id = client.invoke_async(function, request).await.unwrap();
     let done = ends(&client, &id, CallState::Succeeded).await;
     assert_eq!((done.attempts, done.status), (1, Some(200)));
     let request = seen(&client, &id).await;
@@ -71,9 +70,9 @@ async fn a_call_is_repeated_until_it_is_dead_and_can_be_sent_again_or_cancelled(
     );
     assert_eq!(request["headers"]["muster-invocation-id"], json!([id]));
 
-    let id = client.invoke_async("echo", Request::get().path("?status=500")).await.unwrap();
+    let id = client.invoke_async(function, Request::get().path("?status=500")).await.unwrap();
     assert_eq!(ends(&client, &id, CallState::Dead).await.attempts, 3);
-    let dead = client.invocations(Some("echo"), Some(CallState::Dead), None).await.unwrap();
+    let dead = client.invocations(Some(function), Some(CallState::Dead), None).await.unwrap();
     assert_eq!(dead.iter().map(|call| &call.id).collect::<Vec<_>>(), [&id]);
     client.redrive(&id).await.unwrap();
     let again = || async {
@@ -81,24 +80,25 @@ async fn a_call_is_repeated_until_it_is_dead_and_can_be_sent_again_or_cancelled(
         ensure!(call.state == CallState::Dead && call.attempts == 6, "{call:?}");
         Ok(())
     };
-    until("all attempts were made again", SOON, again).await.unwrap();
+    until("all attempts were made again", again).await.unwrap();
 
-    let id = client.invoke_async("echo", Request::get().path("?status=404")).await.unwrap();
+    let id = client.invoke_async(function, Request::get().path("?status=404")).await.unwrap();
     assert_eq!(ends(&client, &id, CallState::Dead).await.attempts, 1, "a repetition would not help");
 
-    let id = client.invoke_async("echo", Request::get().path("?work_ms=600000")).await.unwrap();
+    let id = client.invoke_async(function, Request::get().path("?work_ms=600000")).await.unwrap();
     ends(&client, &id, CallState::Running).await;
     client.cancel(&id).await.unwrap();
     ends(&client, &id, CallState::Cancelled).await;
 
     // Another account sees nothing of these, and has no right to invoke.
-    let alice = cluster.client_for("alice").await.unwrap();
+    let alice = cluster.client_for(cluster.name("alice")).await.unwrap();
     assert_eq!(alice.invocations(None, None, None).await.unwrap(), []);
     assert_eq!(alice.invocation(&id).await.unwrap_err().status(), Some(404));
-    assert_eq!(alice.invoke_async("echo", Request::get()).await.unwrap_err().status(), Some(403));
+    assert_eq!(alice.invoke_async(function, Request::get()).await.unwrap_err().status(), Some(403));
 }
 
 #[test]
+#[ignore = "left to .ci/full: restarts nodes under load"]
 async fn no_accepted_call_is_lost_when_nodes_are_killed() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = echo();
@@ -134,8 +134,8 @@ async fn no_accepted_call_is_lost_when_nodes_are_killed() {
             ensure!(ended.len() >= least, "{} calls have succeeded", ended.len());
             Ok(())
         };
-        until("calls have succeeded", SOON, succeeded).await.unwrap();
-        until("calls are running", SOON, runs_somewhere).await.unwrap();
+        until("calls have succeeded", succeeded).await.unwrap();
+        until("calls are running", runs_somewhere).await.unwrap();
         let leader = cluster.leader().await.unwrap();
         cluster.kill(leader).unwrap();
         cluster.restart(leader).await.unwrap();
@@ -143,7 +143,7 @@ async fn no_accepted_call_is_lost_when_nodes_are_killed() {
     let accepted: Vec<(String, usize)> =
         calls.stop().await.into_iter().filter_map(|call| call.value).collect();
     assert!(accepted.len() > 50, "{} calls", accepted.len());
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
     let client = cluster.client();
     for (id, bytes) in &accepted {
         let call = ends(&client, id, CallState::Succeeded).await;
@@ -155,6 +155,7 @@ async fn no_accepted_call_is_lost_when_nodes_are_killed() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_lost_call_reaches_on_failure_and_a_restarted_node_loses_none() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let client = cluster.client();
@@ -185,6 +186,7 @@ async fn a_lost_call_reaches_on_failure_and_a_restarted_node_loses_none() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: restarts nodes under load"]
 async fn a_schedule_runs_once_for_each_due_time_through_changes_of_the_leader() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = echo();
@@ -205,12 +207,12 @@ async fn a_schedule_runs_once_for_each_due_time_through_changes_of_the_leader() 
         }
     };
     for least in [3, 8] {
-        until("the schedule has run", SOON, count(least)).await.unwrap();
+        until("the schedule has run", count(least)).await.unwrap();
         let leader = cluster.leader().await.unwrap();
         cluster.kill(leader).unwrap();
         cluster.restart(leader).await.unwrap();
     }
-    until("the schedule has run again", SOON, count(14)).await.unwrap();
+    until("the schedule has run again", count(14)).await.unwrap();
     let client = cluster.client();
     client.pause_schedule("echo", "tick", true).await.unwrap();
     let status = client.schedules("echo").await.unwrap().remove(0);
@@ -235,7 +237,7 @@ async fn a_schedule_runs_once_for_each_due_time_through_changes_of_the_leader() 
 
 #[test]
 async fn answers_are_delivered_to_urls_and_functions() {
-    let settings = Settings::default().set("callbacks.allow_private", true);
+    let settings = Settings::default().patient().set("callbacks.allow_private", true);
     let cluster = Cluster::start(settings).await.unwrap();
     let client = cluster.client();
     let mut spec = echo();
@@ -282,6 +284,7 @@ async fn answers_are_delivered_to_urls_and_functions() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn a_repeated_idempotency_key_gets_the_first_answer_on_every_node_and_is_charged_once() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     // Otherwise the usage of the last moment is lost with a killed node.
@@ -317,7 +320,7 @@ async fn a_repeated_idempotency_key_gets_the_first_answer_on_every_node_and_is_c
         ensure!(invocations == 2, "{usage:?}");
         Ok(())
     };
-    until("the usage is recorded", SOON, charged).await.unwrap();
+    until("the usage is recorded", charged).await.unwrap();
 
     let key = |body| Request::post(body).header(name("idempotency-key"), HeaderValue::from_static("a"));
     let first = client.invoke_async("echo", key("a")).await.unwrap();
@@ -329,14 +332,18 @@ async fn a_repeated_idempotency_key_gets_the_first_answer_on_every_node_and_is_c
 
 #[test]
 async fn events_go_to_the_functions_that_select_them() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [orders, others] = cluster.names(["orders", "others"]);
     let client = cluster.client();
-    for (function, kind) in [("orders", "order.*"), ("others", "invoice")] {
+    for (function, kind) in [(orders, cluster.name("order.*")), (others, cluster.name("invoice"))] {
         let mut spec = echo();
         spec.events = vec![EventFilter { kind: Some(kind.into()), ..EventFilter::default() }];
         client.put_function(function, &spec).await.unwrap();
     }
-    let event = json!({"specversion": "1.0", "id": "7", "source": "/shop", "type": "order.created", "data": {"a": 1}});
+    let created = cluster.name("order.created");
+    cluster.await_applied().await.unwrap();
+    let event =
+        json!({"specversion": "1.0", "id": "7", "source": "/shop", "type": created, "data": {"a": 1}});
     let mut invocations = BTreeSet::new();
     for n in [1, 2] {
         let request = cluster.request(n, http::Method::POST, "/events", Some(cluster.root_key()));
@@ -346,14 +353,12 @@ async fn events_go_to_the_functions_that_select_them() {
         invocations.insert(answer.json().unwrap().to_string());
     }
     assert_eq!(invocations.len(), 1, "the event was sent twice: {invocations:?}");
-    let found = client.invocations(None, None, None).await.unwrap();
-    assert_eq!(found.iter().map(|call| call.function.as_str()).collect::<Vec<_>>(), ["orders"]);
+    assert_eq!(client.invocations(Some(others), None, None).await.unwrap(), []);
+    let found = client.invocations(Some(orders), None, None).await.unwrap();
+    assert_eq!(found.iter().map(|call| call.function.as_str()).collect::<Vec<_>>(), [orders]);
     ends(&client, &found[0].id, CallState::Succeeded).await;
     let request = seen(&client, &found[0].id).await;
-    assert_eq!(
-        (&request["body"], &request["headers"]["ce-type"]),
-        (&json!(r#"{"a":1}"#), &json!(["order.created"]))
-    );
+    assert_eq!((&request["body"], &request["headers"]["ce-type"]), (&json!(r#"{"a":1}"#), &json!([created])));
 }
 
 #[test]
@@ -362,48 +367,55 @@ async fn webhook_signatures_are_verified_and_calls_with_one_ordering_key_run_in_
     const SECRET: &str = "It's a Secret to Everybody";
     const BODY: &str = "Hello, World!";
     const SIGNATURE: &str = "sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [function, secret] = cluster.names(["echo", "hook"]);
     let client = cluster.client();
-    client.set_secret("hook", SECRET).await.unwrap();
+    client.set_secret(secret, SECRET).await.unwrap();
     let mut spec = echo();
     spec.concurrency = 10;
-    spec.webhook = Some(Webhook { scheme: WebhookScheme::GitHub, secret: "hook".into() });
+    spec.webhook = Some(Webhook { scheme: WebhookScheme::GitHub, secret: secret.into() });
     spec.cors.origins = vec!["https://shop.example".into()];
-    client.put_function("echo", &spec).await.unwrap();
+    client.put_function(function, &spec).await.unwrap();
+    cluster.await_applied().await.unwrap();
+    let (sync_path, async_path) =
+        (&*format!("/function/{function}"), &*format!("/async-function/{function}"));
     let signed = |path, body| {
         let request = cluster.request(2, http::Method::POST, path, None);
         send(request.header("x-hub-signature-256", SIGNATURE).body(body))
     };
     for (path, body, status) in [
-        ("/function/echo", BODY, 200),
-        ("/function/echo", "Hello, world!", 401),
-        ("/async-function/echo", "Hello, world!", 401),
-        ("/async-function/echo", BODY, 202),
+        (sync_path, BODY, 200),
+        (sync_path, "Hello, world!", 401),
+        (async_path, "Hello, world!", 401),
+        (async_path, BODY, 202),
     ] {
         let answer = signed(path, body).await.unwrap();
         assert_eq!(answer.status, status, "{path} {body}: {answer:?}");
     }
-    let accepted = client.invocations(None, None, None).await.unwrap();
+    let accepted = client.invocations(Some(function), None, None).await.unwrap();
     assert_eq!(accepted.len(), 1, "{accepted:?}");
     ends(&client, &accepted[0].id, CallState::Succeeded).await;
     let hook = seen(&client, &accepted[0].id).await;
     assert_eq!((&hook["body"], hook["headers"].get("muster-account")), (&json!(BODY), None));
 
     let mut unsigned = TcpStream::connect(cluster.address(2)).await.unwrap();
-    let head = b"POST /async-function/echo HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n";
-    unsigned.write_all(head).await.unwrap();
+    let head = format!("POST {async_path} HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n");
+    unsigned.write_all(head.as_bytes()).await.unwrap();
     let mut status = [0; 12];
-    timeout(SOON, unsigned.read_exact(&mut status)).await.expect("it is refused before its body").unwrap();
+    timeout(DEADLINE, unsigned.read_exact(&mut status))
+        .await
+        .expect("it is refused before its body")
+        .unwrap();
     assert_eq!(&status, b"HTTP/1.1 401");
-    client.set_secret("hook", "another").await.unwrap();
+    client.set_secret(secret, "another").await.unwrap();
     let refused = || async {
-        let answer = signed("/async-function/echo", BODY).await?;
+        let answer = signed(async_path, BODY).await?;
         ensure!(answer.status == 401, "{answer:?}");
         Ok(())
     };
-    until("the replaced secret is not accepted", SOON, refused).await.unwrap();
+    until("the replaced secret is not accepted", refused).await.unwrap();
 
-    let from_page = cluster.request(1, http::Method::POST, "/function/echo", Some(cluster.root_key()));
+    let from_page = cluster.request(1, http::Method::POST, sync_path, Some(cluster.root_key()));
     let from_page = from_page.header("origin", "https://shop.example").header("idempotency-key", "1");
     let answer = from_page.send().await.unwrap();
     assert_eq!(answer.headers()["access-control-allow-origin"], "https://shop.example");
@@ -411,7 +423,7 @@ async fn webhook_signatures_are_verified_and_calls_with_one_ordering_key_run_in_
     let call = async |status: u16, key: &'static str| {
         let key = HeaderValue::from_static(key);
         let request = Request::get().path(format!("?status={status}")).header(name("ordering-key"), key);
-        client.invoke_async("echo", request).await.unwrap()
+        client.invoke_async(function, request).await.unwrap()
     };
     let (first, second, other) = (call(500, "a").await, call(200, "a").await, call(200, "b").await);
     ends(&client, &other, CallState::Succeeded).await;
@@ -422,7 +434,8 @@ async fn webhook_signatures_are_verified_and_calls_with_one_ordering_key_run_in_
 
 #[test]
 async fn connections_of_background_calls_count_for_their_account() {
-    let cluster = Cluster::start(Settings::default().set("http.connections_per_account", 2)).await.unwrap();
+    let cluster =
+        Cluster::start(Settings::default().patient().set("http.connections_per_account", 2)).await.unwrap();
     cluster.client().put_function("echo", &echo()).await.unwrap();
     let key = cluster.key_for("alice").await.unwrap();
     cluster.client().put_grant("alice", "*", &[Action::Invoke]).await.unwrap();
@@ -438,6 +451,6 @@ async fn connections_of_background_calls_count_for_their_account() {
         slow.push(stream);
     }
     let ends = slow.iter_mut().map(|stream| Box::pin(async move { stream.read_u8().await.map(drop) }));
-    let ended = timeout(Duration::from_secs(30), select_all(ends)).await;
+    let ended = timeout(DEADLINE, select_all(ends)).await;
     assert!(ended.is_ok(), "the account has three connections");
 }

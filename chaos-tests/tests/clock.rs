@@ -1,9 +1,10 @@
 //! Tests the changeable clocks with the program `date`.
 
 use std::process::Command;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use muster_chaos::cluster::{Clock, programs};
+use muster_testing::wait::DEADLINE;
 
 /// Between two readings of the clock, a busy machine may need some seconds.
 const LATE_S: std::ops::RangeInclusive<i64> = -10..=0;
@@ -49,13 +50,14 @@ fn ahead_ns(clock: &Clock) -> (i128, i128, i128) {
 }
 
 #[test]
+#[ignore = "left to .ci/full: keeps a CPU busy for seconds"]
 fn clocks_drift_and_recover_without_going_back() {
     const PPM: i64 = 20_000;
     const FAR_NS: i128 = 20_000_000;
     const NEAR_NS: i128 = 2_000_000;
     let dir = tempfile::TempDir::new().unwrap();
     let clock = Clock::new(dir.path().join("clock"), programs::clock().unwrap()).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + DEADLINE;
     let mut last = 0;
     // The first direction may have left a small difference.
     let mut left = 0;
@@ -92,12 +94,13 @@ fn clocks_drift_and_recover_without_going_back() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: keeps a CPU busy for seconds"]
 fn frequent_changes_never_set_a_clock_back() {
     const PPM: i64 = 20_000;
     const STEP_NS: i128 = 15_000_000;
     let dir = tempfile::TempDir::new().unwrap();
     let clock = Clock::new(dir.path().join("clock"), programs::clock().unwrap()).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + DEADLINE;
     clock.drift_ppm(PPM).unwrap();
     let mut last = 0;
     for far_ns in [STEP_NS, 2 * STEP_NS] {

@@ -12,10 +12,10 @@ use http::Method;
 use muster_api::{Account, FunctionSpec, Instance, InvocationState, Role};
 use muster_chaos::cluster::send;
 use muster_chaos::receiver::Receiver;
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_client::Request;
 use muster_testing::Need;
+use muster_testing::wait::{DEADLINE, done, until, until_within};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,7 +23,8 @@ use tokio::time::timeout;
 
 use crate::needs::SANDBOX;
 
-const SOON: Duration = Duration::from_secs(120);
+/// Longer than the grace period of a drain.
+const LONG_REQUEST: Duration = Duration::from_secs(68);
 /// For the 20,000 commits before the first snapshot.
 const FILLED_WITHIN: Duration = Duration::from_secs(900);
 
@@ -31,7 +32,7 @@ const FILLED_WITHIN: Duration = Duration::from_secs(900);
 async fn deploy(cluster: &Cluster, name: &str, mut spec: FunctionSpec) -> Instance {
     (spec.scaling.min, spec.scaling.max) = (1, 1);
     cluster.client().put_function(name, &spec).await.unwrap();
-    cluster.client().wait_ready(name, SOON).await.unwrap();
+    cluster.client().wait_ready(name, DEADLINE).await.unwrap();
     cluster.client().instances(Some(name)).await.unwrap().remove(0)
 }
 
@@ -43,7 +44,7 @@ async fn all_serve(cluster: &Cluster, function: &str) {
         }
         Ok(())
     };
-    until("every node serves the function", SOON, served).await.unwrap();
+    until("every node serves the function", served).await.unwrap();
 }
 
 /// Waits until an instance has ended, and returns it.
@@ -54,7 +55,7 @@ async fn ended(cluster: &Cluster, instance: &Instance) -> Instance {
         ensure!(found.ended_at.is_some(), "{found:?}");
         Ok(found)
     };
-    until("the instance ends", SOON, has_ended).await.unwrap()
+    until_within("the instance ends", LONG_REQUEST + DEADLINE, has_ended).await.unwrap()
 }
 
 /// `faulty` as the child of a shell script, in which it is `$0`.
@@ -73,10 +74,11 @@ async fn status_without_body(cluster: &Cluster, request: &str, length: u64) -> S
         "{request} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {key}\r\ncontent-length: {length}\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
-    timeout(SOON, BufReader::new(stream).lines().next_line()).await.unwrap().unwrap().unwrap()
+    done(BufReader::new(stream).lines().next_line()).await.unwrap().unwrap()
 }
 
 #[test(slow)]
+#[ignore = "left to .ci/full: makes 20,000 commits"]
 async fn the_log_is_purged_and_an_absent_node_catches_up_by_snapshot() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let absent = cluster.others(cluster.leader().await.unwrap())[0];
@@ -121,6 +123,7 @@ async fn the_log_is_purged_and_an_absent_node_catches_up_by_snapshot() {
 }
 
 #[test(slow)]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_dead_host_is_declared_down_and_its_instance_is_replaced() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     // The present leader has heard from a follower. A new leader has never heard from the old one.
@@ -134,7 +137,7 @@ async fn a_dead_host_is_declared_down_and_its_instance_is_replaced() {
             }
             Ok(())
         };
-        until("the chosen node leads", SOON, leads).await.unwrap();
+        until("the chosen node leads", leads).await.unwrap();
         cluster.kill(host).unwrap();
         assert_eq!(ended(&cluster, &instance).await.phase, "lost");
         let nodes = cluster.client().nodes().await.unwrap();
@@ -146,6 +149,7 @@ async fn a_dead_host_is_declared_down_and_its_instance_is_replaced() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_node_without_a_quorum_refuses_requests_until_the_quorum_is_back() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     cluster.client().put_function("cold", &functions::faulty("echo")).await.unwrap();
@@ -169,7 +173,7 @@ async fn a_node_without_a_quorum_refuses_requests_until_the_quorum_is_back() {
         // A read that follows the kills cannot have been confirmed before them.
         send(request(Method::GET, "/v1/functions")),
         cluster.invoke(alone, key, "cold", ""),
-        until("the permission lease ends", SOON, lease_ends),
+        until("the permission lease ends", lease_ends),
     );
     warm.unwrap();
     for response in [write, read, cold, send(request(Method::GET, "/readyz")).await] {
@@ -183,6 +187,7 @@ async fn a_node_without_a_quorum_refuses_requests_until_the_quorum_is_back() {
 
 /// The cases share a cluster, because they only wait.
 #[test(slow)]
+#[ignore = "left to .ci/full: waits for long timeouts"]
 async fn stuck_instances_and_clients_are_ended() {
     let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     let probes_find_a_dead_server = async {
@@ -201,7 +206,7 @@ async fn stuck_instances_and_clients_are_ended() {
             ensure!(running.iter().all(|one| one.function != "stubborn"), "{running:?}");
             Ok(())
         };
-        until("the process is killed", SOON, gone).await.unwrap();
+        until("the process is killed", gone).await.unwrap();
         assert!(began.elapsed() >= Duration::from_secs(5), "killed after {:?}", began.elapsed());
     };
     let a_silent_client_gets_408 = async {
@@ -210,7 +215,7 @@ async fn stuck_instances_and_clients_are_ended() {
         assert!(status.starts_with("HTTP/1.1 408"), "{status}");
     };
     let a_drain_waits_until_the_deadline = async {
-        let spec = FunctionSpec { timeout_ms: 68_000, ..functions::faulty("hang") };
+        let spec = FunctionSpec { timeout_ms: LONG_REQUEST.as_secs() * 1_000, ..functions::faulty("hang") };
         let instance = deploy(&cluster, "busy", spec.clone()).await;
         let replace = async {
             let busy = || async {
@@ -218,7 +223,7 @@ async fn stuck_instances_and_clients_are_ended() {
                 ensure!(instances.iter().any(|one| one.in_flight == Some(1)), "{instances:?}");
                 Ok(())
             };
-            until("the request runs", SOON, busy).await.unwrap();
+            until("the request runs", busy).await.unwrap();
             let began = Instant::now();
             cluster.client().restart_function("busy", &spec).await.unwrap();
             ended(&cluster, &instance).await;
@@ -237,7 +242,7 @@ async fn stuck_instances_and_clients_are_ended() {
 
 #[test]
 async fn packages_callbacks_and_anonymous_callers_are_limited() {
-    let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
+    let cluster = Cluster::start(Settings::shipped().patient().nodes(1)).await.unwrap();
     let upload = format!("PUT /v1/packages/sha256:{}", "0".repeat(64));
     let status = status_without_body(&cluster, &upload, (2048 << 20) + 1).await;
     assert!(status.starts_with("HTTP/1.1 413"), "{status}");
@@ -254,7 +259,7 @@ async fn packages_callbacks_and_anonymous_callers_are_limited() {
             .problem
             .context("no attempt has failed")
     };
-    let problem = until("the callback is refused", SOON, refused).await.unwrap();
+    let problem = until("the callback is refused", refused).await.unwrap();
     assert!(problem.contains("callbacks.allow_private") && receiver.received().is_empty(), "{problem}");
 
     let mut spec =
@@ -274,6 +279,7 @@ const OPEN_FILES: Need = Need::new("open-files", || {
 });
 
 #[test(needs(OPEN_FILES))]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn idle_connections_of_one_address_make_room_for_new_ones() {
     const PER_ADDRESS: usize = 5_000;
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
@@ -284,14 +290,14 @@ async fn idle_connections_of_one_address_make_room_for_new_ones() {
         idle.push(TcpStream::connect(cluster.address(1)).await.unwrap());
     }
     assert!(status_without_body(&cluster, "GET /livez", 0).await.starts_with("HTTP/1.1 200"));
-    assert!(timeout(SOON, idle[0].read_u8()).await.unwrap().is_err(), "the oldest one is closed");
+    assert!(done(idle[0].read_u8()).await.is_err(), "the oldest one is closed");
     let newest = idle.last().unwrap().try_read(&mut [0]);
     assert_eq!(newest.map_err(|error| error.kind()), Err(ErrorKind::WouldBlock), "the newest one is open");
 }
 
 #[test(needs(SANDBOX))]
 async fn a_node_pulls_an_image_before_the_first_invocation() {
-    let settings = Settings::shipped().nodes(1).engine(Engine::Sandbox).with_own_registry();
+    let settings = Settings::shipped().patient().nodes(1).engine(Engine::Sandbox).with_own_registry();
     let cluster = Cluster::start(settings).await.unwrap();
     let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let image = format!("{}/team/app:1", registry.local_addr().unwrap());
@@ -309,13 +315,13 @@ async fn a_node_pulls_an_image_before_the_first_invocation() {
             lines.get_mut().write_all(response).await.unwrap();
         }
     };
-    timeout(SOON, asked_for_the_manifest).await.expect("the node asks for the image");
+    done(asked_for_the_manifest).await;
     assert_eq!(cluster.instances_ever("boxed").await.unwrap(), []);
 }
 
 #[test(needs(SANDBOX))]
 async fn launches_do_not_repeat_a_failed_pull_until_the_next_deployment() {
-    let settings = Settings::shipped().nodes(1).engine(Engine::Sandbox).with_own_registry();
+    let settings = Settings::shipped().patient().nodes(1).engine(Engine::Sandbox).with_own_registry();
     let cluster = Cluster::start(settings).await.unwrap();
     let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut spec = functions::faulty_image(&format!("{}/absent:1", registry.local_addr().unwrap()), "echo");
@@ -339,7 +345,7 @@ async fn launches_do_not_repeat_a_failed_pull_until_the_next_deployment() {
             ensure!(cluster.instances_ever("boxed").await?.len() > 3);
             Ok(())
         };
-        until("three launches have failed", SOON, launched).await.unwrap();
+        until("three launches have failed", launched).await.unwrap();
         let before = lookups.load(Relaxed);
         assert!((1..=1 + began.elapsed().as_secs() / 30).contains(&before), "{before} lookups");
         let warning = cluster.client().put_function("boxed", &spec).await.unwrap().1.warning.unwrap();

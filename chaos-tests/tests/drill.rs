@@ -7,12 +7,12 @@ mod guide;
 mod site;
 mod tenant;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::ensure;
 use futures_util::future::join_all;
 use muster_chaos::cluster::ClusterPermit;
-use muster_chaos::wait::until;
+use muster_testing::wait::until;
 
 use guide::Guide;
 use site::{OPERATOR, Site};
@@ -20,9 +20,8 @@ use tenant::Tenant;
 
 use crate::needs::NETWORK;
 
-const SOON: Duration = Duration::from_secs(90);
-
 #[test(slow, needs(NETWORK))]
+#[ignore = "left to .ci/full: restarts the whole cluster several times"]
 async fn a_cluster_comes_back_from_every_disaster() {
     let _turn = ClusterPermit::take().await.unwrap();
     let mut drill =
@@ -134,7 +133,7 @@ impl Drill {
             ensure!(cluster.nodes.iter().any(|node| node.role == "leader"), "{cluster:?}");
             Ok(cluster)
         };
-        until("there are three voters", SOON, complete).await.unwrap()
+        until("there are three voters", complete).await.unwrap()
     }
 
     async fn add_tenant(&mut self) {

@@ -7,12 +7,12 @@ use anyhow::{Context, ensure};
 use muster_api::{Action, InvocationState, UsageDurability};
 use muster_chaos::cluster::{Link, NodeHttpResponse, NodeInvoker, programs};
 use muster_chaos::load::{Load, Outcome};
-use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_client::{Client, UsageQuery};
 use muster_testing::DOCKER;
+use muster_testing::wait::{DEADLINE, done, stays, until};
+use parking_lot::Mutex;
 
-const SOON: Duration = Duration::from_secs(30);
 /// Longer than a busy machine delays the reports of a node, so that no node is taken for dead.
 const PATIENCE: (&str, i64) = ("controller.down_after_ms", 6_000);
 /// The delay of the slow node's link, longer than a few writes and reads take.
@@ -43,6 +43,14 @@ async fn write(client: &Client, name: String) -> WriteAttempt {
     WriteAttempt { name, result }
 }
 
+fn writers(client: Client) -> Load<WriteAttempt> {
+    Load::start(3, Duration::from_millis(5), move |worker, turn| {
+        let client = client.clone();
+        let kind = if worker == 0 { "fn" } else { "who" };
+        async move { write(&client, format!("{kind}-{worker}-{turn}")).await }
+    })
+}
+
 /// Checks that node `n` has all acknowledged writes in its own state.
 async fn knows_all(cluster: &Cluster, n: u64, written: &[Outcome<WriteAttempt>]) -> anyhow::Result<()> {
     let list: Vec<muster_api::Function> = cluster.get(n, "/v1/functions?consistency=local").await?;
@@ -57,6 +65,7 @@ async fn knows_all(cluster: &Cluster, n: u64, written: &[Outcome<WriteAttempt>])
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instance() {
     let cluster = Cluster::start(Settings::default().set(PATIENCE.0, PATIENCE.1)).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -64,7 +73,7 @@ async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instanc
     spec.concurrency = 2;
     (spec.scaling.min, spec.scaling.max) = (3, 3);
     cluster.client().put_function("steady", &spec).await.unwrap();
-    cluster.client().wait_ready("steady", SOON).await.unwrap();
+    cluster.client().wait_ready("steady", DEADLINE).await.unwrap();
     let hosts: BTreeSet<u64> =
         cluster.instances_ever("steady").await.unwrap().iter().map(|i| i.node).collect();
     assert_eq!(hosts.len(), 3, "the instances must be distributed over the nodes: {hosts:?}");
@@ -77,14 +86,7 @@ async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instanc
         let entry = entries[worker % entries.len()].clone();
         async move { entry.invoke("steady?work_ms=5", "").await.map_err(|error| format!("{entry:?}: {error:?}")) }
     });
-    let writes = {
-        let client = cluster.client_of(&survivors, cluster.root_key());
-        Load::start(3, Duration::from_millis(5), move |worker, turn| {
-            let client = client.clone();
-            let kind = if worker == 0 { "fn" } else { "who" };
-            async move { write(&client, format!("{kind}-{worker}-{turn}")).await }
-        })
-    };
+    let writes = writers(cluster.client_of(&survivors, cluster.root_key()));
 
     let everyone_served = || async {
         cluster.client_at(survivors[0]).function("fn-0-20").await?;
@@ -92,20 +94,20 @@ async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instanc
         ensure!(instances.iter().all(|i| i.utilization > Some(0.0)), "{instances:?}");
         Ok(())
     };
-    until("every instance has served requests, and there are writes", SOON, everyone_served).await.unwrap();
+    until("every instance has served requests, and there are writes", everyone_served).await.unwrap();
     let killing = Instant::now();
     cluster.kill(victim).unwrap();
     let killed = Instant::now();
     let client = cluster.client_of(&survivors, cluster.root_key());
     let spec = functions::command("/nowhere");
-    tokio::time::timeout(SOON, client.put_function("resumed", &spec)).await.expect("writes resume").unwrap();
+    done(client.put_function("resumed", &spec)).await.unwrap();
     let replaced = || async {
         let instances = cluster.client_of(&survivors, cluster.root_key()).instances(Some("steady")).await?;
         let ready = instances.iter().filter(|i| i.phase == "ready" && i.node != victim).count();
         ensure!(ready == 3, "{instances:?}");
         Ok(())
     };
-    until("the killed host's instance is replaced", SOON, replaced).await.unwrap();
+    until("the killed host's instance is replaced", replaced).await.unwrap();
 
     let (calls, writes) = (calls.stop().await, writes.stop().await);
     check_calls(&calls, killing, killed);
@@ -115,7 +117,29 @@ async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instanc
     assert!(before > 10 && after > 10, "{before} writes before, {after} after");
 
     cluster.restart(victim).await.unwrap();
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
+    for n in cluster.numbers() {
+        knows_all(&cluster, n, &writes).await.unwrap();
+    }
+}
+
+#[test]
+async fn writes_continue_and_none_is_lost_when_the_leader_is_killed() {
+    let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
+    let victim = cluster.leader().await.unwrap();
+    let writes = writers(cluster.client_of(&cluster.others(victim), cluster.root_key()));
+    writes.advance(10).await;
+    cluster.kill(victim).unwrap();
+    let killed = Instant::now();
+    writes.advance(10).await;
+    let writes = writes.stop().await;
+    let acknowledged = || writes.iter().filter(|write| write.value.result.is_ok());
+    assert!(
+        acknowledged().any(|o| o.ended < killed) && acknowledged().any(|o| o.began > killed),
+        "{writes:?}"
+    );
+    cluster.restart(victim).await.unwrap();
+    cluster.converged().await.unwrap();
     for n in cluster.numbers() {
         knows_all(&cluster, n, &writes).await.unwrap();
     }
@@ -165,7 +189,7 @@ async fn invocations(cluster: &Cluster, function: &str) -> anyhow::Result<u64> {
 
 #[test]
 async fn killing_all_nodes_at_once_loses_nothing() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
     let key = fill(&cluster).await;
     let before = cluster.instances_ever("kept").await.unwrap();
     let others = cluster.processes().len();
@@ -176,7 +200,7 @@ async fn killing_all_nodes_at_once_loses_nothing() {
         ensure!(left.is_empty(), "{left:?}");
         Ok(())
     };
-    until("the instances have ended with their nodes", SOON, nothing_runs).await.unwrap();
+    until("the instances have ended with their nodes", nothing_runs).await.unwrap();
 
     cluster.start_all().await.unwrap();
     assert_eq!(invocations(&cluster, "kept").await.unwrap(), 12);
@@ -199,11 +223,12 @@ async fn killing_all_nodes_at_once_loses_nothing() {
         ensure!(old.clone().all(|i| i.ended_at.is_some()), "{instances:?}");
         Ok(())
     };
-    until("the old instances have ended", SOON, gone).await.unwrap();
-    cluster.converged(SOON).await.unwrap();
+    until("the old instances have ended", gone).await.unwrap();
+    cluster.converged().await.unwrap();
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn containers_that_outlive_all_nodes_are_adopted() {
     let image = programs::image();
     let settings = Settings::default().engine(Engine::Docker).set("controller.returning_after_ms", 12_000);
@@ -213,7 +238,7 @@ async fn containers_that_outlive_all_nodes_are_adopted() {
     spec.concurrency = 4;
     let admin = cluster.client();
     admin.put_function("adopted", &spec).await.unwrap();
-    admin.wait_ready("adopted", Duration::from_secs(60)).await.unwrap();
+    admin.wait_ready("adopted", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
     let serving = serving(&cluster, "adopted").await;
     assert_eq!(serving.len(), 2);
@@ -252,12 +277,12 @@ async fn containers_that_outlive_all_nodes_are_adopted() {
         ensure!(left.is_disjoint(&containers), "{left:?}");
         Ok(())
     };
-    until("the containers are removed", SOON, removed).await.unwrap();
+    until("the containers are removed", removed).await.unwrap();
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn a_stopped_node_keeps_serving_containers_and_removes_prepared_ones() {
-    const BUSY_DOCKER: Duration = Duration::from_secs(180);
     let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");
@@ -272,12 +297,11 @@ async fn a_stopped_node_keeps_serving_containers_and_removes_prepared_ones() {
     };
     // A node waits for Docker only for a limited time, and says so if that was too short. Other tests keep Docker busy.
     for _ in 0..3 {
-        let serving =
-            until("there are serving and prepared containers", BUSY_DOCKER, prepared).await.unwrap();
+        let serving = until("there are serving and prepared containers", prepared).await.unwrap();
         let complaints = || cluster.log(2).matches("were not removed in time").count();
         let earlier = complaints();
         cluster.terminate(2).unwrap();
-        assert!(cluster.ended(2, BUSY_DOCKER).await.unwrap().success());
+        assert!(cluster.ended(2).await.unwrap().success());
         let (left, gave_up) = (cluster.waiting(2).await.unwrap(), complaints() > earlier);
         let instances = cluster.running_instances().await.unwrap();
         assert!(serving.iter().all(|running| instances.contains(running)), "{serving:?} of {instances:?}");
@@ -290,29 +314,31 @@ async fn a_stopped_node_keeps_serving_containers_and_removes_prepared_ones() {
             ensure!(!waiting.iter().any(|container| left.contains(container)), "{waiting:?}");
             Ok(())
         };
-        until("the next start removes the rest", BUSY_DOCKER, removed).await.unwrap();
+        until("the next start removes the rest", removed).await.unwrap();
     }
     panic!("the node never removed its prepared containers in time: {}", cluster.log(2));
 }
 
 /// The number of requests that each instance has handled since its start.
 async fn serving(cluster: &Cluster, function: &str) -> BTreeMap<String, u64> {
-    let mut counts = BTreeMap::new();
+    let counts = Mutex::new(BTreeMap::new());
     let wanted = cluster.client().instances(Some(function)).await.unwrap().len();
-    let began = Instant::now();
-    while counts.len() < wanted {
-        assert!(began.elapsed() < SOON, "only {counts:?} of {wanted} instances answer");
+    let all_answer = || async {
         for n in cluster.numbers() {
             let answer = cluster.invoke(n, cluster.root_key(), function, "").await.unwrap();
             assert_eq!(answer.status, 200, "{answer:?}");
             let count = answer.json().unwrap()["executions"].as_u64().unwrap();
-            counts.insert(answer.instance.unwrap(), count);
+            counts.lock().insert(answer.instance.unwrap(), count);
         }
-    }
-    counts
+        let counts = counts.lock().clone();
+        ensure!(counts.len() >= wanted, "only {counts:?} of {wanted}");
+        Ok(counts)
+    };
+    until("all instances respond", all_answer).await.unwrap()
 }
 
 #[test]
+#[ignore = "left to .ci/full: adds real delays"]
 async fn a_slow_follower_delays_no_writes_and_catches_up() {
     let cluster = Cluster::start(Settings::default().proxied()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -335,7 +361,7 @@ async fn a_slow_follower_delays_no_writes_and_catches_up() {
         "the writes wait for the slow follower: it has applied {applied} of {earlier}"
     );
     slowly(Link::Open);
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
 
     // The same with a process that is stopped repeatedly.
     let leader = cluster.leader().await.unwrap();
@@ -355,14 +381,15 @@ async fn a_slow_follower_delays_no_writes_and_catches_up() {
             let name = format!("/v1/functions/stopped-{turn}-{}?consistency=local", written - 1);
             cluster.get::<muster_api::Function>(lagging, &name).await.map(drop)
         };
-        until("the slow follower has caught up", SOON, catches_up).await.unwrap();
+        until("the slow follower has caught up", catches_up).await.unwrap();
     }
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
 }
 
 #[test]
 async fn a_follower_behind_a_purged_log_gets_a_snapshot() {
     let settings = Settings::default()
+        .patient()
         .set("raft.snapshot_after_entries", 40)
         .set("raft.keep_entries", 5)
         .log("info,openraft=off,openraft::engine=info");
@@ -381,7 +408,7 @@ async fn a_follower_behind_a_purged_log_gets_a_snapshot() {
     let installed = "install_full_snapshot";
     assert!(!cluster.log(absent).contains(installed), "it must not need a snapshot before");
     cluster.restart(absent).await.unwrap();
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
     assert!(cluster.log(absent).contains(installed), "it must need a snapshot, because the log was purged");
     let functions: Vec<muster_api::Function> =
         cluster.get(absent, "/v1/functions?consistency=local").await.unwrap();
@@ -395,12 +422,12 @@ async fn a_follower_behind_a_purged_log_gets_a_snapshot() {
     cluster.restart(absent).await.unwrap();
     cluster.client_at(absent).put_function("last", &functions::command("/nowhere")).await.unwrap();
     cluster.restart(leader).await.unwrap();
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
 }
 
 #[test]
 async fn a_node_without_its_data_is_refused() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
     let client = cluster.client();
     // Node 1 bootstrapped the cluster. Without its data it must not bootstrap another one.
     for wiped in [2, 1] {
@@ -409,7 +436,7 @@ async fn a_node_without_its_data_is_refused() {
         cluster.kill(wiped).unwrap();
         cluster.set_data_aside(wiped).unwrap();
         cluster.begin(wiped).unwrap();
-        let ended = cluster.ended(wiped, SOON).await.unwrap();
+        let ended = cluster.ended(wiped).await.unwrap();
         assert!(!ended.success(), "{ended}");
         let log = cluster.log(wiped);
         assert!(log.contains("was lost or replaced") && log.contains("docs/operations/cluster.md"), "{log}");

@@ -6,10 +6,9 @@ use anyhow::{Context, ensure};
 use muster_api::InvocationState::{self, NotStarted, Started, Unknown};
 use muster_chaos::cluster::InstanceSignal;
 use muster_chaos::load::Load;
-use muster_chaos::wait::{stays, until};
-use muster_chaos::{Cluster, Settings, functions};
+use muster_chaos::{Cluster, Settings, SharedCluster, functions};
+use muster_testing::wait::{DEADLINE, stays, until};
 
-const SOON: Duration = Duration::from_secs(30);
 /// Covers the queue, the start and the execution.
 const TIMEOUT_MS: u64 = 3_000;
 /// For functions that must start to execute a request: on a busy machine, their launch takes a large part of it.
@@ -39,6 +38,7 @@ impl Fault {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn every_failure_is_reported_in_time_and_affects_no_other_function() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -60,7 +60,7 @@ async fn every_failure_is_reported_in_time_and_affects_no_other_function() {
         }
         admin.put_function(fault.mode, &spec).await.unwrap();
     }
-    admin.wait_ready("healthy", SOON).await.unwrap();
+    admin.wait_ready("healthy", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
 
     let entry = cluster.entry(1, cluster.root_key());
@@ -93,12 +93,13 @@ async fn answered(cluster: &Cluster, fault: &Fault, n: u64) {
 /// An incomplete response of a function must not look complete.
 #[test]
 async fn a_truncated_response_does_not_look_complete() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
-    cluster.client().put_function("truncate", &functions::faulty("truncate")).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let truncate = cluster.name("truncate");
+    cluster.client().put_function(truncate, &functions::faulty("truncate")).await.unwrap();
     cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
         // Either an error or a closed connection is correct.
-        match cluster.invoke(n, cluster.root_key(), "truncate", "").await {
+        match cluster.invoke(n, cluster.root_key(), truncate, "").await {
             Err(error) => assert!(error.is_body() || error.is_decode() || error.is_request(), "{error:?}"),
             Ok(answer) => {
                 let reported = matches!(answer.state(), Some(Started | Unknown));
@@ -109,6 +110,7 @@ async fn a_truncated_response_does_not_look_complete() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn failed_launches_back_off_and_show_the_reason() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -129,7 +131,7 @@ async fn failed_launches_back_off_and_show_the_reason() {
         }
         Ok(())
     };
-    until("the functions are seen to be in a crash loop", SOON, failing).await.unwrap();
+    until("the functions are seen to be in a crash loop", failing).await.unwrap();
 
     // The pauses are 0.5, 1, 2, … seconds, regardless of the time until each failure.
     let ever_rarer = || async {
@@ -177,6 +179,7 @@ async fn failed_launches_back_off_and_show_the_reason() {
 /// One instance has no callers, and the callers of the other one get no response. Both hang, which only shows in their
 /// silence.
 #[test]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn hanging_instances_are_replaced() {
     let cluster = Cluster::start(Settings::default().set("agent.probe_every_ms", 200)).await.unwrap();
     let admin = cluster.client();
@@ -185,7 +188,7 @@ async fn hanging_instances_are_replaced() {
     (spec.scaling.min, spec.scaling.max, spec.concurrency, spec.timeout_ms) = (1, 1, 1, 1_000);
     for name in ["idle", "asked", "well"] {
         admin.put_function(name, &spec).await.unwrap();
-        admin.wait_ready(name, SOON).await.unwrap();
+        admin.wait_ready(name, DEADLINE).await.unwrap();
     }
     cluster.await_applied().await.unwrap();
     let before = cluster.running_instances().await.unwrap();
@@ -215,7 +218,7 @@ async fn hanging_instances_are_replaced() {
         }
         Ok(())
     };
-    until("both are replaced", 2 * SOON, replaced).await.unwrap();
+    until("both are replaced", replaced).await.unwrap();
     let served = || async {
         for name in ["idle", "asked"] {
             let answer = cluster.invoke(2, cluster.root_key(), name, "").await?;
@@ -223,12 +226,12 @@ async fn hanging_instances_are_replaced() {
         }
         Ok(())
     };
-    until("both serve", SOON, served).await.unwrap();
+    until("both serve", served).await.unwrap();
     asking.stop().await;
     let left = || async {
         let instances = cluster.running_instances().await?;
         ensure!(instances.len() == 3, "{instances:?}");
         Ok(())
     };
-    until("the old instances have left nothing behind", SOON, left).await.unwrap();
+    until("the old instances have left nothing behind", left).await.unwrap();
 }

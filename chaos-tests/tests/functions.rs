@@ -16,16 +16,14 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use muster_chaos::cluster::programs;
-use muster_chaos::{Cluster, Engine, Settings};
+use muster_chaos::{Access, Cluster, Engine, Settings, SharedCluster};
+use muster_testing::wait::{DEADLINE, holds_blocking};
 use muster_testing::{DOCKER, Need};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
-
-const SOON: Duration = Duration::from_secs(30);
 
 /// Scripts that answer with the letters of the body, and need the interpreter's standard library.
 const PERL: &str = "use JSON::PP; local $/; print encode_json([split //, <STDIN>])";
@@ -56,7 +54,7 @@ fn shell(dir: &Path, line: &str) -> Command {
 }
 
 /// Runs a command line with the root key. The first address is that of a dead node.
-fn run(cluster: &Cluster, dir: &Path, line: &str) -> Output {
+fn run(cluster: &Access, dir: &Path, line: &str) -> Output {
     let mut command = shell(dir, line);
     command.env("MUSTER_URL", format!("http://127.0.0.1:1,{}", cluster.url(1)));
     command.env("MUSTER_KEY", cluster.root_key()).output().unwrap()
@@ -69,60 +67,66 @@ fn done(output: &Output) -> (String, String) {
     (out, errors)
 }
 
-async fn cluster_with(engine: Engine) -> (Cluster, TempDir) {
-    // With Docker, each node makes an image of the host's own runtime, which takes seconds.
-    let nodes = if engine == Engine::Docker { 1 } else { 3 };
-    (Cluster::start(Settings::default().engine(engine).nodes(nodes)).await.unwrap(), TempDir::new().unwrap())
+/// One node, because each makes an image of the host's own runtime, which takes seconds.
+async fn docker_node() -> Cluster {
+    Cluster::start(Settings::default().engine(Engine::Docker).nodes(1)).await.unwrap()
 }
 
-async fn create_deploy_and_invoke(engine: Engine, language: &str) -> (Cluster, TempDir) {
-    let (cluster, dir) = cluster_with(engine).await;
-    let name = format!("hello-{language}");
-    done(&run(&cluster, dir.path(), &format!("muster new {name} --lang {language}")));
-    let (how, _) = done(&run(&cluster, dir.path(), &format!("muster up {name}")));
+async fn create_deploy_and_invoke(cluster: &Access, language: &str) -> TempDir {
+    let dir = TempDir::new().unwrap();
+    let name = cluster.name(&format!("hello-{language}"));
+    done(&run(cluster, dir.path(), &format!("muster new {name} --lang {language}")));
+    let (how, _) = done(&run(cluster, dir.path(), &format!("muster up {name}")));
     // The printed commands can be pasted into a shell.
     let lines: Vec<&str> = how.lines().collect();
     assert_eq!(lines.len(), 2, "{how}");
     for line in lines {
-        assert_eq!(done(&run(&cluster, dir.path(), line)).0, "Hello, Ada!\n", "{line}");
+        assert_eq!(done(&run(cluster, dir.path(), line)).0, "Hello, Ada!\n", "{line}");
     }
-    let (_, again) = done(&run(&cluster, dir.path(), &format!("muster up {name}")));
+    let (_, again) = done(&run(cluster, dir.path(), &format!("muster up {name}")));
     assert!(again.contains("unchanged: version 1"), "{again}");
-    (cluster, dir)
+    dir
 }
 
-async fn deploy_script(engine: Engine, interpreter: &str, script: &str) {
-    let (cluster, dir) = cluster_with(engine).await;
-    let settings = format!("name = 'a'\ncommand = ['{interpreter}', 'letters']\nprotocol = 'stdio'\n");
+async fn deploy_script(cluster: &Access, interpreter: &str, script: &str) {
+    let dir = TempDir::new().unwrap();
+    let name = cluster.name("a");
+    let settings = format!("name = '{name}'\ncommand = ['{interpreter}', 'letters']\nprotocol = 'stdio'\n");
     fs::create_dir(dir.path().join("a")).unwrap();
     fs::write(dir.path().join("a/function.toml"), settings).unwrap();
     fs::write(dir.path().join("a/letters"), script).unwrap();
-    let (letters, _) = done(&run(&cluster, dir.path(), "muster up a >&2; muster invoke a -d Ada"));
+    let (letters, _) =
+        done(&run(cluster, dir.path(), &format!("muster up a >&2; muster invoke {name} -d Ada")));
     assert_eq!(letters, r#"["A","d","a"]"#);
 }
 
-async fn deploy_and_change(engine: Engine) {
-    let (cluster, dir) = create_deploy_and_invoke(engine, "shell").await;
-    fs::write(dir.path().join("hello-shell/handler.sh"), "echo changed\n").unwrap();
-    let (_, changed) = done(&run(&cluster, dir.path(), "muster up hello-shell"));
+async fn deploy_and_change(cluster: &Access) {
+    let name = cluster.name("hello-shell");
+    let dir = create_deploy_and_invoke(cluster, "shell").await;
+    fs::write(dir.path().join(name).join("handler.sh"), "echo changed\n").unwrap();
+    let (_, changed) = done(&run(cluster, dir.path(), &format!("muster up {name}")));
     assert!(changed.contains("version 2"), "{changed}");
-    assert_eq!(done(&run(&cluster, dir.path(), "muster invoke hello-shell")).0, "changed\n");
+    assert_eq!(done(&run(cluster, dir.path(), &format!("muster invoke {name}"))).0, "changed\n");
 }
 
 /// Defines two tests for each language, which need its program: one with processes and one with containers.
 macro_rules! languages {
-    ($($language:ident: $program:literal, $test:ident($($argument:expr),*);)*) => {$(
+    ($($(#[$tier:meta])* $language:ident: $program:literal, $test:ident($($argument:expr),*);)*) => {$(
         mod $language {
             use super::*;
 
             #[test(needs(Need::program($program), Need::program("curl")))]
+            $(#[$tier])*
             async fn runs_as_a_process() {
-                $test(Engine::Process, $($argument),*).await;
+                let cluster = SharedCluster::join().await.unwrap();
+                $test(&cluster, $($argument),*).await;
             }
 
             #[test(needs(DOCKER, Need::program($program), Need::program("curl")))]
+            #[ignore = "left to .ci/full: depends on the speed of Docker"]
             async fn runs_as_a_container() {
-                $test(Engine::Docker, $($argument),*).await;
+                let cluster = docker_node().await;
+                $test(&cluster, $($argument),*).await;
             }
         }
     )*};
@@ -131,7 +135,9 @@ macro_rules! languages {
 languages! {
     python: "python3", create_deploy_and_invoke("python");
     node: "node", create_deploy_and_invoke("node");
+    #[ignore = "left to .ci/full: runs a compiler"]
     rust: "cargo", create_deploy_and_invoke("rust");
+    #[ignore = "left to .ci/full: runs a compiler"]
     go: "go", create_deploy_and_invoke("go");
     sh: "sh", deploy_and_change();
     perl: "perl", deploy_script("perl", PERL);
@@ -139,8 +145,10 @@ languages! {
 }
 
 #[test(needs(DOCKER, Need::program("python3"), Need::program("curl")))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn a_dockerfile_is_built_and_deployed() {
-    let (cluster, dir) = create_deploy_and_invoke(Engine::Docker, "python").await;
+    let cluster = docker_node().await;
+    let dir = create_deploy_and_invoke(&cluster, "python").await;
     // The template's base image is in a public registry, so the image of another function replaces it. A builder may
     // look up the base in its registry; nothing can listen at port 0.
     let line = format!(
@@ -173,7 +181,7 @@ impl LocalRunProcess {
 
     fn wait_for(&self, text: &str) -> String {
         loop {
-            let line = self.1.recv_timeout(SOON);
+            let line = self.1.recv_timeout(DEADLINE);
             let line = line.unwrap_or_else(|_| panic!("`{text}` was not printed"));
             if line.contains(text) {
                 return line;
@@ -214,15 +222,11 @@ fn a_local_run_loads_changes_without_a_failed_request() {
     local.wait_for("a line for the log");
 
     write("a.sh", "sleep 0.1; echo two");
-    let began = Instant::now();
-    loop {
+    holds_blocking(|| {
         let answer = post(&address);
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-        if answer.ends_with("two\n") {
-            break;
-        }
-        assert!(began.elapsed() < SOON, "{answer}");
-    }
+        answer.ends_with("two\n")
+    });
 
     write("function.toml", "name = 'a'\nprotocol = 'stdin'\ncommand = ['sh', 'a.sh']\n");
     let why = local.wait_for("the old code continues");

@@ -8,11 +8,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use muster_chaos::cluster::{InstanceHandle, programs};
 use muster_chaos::load::Load;
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_testing::DOCKER;
+use muster_testing::wait::{DEADLINE, until};
 
-const SOON: Duration = Duration::from_secs(30);
 const PAUSE_AFTER: &str = "agent.pause_idle_after_ms";
 
 /// The state of a process or container.
@@ -40,7 +39,7 @@ async fn paused(cluster: &Cluster) -> InstanceHandle {
         ensure!(["T", "paused"].contains(&state.as_str()), "it is {state}");
         Ok(instances[0].kind.clone())
     };
-    until("the instance is paused", SOON, still).await.unwrap()
+    until("the instance is paused", still).await.unwrap()
 }
 
 async fn serves_everyone(cluster: &Cluster) {
@@ -51,12 +50,13 @@ async fn serves_everyone(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn an_idle_process_is_paused_and_resumed() {
     let cluster = Cluster::start(Settings::default().set(PAUSE_AFTER, 20)).await.unwrap();
     let mut spec = functions::faulty("echo");
     (spec.scaling.min, spec.scaling.max, spec.concurrency) = (1, 1, 4);
     cluster.client().put_function("restful", &spec).await.unwrap();
-    cluster.client().wait_ready("restful", SOON).await.unwrap();
+    cluster.client().wait_ready("restful", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
     let first = paused(&cluster).await;
     serves_everyone(&cluster).await;
@@ -76,7 +76,7 @@ async fn an_idle_process_is_paused_and_resumed() {
         ensure!(resumed >= 50, "{resumed} times");
         Ok(())
     };
-    until("it was resumed many times", SOON, resumed).await.unwrap();
+    until("it was resumed many times", resumed).await.unwrap();
     let calls = calls.stop().await;
     let failed: Vec<_> = calls.iter().filter(|call| call.value != Ok(200)).collect();
     assert!(failed.is_empty(), "{} of {}: {:?}", failed.len(), calls.len(), failed[0]);
@@ -90,10 +90,11 @@ async fn an_idle_process_is_paused_and_resumed() {
         );
         Ok(())
     };
-    until("a paused instance is stopped", SOON, gone).await.unwrap();
+    until("a paused instance is stopped", gone).await.unwrap();
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn a_paused_container_survives_a_restart_of_its_node() {
     let image = programs::image();
     let settings = Settings::default().engine(Engine::Docker).set(PAUSE_AFTER, 200);
@@ -101,7 +102,7 @@ async fn a_paused_container_survives_a_restart_of_its_node() {
     let mut spec = functions::faulty_image(image, "echo");
     (spec.scaling.min, spec.scaling.max) = (1, 1);
     cluster.client().put_function("restful", &spec).await.unwrap();
-    cluster.client().wait_ready("restful", SOON).await.unwrap();
+    cluster.client().wait_ready("restful", DEADLINE).await.unwrap();
     let first = paused(&cluster).await;
     serves_everyone(&cluster).await;
     paused(&cluster).await;

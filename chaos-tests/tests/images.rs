@@ -1,15 +1,12 @@
 //! A function keeps the image with which it was deployed, until it is deployed again.
 
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::ensure;
 use muster_chaos::cluster::programs;
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings};
 use muster_testing::DOCKER;
-
-const SOON: Duration = Duration::from_secs(60);
+use muster_testing::wait::until;
 
 fn docker(words: &[&str]) -> String {
     let output = Command::new("docker").args(words).output().unwrap();
@@ -38,6 +35,7 @@ impl Drop for TemporaryTag {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn a_rebuilt_image_is_used_after_the_next_deployment() {
     let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
@@ -61,7 +59,7 @@ async fn a_rebuilt_image_is_used_after_the_next_deployment() {
             ensure!(found.stdout.trim_ascii() == want.as_bytes(), "{want} does not run: {found:?}");
             Ok(())
         };
-        until("one instance of the wanted image is running", SOON, running).await.unwrap();
+        until("one instance of the wanted image is running", running).await.unwrap();
     };
 
     let first = tag.build(image, "BUILD=1");
@@ -76,7 +74,7 @@ async fn a_rebuilt_image_is_used_after_the_next_deployment() {
         ensure!(!instances().is_empty(), "no new instance has started");
         Ok(())
     };
-    until("another instance runs", SOON, replaced).await.unwrap();
+    until("another instance runs", replaced).await.unwrap();
     runs(&first).await;
     assert_eq!(client.put_function("f", &spec).await.unwrap().1.version, 2);
     runs(&second).await;

@@ -46,6 +46,7 @@ async fn binaries_that_sandboxes_cannot_run_are_named() {
 }
 
 #[test(slow, needs(Need::program("dpkg-deb")))]
+#[ignore = "left to .ci/full: runs slow external tools"]
 async fn the_debian_package() {
     let mut user = User::new().await;
     let script = programs::repository().join("deploy/debian/build.sh");

@@ -6,27 +6,26 @@ use anyhow::{Context, ensure};
 use http::Method;
 use muster_api::{Action, InvocationState};
 use muster_chaos::cluster::{NodeHttpResponse, send};
-use muster_chaos::wait::until;
-use muster_chaos::{Cluster, Settings, functions};
+use muster_chaos::{Cluster, Settings, SharedCluster, functions};
+use muster_testing::wait::{DEADLINE, until_within};
 use serde_json::json;
-
-const SOON: Duration = Duration::from_secs(20);
 
 #[test]
 async fn every_node_checks_permissions_and_reports_the_instance() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [account, alpha, beta] = cluster.names(["alice", "alpha", "beta"]);
     let admin = cluster.client();
-    for name in ["alpha", "beta"] {
-        admin.put_function(name, &functions::example(name)).await.unwrap();
+    for (name, example) in [(alpha, "alpha"), (beta, "beta")] {
+        admin.put_function(name, &functions::example(example)).await.unwrap();
     }
-    let alice = cluster.key_for("alice").await.unwrap();
-    admin.put_grant("alice", "alpha", &[Action::Invoke]).await.unwrap();
-    let lost = admin.create_key("alice", &Default::default()).await.unwrap();
+    let alice = cluster.key_for(account).await.unwrap();
+    admin.put_grant(account, alpha, &[Action::Invoke]).await.unwrap();
+    let lost = admin.create_key(account, &Default::default()).await.unwrap();
     cluster.await_applied().await.unwrap();
 
     let body = r#"{"args":{"prompt":"hello"}}"#;
     for n in cluster.numbers() {
-        let answer = cluster.invoke(n, &alice, "alpha", body).await.unwrap();
+        let answer = cluster.invoke(n, &alice, alpha, body).await.unwrap();
         // All nodes know the instance before they are used.
         cluster.await_applied().await.unwrap();
         assert_eq!(answer.status, 200, "{answer:?}");
@@ -37,29 +36,29 @@ async fn every_node_checks_permissions_and_reports_the_instance() {
             "only the first request may wait for a start: {answer:?}"
         );
         assert_eq!(answer.invocation_id.as_deref().map(str::len), Some(32));
-        let instances = cluster.instances_ever("alpha").await.unwrap();
+        let instances = cluster.instances_ever(alpha).await.unwrap();
         let ran_on = instances.iter().find(|i| Some(&i.id) == answer.instance.as_ref()).unwrap();
         assert_eq!(answer.node, Some(ran_on.node));
     }
 
     // A key that is accepted everywhere until it is revoked.
     for n in cluster.numbers() {
-        assert_eq!(cluster.invoke(n, &lost.key, "alpha", body).await.unwrap().status, 200);
+        assert_eq!(cluster.invoke(n, &lost.key, alpha, body).await.unwrap().status, 200);
     }
-    admin.revoke_key("alice", &lost.id).await.unwrap();
+    admin.revoke_key(account, &lost.id).await.unwrap();
     cluster.await_applied().await.unwrap();
     let unknown = format!("mk_{}_{}", "0".repeat(16), "a".repeat(52));
     for n in cluster.numbers() {
         let cases = [
-            ("another's function", Some(alice.as_str()), "beta", 403),
+            ("another's function", Some(alice.as_str()), beta, 403),
             ("no such function", Some(alice.as_str()), "gamma", 404),
             ("no such function, by its path", Some(alice.as_str()), "gamma/delta?x=1", 404),
-            ("no key", None, "alpha", 401),
+            ("no key", None, alpha, 401),
             ("no key, no function", None, "gamma", 401),
-            ("not a key", Some("hunter2"), "alpha", 401),
-            ("half a key", Some("mk_"), "alpha", 401),
-            ("an unknown key", Some(unknown.as_str()), "alpha", 401),
-            ("a revoked key", Some(lost.key.as_str()), "alpha", 401),
+            ("not a key", Some("hunter2"), alpha, 401),
+            ("half a key", Some("mk_"), alpha, 401),
+            ("an unknown key", Some(unknown.as_str()), alpha, 401),
+            ("a revoked key", Some(lost.key.as_str()), alpha, 401),
         ];
         for (what, key, function, status) in cases {
             let path = format!("/function/{function}");
@@ -74,8 +73,9 @@ async fn every_node_checks_permissions_and_reports_the_instance() {
 
 #[test]
 async fn requests_and_responses_are_passed_on_unchanged() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
-    cluster.client().put_function("echo", &functions::faulty("echo")).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let echo = cluster.name("echo");
+    cluster.client().put_function(echo, &functions::faulty("echo")).await.unwrap();
     cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
         for (method, body) in [
@@ -85,7 +85,7 @@ async fn requests_and_responses_are_passed_on_unchanged() {
             (Method::DELETE, ""),
             (Method::PATCH, "y"),
         ] {
-            let path = "/function/echo/a%20b//c?status=418&q=%26";
+            let path = &format!("/function/{echo}/a%20b//c?status=418&q=%26");
             let request = cluster
                 .request(n, method.clone(), path, Some(cluster.root_key()))
                 .header("x-mine", "one")
@@ -111,6 +111,7 @@ async fn requests_and_responses_are_passed_on_unchanged() {
 
 /// SIGTERM to the node that executes requests, one of which arrived through another node. Both are answered.
 #[test]
+#[ignore = "left to .ci/full: races with a request of fixed duration"]
 async fn a_terminated_node_finishes_running_requests() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -118,7 +119,7 @@ async fn a_terminated_node_finishes_running_requests() {
     spec.scaling.max = 1;
     spec.concurrency = 4;
     cluster.client().put_function("slow", &spec).await.unwrap();
-    cluster.client().wait_ready("slow", SOON).await.unwrap();
+    cluster.client().wait_ready("slow", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
     let warm = cluster.invoke(1, cluster.root_key(), "slow", "").await.unwrap();
     let host = warm.node.unwrap();
@@ -133,7 +134,7 @@ async fn a_terminated_node_finishes_running_requests() {
             ensure!(in_flight == Some(2), "in flight: {in_flight:?}");
             Ok(())
         };
-        until("both requests run", Duration::from_millis(4500), busy).await.unwrap();
+        until_within("both requests run", Duration::from_millis(4500), busy).await.unwrap();
         cluster.terminate(host).unwrap();
     };
     let (there, through_another, ()) = tokio::join!(call(host), call(elsewhere), terminated);
@@ -142,7 +143,7 @@ async fn a_terminated_node_finishes_running_requests() {
             answer.unwrap_or_else(|error| panic!("the request that entered {entered}: {error:?}"));
         assert_eq!((answer.status, answer.node), (200, Some(host)), "entered {entered}: {answer:?}");
     }
-    let status = cluster.ended(host, SOON).await.unwrap();
+    let status = cluster.ended(host).await.unwrap();
     assert!(status.success(), "{status}");
 
     // The other nodes continue with an instance of their own.

@@ -1,5 +1,6 @@
 //! No job is cut short, harmed by another one, or run out of turn.
 
+use std::ops::Deref;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -7,30 +8,32 @@ use http::Method;
 use muster_api::{CallState, FunctionSpec, InvocationStatus, Retry, Schedule, UsageDurability};
 use muster_chaos::chaos::job_log::{JobLog, JobRun};
 use muster_chaos::cluster::send;
-use muster_chaos::wait::until;
-use muster_chaos::{Cluster, Settings, functions};
+use muster_chaos::{Access, Cluster, Settings, SharedCluster, functions};
 use muster_client::{List, UsageQuery};
+use muster_testing::wait::{DEADLINE, until};
 use serde_json::json;
 use tempfile::TempDir;
 
-const SOON: Duration = Duration::from_secs(90);
 const KEY: [(&str, &str); 1] = [("ordering-key", "k")];
 
-struct Site {
-    cluster: Cluster,
+struct Site<C = Cluster> {
+    cluster: C,
     log: JobLog,
     _dir: TempDir,
 }
 
 impl Site {
     async fn start(settings: Settings) -> Self {
-        let (cluster, dir) = (Cluster::start(settings).await.unwrap(), tempfile::tempdir().unwrap());
-        let is_newest = || async {
-            let view = cluster.client().cluster().await?;
-            ensure!(view.version > 1 && view.next_version.is_none(), "{view:?}");
-            Ok(())
-        };
-        until("the cluster has its newest version", SOON, is_newest).await.unwrap();
+        let cluster = Cluster::start(settings).await.unwrap();
+        cluster.await_newest_version().await.unwrap();
+        Site::on(cluster)
+    }
+}
+
+/// The methods apply [`Access::name`] to the names of functions.
+impl<C: Deref<Target = Access>> Site<C> {
+    fn on(cluster: C) -> Self {
+        let dir = tempfile::tempdir().unwrap();
         Site { cluster, log: JobLog::in_folder(dir.path()).unwrap(), _dir: dir }
     }
 
@@ -38,14 +41,14 @@ impl Site {
         let mut spec = self.log.reporting(functions::faulty("job"));
         (spec.concurrency, spec.retry) = (8, Retry { attempts: 2, min_wait_ms: 50, max_wait_ms: 100 });
         change(&mut spec);
-        self.cluster.client().put_function(name, &spec).await.unwrap();
+        self.cluster.client().put_function(self.cluster.name(name), &spec).await.unwrap();
         self.cluster.await_applied().await.unwrap();
         spec
     }
 
     /// The status, and the invocation's id or the problem.
     async fn offer(&self, node: u64, target: &str, headers: &[(&str, &str)]) -> (u16, String) {
-        let path = format!("/async-function/{target}");
+        let path = format!("/async-function/{}", self.cluster.name(target));
         let request = self.cluster.request(node, Method::POST, &path, Some(self.cluster.root_key()));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let response = send(request).await.unwrap();
@@ -60,7 +63,7 @@ impl Site {
 
     async fn begun(&self, job: u64) {
         let run = || async { self.log.runs_of(job).pop().context("it has no run") };
-        until(&format!("job {job} has begun"), SOON, run).await.unwrap();
+        until(&format!("job {job} has begun"), run).await.unwrap();
     }
 
     async fn ends(&self, id: &str, state: CallState) -> InvocationStatus {
@@ -69,7 +72,7 @@ impl Site {
             ensure!(found.ended_at.is_some(), "{found:?}");
             Ok(found)
         };
-        let ended = until("the invocation has ended", SOON, ended).await.unwrap();
+        let ended = until("the invocation has ended", ended).await.unwrap();
         assert_eq!(ended.state, state, "{ended:?}");
         ended
     }
@@ -83,6 +86,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "left to .ci/full: races with a request of fixed duration"]
 async fn a_job_outlasts_a_deployment_and_a_drain() {
     let site = Site::start(Settings::shipped().set("agent.drain_grace_ms", 100)).await;
     let (client, spec) = (site.cluster.client(), site.deploy("f", |_| {}).await);
@@ -99,6 +103,7 @@ async fn a_job_outlasts_a_deployment_and_a_drain() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: races with a request of fixed duration"]
 async fn the_time_limit_begins_when_the_function_gets_the_request() {
     let site = Site::start(Settings::shipped().nodes(1)).await;
     site.deploy("f", |spec| {
@@ -111,6 +116,7 @@ async fn the_time_limit_begins_when_the_function_gets_the_request() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: races with a request of fixed duration"]
 async fn a_job_that_crashes_its_instance_harms_no_other() {
     let site = Site::start(Settings::shipped()).await;
     site.deploy("f", |spec| spec.scaling.max = 1).await;
@@ -127,6 +133,7 @@ async fn a_job_that_crashes_its_instance_harms_no_other() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: races with a request of fixed duration"]
 async fn the_next_job_waits_for_one_that_timed_out_or_was_cancelled() {
     let site = Site::start(Settings::shipped()).await;
     let client = site.cluster.client();
@@ -151,11 +158,12 @@ async fn the_next_job_waits_for_one_that_timed_out_or_was_cancelled() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn order_holds_when_the_worker_or_the_host_is_killed() {
     let site = Site::start(Settings::shipped()).await;
     site.deploy("f", |spec| (spec.scaling.min, spec.scaling.max, spec.retry.attempts) = (1, 1, 9)).await;
     for (job, kills_host) in [(1, false), (3, true)] {
-        site.cluster.client().wait_ready("f", SOON).await.unwrap();
+        site.cluster.client().wait_ready("f", DEADLINE).await.unwrap();
         let host = site.cluster.client().instances(Some("f")).await.unwrap()[0].node;
         let worker = site.cluster.others(host)[0];
         site.offer(worker, &format!("f?job={job}&work_ms=7000"), &KEY).await;
@@ -171,7 +179,7 @@ async fn order_holds_when_the_worker_or_the_host_is_killed() {
 
 #[test]
 async fn a_job_begins_after_its_delay_or_at_its_time() {
-    let site = Site::start(Settings::shipped().nodes(1)).await;
+    let site = Site::on(SharedCluster::join().await.unwrap());
     site.deploy("f", |_| {}).await;
     let (sent_us, at) = (site.log.now_us(), jiff::Timestamp::now() + Duration::from_millis(2_100));
     for (job, header) in [(1, ("muster-delay", "2s")), (2, ("muster-not-before", &at.to_string()))] {
@@ -191,29 +199,31 @@ async fn a_job_begins_after_its_delay_or_at_its_time() {
         let (status, problem) = site.offer(1, "f", bad).await;
         assert!(status == 400 && problem.to_lowercase().contains(bad[0].0), "{status} {problem}");
     }
-    let waiting = site.cluster.request(1, Method::POST, "/function/f", Some(site.cluster.root_key()));
+    let path = format!("/function/{}", site.cluster.name("f"));
+    let waiting = site.cluster.request(1, Method::POST, &path, Some(site.cluster.root_key()));
     assert_eq!(send(waiting.header("muster-delay", "1h")).await.unwrap().status, 400);
 }
 
 #[test]
 async fn what_can_never_run_is_not_redriven() {
-    let site = Site::start(Settings::shipped().nodes(1)).await;
+    let site = Site::on(SharedCluster::join().await.unwrap());
     site.deploy("f", |_| {}).await;
     let (client, id) = (site.cluster.client(), site.send("f?job=none", &[]).await);
     site.ends(&id, CallState::Dead).await;
-    client.delete_function("f", true).await.unwrap();
+    client.delete_function(site.cluster.name("f"), true).await.unwrap();
     let refused = client.redrive(&id).await.unwrap_err();
     assert!(refused.status() == Some(409) && refused.to_string().contains("was deleted"), "{refused}");
 }
 
 #[test]
 async fn usage_is_committed_with_the_result() {
-    let site = Site::start(Settings::shipped()).await;
+    let site = Site::on(SharedCluster::join().await.unwrap());
     site.deploy("f", |spec| spec.usage_durability = UsageDurability::Interval).await;
     let client = site.cluster.client();
+    let query = UsageQuery { function: Some(site.cluster.name("f").into()), ..UsageQuery::default() };
     for count in 1..=10 {
         site.ends(&site.send(&format!("f?job={count}"), &[]).await, CallState::Succeeded).await;
-        let usage = client.usage(&UsageQuery::default()).await.unwrap();
+        let usage = client.usage(&query).await.unwrap();
         assert_eq!(usage.iter().map(|row| row.invocations).sum::<u64>(), count);
     }
 }
@@ -224,34 +234,39 @@ fn schedule(name: &str, cron: &str) -> Schedule {
 
 #[test]
 async fn schedules_take_the_usual_spellings_and_are_listed_together() {
-    let site = Site::start(Settings::shipped().nodes(1)).await;
+    let site = Site::on(SharedCluster::join().await.unwrap());
     let spellings = ["0/15 * * * *", "0 9 * * FRI-MON", "@every 5m", "CRON_TZ=Asia/Tokyo 0 9 * * *"];
     for (number, cron) in spellings.into_iter().enumerate() {
         site.deploy(&format!("f{number}"), |spec| spec.schedules = vec![schedule("s", cron)]).await;
     }
     let client = site.cluster.client();
-    let all = client.page(&List::schedules(None), None, None).await.unwrap().items;
+    let mut all = client.page(&List::schedules(None), None, None).await.unwrap().items;
+    all.retain(|one| site.cluster.owns(one.function.as_ref().unwrap()));
     assert_eq!(all.iter().map(|one| one.cron.as_str()).collect::<Vec<_>>(), spellings);
-    assert!(all[3].function.as_deref() == Some("f3") && all[3].next[0].contains("T00:00:00"), "{all:?}");
-    let alice = site.cluster.client_for("alice").await.unwrap();
+    assert!(
+        all[3].function.as_deref() == Some(site.cluster.name("f3")) && all[3].next[0].contains("T00:00:00"),
+        "{all:?}"
+    );
+    let alice = site.cluster.client_for(site.cluster.name("alice")).await.unwrap();
     assert_eq!(alice.page(&List::schedules(None), None, None).await.unwrap().items, []);
     let spec = FunctionSpec { schedules: vec![schedule("s", "*/90 * * * *")], ..functions::faulty("echo") };
-    let refused = client.put_function("g", &spec).await.unwrap_err().to_string();
+    let refused = client.put_function(site.cluster.name("g"), &spec).await.unwrap_err().to_string();
     assert!(refused.contains("@every"), "{refused}");
 }
 
 #[test]
 async fn a_manual_run_waits_for_the_previous_one() {
-    let site = Site::start(Settings::shipped().nodes(1)).await;
+    let cluster = SharedCluster::join().await.unwrap();
+    let function = cluster.name("f");
     let mut spec = FunctionSpec {
         concurrency: 8,
         schedules: vec![schedule("s", "@yearly")],
         ..functions::faulty("echo")
     };
     spec.env.insert("WORK_MS".into(), "60000".into());
-    let client = site.cluster.client();
-    client.put_function("f", &spec).await.unwrap();
-    let first = client.run_schedule("f", "s").await.unwrap();
-    let second = client.run_schedule("f", "s").await.unwrap();
+    let client = cluster.client();
+    client.put_function(function, &spec).await.unwrap();
+    let first = client.run_schedule(function, "s").await.unwrap();
+    let second = client.run_schedule(function, "s").await.unwrap();
     assert_eq!((first.state, second.state), (CallState::Running, CallState::Queued));
 }

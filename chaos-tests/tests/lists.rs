@@ -29,7 +29,7 @@ async fn check<T: Serialize, K: PartialEq + Debug>(client: &Client, list: List<T
 
 #[test]
 async fn pages_add_up_to_the_whole_list() {
-    let cluster = Cluster::start(Settings::shipped()).await.unwrap();
+    let cluster = Cluster::start(Settings::shipped().patient()).await.unwrap();
     let client = cluster.client();
     let schedules = serde_json::from_value(json!([{ "name": "s", "cron": "@yearly" }])).unwrap();
     let spec = FunctionSpec { schedules, ..functions::faulty("echo") };

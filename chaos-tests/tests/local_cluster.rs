@@ -6,15 +6,15 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
+use anyhow::{Context, ensure};
 use muster_chaos::cluster::{ClusterPermit, processes_of, programs};
 use muster_local::docker;
+use muster_testing::wait::{DEADLINE, until_blocking};
 use muster_testing::{DOCKER, Need};
 
 use crate::functions::guides::{LOCAL_CLUSTER, sh_blocks};
 
-const SOON: Duration = Duration::from_secs(30);
 /// How many port ranges are tried.
 const BASES_MAX: u16 = 90;
 
@@ -57,15 +57,12 @@ impl ScriptCluster {
 
     /// Waits until `status` succeeds. On a busy machine a node may lose its quorum for a moment.
     fn wait_until_healthy(&self) {
-        let began = Instant::now();
-        loop {
+        let is_healthy = || {
             let ran = self.try_run("status");
-            if ran.status.success() {
-                return;
-            }
-            let stderr_text = String::from_utf8_lossy(&ran.stdout);
-            assert!(began.elapsed() < SOON, "{stderr_text}\n{}", self.logs());
-        }
+            ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stdout));
+            Ok(())
+        };
+        until_blocking("the cluster is healthy", is_healthy).with_context(|| self.logs()).unwrap();
     }
 
     /// Runs a command of the script, which must succeed, and returns its output.
@@ -85,19 +82,17 @@ impl ScriptCluster {
         let (port, here) = ("127.0.0.1:8082", format!("127.0.0.1:{}", self.base + node));
         assert!(line.contains(port) && line.contains(".local-cluster/"), "{line}");
         let line = line.replace(port, &here).replace(".local-cluster/", &format!("{}/", self.dir.display()));
-        let ran = self
-            .command("bash")
-            .arg("-c")
-            .arg(format!("{line} --silent --fail --retry 10 --retry-delay 1"))
-            .output()
-            .unwrap();
+        let retry = retry_options();
+        let ran =
+            self.command("bash").arg("-c").arg(format!("{line} --silent --fail {retry}")).output().unwrap();
         let answer = String::from_utf8_lossy(&ran.stdout);
         assert!(answer.contains("alpha says: what now?"), "{line}: {ran:?}\n{}", self.logs());
     }
 
     fn status_of(&self, node: u16, account: &str, function: &str) -> String {
+        let retry = retry_options();
         let ask = format!(
-            "curl --silent --retry 10 --retry-delay 1 --output /dev/null --write-out '%{{http_code}}' -d '{{}}' \
+            "curl --silent {retry} --output /dev/null --write-out '%{{http_code}}' -d '{{}}' \
              -H \"Authorization: Bearer $(cat {}/{account}.key)\" http://127.0.0.1:{}/function/{function}",
             self.dir.display(),
             self.base + node
@@ -128,6 +123,11 @@ impl Drop for ScriptCluster {
     fn drop(&mut self) {
         let _best_effort = self.try_run("wipe");
     }
+}
+
+/// Makes curl repeat a request while the cluster is unavailable.
+fn retry_options() -> String {
+    format!("--retry {} --retry-delay 1", DEADLINE.as_secs())
 }
 
 fn free(port: u16) -> bool {
@@ -192,6 +192,7 @@ async fn all_commands_with_processes() {
 }
 
 #[test(slow, needs(DOCKER, Need::program("curl")))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn all_commands_with_containers() {
     let local = ScriptCluster::new().await;
     use_all_commands(&local, "docker");
@@ -205,6 +206,7 @@ async fn all_commands_with_containers() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn the_guide_works_when_pasted() {
     let mut local = ScriptCluster::new().await;
     let home = local.dir.parent().unwrap().to_owned();

@@ -1,16 +1,12 @@
 //! Logs of instances, read through other nodes: past and new lines, of ended instances, and while a node is down.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use muster_api::{Action, LogLine};
-use muster_chaos::wait::until;
-use muster_chaos::{Cluster, Settings, functions};
+use muster_chaos::{Access, Cluster, Settings, SharedCluster, functions};
 use muster_client::{Client, LogQuery, Logs};
-use tokio::time::timeout;
-
-const SOON: Duration = Duration::from_secs(30);
+use muster_testing::wait::{DEADLINE, done, until};
 
 /// All lines, as returned by one node.
 async fn all(client: &Client, function: &str, query: LogQuery) -> anyhow::Result<Vec<LogLine>> {
@@ -25,14 +21,14 @@ async fn all(client: &Client, function: &str, query: LogQuery) -> anyhow::Result
 /// The next line of an instance, without the message at its start.
 async fn next(logs: &mut Logs) -> LogLine {
     loop {
-        let line = timeout(SOON, logs.next()).await.expect("a line in time").unwrap().expect("more lines");
+        let line = done(logs.next()).await.unwrap().expect("more lines");
         if line.stream != "muster" && !line.text.starts_with("listening on") {
             return line;
         }
     }
 }
 
-async fn print(cluster: &Cluster, n: u64, function: &str, text: &str) -> String {
+async fn print(cluster: &Access, n: u64, function: &str, text: &str) -> String {
     let target = format!("{function}?print={text}");
     let answer = cluster.invoke(n, cluster.root_key(), &target, "").await.unwrap();
     assert_eq!(answer.status, 200, "{answer:?}");
@@ -53,31 +49,32 @@ async fn readers(cluster: &Cluster) -> anyhow::Result<u64> {
 
 #[test]
 async fn any_node_returns_the_lines_of_all_instances_to_authorized_accounts() {
-    // So that a node that is late for a moment on a busy machine is not skipped.
-    let cluster = Cluster::start(Settings::default().set("controller.down_after_ms", 6_000)).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [writer, other] = cluster.names(["writer", "other"]);
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
     // One instance on each node.
     spec.scaling.min = 3;
-    admin.put_function("writer", &spec).await.unwrap();
-    admin.put_function("other", &functions::faulty("echo")).await.unwrap();
-    admin.wait_ready("writer", SOON).await.unwrap();
-    let (invoker, manager) =
-        (cluster.client_for("invoker").await.unwrap(), cluster.client_for("manager").await.unwrap());
-    admin.put_grant("invoker", "writer", &[Action::Invoke]).await.unwrap();
-    admin.put_grant("manager", "writer", &[Action::Manage]).await.unwrap();
+    admin.put_function(writer, &spec).await.unwrap();
+    admin.put_function(other, &functions::faulty("echo")).await.unwrap();
+    admin.wait_ready(writer, DEADLINE).await.unwrap();
+    let (invoker, manager) = (
+        cluster.client_for(cluster.name("invoker")).await.unwrap(),
+        cluster.client_for(cluster.name("manager")).await.unwrap(),
+    );
+    admin.put_grant(cluster.name("invoker"), writer, &[Action::Invoke]).await.unwrap();
+    admin.put_grant(cluster.name("manager"), writer, &[Action::Manage]).await.unwrap();
     cluster.await_applied().await.unwrap();
-    let hosts: BTreeSet<u64> =
-        admin.instances(Some("writer")).await.unwrap().iter().map(|i| i.node).collect();
+    let hosts: BTreeSet<u64> = admin.instances(Some(writer)).await.unwrap().iter().map(|i| i.node).collect();
     assert_eq!(hosts.len(), 3, "{hosts:?}");
 
     let mut wrote = BTreeSet::new();
     for (number, node) in [1, 2, 3].into_iter().enumerate() {
-        wrote.insert(print(&cluster, node, "writer", &format!("line{number}")).await);
+        wrote.insert(print(&cluster, node, writer, &format!("line{number}")).await);
     }
     for node in cluster.numbers() {
         let described = || async {
-            let lines = all(&cluster.client_at(node), "writer", LogQuery::default()).await?;
+            let lines = all(&cluster.client_at(node), writer, LogQuery::default()).await?;
             for number in 0..3 {
                 for stream in ["stdout", "stderr"] {
                     let text = format!("line{number} on {stream}");
@@ -91,35 +88,35 @@ async fn any_node_returns_the_lines_of_all_instances_to_authorized_accounts() {
             ensure!(lines.is_sorted_by(|one, two| one.time <= two.time), "{lines:?}");
             Ok(lines)
         };
-        let lines = until("the node returns all lines", SOON, described).await.unwrap();
+        let lines = until("the node returns all lines", described).await.unwrap();
 
         let one = lines.iter().find(|line| line.text == "line1 on stdout").unwrap();
         let of_one =
             LogQuery { instance: one.instance.clone(), since: Some(one.time.clone()), follow: false };
-        let some = all(&cluster.client_at(node), "writer", of_one).await.unwrap();
+        let some = all(&cluster.client_at(node), writer, of_one).await.unwrap();
         assert!(some.iter().all(|line| line.instance == one.instance), "{some:?}");
         assert!(stderr_text(&some, "line1 on stdout") || stderr_text(&some, "line1 on stderr"), "{some:?}");
     }
 
-    assert!(stderr_text(&all(&manager, "writer", LogQuery::default()).await.unwrap(), "line0 on stdout"));
-    for (client, function, status) in
-        [(&invoker, "writer", 403), (&manager, "other", 403), (&admin, "none", 404)]
+    assert!(stderr_text(&all(&manager, writer, LogQuery::default()).await.unwrap(), "line0 on stdout"));
+    for (client, function, status) in [(&invoker, writer, 403), (&manager, other, 403), (&admin, "none", 404)]
     {
         let refused = client.logs(function, &LogQuery::default()).await.unwrap_err();
         assert_eq!(refused.status(), Some(status), "{function}: {refused}");
     }
     let bad = LogQuery { instance: Some("i-1".into()), ..LogQuery::default() };
-    assert_eq!(admin.logs("writer", &bad).await.unwrap_err().status(), Some(400));
+    assert_eq!(admin.logs(writer, &bad).await.unwrap_err().status(), Some(400));
 
     // The new owner of a reused name cannot read the old function's lines.
-    admin.delete_function("writer", true).await.unwrap();
-    admin.put_function("writer", &functions::faulty("echo")).await.unwrap();
+    admin.delete_function(writer, true).await.unwrap();
+    admin.put_function(writer, &functions::faulty("echo")).await.unwrap();
     cluster.await_applied().await.unwrap();
-    let lines = all(&cluster.client_at(2), "writer", LogQuery::default()).await.unwrap();
+    let lines = all(&cluster.client_at(2), writer, LogQuery::default()).await.unwrap();
     assert!(!lines.iter().any(|line| line.text.starts_with("line")), "{lines:?}");
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn followed_logs_include_new_instances_and_report_missing_nodes() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -142,7 +139,7 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
             ensure!(left.is_empty(), "{left:?}");
             Ok(())
         };
-        until("it is scaled to zero", SOON, gone).await.unwrap();
+        until("it is scaled to zero", gone).await.unwrap();
     }
     assert_eq!(instances.len(), 2, "{instances:?}");
     // Both instances have ended, but their lines are kept.
@@ -157,7 +154,7 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
         ensure!(left == 0, "{left} readers");
         Ok(())
     };
-    until("the closed connection is noticed", SOON, left).await.unwrap();
+    until("the closed connection is noticed", left).await.unwrap();
 
     let ended = admin.instances(Some("brief")).await.unwrap();
     assert!(ended.is_empty());
@@ -176,7 +173,7 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
         ensure!(remark.node == host && remark.instance.is_none(), "{remark:?}");
         Ok(())
     };
-    until("the missing node is reported", SOON, named).await.unwrap();
+    until("the missing node is reported", named).await.unwrap();
     let remark = async {
         loop {
             let line = follower.next().await.unwrap().expect("the stream continues");
@@ -185,7 +182,7 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
             }
         }
     };
-    assert_eq!(timeout(SOON, remark).await.unwrap().node, host);
+    assert_eq!(done(remark).await.node, host);
     // The stream continues with lines of the other nodes, and of this one after its restart.
     cluster.restart(host).await.unwrap();
     print(&cluster, asked, "brief", "third").await;
@@ -195,7 +192,7 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
 
 #[test]
 async fn followed_logs_end_after_a_revocation_and_at_shutdown() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
     let admin = cluster.client();
     admin.put_function("writer", &functions::faulty("echo")).await.unwrap();
     let manager = cluster.client_for("manager").await.unwrap();
@@ -205,16 +202,14 @@ async fn followed_logs_end_after_a_revocation_and_at_shutdown() {
     let mut theirs = manager.logs("writer", &following).await.unwrap();
     let mut ours = cluster.client_at(2).logs("writer", &following).await.unwrap();
     admin.delete_grant("manager", "writer").await.unwrap();
-    assert_eq!(timeout(SOON, theirs.next()).await.expect("the stream ends in time").unwrap(), None);
+    assert_eq!(done(theirs.next()).await.unwrap(), None);
 
     cluster.terminate(2).unwrap();
-    cluster.ended(2, SOON).await.unwrap();
+    cluster.ended(2).await.unwrap();
     let log = cluster.log(2);
     assert!(
         !log.contains("aborting connections that outlast the grace"),
         "the shutdown waited for the reader: {log}"
     );
-    assert!(
-        timeout(SOON, ours.next()).await.expect("the stream ends in time").is_ok_and(|line| line.is_none())
-    );
+    assert!(done(ours.next()).await.is_ok_and(|line| line.is_none()));
 }

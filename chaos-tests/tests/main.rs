@@ -12,6 +12,7 @@ mod clock;
 mod defaults;
 mod deploy;
 mod drill;
+mod error_codes;
 mod failover;
 mod faults;
 mod function_calls;
@@ -49,5 +50,5 @@ mod versions;
 mod without_quorum;
 
 fn main() -> std::process::ExitCode {
-    muster_testing::run("tests")
+    muster_chaos::cluster::keeper::run_if_requested().unwrap_or_else(|| muster_testing::run("tests"))
 }

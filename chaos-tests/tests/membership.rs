@@ -7,14 +7,11 @@ use anyhow::ensure;
 use muster_api::{CreateToken, Retry};
 use muster_chaos::cluster::programs;
 use muster_chaos::load::{Load, Outcome};
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_client::{Client, Request};
 use muster_testing::DOCKER;
+use muster_testing::wait::{DEADLINE, until};
 
-const SOON: Duration = Duration::from_secs(30);
-/// Longer, because Docker may be busy with other tests.
-const ENGINE_SOON: Duration = Duration::from_secs(90);
 const FUNCTION: &str = "steady";
 
 /// Writes and invocations through some nodes. The client skips nodes that are down.
@@ -29,7 +26,7 @@ impl BackgroundLoad {
         (spec.scaling.min, spec.scaling.max, spec.concurrency) = (2, 6, 4);
         let client = cluster.client_of(nodes, cluster.root_key());
         client.put_function(FUNCTION, &spec).await.unwrap();
-        client.wait_ready(FUNCTION, SOON).await.unwrap();
+        client.wait_ready(FUNCTION, DEADLINE).await.unwrap();
         let writer = client.clone();
         let writes = Load::start(2, Duration::from_millis(5), move |worker, turn| {
             let client = writer.clone();
@@ -88,6 +85,7 @@ fn gap(writes: &[Outcome<(String, Result<(), String>)>], from: Instant, to: Inst
 }
 
 #[test]
+#[ignore = "left to .ci/full: restarts nodes under load"]
 async fn nodes_join_and_are_removed_under_load() {
     let mut cluster = Cluster::start(Settings::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -103,15 +101,15 @@ async fn nodes_join_and_are_removed_under_load() {
 
     for removed in [follower, leader] {
         cluster.remove(removed, false).await.unwrap();
-        let ended = cluster.ended(removed, SOON).await.unwrap();
+        let ended = cluster.ended(removed).await.unwrap();
         let log = cluster.log(removed);
         assert!(ended.success() && log.contains("this node was removed from the cluster"), "{ended}: {log}");
         // Its id can never be used again.
         cluster.begin(removed).unwrap();
-        let ended = cluster.ended(removed, SOON).await.unwrap();
+        let ended = cluster.ended(removed).await.unwrap();
         let log = cluster.log(removed);
         assert_eq!(log.matches("this node was removed from the cluster").count(), 2, "{ended}: {log}");
-        cluster.retire(removed, SOON).await.unwrap();
+        cluster.retire(removed).await.unwrap();
     }
     let mut left = vec![stays, fourth, fifth];
     left.sort_unstable();
@@ -120,7 +118,7 @@ async fn nodes_join_and_are_removed_under_load() {
     let sixth = cluster.join().await.unwrap();
     assert_eq!(sixth, 6, "ids of removed nodes must not be reused");
     cluster.await_ready(sixth).await.unwrap();
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
 }
 
 /// The number of all containers of a node.
@@ -134,6 +132,7 @@ async fn containers_of(cluster: &Cluster, n: u64) -> usize {
 
 /// The node was removed as dead, but is only paused, or is started again. Nothing else knows its instances.
 #[test(slow, needs(DOCKER))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn a_node_that_was_given_up_leaves_no_containers() {
     let image = programs::image();
     let settings = Settings::default().nodes(5).engine(Engine::Docker);
@@ -151,29 +150,30 @@ async fn a_node_that_was_given_up_leaves_no_containers() {
             );
             Ok(())
         };
-        until("an instance on the node", ENGINE_SOON, hosts).await.unwrap();
+        until("an instance on the node", hosts).await.unwrap();
         if dies {
             cluster.kill(n).unwrap()
         } else {
             cluster.pause(n).unwrap()
         }
         let given_up = || async { cluster.remove(n, true).await };
-        until("the node is given up", SOON, given_up).await.unwrap();
+        until("the node is given up", given_up).await.unwrap();
         assert!(containers_of(&cluster, n).await > 0, "the containers must still be running");
         if dies {
             cluster.begin(n).unwrap()
         } else {
             cluster.resume(n).unwrap()
         }
-        let ended = cluster.ended(n, ENGINE_SOON).await.unwrap();
+        let ended = cluster.ended(n).await.unwrap();
         assert!(ended.success(), "{ended}: {}", cluster.log(n));
         let left = containers_of(&cluster, n).await;
         assert_eq!(left, 0, "containers of node {n} are left: {}", cluster.log(n));
-        cluster.retire(n, SOON).await.unwrap();
+        cluster.retire(n).await.unwrap();
     }
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_node_with_a_lost_disk_is_replaced() {
     let mut cluster = Cluster::start(Settings::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -182,7 +182,7 @@ async fn a_node_with_a_lost_disk_is_replaced() {
     cluster.kill(lost).unwrap();
     cluster.set_data_aside(lost).unwrap();
     cluster.begin(lost).unwrap();
-    assert!(!cluster.ended(lost, SOON).await.unwrap().success());
+    assert!(!cluster.ended(lost).await.unwrap().success());
     let log = cluster.log(lost);
     assert!(log.contains(&format!("muster cluster replace {lost}")), "{log}");
 
@@ -192,7 +192,7 @@ async fn a_node_with_a_lost_disk_is_replaced() {
         ensure!(member.is_some_and(|member| member.condition == "down"), "{members:?}");
         Ok(())
     };
-    until("it is down", SOON, down).await.unwrap();
+    until("it is down", down).await.unwrap();
     let client = cluster.client_of(&cluster.others(lost), cluster.root_key());
     for (refused, force, why) in [(lost, false, "cannot drain"), (leader, false, "lose the quorum")] {
         let error = client.remove_node(refused, force).await.unwrap_err();
@@ -210,15 +210,15 @@ async fn a_node_with_a_lost_disk_is_replaced() {
     // The lost disk is found again, too late.
     cluster.put_data_back(lost).unwrap();
     cluster.begin(lost).unwrap();
-    cluster.ended(lost, SOON).await.unwrap();
+    cluster.ended(lost).await.unwrap();
     assert!(cluster.log(lost).contains("this node was removed from the cluster"), "{}", cluster.log(lost));
-    cluster.retire(lost, SOON).await.unwrap();
+    cluster.retire(lost).await.unwrap();
     work.end(&cluster).await;
 }
 
 #[test]
 async fn tokens_are_valid_once_and_survive_the_leader() {
-    let mut cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
+    let mut cluster = Cluster::start(Settings::default().patient().nodes(1)).await.unwrap();
     let client = cluster.client();
     // A single node is a cluster, which others can join.
     let second = cluster.join().await.unwrap();
@@ -231,7 +231,7 @@ async fn tokens_are_valid_once_and_survive_the_leader() {
     let short = CreateToken { expires_in_ms: Some(1), ..CreateToken::default() };
     let expired = client.create_join_token(&short).await.unwrap();
     let late = cluster.admit(&expired).await.unwrap();
-    assert!(!cluster.ended(late, SOON).await.unwrap().success());
+    assert!(!cluster.ended(late).await.unwrap().success());
     assert!(cluster.log(late).contains("the token has expired"), "{}", cluster.log(late));
     cluster.kill_and_retire(late).unwrap();
 
@@ -243,7 +243,7 @@ async fn tokens_are_valid_once_and_survive_the_leader() {
     cluster.restart(leader).await.unwrap();
     cluster.voters_are(&[1, second, third, fourth]).await.unwrap();
     let again = cluster.admit(&muster_api::CreatedToken { node_id: 99, ..created }).await.unwrap();
-    assert!(!cluster.ended(again, SOON).await.unwrap().success());
+    assert!(!cluster.ended(again).await.unwrap().success());
     assert!(cluster.log(again).contains("was used already"), "{}", cluster.log(again));
     cluster.kill_and_retire(again).unwrap();
 
@@ -251,10 +251,11 @@ async fn tokens_are_valid_once_and_survive_the_leader() {
     std::fs::remove_file(cluster.dir().join(format!("join{fourth}.token"))).unwrap();
     cluster.restart(fourth).await.unwrap();
     leads(&cluster, fourth).await;
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
 }
 
 #[test]
+#[ignore = "left to .ci/full: restarts nodes under load"]
 async fn nodes_can_change_their_addresses() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -264,7 +265,7 @@ async fn nodes_can_change_their_addresses() {
     // In the end, no node has the address from the bootstrap entry of the log.
     for n in order {
         cluster.terminate(n).unwrap();
-        assert!(cluster.ended(n, SOON).await.unwrap().success(), "{}", cluster.log(n));
+        assert!(cluster.ended(n).await.unwrap().success(), "{}", cluster.log(n));
         let (from, to) = cluster.move_peer_port(n).unwrap();
         cluster.begin(n).unwrap();
         cluster.await_ready(n).await.unwrap();
@@ -285,7 +286,7 @@ async fn nodes_can_change_their_addresses() {
     cluster.restart(n).await.unwrap();
     let described = cluster.log(n).matches("the cluster knows where this node is now").count();
     assert_eq!(described, 1, "{}", cluster.log(n));
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
 }
 
 /// Transfers the leadership to a node, repeatedly if it lags behind or another one is elected.
@@ -297,10 +298,11 @@ async fn leads(cluster: &Cluster, n: u64) {
         }
         Ok(())
     };
-    until(&format!("node {n} leads"), SOON, asked).await.unwrap();
+    until(&format!("node {n} leads"), asked).await.unwrap();
 }
 
 #[test]
+#[ignore = "left to .ci/full: restarts nodes under load"]
 async fn a_rolling_restart_under_load_loses_nothing() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -315,7 +317,7 @@ async fn a_rolling_restart_under_load_loses_nothing() {
         let began = Instant::now();
         let led = cluster.leader().await.unwrap() == n;
         cluster.terminate(n).unwrap();
-        assert!(cluster.ended(n, SOON).await.unwrap().success(), "{}", cluster.log(n));
+        assert!(cluster.ended(n).await.unwrap().success(), "{}", cluster.log(n));
         stopped.push((n, led, began, Instant::now()));
         cluster.begin(n).unwrap();
         cluster.await_ready(n).await.unwrap();
@@ -331,7 +333,7 @@ async fn a_rolling_restart_under_load_loses_nothing() {
 /// A body is on two of three nodes. Each new node gets a copy, so it outlives them.
 #[test]
 async fn a_waiting_call_keeps_its_body_when_all_nodes_are_replaced() {
-    let mut cluster = Cluster::start(Settings::default()).await.unwrap();
+    let mut cluster = Cluster::start(Settings::default().patient()).await.unwrap();
     let mut spec = functions::command("/nowhere");
     spec.retry = Retry { attempts: 50, min_wait_ms: 600_000, max_wait_ms: 600_000 };
     cluster.client().put_function("later", &spec).await.unwrap();
@@ -346,9 +348,9 @@ async fn a_waiting_call_keeps_its_body_when_all_nodes_are_replaced() {
             ensure!(files.exists(), "{} does not exist", files.display());
             Ok(())
         };
-        until("the new node has all bodies", SOON, copied).await.unwrap();
+        until("the new node has all bodies", copied).await.unwrap();
         cluster.remove(old, false).await.unwrap();
-        cluster.retire(old, SOON).await.unwrap();
+        cluster.retire(old).await.unwrap();
     }
     let request = cluster.client().invocation_request(&id).await.unwrap();
     assert_eq!(request.body.bytes().await.unwrap(), body);

@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 
 use muster_chaos::cluster::Network;
 use muster_chaos::cluster::network::{CLIENTS, Impairment, ImpairmentGuard, Link};
+use muster_testing::wait::{DEADLINE, holds_blocking};
 
 use crate::needs::NETWORK;
 
-/// The longest time for anything here.
-const LONG: Duration = Duration::from_secs(20);
 /// How long to wait before concluding that a packet was lost. Packets take less than a millisecond.
 const SILENCE: Duration = Duration::from_millis(200);
 const THERE: Link = Link { from: 1, to: 2 };
@@ -20,14 +19,6 @@ const BACK: Link = Link { from: 2, to: 1 };
 fn socket(network: &Network, station: u64) -> UdpSocket {
     let bind = || UdpSocket::bind((network.address(station), 0)).unwrap();
     if station == CLIENTS { bind() } else { network.inside(station, bind).unwrap() }
-}
-
-fn until(what: &str, holds: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < LONG, "not in time: {what}");
-        std::thread::park_timeout(Duration::from_millis(1));
-    }
 }
 
 /// Repeats a read that a signal interrupted, and returns `None` if it times out.
@@ -46,7 +37,7 @@ fn receive<T>(mut read: impl FnMut() -> std::io::Result<T>) -> Option<T> {
 
 /// Sends a packet that must arrive, and returns its delay.
 fn send(from: &UdpSocket, to: &UdpSocket) -> Duration {
-    to.set_read_timeout(Some(LONG)).unwrap();
+    to.set_read_timeout(Some(DEADLINE)).unwrap();
     let sent = Instant::now();
     from.send_to(b"x", to.local_addr().unwrap()).unwrap();
     let (_, sender) = receive(|| to.recv_from(&mut [0; 8])).expect("the packet must arrive");
@@ -61,7 +52,7 @@ fn send_lost(from: &UdpSocket, to: &UdpSocket, fault: &ImpairmentGuard) {
     to.set_read_timeout(Some(SILENCE)).unwrap();
     from.send_to(b"x", to.local_addr().unwrap()).unwrap();
     // Otherwise a slow switch could read the packet only after the fault has ended.
-    until("the switch drops the packet", || dropped() > before);
+    holds_blocking(|| dropped() > before);
     assert_eq!(receive(|| to.recv_from(&mut [0; 8])), None, "a packet has passed");
 }
 
@@ -97,6 +88,7 @@ fn cut_links_lose_all_packets_until_they_are_restored() {
 }
 
 #[test(needs(NETWORK))]
+#[ignore = "left to .ci/full: adds real delays"]
 fn packets_are_lost_and_delayed() {
     let network = Network::start(2).unwrap();
     let (one, two) = (socket(&network, 1), socket(&network, 2));
@@ -105,7 +97,7 @@ fn packets_are_lost_and_delayed() {
     for _ in 0..packets {
         one.send_to(b"x", two.local_addr().unwrap()).unwrap();
     }
-    until("the switch reads all packets", || network.delivered(THERE) + lossy.touched()[&THERE] >= packets);
+    holds_blocking(|| network.delivered(THERE) + lossy.touched()[&THERE] >= packets);
     let lost = lossy.touched()[&THERE];
     assert!((400..600).contains(&lost), "{lost} of {packets} lost");
     drop(lossy);
@@ -120,7 +112,7 @@ fn packets_are_lost_and_delayed() {
     }
     assert_eq!(delay.touched()[&THERE], 5);
     drop(delay);
-    until("a packet arrives without the delay", || send(&one, &two) < least);
+    holds_blocking(|| send(&one, &two) < least);
 }
 
 /// A TCP connection survives a short interruption without losing data.
@@ -135,7 +127,7 @@ fn a_connection_survives_a_short_cut() {
     server.set_read_timeout(Some(SILENCE)).unwrap();
     assert_eq!(receive(|| server.read(&mut [0])), None, "data has arrived");
     drop(cut);
-    server.set_read_timeout(Some(LONG)).unwrap();
+    server.set_read_timeout(Some(DEADLINE)).unwrap();
     let mut late = [0];
     server.read_exact(&mut late).unwrap();
     assert_eq!(&late, b"b");
@@ -168,18 +160,18 @@ fn networks_are_independent_and_leave_nothing() {
     let before = index().expect("the device exists");
     drop(a);
     // A process that another test starts right now holds the device until it calls exec.
-    until("the device is removed", || index() != Some(before));
+    holds_blocking(|| index() != Some(before));
 }
 
 /// A connection from node 1 to node 2.
 fn connection(network: &Network) -> (TcpStream, TcpStream) {
     let listener = network.inside(2, || TcpListener::bind((network.address(2), 0)).unwrap()).unwrap();
     let at = listener.local_addr().unwrap();
-    let client = network.inside(1, || TcpStream::connect_timeout(&at, LONG).unwrap()).unwrap();
+    let client = network.inside(1, || TcpStream::connect_timeout(&at, DEADLINE).unwrap()).unwrap();
     let (server, _) = listener.accept().unwrap();
     for stream in [&client, &server] {
-        stream.set_read_timeout(Some(LONG)).unwrap();
-        stream.set_write_timeout(Some(LONG)).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        stream.set_write_timeout(Some(DEADLINE)).unwrap();
         stream.set_nodelay(true).unwrap();
     }
     (client, server)

@@ -3,17 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::Duration;
 
 use anyhow::ensure;
 use http::Method;
 use muster_api::Package;
 use muster_chaos::cluster::{programs, send};
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings};
 use muster_testing::DOCKER;
-
-const SOON: Duration = Duration::from_secs(60);
+use muster_testing::wait::until;
 
 /// Runs `muster` against one node.
 fn muster(cluster: &Cluster, n: u64, words: &[&str]) -> Output {
@@ -64,7 +61,7 @@ async fn survives_its_first_node(cluster: &Cluster, file: &Path, option: &str, p
             ensure!(answer.status == 200, "{answer:?}");
             Ok(())
         };
-        until("the function runs", SOON, served).await.unwrap();
+        until("the function runs", served).await.unwrap();
     }
     // All other nodes have copied the package, even without an instance.
     for n in survivors {
@@ -73,7 +70,7 @@ async fn survives_its_first_node(cluster: &Cluster, file: &Path, option: &str, p
             ensure!(here == 1, "{here} packages");
             Ok(())
         };
-        until("the package is there", SOON, fetched).await.unwrap();
+        until("the package is there", fetched).await.unwrap();
     }
     cluster.restart(entry).await.unwrap();
     let again = done(&muster(cluster, entry, &words));
@@ -86,7 +83,7 @@ async fn survives_its_first_node(cluster: &Cluster, file: &Path, option: &str, p
 
 #[test]
 async fn a_program_package_survives_its_first_node() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let file = function_file(dir.path(), "command = [\"bin/serve\"]");
     let package = folder_package(dir.path());
@@ -94,6 +91,7 @@ async fn a_program_package_survives_its_first_node() {
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn an_image_archive_survives_its_first_node() {
     let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
@@ -107,6 +105,7 @@ async fn an_image_archive_survives_its_first_node() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn packages_are_verified_limited_and_removed_when_unused() {
     let settings = Settings::default().set("packages.max_mb", 1).set("packages.keep_unused_seconds", 2);
     let cluster = Cluster::start(settings).await.unwrap();
@@ -153,11 +152,12 @@ async fn packages_are_verified_limited_and_removed_when_unused() {
         }
         Ok(())
     };
-    until("the unused package is removed", SOON, forgotten).await.unwrap();
+    until("the unused package is removed", forgotten).await.unwrap();
 }
 
 /// A function that runs from a package works after a restore, and can be repaired if the backup has no packages.
 #[test]
+#[ignore = "left to .ci/full: restarts the whole cluster several times"]
 async fn backups_contain_packages() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -187,7 +187,7 @@ async fn backups_contain_packages() {
         cluster.begin(1).unwrap();
         // `await_ready` expects a higher incarnation at each start, but both backups begin with the same one.
         let ready = || async { Ok(cluster.client_at(1).readyz().await?) };
-        until("the restored node is ready", SOON, ready).await.unwrap();
+        until("the restored node is ready", ready).await.unwrap();
         if *archive == without {
             let reported = done(&muster(&cluster, 1, &deploy));
             assert!(reported.contains("stored") && reported.contains("unchanged"), "{reported}");
@@ -197,7 +197,7 @@ async fn backups_contain_packages() {
             ensure!(answer.status == 200, "{answer:?}");
             Ok(())
         };
-        until("the function runs after the restore", SOON, served).await.unwrap();
+        until("the function runs after the restore", served).await.unwrap();
         cluster.kill(1).unwrap();
     }
 }

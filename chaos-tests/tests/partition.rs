@@ -1,28 +1,26 @@
 //! Partitions: the majority continues, an isolated node reports that it is not ready, and all recover afterwards.
 
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
 use http::Method;
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
+use muster_testing::wait::{DEADLINE, until};
 
 use crate::needs::NETWORK;
-
-/// An election takes at most two of the longest timeouts; the rest is for a busy machine.
-const SOON: Duration = Duration::from_secs(20);
 
 /// Tries to write through node `n` once.
 async fn write(cluster: &Cluster, n: u64, name: &str) -> anyhow::Result<()> {
     let request = cluster.request(n, Method::PUT, &format!("/v1/functions/{name}"), Some(cluster.root_key()));
     let spec = functions::command("/nowhere");
-    let answer = request.json(&spec).timeout(SOON).send().await?;
+    let answer = request.json(&spec).timeout(DEADLINE).send().await?;
     ensure!(answer.status().is_success(), "node {n} answers {}", answer.status());
     Ok(())
 }
 
 async fn is_ready(cluster: &Cluster, n: u64) -> anyhow::Result<bool> {
-    let answer = cluster.request(n, Method::GET, "/readyz", None).timeout(SOON).send().await?;
+    let answer = cluster.request(n, Method::GET, "/readyz", None).timeout(DEADLINE).send().await?;
+    if answer.status() == 503 {
+        assert_eq!(answer.headers()[muster_api::headers::ERROR_CODE], "no_quorum");
+    }
     Ok(answer.status() == 200)
 }
 
@@ -33,12 +31,12 @@ async fn an_isolated_leader_is_replaced_and_rejoins() {
     let [other, ..] = cluster.others(old)[..] else { panic!("three nodes") };
     let alone = cluster.network().isolate(old);
 
-    until("the others elect a leader", SOON, || write(&cluster, other, "meanwhile")).await.unwrap();
+    until("the others elect a leader", || write(&cluster, other, "meanwhile")).await.unwrap();
     let not_ready = || async {
         ensure!(!is_ready(&cluster, old).await?, "the node is still ready");
         Ok(())
     };
-    until("the old leader is not ready", SOON, not_ready).await.unwrap();
+    until("the old leader is not ready", not_ready).await.unwrap();
     assert!(write(&cluster, old, "in-vain").await.is_err(), "an isolated leader must not acknowledge writes");
 
     drop(alone);
@@ -47,8 +45,8 @@ async fn an_isolated_leader_is_replaced_and_rejoins() {
         let known: Vec<muster_api::Function> = cluster.get(old, "/v1/functions?consistency=local").await?;
         known.iter().find(|function| function.name == "meanwhile").context("it does not know").map(drop)
     };
-    until("the old leader has joined again", SOON, joined).await.unwrap();
-    cluster.converged(SOON).await.unwrap();
+    until("the old leader has joined again", joined).await.unwrap();
+    cluster.converged().await.unwrap();
 }
 
 #[test(needs(NETWORK))]
@@ -60,9 +58,9 @@ async fn a_follower_that_cannot_reach_the_leader_does_not_stop_the_cluster() {
     // Another node may become the leader. The third node can reach both.
     for number in 0..5 {
         let name = format!("meanwhile-{number}");
-        until("the third writes", SOON, || write(&cluster, third, &name)).await.unwrap();
+        until("the third writes", || write(&cluster, third, &name)).await.unwrap();
     }
     drop(cut);
-    until("the follower writes", SOON, || write(&cluster, follower, "again")).await.unwrap();
-    cluster.converged(SOON).await.unwrap();
+    until("the follower writes", || write(&cluster, follower, "again")).await.unwrap();
+    cluster.converged().await.unwrap();
 }

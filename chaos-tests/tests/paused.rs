@@ -8,12 +8,11 @@ use http::{HeaderName, HeaderValue};
 use muster_api::{CallState, FunctionSpec, SetUsageWebhook};
 use muster_chaos::cluster::programs;
 use muster_chaos::receiver::Receiver;
-use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::Request;
+use muster_testing::wait::{stays, until};
 use serde_json::{Value, json};
 
-const SOON: Duration = Duration::from_secs(60);
 /// Several periods of the schedule and of the export.
 const A_WHILE: Duration = Duration::from_secs(3);
 
@@ -27,7 +26,7 @@ fn run(cluster: &Cluster, program: &str, arguments: &[&str]) -> String {
 
 /// With `hold_version`, the backup is one of cluster version 1, which has no pause.
 async fn holds_all_work_until_it_is_resumed(hold_version: bool) {
-    let settings = Settings::shipped().nodes(1).set("callbacks.allow_private", true);
+    let settings = Settings::shipped().patient().nodes(1).set("callbacks.allow_private", true);
     let cluster = Cluster::start(settings.set("raft.hold_version", hold_version)).await.unwrap();
     let (client, receiver) = (cluster.client(), Receiver::start().await.unwrap());
     let schedule = serde_json::from_value(json!({ "name": "tick", "cron": "* * * * * *" })).unwrap();
@@ -84,7 +83,7 @@ async fn holds_all_work_until_it_is_resumed(hold_version: bool) {
         ensure!(runs().await > runs_before, "the schedule has not run");
         Ok(())
     };
-    until("the held work is done", SOON, done).await.unwrap();
+    until("the held work is done", done).await.unwrap();
 }
 
 #[test]

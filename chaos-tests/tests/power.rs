@@ -8,13 +8,12 @@ use std::time::Duration;
 use anyhow::ensure;
 use muster_api::Function;
 use muster_chaos::load::{Load, Outcome};
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_faultdisk::{Command, Survivors};
+use muster_testing::wait::{until, until_within};
 
 use crate::needs::FUSE;
 
-const SOON: Duration = Duration::from_secs(30);
 const CUTS: u64 = 4;
 const WRITERS: usize = 6;
 /// The writes of each writer before the power is cut.
@@ -24,6 +23,7 @@ const WRITES: u64 = 15;
 type WriterProgress = (String, u64, bool);
 
 #[test(slow, needs(FUSE))]
+#[ignore = "left to .ci/full: restarts nodes under load"]
 async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
     let cuts = std::env::var("MUSTER_POWER_CUTS").map_or(CUTS, |cuts| cuts.parse().unwrap());
     // Low, so that the power is also cut while snapshots are written.
@@ -43,7 +43,7 @@ async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
             }
             Ok(())
         };
-        until("all writers have written", SOON, written).await.unwrap();
+        until("all writers have written", written).await.unwrap();
         let survivors = if cut % 2 == 0 { Survivors::None } else { Survivors::Some { seed: cut } };
         dropped += power_cut(&cluster, survivors).await;
         for Outcome { value: (name, value, acknowledged), .. } in writes.stop().await {
@@ -63,7 +63,7 @@ async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
                 );
             }
         }
-        cluster.converged(SOON).await.unwrap();
+        cluster.converged().await.unwrap();
     }
     assert_eq!(least.len(), WRITERS);
     assert!(dropped > 0, "{cuts} power cuts lost no unsynced data, so nothing was tested");
@@ -72,13 +72,14 @@ async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
 /// After a failed sync, the page cache contains data that is not on the disk. A restarted node reads this data, but must not
 /// acknowledge anything that depends on it.
 #[test(needs(FUSE))]
+#[ignore = "left to .ci/full: restarts nodes under load"]
 async fn a_restart_after_a_failed_sync_does_not_trust_the_page_cache() {
     let cluster = Cluster::start(Settings::default().faulty_disks()).await.unwrap();
     for turn in 0..3 {
         let node = turn % 3 + 1;
         let writes = write(&cluster, turn);
         cluster.disk(node).tell(&Command::SyncError { syncs: 1 }).unwrap();
-        cluster.ended(node, SOON).await.unwrap();
+        cluster.ended(node).await.unwrap();
         assert!(cluster.log(node).contains("Input/output error"), "the log has no reason for the end");
         cluster.begin(node).unwrap();
         cluster.await_ready(node).await.unwrap();
@@ -86,14 +87,14 @@ async fn a_restart_after_a_failed_sync_does_not_trust_the_page_cache() {
         assert_eq!(counters.failed_syncs, turn / 3 + 1);
         cluster.restart(node).await.unwrap();
         drop(writes.stop().await);
-        cluster.converged(SOON).await.unwrap();
+        cluster.converged().await.unwrap();
     }
 }
 
 /// sled syncs its file in the background after it has shortened it, and may ignore the result.
 #[test(needs(FUSE))]
 async fn a_node_ends_if_a_sync_of_its_database_fails_for_someone_else() {
-    let cluster = Cluster::start(Settings::default().faulty_disks()).await.unwrap();
+    let cluster = Cluster::start(Settings::default().patient().faulty_disks()).await.unwrap();
     cluster.allow_exit(1, true);
     let database = std::fs::File::open(cluster.database_file(1)).unwrap();
     // The node must not be the one that sees the error first.
@@ -102,7 +103,7 @@ async fn a_node_ends_if_a_sync_of_its_database_fails_for_someone_else() {
     database.sync_all().unwrap_err();
     cluster.resume(1).unwrap();
     let writes = write(&cluster, 0);
-    cluster.ended(1, SOON).await.unwrap();
+    cluster.ended(1).await.unwrap();
     assert!(cluster.log(1).contains("Input/output error"), "the log has no reason for the end");
     drop(writes.stop().await);
 }
@@ -141,7 +142,7 @@ async fn power_cut(cluster: &Cluster, survivors: Survivors) -> u64 {
         Ok(())
     };
     // After a majority is down, the last node may have nothing to write.
-    if until("all disks have lost their power", Duration::from_secs(2), cut).await.is_err() {
+    if until_within("all disks have lost their power", Duration::from_secs(2), cut).await.is_err() {
         for node in cluster.numbers() {
             tell(node, Command::Cut { survivors });
         }

@@ -10,11 +10,10 @@ use anyhow::ensure;
 use muster_api::{Action, CreateToken, Function, Instance, UsageDurability};
 use muster_chaos::cluster::programs;
 use muster_chaos::load::{Load, Outcome};
-use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::UsageQuery;
+use muster_testing::wait::{DEADLINE, stays, until};
 
-const SOON: Duration = Duration::from_secs(30);
 /// Several times the duration of an election.
 const A_WHILE: Duration = Duration::from_secs(3);
 const INVOCATIONS: u64 = 12;
@@ -32,7 +31,7 @@ async fn fill(cluster: &Cluster) -> String {
     cluster.client().put_function("kept", &spec).await.unwrap();
     let key = cluster.key_for("alice").await.unwrap();
     cluster.client().put_grant("alice", "kept", &[Action::Invoke]).await.unwrap();
-    cluster.client().wait_ready("kept", SOON).await.unwrap();
+    cluster.client().wait_ready("kept", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
     for turn in 0..INVOCATIONS {
         assert_eq!(cluster.invoke(turn % 3 + 1, &key, "kept", "").await.unwrap().status, 200);
@@ -78,7 +77,7 @@ fn text(output: &Output) -> String {
 
 #[test]
 async fn the_last_node_of_a_lost_majority_becomes_a_new_cluster() {
-    let cluster = Cluster::start(settings()).await.unwrap();
+    let cluster = Cluster::start(settings().patient()).await.unwrap();
     let key = fill(&cluster).await;
     cluster.kill_all().unwrap();
     for lost in [2, 3] {
@@ -112,7 +111,7 @@ async fn the_last_node_of_a_lost_majority_becomes_a_new_cluster() {
         }
         Ok(())
     };
-    until("the old members are refused", SOON, refused).await.unwrap();
+    until("the old members are refused", refused).await.unwrap();
     let term = cluster.client_at(1).cluster().await.unwrap().term;
     let alone = || async {
         let view: muster_api::Cluster = cluster.get(1, "/v1/cluster").await?;
@@ -136,7 +135,7 @@ fn aside(cluster: &Cluster, n: u64) -> PathBuf {
 
 #[test]
 async fn a_backup_taken_under_load_becomes_a_new_cluster() {
-    let cluster = Cluster::start(settings()).await.unwrap();
+    let cluster = Cluster::start(settings().patient()).await.unwrap();
     let key = fill(&cluster).await;
     let writes = {
         let client = cluster.client();
@@ -149,8 +148,7 @@ async fn a_backup_taken_under_load_becomes_a_new_cluster() {
             }
         })
     };
-    let going = || async { Ok(cluster.client().function("w-1-20").await?) };
-    until("there are writes", SOON, going).await.unwrap();
+    writes.advance(20).await;
     let archive = cluster.dir().join("b.backup");
     let file = archive.to_str().unwrap();
     let began = std::time::Instant::now();
@@ -164,7 +162,7 @@ async fn a_backup_taken_under_load_becomes_a_new_cluster() {
         ensure!(cluster.client().functions().await?.len() > known + 6, "too few writes");
         Ok(())
     };
-    until("there are writes after the backup", SOON, more).await.unwrap();
+    until("there are writes after the backup", more).await.unwrap();
     let written: Vec<Outcome<(String, bool)>> = writes.stop().await;
     let checked = run("muster-node", &["verify", "--archive", file]);
     assert!(checked.status.success() && text(&checked).contains(cluster.id()), "{}", text(&checked));
@@ -264,6 +262,7 @@ fn database(dir: &Path) -> PathBuf {
 
 /// If the disk returns corrupt data, the node refuses to start, and its message names the file and a solution that works.
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_node_with_a_corrupt_store_refuses_to_start_and_is_replaced() {
     let mut cluster = Cluster::start(settings()).await.unwrap();
     let key = fill(&cluster).await;
@@ -277,7 +276,7 @@ async fn a_node_with_a_corrupt_store_refuses_to_start_and_is_replaced() {
         stretch.write_all_at(&[0xA5; 64], at).unwrap();
     }
     cluster.begin(damaged).unwrap();
-    let ended = cluster.ended(damaged, SOON).await.unwrap();
+    let ended = cluster.ended(damaged).await.unwrap();
     let log = cluster.log(damaged);
     let folder = file.parent().unwrap().display().to_string();
     for reported in ["is corrupt", &folder, "must not serve or vote", "muster cluster replace"] {
@@ -295,11 +294,11 @@ async fn a_node_with_a_corrupt_store_refuses_to_start_and_is_replaced() {
     let mut voters = [&survivors[..], &[new]].concat();
     voters.sort_unstable();
     cluster.voters_are(&voters).await.unwrap();
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
     let served = || async {
         let answer = cluster.invoke(new, &key, "kept", "").await?;
         ensure!(answer.status == 200, "{answer:?}");
         Ok(())
     };
-    until("the new one serves", SOON, served).await.unwrap();
+    until("the new one serves", served).await.unwrap();
 }

@@ -2,15 +2,13 @@
 
 use std::fs;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::ensure;
 use muster_chaos::cluster::programs;
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::Request;
+use muster_testing::wait::until;
 
-const SOON: Duration = Duration::from_secs(60);
 /// More entries than the leader sends in one RPC, so that a new node applies a part of the old log on its own.
 const OLD_ENTRIES: u64 = 400;
 
@@ -40,7 +38,7 @@ async fn start(cluster: &Cluster, nodes: &[u64]) {
     nodes.iter().for_each(|n| cluster.begin(*n).unwrap());
     for n in nodes {
         let hosts = || probe(cluster, *n, "/readyz/engine");
-        until(&format!("node {n} runs instances"), SOON, hosts).await.unwrap();
+        until(&format!("node {n} runs instances"), hosts).await.unwrap();
     }
 }
 
@@ -66,12 +64,13 @@ async fn outlive_their_founder(cluster: &Cluster, joined: [u64; 2]) {
             ensure!(response.status == 200, "{response:?}");
             Ok(())
         };
-        until("the function runs", SOON, served).await.unwrap();
+        until("the function runs", served).await.unwrap();
         assert!(!cluster.log(n).contains("belongs to cluster"), "{}", cluster.log(n));
     }
 }
 
 #[test]
+#[ignore = "left to .ci/full: restarts the whole cluster several times"]
 async fn nodes_join_a_restored_cluster_whatever_its_founder_was_before() {
     let mut cluster = Cluster::start(Settings::shipped()).await.unwrap();
     cluster.client().put_function("kept", &functions::faulty("echo")).await.unwrap();
@@ -90,6 +89,7 @@ async fn nodes_join_a_restored_cluster_whatever_its_founder_was_before() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: restarts the whole cluster several times"]
 async fn nodes_join_a_cluster_that_was_recovered_from_a_node_that_had_joined() {
     let mut cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
     let client = cluster.client();
@@ -108,7 +108,7 @@ async fn nodes_join_a_cluster_that_was_recovered_from_a_node_that_had_joined() {
     let joined = [join(&mut cluster, survivor).await, join(&mut cluster, survivor).await];
     // One of them is killed as soon as the leader can reach it, and again once it has caught up.
     for path in ["/livez", "/readyz"] {
-        until(path, SOON, || probe(&cluster, joined[1], path)).await.unwrap();
+        until(path, || probe(&cluster, joined[1], path)).await.unwrap();
         cluster.kill(joined[1]).unwrap();
         cluster.begin(joined[1]).unwrap();
     }
@@ -120,13 +120,14 @@ async fn nodes_join_a_cluster_that_was_recovered_from_a_node_that_had_joined() {
 
 /// A majority is enough to accept a request, but any voter may be the one that survives.
 #[test]
+#[ignore = "left to .ci/full: restarts the whole cluster several times"]
 async fn a_voter_fetches_the_request_bodies_that_it_missed() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     cluster.client().put_function("kept", &functions::faulty("echo")).await.unwrap();
     cluster.kill(3).unwrap();
     let (client, body) = (cluster.client_of(&[1, 2], cluster.root_key()), "request ".repeat(20_000));
     let accepted = || async { Ok(client.invoke_async("kept", Request::post(body.clone())).await?) };
-    let invocation = until("the request is accepted", SOON, accepted).await.unwrap();
+    let invocation = until("the request is accepted", accepted).await.unwrap();
     let files = |n: u64| -> anyhow::Result<Vec<_>> {
         let entries = fs::read_dir(cluster.dir().join(format!("node{n}/calls")))?;
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -139,7 +140,7 @@ async fn a_voter_fetches_the_request_bodies_that_it_missed() {
         ensure!(missed.iter().all(|file| present.contains(file)), "{present:?} of {missed:?}");
         Ok(())
     };
-    until("node 3 has the files", SOON, fetched).await.unwrap();
+    until("node 3 has the files", fetched).await.unwrap();
 
     cluster.kill_all().unwrap();
     offline(&cluster, 3, &["recover", "--accept-data-loss"]);

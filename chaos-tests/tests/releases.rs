@@ -10,12 +10,34 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::ensure;
 use http::Method;
-use muster_chaos::wait::until;
+use muster_testing::wait::until;
 use serde_json::{Value, json};
 
 use host::Host;
 
-const SOON: Duration = Duration::from_secs(120);
+/// The store of 3cc5843 has what cluster versions 5 to 7 add under each of these names.
+const PLACES: [&str; 2] = ["in-snapshot", "in-log"];
+
+#[test]
+async fn a_store_of_3cc5843_opens() {
+    opens_3cc5843(Host::of("3cc5843", "version-7").await).await;
+}
+
+#[test]
+async fn a_backup_of_3cc5843_restores() {
+    let host = Host::of("3cc5843", "version-7").await;
+    host.restore(&[]);
+    opens_3cc5843(host).await;
+}
+
+#[test]
+async fn a_backup_of_3cc5843_with_a_sleeping_instance_restores() {
+    let mut host = Host::of("3cc5843", "asleep").await;
+    host.restore(&[]);
+    host.start().await;
+    has_everything(&host).await;
+    has_versions_5_to_7(&host).await;
+}
 
 #[test]
 async fn a_store_of_d51ae4f_opens() {
@@ -23,22 +45,7 @@ async fn a_store_of_d51ae4f_opens() {
     host.start().await;
     has_everything(&host).await;
     runs_secrets_and_aliases(&host).await;
-
-    // By then the waiting async invocations are due. Most of them are in compressed blocks. One that the leader gave to the
-    // killed process would lose its attempt, and wait for another hour.
-    host.set_clock(Duration::from_secs(2 * 3600));
-    host.start().await;
-    let waiting = host.golden["waiting"].as_array().unwrap().iter().enumerate();
-    let waiting = waiting.map(|(number, id)| (id, number.to_string()));
-    for (id, body) in waiting.chain([(&host.golden["large"], "x".repeat(10_000))]) {
-        let path = format!("/v1/invocations/{}/result", id.as_str().unwrap());
-        let has_run = || async {
-            let response = host.send("alice", Method::GET, &path, "").await?;
-            ensure!(response.status() == 200, "its result is {}", response.status());
-            Ok(serde_json::from_str::<Value>(&response.text().await?)?)
-        };
-        assert_eq!(until("the invocation has run", SOON, has_run).await.unwrap()["body"], body);
-    }
+    runs_waiting_invocations(&mut host).await;
 }
 
 #[test]
@@ -120,6 +127,66 @@ async fn a_data_directory_of_36a0362_is_refused_and_stays_unchanged() {
     }
 }
 
+async fn opens_3cc5843(mut host: Host) {
+    host.start().await;
+    has_everything(&host).await;
+    has_versions_5_to_7(&host).await;
+    runs_secrets_and_aliases(&host).await;
+    runs_waiting_invocations(&mut host).await;
+    for name in PLACES {
+        assert_eq!(echoed(&host, &host.golden[name]).await, name);
+    }
+}
+
+/// Checks what the recorded responses do not show.
+async fn has_versions_5_to_7(host: &Host) {
+    let backup = muster_consensus::read_archive(host.take_backup().await).unwrap();
+    let (state, hosts) = (backup.state(), &backup.state().certificates.hosts);
+    for name in PLACES {
+        assert!(!state.functions.get(name).unwrap().current().reuse.is_wanted(), "{name} was probed");
+        let (issued, limited) =
+            (&hosts[&format!("{name}.example")], &hosts[&format!("limited.{name}.example")]);
+        let renewal_ms = i64::try_from(issued.renewal.unwrap().at.unwrap().0).unwrap();
+        assert!(jiff::Timestamp::from_millisecond(renewal_ms).unwrap().to_string().starts_with("2026-08-01"));
+        let failure = limited.failure.as_ref().unwrap();
+        assert!(failure.not_before > Some(failure.at));
+        assert_eq!(failure.directory.as_ref(), Some(&issued.certificate.as_ref().unwrap().directory));
+
+        host.call(name, Method::GET, "/v1/sessions/current", "").await.unwrap();
+        for (qualifier, version) in [("live", "1"), ("newest", "4")] {
+            let response =
+                host.send("alice", Method::GET, &format!("/function/{name}:{qualifier}"), "").await.unwrap();
+            assert_eq!(response.status(), 200);
+            assert_eq!(response.headers()["muster-version"], version);
+        }
+    }
+    let webhook = json!({ "header_secrets": { "authorization": "in-log" }, "secrets_owner": "root" });
+    assert_includes(&host.get("/v1/usage/webhook").await.unwrap(), &webhook, "the usage webhook");
+}
+
+async fn runs_waiting_invocations(host: &mut Host) {
+    // By then the waiting async invocations are due. Most of them are in compressed blocks. One that the leader gave to the
+    // killed process would lose its attempt, and wait for another hour.
+    host.kill();
+    host.set_clock(Duration::from_secs(2 * 3600));
+    host.start().await;
+    for (number, id) in host.golden["waiting"].as_array().unwrap().iter().enumerate() {
+        assert_eq!(echoed(host, id).await, number.to_string());
+    }
+    assert_eq!(echoed(host, &host.golden["large"]).await, "x".repeat(10_000));
+}
+
+/// Waits for an async invocation, and returns the body that its function has received.
+async fn echoed(host: &Host, id: &Value) -> Value {
+    let path = format!("/v1/invocations/{}/result", id.as_str().unwrap());
+    let has_run = || async {
+        let response = host.send("alice", Method::GET, &path, "").await?;
+        ensure!(response.status() == 200, "its result is {}", response.status());
+        Ok(serde_json::from_str::<Value>(&response.text().await?)?)
+    };
+    until("the invocation has run", has_run).await.unwrap()["body"].take()
+}
+
 /// Checks the release's responses, keys and grants, and that the cluster goes on with the newest version.
 async fn has_everything(host: &Host) {
     for (path, recorded) in host.golden["responses"].as_object().unwrap() {
@@ -154,7 +221,7 @@ async fn has_everything(host: &Host) {
         ensure!(cluster["version"] == cluster["nodes"][0]["versions"]["newest"], "{cluster}");
         Ok(())
     };
-    until("the cluster has the newest version", SOON, is_raised).await.unwrap();
+    until("the cluster has the newest version", is_raised).await.unwrap();
     let token = host.call("root", Method::POST, "/v1/cluster/tokens", "").await.unwrap();
     let node = serde_json::from_str::<Value>(&token).unwrap()["node_id"].as_u64();
     assert!(node > host.golden["last_node_id"].as_u64(), "the id {node:?} is used again");
@@ -200,15 +267,13 @@ async fn totals_return_to_zero(host: &Host) {
         ensure!(host.get("/v1/instances").await? == json!([]), "some are live");
         Ok(())
     };
-    until("all instances have stopped", SOON, have_stopped).await.unwrap();
+    until("all instances have stopped", have_stopped).await.unwrap();
     for account in ["alice", "carol"] {
         let limits = host.get(&format!("/v1/accounts/{account}/limits")).await.unwrap();
         let nothing = json!({ "functions": 0, "spec_bytes": 0, "instances": 0, "memory_mb": 0 });
         assert_includes(&limits["used"], &nothing, account);
     }
-    let backup =
-        host.send("root", Method::GET, "/v1/cluster/backup", "").await.unwrap().bytes().await.unwrap();
-    let backup = muster_consensus::read_archive(std::io::Cursor::new(backup)).unwrap();
+    let backup = muster_consensus::read_archive(host.take_backup().await).unwrap();
     assert_eq!(muster_consensus::packages_in_use(backup.state()).count(), 0);
 }
 

@@ -1,36 +1,37 @@
 //! Malformed requests of all kinds, as raw bytes where needed.
 
-use std::time::Duration;
-
 use http::Method;
 use muster_api::InvocationState;
 use muster_chaos::cluster::send;
-use muster_chaos::{Cluster, Settings, functions};
+use muster_chaos::{Access, SharedCluster, functions};
+use muster_testing::wait::done;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const SOON: Duration = Duration::from_secs(20);
 const BODY_MAX: usize = 6 * 1024 * 1024;
 
 #[test]
 async fn malformed_requests_are_refused_with_the_reason() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
-    cluster.client().put_function("echo", &functions::faulty("echo")).await.unwrap();
-    cluster.client().create_account("alice", Default::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [echo, alice] = cluster.names(["echo", "alice"]);
+    cluster.client().put_function(echo, &functions::faulty("echo")).await.unwrap();
+    cluster.client().create_account(alice, Default::default()).await.unwrap();
     cluster.await_applied().await.unwrap();
     specs(&cluster).await;
     admin_requests(&cluster).await;
     bodies(&cluster).await;
     heads(&cluster).await;
     // The cluster still works.
-    let answer = cluster.invoke(2, cluster.root_key(), "echo", "fine").await.unwrap();
+    let answer = cluster.invoke(2, cluster.root_key(), echo, "fine").await.unwrap();
     assert_eq!(answer.status, 200, "{answer:?}");
-    assert_eq!(cluster.client().functions().await.unwrap().len(), 1, "a refused spec was stored");
+    let stored = cluster.client().functions().await.unwrap();
+    assert_eq!(stored.iter().filter(|one| cluster.owns(&one.name)).count(), 1, "a refused spec was stored");
 }
 
 /// Specs that violate one rule each: the response is 400 and names the field.
-async fn specs(cluster: &Cluster) {
+async fn specs(cluster: &Access) {
+    let path = &format!("/v1/functions/{}", cluster.name("spec"));
     let good = json!({ "image": "muster/alpha:latest" });
     let with = |field: &str, value: Value| {
         let mut spec = good.clone();
@@ -76,7 +77,6 @@ async fn specs(cluster: &Cluster) {
     ];
     for (row, (field, body)) in rows.into_iter().enumerate() {
         let n = u64::try_from(row).unwrap() % 3 + 1;
-        let path = "/v1/functions/spec";
         let answer = send(cluster.request(n, Method::PUT, path, Some(cluster.root_key())).body(body.clone()));
         let answer = answer.await.unwrap();
         let body = &body[..body.len().min(200)];
@@ -87,15 +87,17 @@ async fn specs(cluster: &Cluster) {
         assert!(by_path || problem.detail.contains(named), "{field} of {body} is not named: {problem:?}");
     }
     for body in ["", "{", "[]", "null", "not json", "{\"image\":\"a\"} and more", "\u{0}"] {
-        let request = cluster.request(1, Method::PUT, "/v1/functions/spec", Some(cluster.root_key()));
+        let request = cluster.request(1, Method::PUT, path, Some(cluster.root_key()));
         let answer = send(request.body(body)).await.unwrap();
         assert_eq!(answer.status, 400, "{body:?}: {answer:?}");
     }
 }
 
 /// Invalid names, parameters, methods and paths of the admin API.
-async fn admin_requests(cluster: &Cluster) {
+async fn admin_requests(cluster: &Access) {
+    let [echo, alice] = cluster.names(["echo", "alice"]);
     let spec = r#"{"image":"muster/alpha:latest"}"#;
+    let existing = json!({ "name": alice }).to_string();
     let long = "a".repeat(65);
     let rows = [
         (Method::PUT, "/v1/functions/up.per".to_owned(), spec, 400, "up.per"),
@@ -106,19 +108,25 @@ async fn admin_requests(cluster: &Cluster) {
         (Method::PUT, "/v1/functions/%FF".into(), spec, 400, ""),
         (Method::GET, "/v1/functions/nope".into(), "", 404, "nope"),
         (Method::DELETE, "/v1/functions/nope".into(), "", 404, "nope"),
-        (Method::DELETE, "/v1/functions/echo?force=perhaps".into(), "", 400, "force"),
+        (Method::DELETE, format!("/v1/functions/{echo}?force=perhaps"), "", 400, "force"),
         (Method::POST, "/v1/accounts".into(), r#"{"name":"A b"}"#, 400, "A b"),
         (Method::POST, "/v1/accounts".into(), "{}", 400, "name"),
         (Method::POST, "/v1/accounts".into(), r#"{"name":"bob","age":7}"#, 400, "age"),
         (Method::POST, "/v1/accounts".into(), r#"{"name":"bob","role":"king"}"#, 400, "king"),
-        (Method::POST, "/v1/accounts".into(), r#"{"name":"alice"}"#, 409, "alice"),
-        (Method::POST, "/v1/accounts/alice/keys".into(), r#"{"expires_in_ms":0}"#, 400, "expires_in_ms"),
+        (Method::POST, "/v1/accounts".into(), &existing, 409, alice),
+        (Method::POST, format!("/v1/accounts/{alice}/keys"), r#"{"expires_in_ms":0}"#, 400, "expires_in_ms"),
         (Method::POST, "/v1/accounts/nobody/keys".into(), "", 404, "nobody"),
-        (Method::DELETE, "/v1/accounts/alice/keys/xyz".into(), "", 400, "xyz"),
-        (Method::PUT, "/v1/accounts/alice/grants/echo".into(), r#"{"actions":[]}"#, 400, "actions"),
-        (Method::PUT, "/v1/accounts/alice/grants/echo".into(), r#"{"actions":["fly"]}"#, 400, "fly"),
-        (Method::PUT, "/v1/accounts/alice/grants/A%20B".into(), r#"{"actions":["invoke"]}"#, 400, ""),
-        (Method::PUT, "/v1/accounts/nobody/grants/echo".into(), r#"{"actions":["invoke"]}"#, 404, "nobody"),
+        (Method::DELETE, format!("/v1/accounts/{alice}/keys/xyz"), "", 400, "xyz"),
+        (Method::PUT, format!("/v1/accounts/{alice}/grants/{echo}"), r#"{"actions":[]}"#, 400, "actions"),
+        (Method::PUT, format!("/v1/accounts/{alice}/grants/{echo}"), r#"{"actions":["fly"]}"#, 400, "fly"),
+        (Method::PUT, format!("/v1/accounts/{alice}/grants/A%20B"), r#"{"actions":["invoke"]}"#, 400, ""),
+        (
+            Method::PUT,
+            format!("/v1/accounts/nobody/grants/{echo}"),
+            r#"{"actions":["invoke"]}"#,
+            404,
+            "nobody",
+        ),
         (Method::GET, "/v1/functions?consistency=maybe".into(), "", 400, "maybe"),
         (Method::GET, "/v1/functions?colour=red".into(), "", 400, "colour"),
         (Method::GET, "/v1/instances?function=a.b".into(), "", 400, "a.b"),
@@ -126,14 +134,14 @@ async fn admin_requests(cluster: &Cluster) {
         (Method::GET, "/v1/usage?from=yesterday".into(), "", 400, "from"),
         (Method::GET, "/v1/nothing".into(), "", 404, "/v1/nothing"),
         (Method::GET, "/nothing".into(), "", 404, ""),
-        (Method::POST, "/v1/functions/echo".into(), spec, 405, "POST"),
+        (Method::POST, format!("/v1/functions/{echo}"), spec, 405, "POST"),
         (Method::PATCH, "/v1/accounts".into(), "", 405, "PATCH"),
         (Method::DELETE, "/readyz".into(), "", 405, "DELETE"),
     ];
     for (row, (method, path, body, status, named)) in rows.into_iter().enumerate() {
         let n = u64::try_from(row).unwrap() % 3 + 1;
         let request = cluster.request(n, method.clone(), &path, Some(cluster.root_key()));
-        let answer = send(request.body(body)).await.unwrap();
+        let answer = send(request.body(body.to_owned())).await.unwrap();
         assert_eq!(answer.status, status, "{method} {path} {body}: {answer:?}");
         let problem =
             answer.problem.unwrap_or_else(|| panic!("{method} {path} is answered without a problem"));
@@ -144,22 +152,23 @@ async fn admin_requests(cluster: &Cluster) {
         let answer = send(cluster.request(1, Method::GET, "/v1/functions", key)).await.unwrap();
         assert_eq!(answer.status, status, "{answer:?}");
     }
-    let alice = cluster.key_for("alice").await.unwrap();
+    let key = cluster.key_for(alice).await.unwrap();
     for (method, path, body) in [
         (Method::GET, "/v1/nodes", ""),
         (Method::POST, "/v1/accounts", r#"{"name":"carol"}"#),
-        (Method::DELETE, "/v1/functions/echo", ""),
+        (Method::DELETE, &format!("/v1/functions/{echo}"), ""),
         (Method::PUT, "/v1/functions/hers", r#"{"image":"a"}"#),
         (Method::GET, "/v1/accounts/root", ""),
         (Method::GET, "/v1/usage?account=root", ""),
     ] {
-        let answer = send(cluster.request(1, method.clone(), path, Some(&alice)).body(body)).await.unwrap();
+        let answer = send(cluster.request(1, method.clone(), path, Some(&key)).body(body)).await.unwrap();
         assert_eq!(answer.status, 403, "{method} {path}: {answer:?}");
     }
 }
 
 /// Bodies of invocations and admin requests just below and above the limits, with and without a length.
-async fn bodies(cluster: &Cluster) {
+async fn bodies(cluster: &Access) {
+    let [echo, large] = cluster.names(["echo", "large"]);
     for (entry, over) in [(1, 0), (2, 0), (1, 1), (2, 1), (3, 1)] {
         for chunked in [false, true] {
             let size = BODY_MAX + over;
@@ -174,11 +183,11 @@ async fn bodies(cluster: &Cluster) {
                 }
             };
             let what = format!("{size} bytes through node {entry}, chunked: {chunked}");
-            let answer = match cluster.invoke(entry, cluster.root_key(), "echo", body()).await {
+            let answer = match cluster.invoke(entry, cluster.root_key(), echo, body()).await {
                 Ok(answer) => answer,
                 // On a busy machine, the connection may be closed before the client has sent everything.
                 Err(_) if over > 0 => {
-                    let again = cluster.invoke(entry, cluster.root_key(), "echo", body()).await;
+                    let again = cluster.invoke(entry, cluster.root_key(), echo, body()).await;
                     again.unwrap_or_else(|error| panic!("{what}, twice: {error:?}"))
                 }
                 Err(error) => panic!("{what}: {error:?}"),
@@ -191,7 +200,7 @@ async fn bodies(cluster: &Cluster) {
     }
     // The declared length is enough to refuse it before the function runs.
     let claimed = format!(
-        "POST /function/echo HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\ncontent-length: 99999999\r\n\r\n",
+        "POST /function/{echo} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\ncontent-length: 99999999\r\n\r\n",
         cluster.root_key()
     );
     let (status, body) = raw(cluster, 1, claimed.as_bytes()).await;
@@ -199,40 +208,48 @@ async fn bodies(cluster: &Cluster) {
     assert!(body.contains(r#""invocation_state":"not_started""#), "{body}");
 
     let spec = format!(r#"{{"image":"{}"}}"#, "x".repeat(300 * 1024));
-    let request = cluster.request(1, Method::PUT, "/v1/functions/large", Some(cluster.root_key()));
+    let request =
+        cluster.request(1, Method::PUT, &format!("/v1/functions/{large}"), Some(cluster.root_key()));
     let answer = send(request.body(spec)).await.unwrap();
     assert_eq!(answer.status, 413, "{answer:?}");
 }
 
 /// Requests that an HTTP library would not send.
-async fn heads(cluster: &Cluster) {
+async fn heads(cluster: &Access) {
+    let echo = cluster.name("echo");
     let key = cluster.root_key();
     let auth = format!("host: x\r\nauthorization: Bearer {key}\r\n");
     let large = "x".repeat(100 * 1024);
     let many = (0..200).fold(String::new(), |all, n| all + &format!("x-{n}: y\r\n"));
     let rows = [
-        ("a header too large", format!("GET /function/echo HTTP/1.1\r\n{auth}x-large: {large}\r\n\r\n"), 431),
-        ("too many headers", format!("GET /function/echo HTTP/1.1\r\n{auth}{many}\r\n"), 431),
+        (
+            "a header too large",
+            format!("GET /function/{echo} HTTP/1.1\r\n{auth}x-large: {large}\r\n\r\n"),
+            431,
+        ),
+        ("too many headers", format!("GET /function/{echo} HTTP/1.1\r\n{auth}{many}\r\n"), 431),
         ("a line that is none", "GET\r\n\r\n".to_owned(), 400),
-        ("a header that is none", format!("GET /function/echo HTTP/1.1\r\n{auth}no colon\r\n\r\n"), 400),
+        ("a header that is none", format!("GET /function/{echo} HTTP/1.1\r\n{auth}no colon\r\n\r\n"), 400),
         (
             "a length that is none",
-            format!("POST /function/echo HTTP/1.1\r\n{auth}content-length: -1\r\n\r\n"),
+            format!("POST /function/{echo} HTTP/1.1\r\n{auth}content-length: -1\r\n\r\n"),
             400,
         ),
         (
             "two lengths",
-            format!("POST /function/echo HTTP/1.1\r\n{auth}content-length: 1\r\ncontent-length: 2\r\n\r\nxx"),
+            format!(
+                "POST /function/{echo} HTTP/1.1\r\n{auth}content-length: 1\r\ncontent-length: 2\r\n\r\nxx"
+            ),
             400,
         ),
         (
             "two keys",
-            format!("GET /function/echo HTTP/1.1\r\n{auth}authorization: Bearer mk_1_2\r\n\r\n"),
+            format!("GET /function/{echo} HTTP/1.1\r\n{auth}authorization: Bearer mk_1_2\r\n\r\n"),
             401,
         ),
         (
             "basic credentials",
-            "GET /function/echo HTTP/1.1\r\nhost: x\r\nauthorization: Basic eA==\r\n\r\n".into(),
+            format!("GET /function/{echo} HTTP/1.1\r\nhost: x\r\nauthorization: Basic eA==\r\n\r\n"),
             401,
         ),
     ];
@@ -241,12 +258,13 @@ async fn heads(cluster: &Cluster) {
         let (answered, body) = raw(cluster, n, request.as_bytes()).await;
         assert_eq!(answered, status, "{what}: {body}");
     }
-    let broken = send(cluster.request(1, Method::GET, "/function/Echo", Some(key))).await.unwrap();
+    let path = format!("/function/{}", cluster.name("Echo"));
+    let broken = send(cluster.request(1, Method::GET, &path, Some(key))).await.unwrap();
     assert_eq!((broken.status, broken.state()), (404, Some(InvocationState::NotStarted)), "{broken:?}");
 }
 
 /// Sends bytes and reads one response: its status, and everything after the status line.
-async fn raw(cluster: &Cluster, n: u64, request: &[u8]) -> (u16, String) {
+async fn raw(cluster: &Access, n: u64, request: &[u8]) -> (u16, String) {
     let exchange = async {
         let mut stream = TcpStream::connect(cluster.address(n)).await.unwrap();
         // The node may respond and close the connection before it has read everything.
@@ -265,7 +283,7 @@ async fn raw(cluster: &Cluster, n: u64, request: &[u8]) -> (u16, String) {
         }
         String::from_utf8_lossy(&answer).into_owned()
     };
-    let answer = tokio::time::timeout(SOON, exchange).await.unwrap();
+    let answer = done(exchange).await;
     let (status, rest) = answer.split_once("\r\n").unwrap_or((&answer, ""));
     let status = status.split(' ').nth(1).and_then(|status| status.parse().ok());
     (

@@ -6,10 +6,9 @@ use std::time::Duration;
 use anyhow::ensure;
 use muster_api::{Action, CreateKey, Limits};
 use muster_chaos::cluster::Link;
-use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Settings, functions};
+use muster_testing::wait::{stays, until};
 
-const SOON: Duration = Duration::from_secs(30);
 /// How long to check that nothing is accepted.
 const LOOKED_AT: Duration = Duration::from_secs(2);
 const FUNCTION: &str = "echo";
@@ -26,7 +25,12 @@ struct Setup {
 impl Setup {
     /// Creates the account `name`, which may invoke the function through every node.
     async fn set(name: &str) -> Self {
-        let cluster = Cluster::start(Settings::default().proxied()).await.unwrap();
+        // A revocation waits for the lease of the isolated node. The checks allow for any other lease that ends.
+        let settings = Settings::default()
+            .patient()
+            .set("raft.permission_lease_ms", 3_000)
+            .set("raft.quorum_fresh_ms", 2_000);
+        let cluster = Cluster::start(settings.proxied()).await.unwrap();
         let client = cluster.client();
         client.put_function(FUNCTION, &functions::faulty("echo")).await.unwrap();
         client.create_account(name, Default::default()).await.unwrap();
@@ -41,7 +45,7 @@ impl Setup {
                 ensure!(status == 200, "node {node} answers {status}");
                 Ok(())
             };
-            until("the account is served", SOON, served).await.unwrap();
+            until("the account is served", served).await.unwrap();
         }
         stage
     }
@@ -67,7 +71,7 @@ impl Setup {
             ensure!([401, 403].contains(&status), "it answers {status}");
             Ok(())
         };
-        until("the isolated node refuses it too", SOON, described).await.unwrap();
+        until("the isolated node refuses it too", described).await.unwrap();
     }
 }
 
@@ -110,5 +114,5 @@ async fn an_isolated_node_admits_no_call_beyond_a_new_limit() {
         ensure!(status == 429, "it answers {status}");
         Ok(())
     };
-    until("the isolated node knows the limit", SOON, limited).await.unwrap();
+    until("the isolated node knows the limit", limited).await.unwrap();
 }

@@ -1,24 +1,23 @@
 //! Scaling up for bursts and utilization, scaling down without losing a request, scaling to zero; rollouts and deletion.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use muster_chaos::cluster::NodeInvoker;
 use muster_chaos::load::{Load, Outcome};
-use muster_chaos::wait::{stays, until};
-use muster_chaos::{Cluster, Settings, functions};
-
-const SOON: Duration = Duration::from_secs(30);
+use muster_chaos::{Access, Cluster, Settings, SharedCluster, functions};
+use muster_testing::wait::{DEADLINE, stays, until};
 
 type Call = Result<(u16, String), String>;
 
 /// Invokes a function through all nodes in turn, without pauses.
-fn callers(cluster: &Cluster, workers: usize, function: &str) -> Load<Call> {
+fn callers(cluster: &Access, workers: usize, function: &str) -> Load<Call> {
     callers_with_pause(cluster, workers, function, Duration::ZERO)
 }
 
-fn callers_with_pause(cluster: &Cluster, workers: usize, function: &str, pause: Duration) -> Load<Call> {
+fn callers_with_pause(cluster: &Access, workers: usize, function: &str, pause: Duration) -> Load<Call> {
     let entries: Vec<NodeInvoker> =
         cluster.numbers().into_iter().map(|n| cluster.entry(n, cluster.root_key())).collect();
     let function = function.to_owned();
@@ -43,12 +42,13 @@ async fn ready(cluster: &Cluster, function: &str) -> anyhow::Result<usize> {
     Ok(instances.iter().filter(|i| i.phase == "ready").count())
 }
 
-async fn decided(cluster: &Cluster, function: &str, action: &str) -> Vec<String> {
+async fn decided(cluster: &Access, function: &str, action: &str) -> Vec<String> {
     let decisions = cluster.client().decisions(Some(function)).await.unwrap();
     decisions.into_iter().filter(|d| d.action == action).map(|d| d.reason).collect()
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on measured utilization"]
 async fn a_burst_launches_at_most_the_maximum_of_instances() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -75,6 +75,7 @@ async fn a_burst_launches_at_most_the_maximum_of_instances() {
 }
 
 #[test(slow)]
+#[ignore = "left to .ci/full: depends on measured utilization"]
 async fn instances_follow_the_utilization_without_losing_a_request() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -93,7 +94,7 @@ async fn instances_follow_the_utilization_without_losing_a_request() {
         ensure!(ready >= 3, "{ready} instances");
         Ok(())
     };
-    until("the utilization has launched instances", SOON, scaled_up).await.unwrap();
+    until("the utilization has launched instances", scaled_up).await.unwrap();
     let live = cluster.client().instances(Some("elastic")).await.unwrap();
     let most = cluster.instances_ever("elastic").await.unwrap();
     assert!(live.len() <= 4 && most.iter().filter(|i| i.cause == "utilization").count() >= 2, "{most:?}");
@@ -107,7 +108,7 @@ async fn instances_follow_the_utilization_without_losing_a_request() {
         ensure!(instances.len() == 1, "{instances:?}");
         Ok(())
     };
-    until("one instance is left", SOON, scaled_down).await.unwrap();
+    until("one instance is left", scaled_down).await.unwrap();
     let reasons = decided(&cluster, "elastic", "drain").await;
     check_all_answered(&calm.stop().await, 5);
     assert!(reasons.len() >= 2 && reasons.iter().all(|why| why.contains("utilization")), "{reasons:?}");
@@ -117,7 +118,7 @@ async fn instances_follow_the_utilization_without_losing_a_request() {
         ensure!(instances.is_empty(), "{instances:?}");
         Ok(())
     };
-    until("the idle function is scaled to zero", SOON, scaled_to_zero).await.unwrap();
+    until("the idle function is scaled to zero", scaled_to_zero).await.unwrap();
     let ended = cluster.instances_ever("elastic").await.unwrap();
     assert!(ended.iter().all(|i| i.phase == "stopped"), "{ended:?}");
     assert!(
@@ -134,6 +135,7 @@ async fn instances_follow_the_utilization_without_losing_a_request() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on measured utilization"]
 async fn repeated_scale_downs_under_load_lose_no_request() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
@@ -150,126 +152,133 @@ async fn repeated_scale_downs_under_load_lose_no_request() {
             ensure!(ready == 3, "{ready} instances");
             Ok(())
         };
-        until("the burst has launched all instances", SOON, up).await.unwrap();
+        until("the burst has launched all instances", up).await.unwrap();
         check_all_answered(&burst.stop().await, 5);
         let down = || async {
             let instances = cluster.client().instances(Some("swing")).await?;
             ensure!(instances.len() == 1, "{instances:?}");
             Ok(())
         };
-        until("one instance is left", SOON, down).await.unwrap();
+        until("one instance is left", down).await.unwrap();
     }
     check_all_answered(&steady.stop().await, 20);
 }
 
 #[test]
 async fn a_rollout_loses_no_request() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let rolled = cluster.name("rolled");
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
     spec.concurrency = 2;
     (spec.scaling.min, spec.scaling.max) = (2, 3);
-    admin.put_function("rolled", &spec).await.unwrap();
-    admin.wait_ready("rolled", SOON).await.unwrap();
+    admin.put_function(rolled, &spec).await.unwrap();
+    admin.wait_ready(rolled, DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
     let is_old = |body: &str| body.contains(r#""executions""#);
-    let load = callers(&cluster, 4, "rolled?work_ms=20&chunks=1&bytes=5");
+    let load = callers(&cluster, 4, &format!("{rolled}?work_ms=20&chunks=1&bytes=5"));
+    load.advance(3).await;
 
     // The new version responds differently and takes some time to start.
     spec.env.insert("MODE".into(), "big".into());
     spec.env.insert("LOAD_MS".into(), "200".into());
-    let (created, function) = admin.put_function("rolled", &spec).await.unwrap();
+    let (created, function) = admin.put_function(rolled, &spec).await.unwrap();
     assert_eq!((created, function.version), (false, 2));
     let replaced = || async {
-        let instances = admin.instances(Some("rolled")).await?;
+        let instances = admin.instances(Some(rolled)).await?;
         let old = instances.iter().filter(|i| i.version == 1).count();
         let new = instances.iter().filter(|i| i.version == 2 && i.phase == "ready").count();
         ensure!(old == 0 && new >= 2, "{instances:?}");
         Ok(())
     };
-    until("the new version has taken over", SOON, replaced).await.unwrap();
+    until("the new version has taken over", replaced).await.unwrap();
     cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
-        let answer = cluster.invoke(n, cluster.root_key(), "rolled?bytes=5", "").await.unwrap();
+        let answer = cluster.invoke(n, cluster.root_key(), &format!("{rolled}?bytes=5"), "").await.unwrap();
         assert_eq!(&answer.body[..], b"abcde", "{answer:?}");
     }
+    load.advance(2).await;
     let calls = load.stop().await;
     check_all_answered(&calls, 20);
     let old = calls.iter().filter(|call| call.value.as_ref().is_ok_and(|(_, body)| is_old(body))).count();
     assert!(old > 0 && old < calls.len(), "{old} of {} calls were answered by the old version", calls.len());
 
     // Deploying the same spec changes nothing.
-    let (_, same) = admin.put_function("rolled", &spec).await.unwrap();
+    let (_, same) = admin.put_function(rolled, &spec).await.unwrap();
     assert_eq!(same.version, 2);
 }
 
 #[test]
 async fn a_function_with_instances_is_only_deleted_with_force() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let kept = cluster.name("kept");
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
     spec.scaling.min = 1;
-    admin.put_function("kept", &spec).await.unwrap();
-    admin.wait_ready("kept", SOON).await.unwrap();
-    let refused = admin.delete_function("kept", false).await.unwrap_err();
+    admin.put_function(kept, &spec).await.unwrap();
+    admin.wait_ready(kept, DEADLINE).await.unwrap();
+    let refused = admin.delete_function(kept, false).await.unwrap_err();
     assert_eq!(refused.status(), Some(409), "{refused}");
-    let processes = cluster.processes().len();
-    assert_eq!(cluster.invoke(2, cluster.root_key(), "kept", "").await.unwrap().status, 200);
+    let served = cluster.invoke(2, cluster.root_key(), kept, "").await.unwrap();
+    assert_eq!(served.status, 200, "{served:?}");
+    let process = Path::new("/proc").join(served.json().unwrap()["process"].to_string());
+    assert!(process.exists());
 
-    admin.delete_function("kept", true).await.unwrap();
-    let gone = admin.function("kept").await.unwrap_err();
+    admin.delete_function(kept, true).await.unwrap();
+    let gone = admin.function(kept).await.unwrap_err();
     assert_eq!(gone.status(), Some(404), "{gone}");
     cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
-        let answer = cluster.invoke(n, cluster.root_key(), "kept", "").await.unwrap();
+        let answer = cluster.invoke(n, cluster.root_key(), kept, "").await.unwrap();
         assert_eq!(answer.status, 404, "{answer:?}");
     }
     let stopped = || async {
-        let left = cluster.processes().len();
-        ensure!(left == processes - 1, "{left} processes of {processes}");
-        let instances = cluster.instances_ever("kept").await?;
+        ensure!(!process.exists(), "its process runs");
+        let instances = cluster.instances_ever(kept).await?;
         let instance = instances.first().context("the ended instance is not listed")?;
         ensure!(instance.ended_at.is_some(), "{instance:?}");
         Ok(())
     };
-    until("its instance is stopped", SOON, stopped).await.unwrap();
+    until("its instance is stopped", stopped).await.unwrap();
 
     // The name can be reused for a new function.
     spec.scaling.min = 0;
-    let (created, function) = admin.put_function("kept", &spec).await.unwrap();
+    let (created, function) = admin.put_function(kept, &spec).await.unwrap();
     assert_eq!((created, function.version), (true, 1));
-    admin.delete_function("kept", false).await.unwrap();
+    admin.delete_function(kept, false).await.unwrap();
 }
 
 /// Readiness probes must not count as load or be billed.
 #[test]
 async fn readiness_probes_do_not_count_as_invocations() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let quiet = cluster.name("quiet");
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
     spec.scaling.min = 1;
-    admin.put_function("quiet", &spec).await.unwrap();
-    admin.wait_ready("quiet", SOON).await.unwrap();
+    admin.put_function(quiet, &spec).await.unwrap();
+    admin.wait_ready(quiet, DEADLINE).await.unwrap();
     let unused = || async {
-        let instances = admin.instances(Some("quiet")).await?;
+        let instances = admin.instances(Some(quiet)).await?;
         ensure!(instances.iter().all(|i| i.utilization.unwrap_or(0.0) == 0.0), "{instances:?}");
         Ok(())
     };
     stays("nothing is counted as load", Duration::from_secs(2), unused).await.unwrap();
-    let answer = cluster.invoke(1, cluster.root_key(), "quiet", "").await.unwrap();
+    let answer = cluster.invoke(1, cluster.root_key(), quiet, "").await.unwrap();
     let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
     assert_eq!(body["executions"], 1, "the function must see no request before the first invocation");
     let billed = || async {
         let rows = admin.usage(&Default::default()).await?;
-        let invocations: u64 = rows.iter().filter(|r| r.function == "quiet").map(|r| r.invocations).sum();
+        let invocations: u64 = rows.iter().filter(|r| r.function == quiet).map(|r| r.invocations).sum();
         ensure!(invocations == 1, "{rows:?}");
         Ok(())
     };
-    until("the invocation is billed", SOON, billed).await.unwrap();
+    until("the invocation is billed", billed).await.unwrap();
 }
 
 /// First a follower is killed, then the leader. The planner's tests check on virtual time that both take equally long.
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn instances_of_a_killed_node_are_replaced() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -286,7 +295,7 @@ async fn instances_of_a_killed_node_are_replaced() {
             ensure!(nodes.iter().filter(|n| n.condition == "ready").count() == 3, "{nodes:?}");
             Ok(())
         };
-        until("the instances are ready", SOON, everywhere).await.unwrap();
+        until("the instances are ready", everywhere).await.unwrap();
         let leader = cluster.leader().await.unwrap();
         let hosts: BTreeSet<u64> =
             admin.instances(Some("kept")).await.unwrap().iter().map(|i| i.node).collect();
@@ -299,31 +308,32 @@ async fn instances_of_a_killed_node_are_replaced() {
             ensure!(ready == 3, "{instances:?}");
             Ok(())
         };
-        until("it is replaced", SOON, replaced).await.unwrap();
+        until("it is replaced", replaced).await.unwrap();
         cluster.restart(victim).await.unwrap();
-        cluster.converged(SOON).await.unwrap();
+        cluster.converged().await.unwrap();
     }
 }
 
 #[test]
 async fn functions_that_cannot_be_placed_show_the_reason() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [vast, boxed] = cluster.names(["vast", "boxed"]);
     let mut spec = functions::faulty("echo");
     spec.memory_mb = 1024 * 1024;
     spec.scaling.min = 1;
-    cluster.client().put_function("vast", &spec).await.unwrap();
+    cluster.client().put_function(vast, &spec).await.unwrap();
     let mut image = spec.clone();
     (image.command, image.image, image.memory_mb) = (None, Some("nowhere".to_owned()), 4);
-    cluster.client().put_function("boxed", &image).await.unwrap();
+    cluster.client().put_function(boxed, &image).await.unwrap();
     for (function, reason) in [
-        ("vast", "3 nodes are too small: need 1048576 MB and 20 thousandths of a core"),
-        ("boxed", "3 nodes lack the docker engine"),
+        (vast, "3 nodes are too small: need 1048576 MB and 20 thousandths of a core"),
+        (boxed, "3 nodes lack the docker engine"),
     ] {
         let reported = || async {
             let holds = decided(&cluster, function, "hold").await;
             ensure!(holds.iter().any(|why| why == reason), "{function}: {holds:?}");
             Ok(())
         };
-        until("the decision shows the missing resource", SOON, reported).await.unwrap();
+        until("the decision shows the missing resource", reported).await.unwrap();
     }
 }

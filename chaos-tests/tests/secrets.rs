@@ -10,12 +10,11 @@ use http::Method;
 use muster_api::FunctionSpec;
 use muster_chaos::cluster::{programs, send};
 use muster_chaos::load::Load;
-use muster_chaos::wait::until;
-use muster_chaos::{Cluster, Engine, Settings, functions};
+use muster_chaos::{Access, Cluster, Engine, Settings, SharedCluster, functions};
 use muster_client::archive::Part;
 use muster_testing::DOCKER;
+use muster_testing::wait::{DEADLINE, until};
 
-const SOON: Duration = Duration::from_secs(60);
 /// Appears nowhere but in the value.
 const MARKER: &str = "kXq7-marker-of-the-secret-Zw3";
 
@@ -29,15 +28,16 @@ fn reaching(image: Option<&str>) -> FunctionSpec {
     spec
 }
 
-async fn set(cluster: &Cluster, n: u64, key: &str, name: &str, value: &str) -> u16 {
+async fn set(cluster: &Access, n: u64, key: &str, name: &str, value: &str) -> u16 {
     let path = format!("/v1/secrets/{name}");
     let put = cluster.request(n, Method::PUT, &path, Some(key)).body(value.to_owned());
     send(put).await.unwrap().status
 }
 
 /// What the function reads.
-async fn read(cluster: &Cluster, n: u64, secret: &str) -> Result<String> {
-    let answer = cluster.invoke(n, cluster.root_key(), &format!("reader/secret/{secret}"), "").await?;
+async fn read(cluster: &Access, n: u64, secret: &str) -> Result<String> {
+    let answer =
+        cluster.invoke(n, cluster.root_key(), cluster.name(&format!("reader/secret/{secret}")), "").await?;
     ensure!(answer.status == 200, "{answer:?}");
     Ok(String::from_utf8(answer.body.to_vec())?)
 }
@@ -72,7 +72,7 @@ async fn is_kept_secret(cluster: &Cluster, image: Option<&str>) {
     assert_eq!(set(cluster, 2, &root, "empty", "").await, 400);
     let spec = FunctionSpec { secrets: vec!["db-password".into(), "long".into()], ..reaching(image) };
     cluster.client().put_function("reader", &spec).await.unwrap();
-    cluster.client().wait_ready("reader", SOON).await.unwrap();
+    cluster.client().wait_ready("reader", DEADLINE).await.unwrap();
     assert_eq!(read(cluster, 3, "db-password").await.unwrap(), MARKER);
     assert_eq!(read(cluster, 1, "long").await.unwrap(), long);
 
@@ -95,10 +95,13 @@ async fn is_kept_secret(cluster: &Cluster, image: Option<&str>) {
             shown.push_str(&String::from_utf8_lossy(&reported.stdout));
         }
     }
+    // The processes of `failing` may end at any moment.
     for running in cluster.running_instances().await.unwrap() {
         if let muster_chaos::cluster::InstanceHandle::Process(pid) = running.kind {
             for file in ["cmdline", "environ"] {
-                shown.push_str(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).unwrap()));
+                let content = fs::read(format!("/proc/{pid}/{file}"));
+                assert!(content.is_ok() || running.function == "failing", "{running:?}: {content:?}");
+                shown.push_str(&String::from_utf8_lossy(&content.unwrap_or_default()));
             }
         }
     }
@@ -125,11 +128,13 @@ async fn is_kept_secret(cluster: &Cluster, image: Option<&str>) {
 #[test]
 async fn only_the_process_of_a_function_can_read_its_secrets() {
     // So that some of the state is in snapshots.
-    let cluster = Cluster::start(Settings::default().set("raft.snapshot_after_entries", 20)).await.unwrap();
+    let cluster =
+        Cluster::start(Settings::default().patient().set("raft.snapshot_after_entries", 20)).await.unwrap();
     is_kept_secret(&cluster, None).await;
 }
 
 #[test(needs(DOCKER))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn only_the_container_of_a_function_can_read_its_secrets() {
     let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
@@ -138,34 +143,39 @@ async fn only_the_container_of_a_function_can_read_its_secrets() {
 
 #[test]
 async fn a_new_value_replaces_the_instances_without_a_failed_request() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [db, reader] = cluster.names(["db", "reader"]);
     let root = cluster.root_key().to_owned();
-    set(&cluster, 1, &root, "db", "value 0").await;
-    let mut spec = FunctionSpec { secrets: vec!["db".into()], ..reaching(None) };
+    set(&cluster, 1, &root, db, "value 0").await;
+    let mut spec = FunctionSpec { secrets: vec![db.into()], ..reaching(None) };
     spec.scaling.min = 2;
-    cluster.client().put_function("reader", &spec).await.unwrap();
-    cluster.client().wait_ready("reader", SOON).await.unwrap();
+    cluster.client().put_function(reader, &spec).await.unwrap();
+    cluster.client().wait_ready(reader, DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
     let entries: Vec<_> = cluster.numbers().iter().map(|n| cluster.entry(*n, &root)).collect();
     let calls = Load::start(2, Duration::from_millis(10), move |_, turn| {
         let entry = entries[turn % entries.len()].clone();
         async move {
-            let answer = entry.invoke("reader/secret/db", "").await.map_err(|error| error.to_string())?;
+            let answer = entry
+                .invoke(&format!("{reader}/secret/{db}"), "")
+                .await
+                .map_err(|error| error.to_string())?;
             ensure_ok(answer.status, &answer.body)
         }
     });
     for turn in 1..=3 {
         let value = format!("value {turn}");
-        assert_eq!(set(&cluster, 1 + turn % 3, &root, "db", &value).await, 200);
+        assert_eq!(set(&cluster, 1 + turn % 3, &root, db, &value).await, 200);
         let seen = || async {
             for n in cluster.numbers() {
-                let read = read(&cluster, n, "db").await?;
+                let read = read(&cluster, n, db).await?;
                 ensure!(read == value, "node {n} answers {read}");
             }
             Ok(())
         };
-        until("the new value arrives", SOON, seen).await.unwrap();
+        until("the new value arrives", seen).await.unwrap();
     }
+    calls.advance(5).await;
     let calls = calls.stop().await;
     let failed: Vec<_> = calls.iter().filter(|call| call.value.is_err()).collect();
     assert!(
@@ -183,40 +193,43 @@ fn ensure_ok(status: u16, body: &[u8]) -> Result<(), String> {
 
 #[test]
 async fn accounts_use_only_their_own_secrets() {
-    let cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
-    let (root, alice) = (cluster.root_key().to_owned(), cluster.key_for("alice").await.unwrap());
-    assert_eq!(set(&cluster, 1, &root, "db", "of root").await, 201);
+    let cluster = SharedCluster::join().await.unwrap();
+    let [db, reader] = cluster.names(["db", "reader"]);
+    let (root, alice) =
+        (cluster.root_key().to_owned(), cluster.key_for(cluster.name("alice")).await.unwrap());
+    assert_eq!(set(&cluster, 1, &root, db, "of root").await, 201);
+    let path = &format!("/v1/secrets/{db}");
     let request = |method, path: &str, key: &str| send(cluster.request(1, method, path, Some(key)));
     assert_eq!(request(Method::GET, "/v1/secrets", &alice).await.unwrap().body.as_ref(), b"[]");
-    assert_eq!(request(Method::DELETE, "/v1/secrets/db", &alice).await.unwrap().status, 404);
+    assert_eq!(request(Method::DELETE, path, &alice).await.unwrap().status, 404);
 
-    let spec = FunctionSpec { secrets: vec!["db".into(), "mail".into()], ..reaching(None) };
-    let refused = cluster.client().put_function("reader", &spec).await.unwrap_err();
+    let spec = FunctionSpec { secrets: vec![db.into(), "mail".into()], ..reaching(None) };
+    let refused = cluster.client().put_function(reader, &spec).await.unwrap_err();
     assert!(refused.status() == Some(409) && refused.to_string().contains("`mail`"), "{refused}");
-    let spec = FunctionSpec { secrets: vec!["db".into()], ..spec };
-    cluster.client().put_function("reader", &spec).await.unwrap();
-    let refused = request(Method::DELETE, "/v1/secrets/db", &root).await.unwrap();
-    assert!(refused.status == 409 && refused.problem.unwrap().detail.contains("`reader`"));
-    assert_eq!(request(Method::DELETE, "/v1/secrets/db?force=true", &root).await.unwrap().status, 204);
-    let answer = cluster.invoke(1, &root, "reader", "").await.unwrap();
+    let spec = FunctionSpec { secrets: vec![db.into()], ..spec };
+    cluster.client().put_function(reader, &spec).await.unwrap();
+    let refused = request(Method::DELETE, path, &root).await.unwrap();
+    assert!(refused.status == 409 && refused.problem.unwrap().detail.contains(&format!("`{reader}`")));
+    assert_eq!(request(Method::DELETE, &format!("{path}?force=true"), &root).await.unwrap().status, 204);
+    let answer = cluster.invoke(1, &root, reader, "").await.unwrap();
     let reported = String::from_utf8_lossy(&answer.body).into_owned();
-    assert!(answer.status >= 500 && reported.contains("has no secret `db`"), "{answer:?}");
+    assert!(answer.status >= 500 && reported.contains(&format!("has no secret `{db}`")), "{answer:?}");
 }
 
 #[test]
 async fn secrets_survive_the_founding_nodes_and_a_killed_node_leaves_none_in_memory() {
-    let mut cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
+    let mut cluster = Cluster::start(Settings::default().patient().nodes(1)).await.unwrap();
     let root = cluster.root_key().to_owned();
     assert_eq!(set(&cluster, 1, &root, "db", MARKER).await, 201);
     // Nodes on one host share the file. Without it, the node that joins has to ask for the key.
     let key_file = cluster.dir().join("secrets.key");
     let saved = || async { Ok(fs::remove_file(&key_file)?) };
-    until("the founding node has saved its key", SOON, saved).await.unwrap();
+    until("the founding node has saved its key", saved).await.unwrap();
     let joined = cluster.join().await.unwrap();
     cluster.await_ready(joined).await.unwrap();
     cluster.voters_are(&[1, joined]).await.unwrap();
     cluster.remove(1, false).await.unwrap();
-    cluster.retire(1, SOON).await.unwrap();
+    cluster.retire(1).await.unwrap();
     let mut spec = FunctionSpec { secrets: vec!["db".into()], ..reaching(None) };
     spec.scaling.min = 1;
     cluster.client().put_function("reader", &spec).await.unwrap();
@@ -225,7 +238,7 @@ async fn secrets_survive_the_founding_nodes_and_a_killed_node_leaves_none_in_mem
         ensure!(read == MARKER, "{read}");
         Ok(())
     };
-    until("the joined node decrypts the secret", SOON, seen).await.unwrap();
+    until("the joined node decrypts the secret", seen).await.unwrap();
     assert!(!left_in_memory(&cluster).is_empty(), "an instance has the secret");
     cluster.kill(joined).unwrap();
     let gone = || async {
@@ -233,9 +246,9 @@ async fn secrets_survive_the_founding_nodes_and_a_killed_node_leaves_none_in_mem
         ensure!(left.is_empty(), "{left:?}");
         Ok(())
     };
-    until("nothing is left in memory", SOON, gone).await.unwrap();
+    until("nothing is left in memory", gone).await.unwrap();
     cluster.restart(joined).await.unwrap();
-    until("the key was saved", SOON, seen).await.unwrap();
+    until("the key was saved", seen).await.unwrap();
 }
 
 /// The folders with secrets of a cluster's instances.
@@ -248,8 +261,9 @@ fn left_in_memory(cluster: &Cluster) -> Vec<PathBuf> {
 
 #[test]
 async fn the_command_line_reads_values_from_standard_input() {
-    let cluster = Cluster::start(Settings::default().nodes(1)).await.unwrap();
-    let file = cluster.dir().join("value");
+    let cluster = SharedCluster::join().await.unwrap();
+    let db = cluster.name("db");
+    let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, MARKER).unwrap();
     let muster = |words: &[&str], input: Stdio| {
         let mut command = Command::new(programs::built().join("muster"));
@@ -259,11 +273,11 @@ async fn the_command_line_reads_values_from_standard_input() {
         (ran.status.success(), String::from_utf8(reported).unwrap())
     };
     let input = || Stdio::from(fs::File::open(&file).unwrap());
-    let set = muster(&["secret", "set", "db"], input());
-    assert!(set.0 && set.1.contains("`db` created"), "{set:?}");
+    let set = muster(&["secret", "set", db], input());
+    assert!(set.0 && set.1.contains(&format!("`{db}` created")), "{set:?}");
     let list = muster(&["secret", "list"], Stdio::null());
-    assert!(list.0 && list.1.contains("db") && !list.1.contains(MARKER), "{list:?}");
+    assert!(list.0 && list.1.contains(db) && !list.1.contains(MARKER), "{list:?}");
     let bad = muster(&["secret", "set", "../db"], input());
     assert!(!bad.0 && bad.1.contains("secret name"), "{bad:?}");
-    assert!(muster(&["secret", "delete", "db"], Stdio::null()).0);
+    assert!(muster(&["secret", "delete", db], Stdio::null()).0);
 }

@@ -7,13 +7,12 @@ use anyhow::ensure;
 use http::Method;
 use muster_api::{Action, Series};
 use muster_chaos::cluster::{programs, send};
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::Client;
+use muster_testing::wait::until;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-const SOON: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// The requests by status, such as `200=4 502=1`.
@@ -33,10 +32,11 @@ async fn await_statuses(client: &Client, function: Option<&str>, range: Duration
         ensure!(statuses(&series) == want, "{} with {:?}", statuses(&series), series.missing_nodes);
         Ok(series)
     };
-    until(&format!("{function:?} has {want}"), SOON, counted).await.unwrap()
+    until(&format!("{function:?} has {want}"), counted).await.unwrap()
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn series_count_each_request_once_and_name_a_killed_node() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let (root, key) = (cluster.client_at(1), cluster.root_key());
@@ -89,7 +89,7 @@ async fn series_count_each_request_once_and_name_a_killed_node() {
         ensure!(instances == Some(&1.0) && memory > Some(&(1 << 20)), "{instances:?} {memory:?}");
         Ok(())
     };
-    until("the instance is measured", SOON, measured).await.unwrap();
+    until("the instance is measured", measured).await.unwrap();
 
     slow.env.insert("WORK_MS".into(), "200".into());
     alice.put_function("a-slow", &slow).await.unwrap();
@@ -100,7 +100,7 @@ async fn series_count_each_request_once_and_name_a_killed_node() {
         ensure!(has_mark(&series, "node_down", None, Some(3)), "{:?}", series.marks);
         Ok(series)
     };
-    let series = until("the failure is marked", SOON, marked).await.unwrap();
+    let series = until("the failure is marked", marked).await.unwrap();
     assert_eq!(series.missing_nodes.iter().map(|missing| missing.node).collect::<Vec<_>>(), [3]);
     assert_eq!(statuses(&series), "200=3 401=2");
     assert!(has_mark(&series, "deploy", Some(2), None) && has_mark(&series, "rollback", Some(3), None));
@@ -108,7 +108,7 @@ async fn series_count_each_request_once_and_name_a_killed_node() {
     // The name may now belong to another account.
     root.delete_function("a-slow", true).await.unwrap();
     let created = || async { Ok(root.put_function("a-slow", &slow).await?) };
-    until("the old instances have stopped and the name is free", SOON, created).await.unwrap();
+    until("the old instances have stopped and the name is free", created).await.unwrap();
     let series = root.series(Some("a-slow"), HOUR).await.unwrap();
     assert!(series.totals.requests == 0 && !has_mark(&series, "deploy", Some(2), None), "{:?}", series.marks);
 }
@@ -127,5 +127,5 @@ async fn top_shows_failures_that_came_before_it(cluster: &Cluster) {
         );
         Ok(())
     };
-    until("`muster top` shows the failures", SOON, shown).await.unwrap();
+    until("`muster top` shows the failures", shown).await.unwrap();
 }

@@ -6,14 +6,13 @@ use anyhow::ensure;
 use muster_api::{CallState, Grain};
 use muster_chaos::cluster::Link;
 use muster_chaos::load::Load;
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::{Request, UsageQuery};
 use muster_faultdisk::Command;
+use muster_testing::wait::{DEADLINE, until};
 
 use crate::needs::FUSE;
 
-const SOON: Duration = Duration::from_secs(60);
 const SLOW_LINK: Link = Link::Slow(Duration::from_millis(75));
 const SLOW_DISK: Command = Command::Slow { sync_ms: 500, jitter_ms: 0 };
 
@@ -23,7 +22,7 @@ async fn serving(settings: Settings) -> Cluster {
     let mut spec = functions::faulty("echo");
     (spec.concurrency, spec.scaling.min, spec.scaling.max) = (8, 1, 1);
     cluster.client().put_function("echo", &spec).await.unwrap();
-    cluster.client().wait_ready("echo", SOON).await.unwrap();
+    cluster.client().wait_ready("echo", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
     cluster
 }
@@ -71,7 +70,7 @@ async fn works(cluster: &Cluster) {
             ensure!(invocation.state == CallState::Succeeded, "{invocation:?}");
             Ok(())
         };
-        until("the async invocation has succeeded", SOON, succeeded).await.unwrap();
+        until("the async invocation has succeeded", succeeded).await.unwrap();
     };
     tokio::join!(cold, in_background);
 
@@ -84,7 +83,7 @@ async fn works(cluster: &Cluster) {
         ensure!(billed == outcomes.len() as u64, "{billed} of {} invocations", outcomes.len());
         Ok(())
     };
-    until("all invocations are billed", SOON, billed).await.unwrap();
+    until("all invocations are billed", billed).await.unwrap();
     assert_eq!(changes().await, nodes_before, "the condition of a node has changed");
     // A busy machine may cause one election.
     assert!(term(cluster).await <= term_before + 1, "the leader changes again and again");
@@ -107,10 +106,11 @@ async fn logs_delay(cluster: &Cluster, n: u64, text: &str, least_ms: u64) {
         ensure!(delays.any(|ms| ms >= least_ms), "{log}");
         Ok(())
     };
-    until(&format!("node {n} logs `{text}`"), SOON, logged).await.unwrap();
+    until(&format!("node {n} logs `{text}`"), logged).await.unwrap();
 }
 
 #[test(slow)]
+#[ignore = "left to .ci/full: adds real delays"]
 async fn a_cluster_works_over_slow_links() {
     let cluster = serving(Settings::shipped().proxied()).await;
     slow_down_links(&cluster);
@@ -123,6 +123,7 @@ async fn a_cluster_works_over_slow_links() {
 }
 
 #[test(slow, needs(FUSE))]
+#[ignore = "left to .ci/full: adds real delays"]
 async fn a_cluster_works_with_one_slow_disk() {
     let settings = Settings::shipped().faulty_disks();
     let cluster = serving(settings).await;
@@ -134,6 +135,7 @@ async fn a_cluster_works_with_one_slow_disk() {
 }
 
 #[test(slow, needs(FUSE))]
+#[ignore = "left to .ci/full: adds real delays"]
 async fn a_cluster_works_with_slow_links_and_disks() {
     let settings = Settings::shipped().faulty_disks();
     let cluster = serving(settings.proxied()).await;
@@ -145,6 +147,7 @@ async fn a_cluster_works_with_slow_links_and_disks() {
 }
 
 #[test(slow, needs(FUSE))]
+#[ignore = "left to .ci/full: adds real delays"]
 async fn a_slow_cluster_starts_and_grows() {
     let settings = Settings::shipped().faulty_disks();
     let mut cluster = Cluster::start(settings.proxied()).await.unwrap();
@@ -160,6 +163,7 @@ async fn a_slow_cluster_starts_and_grows() {
 }
 
 #[test(slow)]
+#[ignore = "left to .ci/full: adds real delays"]
 async fn a_node_without_a_quorum_logs_the_measured_delays() {
     let cluster = Cluster::start(Settings::shipped().nodes(5).proxied()).await.unwrap();
     slow_down_links(&cluster);

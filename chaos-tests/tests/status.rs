@@ -5,13 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use http::Method;
 use muster_chaos::cluster::{InstanceSignal, Link, programs};
-use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Engine, Settings, functions};
+use muster_testing::wait::{stays, until};
 use tokio::process::Command;
 
 use crate::needs::{FUSE, NETWORK, SANDBOX};
-
-const SOON: Duration = Duration::from_secs(60);
 
 /// The exit code and the standard output of `muster`, which is given these nodes.
 async fn muster(cluster: &Cluster, nodes: &[u64], line: &str) -> Result<(Option<i32>, String)> {
@@ -46,7 +44,7 @@ async fn await_quorum(cluster: &Cluster, n: u64, tolerated: usize, silent: &[u64
         ensure!(cluster.metric(n, "muster_failures_tolerated").await? == tolerated as u64);
         Ok(())
     };
-    until(&format!("node {n} tolerates {tolerated} failures"), SOON, check).await.unwrap();
+    until(&format!("node {n} tolerates {tolerated} failures"), check).await.unwrap();
 }
 
 /// Waits until node `n` reports that it is alone, then checks everything else that shows the status.
@@ -58,7 +56,7 @@ async fn check_alone(cluster: &Cluster, n: u64) {
         ensure!(view.quorum == Some(false) && silent == others, "{view:?}");
         Ok(view)
     };
-    let view = until("the node reports no quorum", SOON, alone).await.unwrap();
+    let view = until("the node reports no quorum", alone).await.unwrap();
     assert!(view.leader.is_none() && view.nodes.iter().all(|node| node.role == "voter"), "{view:?}");
 
     let (code, status) = muster(cluster, &[n], "cluster status").await.unwrap();
@@ -85,6 +83,7 @@ async fn check_alone(cluster: &Cluster, n: u64) {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_leader_reports_dead_followers_also_after_its_restart() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -106,6 +105,7 @@ async fn a_leader_reports_dead_followers_also_after_its_restart() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_follower_reports_paused_nodes() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let follower = cluster.others(cluster.leader().await.unwrap())[0];
@@ -120,6 +120,7 @@ async fn a_follower_reports_paused_nodes() {
 }
 
 #[test(needs(NETWORK))]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn an_isolated_node_does_not_speak_for_the_majority() {
     let cluster = Cluster::start(Settings::shipped().networked()).await.unwrap();
     let isolated = cluster.leader().await.unwrap();
@@ -135,10 +136,11 @@ async fn an_isolated_node_does_not_speak_for_the_majority() {
         );
         Ok(())
     };
-    until("the status is that of the majority", SOON, from_majority).await.unwrap();
+    until("the status is that of the majority", from_majority).await.unwrap();
 }
 
 #[test(needs(FUSE))]
+#[ignore = "left to .ci/full: adds real delays"]
 async fn a_slow_node_is_measured_and_not_silent() {
     let cluster = Cluster::start(Settings::shipped().proxied().faulty_disks()).await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -157,13 +159,13 @@ async fn a_slow_node_is_measured_and_not_silent() {
         }
         Ok(())
     };
-    until("the delays are measured", SOON, measured).await.unwrap();
+    until("the delays are measured", measured).await.unwrap();
     await_quorum(&cluster, leader, 1, &[]).await;
 }
 
 #[test]
 async fn an_engine_that_does_not_start_shows_in_the_metrics() {
-    let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
+    let cluster = Cluster::start(Settings::shipped().patient().nodes(1)).await.unwrap();
     cluster.kill(1).unwrap();
     // The engine cannot create its directory.
     let instances = cluster.dir().join("node1/instances");
@@ -175,13 +177,13 @@ async fn an_engine_that_does_not_start_shows_in_the_metrics() {
         ensure!(response.status() == 500 && cluster.metric(1, "muster_quorum").await? == 1);
         Ok(())
     };
-    until("the node has a quorum and no engine", SOON, failed).await.unwrap();
+    until("the node has a quorum and no engine", failed).await.unwrap();
     assert_eq!(cluster.metric(1, "muster_engine_up").await.unwrap(), 0);
 }
 
 #[test]
 async fn a_pause_shows_until_the_cluster_is_resumed() {
-    let cluster = Cluster::start(Settings::shipped().nodes(1)).await.unwrap();
+    let cluster = Cluster::start(Settings::shipped().patient().nodes(1)).await.unwrap();
     let backup = cluster.dir().join("all.backup");
     let (code, _) = muster(&cluster, &[1], &format!("cluster backup {}", backup.display())).await.unwrap();
     assert_eq!(code, Some(0));
@@ -208,11 +210,11 @@ async fn a_pause_shows_until_the_cluster_is_resumed() {
 
 /// A cluster of one node with the function `f`, of which this many instances are ready.
 async fn with_instances(engine: Engine, count: u32) -> Cluster {
-    let cluster = Cluster::start(Settings::shipped().nodes(1).engine(engine)).await.unwrap();
+    let cluster = Cluster::start(Settings::shipped().patient().nodes(1).engine(engine)).await.unwrap();
     let mut spec = functions::faulty("echo");
     (spec.scaling.min, spec.scaling.max) = (count, count);
     cluster.client().put_function("f", &spec).await.unwrap();
-    until("the instances are ready", SOON, || is(&cluster, "ok", count)).await.unwrap();
+    until("the instances are ready", || is(&cluster, "ok", count)).await.unwrap();
     cluster
 }
 
@@ -230,11 +232,12 @@ async fn kill_instances(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "left to .ci/full: waits for long timeouts"]
 async fn a_function_is_ok_again_after_its_replacement_has_served() {
     let cluster = with_instances(Engine::Process, 1).await;
     kill_instances(&cluster).await;
-    until("the crash shows", SOON, || is(&cluster, "failing", 1)).await.unwrap();
-    until("the function is ok", SOON, || is(&cluster, "ok", 1)).await.unwrap();
+    until("the crash shows", || is(&cluster, "failing", 1)).await.unwrap();
+    until("the function is ok", || is(&cluster, "ok", 1)).await.unwrap();
     assert_eq!(cluster.client().functions().await.unwrap()[0].health, "ok");
     // The old failure does not come back when the instance is lost.
     cluster.restart(1).await.unwrap();
@@ -254,7 +257,7 @@ async fn instances_that_end_with_their_host_have_not_failed() {
     kill_instances(&cluster).await;
     let gone =
         || async { cluster.running_instances().await?.is_empty().then_some(()).context("some still run") };
-    until("the instances have ended", SOON, gone).await.unwrap();
+    until("the instances have ended", gone).await.unwrap();
     cluster.restart(1).await.unwrap();
     let replaced = || async {
         let instances = cluster.instances_ever("f").await?;
@@ -263,12 +266,13 @@ async fn instances_that_end_with_their_host_have_not_failed() {
         ensure!(phases == ["lost", "lost", "lost", "ready", "ready", "ready"], "{instances:?}");
         Ok(())
     };
-    until("the instances are replaced", SOON, replaced).await.unwrap();
+    until("the instances are replaced", replaced).await.unwrap();
     is(&cluster, "ok", 3).await.unwrap();
 }
 
 /// A host that shuts down may signal all its processes at once.
 #[test]
+#[ignore = "left to .ci/full: races with a request of fixed duration"]
 async fn instances_that_end_while_their_node_stops_have_not_failed() {
     let cluster = with_instances(Engine::Process, 1).await;
     let instance = cluster.running_instances().await.unwrap().remove(0);
@@ -281,15 +285,15 @@ async fn instances_that_end_while_their_node_stops_have_not_failed() {
             ensure!(cluster.metric(1, "muster_slots_in_use").await? == 1);
             Ok(())
         };
-        until("the request is in flight", SOON, in_flight).await.unwrap();
+        until("the request is in flight", in_flight).await.unwrap();
         cluster.terminate(1).unwrap();
         let refuses = || async { text(&cluster, 1, "/livez").await.err().context("it still listens") };
-        until("the node stops", SOON, refuses).await.unwrap();
+        until("the node stops", refuses).await.unwrap();
         cluster.signal_instance(&instance, InstanceSignal::Kill).await.unwrap();
     };
     let (response, ()) = tokio::join!(cluster.invoke(1, cluster.root_key(), "busy", ""), shut_down);
     assert_eq!(response.unwrap().status, 200);
-    cluster.ended(1, SOON).await.unwrap();
+    cluster.ended(1).await.unwrap();
     cluster.restart(1).await.unwrap();
     let instances = cluster.instances_ever("f").await.unwrap();
     let ended = instances.iter().find(|known| known.id == instance.instance).unwrap();
@@ -297,6 +301,7 @@ async fn instances_that_end_while_their_node_stops_have_not_failed() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn learners_host_and_forward_invocations_and_see_each_other_fail() {
     let cluster = Cluster::start(Settings::shipped().nodes(7)).await.unwrap();
     let demoted = || async {
@@ -304,7 +309,7 @@ async fn learners_host_and_forward_invocations_and_see_each_other_fail() {
         let learners: Vec<u64> = members.filter(|node| node.role == "learner").map(|node| node.id).collect();
         <[u64; 2]>::try_from(learners).ok().context("not two learners")
     };
-    let [entry, host] = until("two nodes are learners", SOON, demoted).await.unwrap();
+    let [entry, host] = until("two nodes are learners", demoted).await.unwrap();
     await_quorum(&cluster, entry, 2, &[]).await;
     for n in cluster.others(host) {
         let drain =
@@ -323,5 +328,5 @@ async fn learners_host_and_forward_invocations_and_see_each_other_fail() {
         }
         Ok(())
     };
-    until("every node sees the failure", SOON, noticed).await.unwrap();
+    until("every node sees the failure", noticed).await.unwrap();
 }

@@ -9,11 +9,10 @@ use std::time::Duration;
 use anyhow::ensure;
 use muster_api::{FunctionSpec, VersionRange};
 use muster_chaos::load::{Load, Outcome};
-use muster_chaos::wait::{stays, until};
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::{Client, Error};
+use muster_testing::wait::{stays, until};
 
-const SOON: Duration = Duration::from_secs(30);
 /// Several times the interval in which the leader checks the members' versions.
 const A_WHILE: Duration = Duration::from_secs(3);
 /// The newest cluster version of this release.
@@ -33,7 +32,7 @@ fn old() -> Settings {
 /// Restarts a node as another release.
 async fn switch(cluster: &Cluster, n: u64, to: Option<&str>) {
     cluster.terminate(n).unwrap();
-    assert!(cluster.ended(n, SOON).await.unwrap().success());
+    assert!(cluster.ended(n).await.unwrap().success());
     cluster.claim_versions(n, to);
     cluster.begin(n).unwrap();
     cluster.await_ready(n).await.unwrap();
@@ -63,9 +62,10 @@ async fn write(client: Client, writer: usize, turn: usize) -> (String, Result<()
 }
 
 #[test(slow)]
+#[ignore = "left to .ci/full: restarts nodes under load"]
 async fn a_rolling_upgrade_under_load_loses_nothing() {
     let mut cluster = Cluster::start(old()).await.unwrap();
-    until("a new cluster reaches the newest version", SOON, || is_at(&cluster, CURRENT)).await.unwrap();
+    until("a new cluster reaches the newest version", || is_at(&cluster, CURRENT)).await.unwrap();
     let acknowledged = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let writes = {
         let (client, acknowledged) = (cluster.client(), std::sync::Arc::clone(&acknowledged));
@@ -87,7 +87,7 @@ async fn a_rolling_upgrade_under_load_loses_nothing() {
             ensure!(now >= before + WRITES, "{} of {WRITES}", now - before);
             Ok(())
         };
-        until("writes are acknowledged", SOON, enough).await.unwrap();
+        until("writes are acknowledged", enough).await.unwrap();
     };
     more().await;
 
@@ -117,15 +117,15 @@ async fn a_rolling_upgrade_under_load_loses_nothing() {
             }
             is_held_back_by(&cluster, n, left).await
         };
-        until("the reason for the delay is shown", SOON, held).await.unwrap();
+        until("the reason for the delay is shown", held).await.unwrap();
         stays("the version stays", A_WHILE, || is_at(&cluster, CURRENT)).await.unwrap();
     }
-    until("the version is raised", SOON, || is_at(&cluster, NEWEST)).await.unwrap();
+    until("the version is raised", || is_at(&cluster, NEWEST)).await.unwrap();
     assert_eq!(cluster.metric(1, "muster_cluster_version").await.unwrap(), u64::from(NEWEST));
     more().await;
     let outcomes = writes.stop().await;
     let written: BTreeSet<String> = acknowledged_of(outcomes);
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
     for n in cluster.numbers() {
         let there = cluster.client_at(n).functions().await.unwrap();
         let there: BTreeSet<String> = there.into_iter().map(|function| function.name).collect();
@@ -138,7 +138,7 @@ async fn a_rolling_upgrade_under_load_loses_nothing() {
     cluster.kill(n).unwrap();
     cluster.claim_versions(n, OLD);
     cluster.begin(n).unwrap();
-    assert!(!cluster.ended(n, SOON).await.unwrap().success());
+    assert!(!cluster.ended(n).await.unwrap().success());
     let reported = cluster.log(n);
     let clear =
         &format!("the cluster is at version {NEWEST}, and this muster-node supports only 1 to {CURRENT}");
@@ -148,13 +148,13 @@ async fn a_rolling_upgrade_under_load_loses_nothing() {
     cluster.await_ready(n).await.unwrap();
 
     let joiner = cluster.join().await.unwrap();
-    assert!(!cluster.ended(joiner, SOON).await.unwrap().success());
+    assert!(!cluster.ended(joiner).await.unwrap().success());
     let reported = cluster.log(joiner);
     assert!(reported.contains("refuses this node") && reported.contains(clear), "{reported}");
     cluster.claim_versions(joiner, NEW);
     cluster.begin(joiner).unwrap();
     cluster.await_ready(joiner).await.unwrap();
-    until("the new node has the version", SOON, || is_at(&cluster, NEWEST)).await.unwrap();
+    until("the new node has the version", || is_at(&cluster, NEWEST)).await.unwrap();
 }
 
 fn acknowledged_of(outcomes: Vec<Outcome<(String, Result<(), Error>)>>) -> BTreeSet<String> {
@@ -163,9 +163,10 @@ fn acknowledged_of(outcomes: Vec<Outcome<(String, Result<(), Error>)>>) -> BTree
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn an_offline_member_delays_the_new_version_until_it_is_removed() {
     let mut cluster = Cluster::start(old()).await.unwrap();
-    until("a new cluster reaches the newest version", SOON, || is_at(&cluster, CURRENT)).await.unwrap();
+    until("a new cluster reaches the newest version", || is_at(&cluster, CURRENT)).await.unwrap();
     cluster.kill(3).unwrap();
     for n in [1, 2] {
         cluster.kill(n).unwrap();
@@ -176,16 +177,16 @@ async fn an_offline_member_delays_the_new_version_until_it_is_removed() {
         cluster.await_ready(n).await.unwrap();
     }
     let held = || async { is_held_back_by(&cluster, 1, &[3]).await };
-    until("node 3 delays the version", SOON, held).await.unwrap();
+    until("node 3 delays the version", held).await.unwrap();
     stays("the version stays", A_WHILE, held).await.unwrap();
     cluster.remove(3, true).await.unwrap();
     cluster.kill_and_retire(3).unwrap();
-    until("the version is raised without it", SOON, || is_at(&cluster, NEWEST)).await.unwrap();
+    until("the version is raised without it", || is_at(&cluster, NEWEST)).await.unwrap();
 }
 
 #[test]
 async fn an_operator_can_hold_the_version() {
-    let cluster = Cluster::start(old().nodes(1).set("raft.hold_version", true)).await.unwrap();
+    let cluster = Cluster::start(old().patient().nodes(1).set("raft.hold_version", true)).await.unwrap();
     let is_held = || async {
         let view: muster_api::Cluster = cluster.get(1, "/v1/cluster").await?;
         let by: Vec<u64> =
@@ -193,7 +194,7 @@ async fn an_operator_can_hold_the_version() {
         ensure!(view.version == 1 && by == [1], "{view:?}");
         Ok(())
     };
-    until("node 1 holds", SOON, is_held).await.unwrap();
+    until("node 1 holds", is_held).await.unwrap();
     stays("the version stays", A_WHILE, is_held).await.unwrap();
     let spec = FunctionSpec { serve_without_quorum: true, ..functions::command("/never/launched") };
     let refused = cluster.client().put_function("new-field", &spec).await.unwrap_err().to_string();
@@ -202,6 +203,6 @@ async fn an_operator_can_hold_the_version() {
     let config = config.replace("hold_version = true", "hold_version = false");
     std::fs::write(cluster.config_file(1), config).unwrap();
     switch(&cluster, 1, NEW).await;
-    until("the version is raised", SOON, || is_at(&cluster, NEWEST)).await.unwrap();
+    until("the version is raised", || is_at(&cluster, NEWEST)).await.unwrap();
     cluster.client().put_function("new-field", &spec).await.unwrap();
 }

@@ -5,53 +5,52 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use muster_api::{Action, Grain, Payer, Usage, UsageDurability};
-use muster_chaos::wait::{stays, until};
-use muster_chaos::{Cluster, Settings, functions};
+use muster_chaos::{Access, Cluster, Settings, functions};
 use muster_client::UsageQuery;
-
-const SOON: Duration = Duration::from_secs(30);
+use muster_testing::wait::{DEADLINE, stays, until};
 
 /// The total usage of a function by account.
-async fn used(cluster: &Cluster, function: &str) -> anyhow::Result<BTreeMap<String, Usage>> {
+async fn used(cluster: &Access, function: &str) -> anyhow::Result<BTreeMap<String, Usage>> {
     let query =
         UsageQuery { function: Some(function.into()), by: Some(Grain::Total), ..UsageQuery::default() };
     let rows = cluster.client_of(&cluster.running(), cluster.root_key()).usage(&query).await?;
     Ok(rows.into_iter().map(|row| (row.account.clone(), row)).collect())
 }
 
-async fn invocations(cluster: &Cluster, function: &str, account: &str) -> anyhow::Result<u64> {
+async fn invocations(cluster: &Access, function: &str, account: &str) -> anyhow::Result<u64> {
     Ok(used(cluster, function).await?.get(account).map_or(0, |row| row.invocations))
 }
 
 /// Checks that the ledger reaches exactly this number of invocations and does not exceed it.
-async fn settles_at(cluster: &Cluster, function: &str, account: &str, count: u64) {
+async fn settles_at(cluster: &Access, function: &str, account: &str, count: u64) {
     let exactly = || async {
         let found = invocations(cluster, function, account).await?;
         ensure!(found == count, "{account} is billed for {found} of {count} invocations of {function}");
         Ok(())
     };
-    until("the ledger is complete", SOON, exactly).await.unwrap();
+    until("the ledger is complete", exactly).await.unwrap();
     stays("nothing is counted twice", Duration::from_millis(500), exactly).await.unwrap();
 }
 
 #[test]
 async fn answered_invocations_are_counted_once_per_account() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
+    let [alice, bob] = cluster.names(["alice", "bob"]);
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
     spec.concurrency = 4;
     spec.scaling.max = 3;
     let kinds = [
-        ("interval", UsageDurability::Interval),
-        ("acknowledged", UsageDurability::Acknowledged),
-        ("replicated", UsageDurability::Replicated),
+        (cluster.name("interval"), UsageDurability::Interval),
+        (cluster.name("acknowledged"), UsageDurability::Acknowledged),
+        (cluster.name("replicated"), UsageDurability::Replicated),
     ];
     for (name, durability) in kinds {
         spec.usage_durability = durability;
         admin.put_function(name, &spec).await.unwrap();
     }
     let mut keys = Vec::new();
-    for (account, turns) in [("alice", 21), ("bob", 9)] {
+    for (account, turns) in [(alice, 21), (bob, 9)] {
         keys.push((account, turns, cluster.key_for(account).await.unwrap()));
         admin.put_grant(account, "*", &[Action::Invoke]).await.unwrap();
     }
@@ -70,7 +69,7 @@ async fn answered_invocations_are_counted_once_per_account() {
     }
     for (name, _, key) in &keys {
         // Refused requests are free.
-        let refused = cluster.invoke(1, &key[..key.len() - 1], "interval", "").await.unwrap();
+        let refused = cluster.invoke(1, &key[..key.len() - 1], cluster.name("interval"), "").await.unwrap();
         assert_eq!(refused.status, 401, "{name}");
         assert_eq!(cluster.invoke(1, key, "nothing", "").await.unwrap().status, 404);
     }
@@ -95,16 +94,15 @@ async fn answered_invocations_are_counted_once_per_account() {
         assert!(rows.values().all(|row| row.account == "root" || row.invocations > 0), "{rows:?}");
     }
     // All nodes return the same usage. Accounts only see their own.
-    cluster.converged(SOON).await.unwrap();
-    let alice = cluster.client_of(&[2], &keys[0].2);
-    let seen = alice.usage(&UsageQuery::default()).await.unwrap();
-    assert!(!seen.is_empty() && seen.iter().all(|row| row.account == "alice"), "{seen:?}");
+    cluster.converged().await.unwrap();
+    let seen = cluster.client_of(&[2], &keys[0].2).usage(&UsageQuery::default()).await.unwrap();
+    assert!(!seen.is_empty() && seen.iter().all(|row| row.account == alice), "{seen:?}");
 }
 
 /// The node is killed immediately after its responses. Their usage must be in the ledger after its restart.
 #[test]
 async fn a_killed_node_loses_and_duplicates_no_usage() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
     let admin = cluster.client();
     for (name, durability) in
         [("acknowledged", UsageDurability::Acknowledged), ("replicated", UsageDurability::Replicated)]
@@ -114,7 +112,7 @@ async fn a_killed_node_loses_and_duplicates_no_usage() {
         spec.concurrency = 8;
         (spec.scaling.min, spec.scaling.max) = (1, 1);
         admin.put_function(name, &spec).await.unwrap();
-        admin.wait_ready(name, SOON).await.unwrap();
+        admin.wait_ready(name, DEADLINE).await.unwrap();
     }
     cluster.await_applied().await.unwrap();
     let mut total = 0;
@@ -145,10 +143,11 @@ async fn a_killed_node_loses_and_duplicates_no_usage() {
             settles_at(&cluster, name, "root", owed).await;
         }
     }
-    cluster.converged(SOON).await.unwrap();
+    cluster.converged().await.unwrap();
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on measured utilization"]
 async fn charged_instance_time_matches_the_real_time() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
@@ -181,7 +180,7 @@ async fn charged_instance_time_matches_the_real_time() {
         }
         Ok(())
     };
-    until("both are scaled to zero", SOON, scaled_to_zero).await.unwrap();
+    until("both are scaled to zero", scaled_to_zero).await.unwrap();
 
     for name in ["owned", "shared"] {
         let rows = used(&cluster, name).await.unwrap();

@@ -8,11 +8,8 @@ use futures_util::{StreamExt, stream};
 use muster_api::{FunctionSpec, PutAlias};
 use muster_chaos::cluster::NodeHttpResponse;
 use muster_chaos::load::Load;
-use muster_chaos::wait::until;
-use muster_chaos::{Cluster, Settings, functions};
-
-const SOON: Duration = Duration::from_secs(30);
-const FUNCTION: &str = "shop";
+use muster_chaos::{Access, SharedCluster, functions};
+use muster_testing::wait::until;
 
 /// A spec that differs from those with another number.
 fn spec(number: u64) -> FunctionSpec {
@@ -29,48 +26,49 @@ fn alias(weights: &[(u64, u32)]) -> PutAlias {
 }
 
 /// Waits until a call through each node gets an answer of this version.
-async fn answers(cluster: &Cluster, called: &str, version: u64) {
+async fn answers(cluster: &Access, called: &str, version: u64) {
     for node in cluster.numbers() {
         let answered = || async {
             let answer = cluster.invoke(node, cluster.root_key(), called, "").await?;
             ensure!(answer.version == Some(version), "{called} at node {node} answers {answer:?}");
             Ok(())
         };
-        until("the version answers", SOON, answered).await.unwrap();
+        until("the version answers", answered).await.unwrap();
     }
 }
 
 #[test]
 async fn no_request_fails_while_versions_change() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [shop, live] = cluster.names(["shop", "shop:live"]);
     let client = cluster.client();
-    client.put_function(FUNCTION, &spec(1)).await.unwrap();
-    client.put_alias(FUNCTION, "live", &alias(&[(1, 1)])).await.unwrap();
-    answers(&cluster, "shop", 1).await;
-    answers(&cluster, "shop:live", 1).await;
+    client.put_function(shop, &spec(1)).await.unwrap();
+    client.put_alias(shop, "live", &alias(&[(1, 1)])).await.unwrap();
+    answers(&cluster, shop, 1).await;
+    answers(&cluster, live, 1).await;
 
     let entries: Vec<_> = cluster.numbers().iter().map(|n| cluster.entry(*n, cluster.root_key())).collect();
     let load = Load::start(6, Duration::from_millis(2), move |worker, turn| {
         let entry = entries[(worker + turn) % entries.len()].clone();
-        let called = if worker % 2 == 0 { "shop" } else { "shop:live" };
+        let called = if worker % 2 == 0 { shop } else { live };
         async move { (called, entry.invoke(called, "").await) }
     });
+    load.advance(1).await;
     // Each round deploys a version, moves the calls of the alias to it step by step, and rolls back to the first spec.
     for (old, new) in [(1, 2), (3, 4)] {
-        client.put_function(FUNCTION, &spec(new)).await.unwrap();
-        answers(&cluster, "shop", new).await;
+        client.put_function(shop, &spec(new)).await.unwrap();
+        answers(&cluster, shop, new).await;
         for (old_weight, new_weight) in [(90, 10), (50, 50), (0, 100)] {
-            client
-                .put_alias(FUNCTION, "live", &alias(&[(old, old_weight), (new, new_weight)]))
-                .await
-                .unwrap();
-            answers(&cluster, "shop:live", new).await;
+            client.put_alias(shop, "live", &alias(&[(old, old_weight), (new, new_weight)])).await.unwrap();
+            answers(&cluster, live, new).await;
         }
-        let restored = client.roll_back(FUNCTION, None).await.unwrap();
+        load.advance(1).await;
+        let restored = client.roll_back(shop, None).await.unwrap();
         assert_eq!((restored.version, &restored.spec), (new + 1, &spec(1)));
-        answers(&cluster, "shop", new + 1).await;
-        client.put_alias(FUNCTION, "live", &alias(&[(new + 1, 1)])).await.unwrap();
-        answers(&cluster, "shop:live", new + 1).await;
+        answers(&cluster, shop, new + 1).await;
+        client.put_alias(shop, "live", &alias(&[(new + 1, 1)])).await.unwrap();
+        answers(&cluster, live, new + 1).await;
+        load.advance(1).await;
     }
     let outcomes = load.stop().await;
     let mut versions: BTreeMap<(&str, Option<u64>), u32> = BTreeMap::new();
@@ -85,17 +83,17 @@ async fn no_request_fails_while_versions_change() {
 
 #[test]
 async fn a_thousand_calls_are_shared_by_weight() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [shop, live] = cluster.names(["shop", "shop:live"]);
     let client = cluster.client();
     for number in [1, 2] {
-        client.put_function(FUNCTION, &spec(number)).await.unwrap();
+        client.put_function(shop, &spec(number)).await.unwrap();
     }
-    client.put_alias(FUNCTION, "live", &alias(&[(1, 90), (2, 10)])).await.unwrap();
+    client.put_alias(shop, "live", &alias(&[(1, 90), (2, 10)])).await.unwrap();
     cluster.await_applied().await.unwrap();
     // All calls through one node are shared exactly. Each further node may add a rounding error.
     for (nodes, tolerance) in [(1, 0), (3, 3)] {
-        let calls =
-            (0..1000).map(|turn| cluster.invoke(turn % nodes + 1, cluster.root_key(), "shop:live", ""));
+        let calls = (0..1000).map(|turn| cluster.invoke(turn % nodes + 1, cluster.root_key(), live, ""));
         let answers: Vec<Result<NodeHttpResponse, _>> =
             stream::iter(calls).buffer_unordered(8).collect().await;
         let canary = answers.iter().filter(|answer| answer.as_ref().unwrap().version == Some(2)).count();
@@ -105,35 +103,33 @@ async fn a_thousand_calls_are_shared_by_weight() {
 
 #[test]
 async fn a_failing_canary_is_rolled_back() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = SharedCluster::join().await.unwrap();
+    let [shop, live] = cluster.names(["shop", "shop:live"]);
     let client = cluster.client();
-    client.put_function(FUNCTION, &spec(1)).await.unwrap();
+    client.put_function(shop, &spec(1)).await.unwrap();
     let mut broken = functions::faulty("nonsense");
     broken.concurrency = 8;
-    client.put_function(FUNCTION, &broken).await.unwrap();
+    client.put_function(shop, &broken).await.unwrap();
     let watched = PutAlias { rollback_above: Some(0.01), ..alias(&[(1, 80), (2, 20)]) };
-    client.put_alias(FUNCTION, "live", &watched).await.unwrap();
+    client.put_alias(shop, "live", &watched).await.unwrap();
     let entry = cluster.entry(2, cluster.root_key());
     let load = Load::start(4, Duration::from_millis(5), move |_, _| {
         let entry = entry.clone();
-        async move { entry.invoke("shop:live", "").await.map(|answer| answer.status) }
+        async move { entry.invoke(live, "").await.map(|answer| answer.status) }
     });
     let taken_back = || async {
-        let decisions = client.decisions(Some(FUNCTION)).await?;
+        let decisions = client.decisions(Some(shop)).await?;
         let found = decisions.into_iter().find(|decision| decision.action == "take_back");
         found.context("there is no such decision")
     };
-    let decision = until("version 2 is taken back", SOON, taken_back).await.unwrap();
+    let decision = until("version 2 is taken back", taken_back).await.unwrap();
     load.stop().await;
     assert_eq!(decision.version, Some(2));
     assert!(decision.reason.contains("calls of version 2 failed"), "{}", decision.reason);
-    assert_eq!(
-        client.alias(FUNCTION, "live").await.unwrap().weights,
-        BTreeMap::from([("1".to_owned(), 100)])
-    );
+    assert_eq!(client.alias(shop, "live").await.unwrap().weights, BTreeMap::from([("1".to_owned(), 100)]));
     cluster.await_applied().await.unwrap();
     for n in cluster.numbers() {
-        let answer = cluster.invoke(n, cluster.root_key(), "shop:live", "").await.unwrap();
+        let answer = cluster.invoke(n, cluster.root_key(), live, "").await.unwrap();
         assert_eq!((answer.status, answer.version), (200, Some(1)));
     }
 }

@@ -1,19 +1,15 @@
 //! Functions with `serve_without_quorum`, with the default settings.
 
-use std::time::Duration;
-
 use anyhow::ensure;
 use http::Method;
 use muster_api::{Action, FunctionSpec, InvocationState, Limits, UsageDurability};
 use muster_chaos::cluster::send;
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::UsageQuery;
+use muster_testing::wait::until;
 use serde_json::Value;
 
 use crate::needs::NETWORK;
-
-const SOON: Duration = Duration::from_secs(60);
 
 /// Deploys a function for `alice`. Returns the nodes of its instances.
 async fn deploy(cluster: &Cluster, name: &str, instances: u32, spec: FunctionSpec) -> Vec<u64> {
@@ -21,14 +17,14 @@ async fn deploy(cluster: &Cluster, name: &str, instances: u32, spec: FunctionSpe
     (spec.scaling.min, spec.scaling.max) = (instances, instances);
     let client = cluster.client();
     let deployed = || async { Ok(client.put_function(name, &spec).await?) };
-    until("the cluster version allows the spec", SOON, deployed).await.unwrap();
+    until("the cluster version allows the spec", deployed).await.unwrap();
     client.put_grant("alice", name, &[Action::Invoke]).await.unwrap();
     let ready = || async {
         let all = client.instances(Some(name)).await?;
         ensure!(client.function(name).await?.instances.ready == instances, "{all:?}");
         Ok(all.iter().map(|instance| instance.node).collect())
     };
-    let nodes = until("all instances are ready", SOON, ready).await.unwrap();
+    let nodes = until("all instances are ready", ready).await.unwrap();
     cluster.await_applied().await.unwrap();
     nodes
 }
@@ -48,7 +44,7 @@ async fn loses_its_lease(cluster: &Cluster, n: u64) {
         ensure!(answer.status == 503 && is_for_lease, "{answer:?}");
         Ok(())
     };
-    until("the lease has ended", SOON, refused).await.unwrap();
+    until("the lease has ended", refused).await.unwrap();
 }
 
 async fn is_billed(cluster: &Cluster, function: &str, invocations: u64) {
@@ -59,10 +55,11 @@ async fn is_billed(cluster: &Cluster, function: &str, invocations: u64) {
         ensure!(billed == invocations, "{billed} of {invocations} invocations of {function}");
         Ok(())
     };
-    until("each invocation is billed once", SOON, billed).await.unwrap();
+    until("each invocation is billed once", billed).await.unwrap();
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn the_last_node_serves_and_its_usage_survives_its_crash() {
     let cluster = Cluster::start(Settings::shipped()).await.unwrap();
     let (alice, stranger) = (cluster.key_for("alice").await.unwrap(), cluster.key_for("bob").await.unwrap());
@@ -114,6 +111,7 @@ async fn the_last_node_serves_and_its_usage_survives_its_crash() {
 }
 
 #[test(needs(NETWORK))]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_partitioned_node_keeps_its_last_permissions_until_the_quorum_is_back() {
     let cluster = Cluster::start(Settings::shipped().networked()).await.unwrap();
     let alice = cluster.key_for("alice").await.unwrap();
@@ -123,7 +121,7 @@ async fn a_partitioned_node_keeps_its_last_permissions_until_the_quorum_is_back(
     let cut = cluster.network().isolate(alone);
     loses_its_lease(&cluster, alone).await;
     let revoked = || async { Ok(cluster.client_at(other).delete_grant("alice", "shop").await?) };
-    until("the majority revokes the grant", SOON, revoked).await.unwrap();
+    until("the majority revokes the grant", revoked).await.unwrap();
     assert_eq!(cluster.invoke(other, &alice, "shop", "").await.unwrap().status, 403);
 
     // More requests than the node has slots: none is sent to an instance behind the partition.
@@ -140,6 +138,7 @@ async fn a_partitioned_node_keeps_its_last_permissions_until_the_quorum_is_back(
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_minority_forwards_to_the_instances_that_it_reaches() {
     let cluster = Cluster::start(Settings::shipped().nodes(5)).await.unwrap();
     let alice = cluster.key_for("alice").await.unwrap();

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Method;
 use muster_api::{CallState, InvocationStatus, ScheduleStatus};
+use muster_testing::wait::until_within;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -18,7 +19,6 @@ use super::plan::{Plan, Task};
 use super::recorder::TOKEN;
 use super::workload::{RunContext, rest};
 use crate::cluster::send;
-use crate::wait::until;
 
 /// The most that one request lists.
 const PAGE: usize = 1_000;
@@ -68,12 +68,12 @@ pub(super) async fn fires(context: &RunContext) -> LivenessCheck {
     };
     let within = Duration::from_millis(context.bounds.liveness_ms);
     let fires = async {
-        let before = until("the schedule has fired", within, newest).await?;
+        let before = until_within("the schedule has fired", within, newest).await?;
         let again = || async {
             ensure!(newest().await? != before, "its last run was due at {before}");
             Ok(())
         };
-        until("the schedule fires again", within.saturating_sub(began.elapsed()), again).await
+        until_within("the schedule fires again", within.saturating_sub(began.elapsed()), again).await
     };
     let (node, what) = (1, "schedule".to_owned());
     match fires.await {
@@ -93,7 +93,7 @@ pub(super) async fn fires(context: &RunContext) -> LivenessCheck {
 pub(super) async fn finish(context: &RunContext) -> Result<Vec<Call>> {
     let within = Duration::from_millis(context.bounds.settle_ms);
     let pause = || async { Ok(context.cluster.client().pause_schedule(SCHEDULED, SCHEDULE, true).await?) };
-    until("the schedule is paused", within, pause).await?;
+    until_within("the schedule is paused", within, pause).await?;
     let all = Mutex::new(Vec::new());
     let ended = || async {
         let listed = list(context).await?;
@@ -102,7 +102,7 @@ pub(super) async fn finish(context: &RunContext) -> Result<Vec<Call>> {
         ensure!(open == 0, "{open} calls have not ended");
         Ok(())
     };
-    let _unfinished = until("all calls have ended", within + LAUNCH_PAUSE, ended).await;
+    let _unfinished = until_within("all calls have ended", within + LAUNCH_PAUSE, ended).await;
     let all = all.into_inner();
     let with_answer = |status: InvocationStatus| async {
         let seen = match status.state {
@@ -136,7 +136,8 @@ async fn seen(context: &RunContext, id: &str) -> Result<Option<EchoedRequest>> {
         ensure!(answer.status != 503, "{:?}", answer.problem);
         Ok(answer)
     };
-    let answer = until("an answer can be read", Duration::from_millis(context.bounds.settle_ms), ask).await?;
+    let answer =
+        until_within("an answer can be read", Duration::from_millis(context.bounds.settle_ms), ask).await?;
     Ok(if answer.problem.is_some() { None } else { Some(read(&answer.json()?)) })
 }
 

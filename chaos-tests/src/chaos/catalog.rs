@@ -73,9 +73,6 @@ pub const INVOKED: [(u64, &str); 10] = [
 /// Functions that get new versions during the run.
 pub const REDEPLOYED: [&str; 3] = [ACKNOWLEDGED, INTERVAL, DROWSY];
 
-/// The timeout of all functions: enough for a cold start after a failover on a busy machine.
-pub const TIMEOUT_MS: u64 = 8_000;
-
 /// An account whose grant one worker changes.
 pub fn guest(worker: u64) -> String {
     format!("guest-{worker}")
@@ -105,14 +102,18 @@ pub fn ruled(worker: u64) -> String {
 ///
 /// # Errors
 /// If the recording function cannot be created.
-pub fn invoked(executions: &ExecutionLog, jobs: &JobLog) -> Result<Vec<(&'static str, FunctionSpec)>> {
+pub fn invoked(
+    executions: &ExecutionLog,
+    jobs: &JobLog,
+    timeout_ms: u64,
+) -> Result<Vec<(&'static str, FunctionSpec)>> {
     let recording = executions.function()?;
     let faulty = |mode| executions.faulty(mode);
     let scaled = |spec: &FunctionSpec, min, keep_alive_ms: u64, durability| {
         let keep_alive_ms = keep_alive_ms.into();
         let scaling =
             Scaling { min, max: INSTANCES_MAX, window_ms: 2_000, keep_alive_ms, ..Scaling::default() };
-        let (timeout_ms, startup_timeout_ms) = (TIMEOUT_MS, executions.startup_timeout_ms());
+        let startup_timeout_ms = executions.startup_timeout_ms();
         let spec = spec.clone();
         FunctionSpec {
             concurrency: 4,

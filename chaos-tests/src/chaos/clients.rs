@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::catalog::{ACCOUNTS, CROWD, TIMEOUT_MS};
+use super::catalog::{ACCOUNTS, CROWD};
 use super::execute::invoked;
 use super::op::{Mode, Op, Outcome, Verdict};
 use super::recorder::TOKEN;
@@ -78,11 +78,12 @@ pub async fn call(context: &RunContext, node: u64, request: &Request) -> Result<
         "POST /function/{CROWD}/run?{TOKEN}={id}&work_ms={work}&bytes={bytes} HTTP/1.1\r\nhost: {address}\r\n\
          authorization: Bearer {key}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n"
     );
-    let limit = Duration::from_millis(TIMEOUT_MS + context.bounds.margin_ms);
+    let (timeout_ms, limit) =
+        (context.bounds.timeout_ms, Duration::from_millis(context.bounds.invocation_ms()));
     let mut got = Vec::new();
     let outcome = match connect(address).await {
         Err(_) => Outcome::new(Verdict::Refused).detail("could not connect"),
-        Ok(stream) => match timeout(limit, exchange_raw(stream, head, request, &mut got)).await {
+        Ok(stream) => match timeout(limit, exchange_raw(stream, head, request, timeout_ms, &mut got)).await {
             Ok(Ok(Some(answer))) => invoked(&answer),
             Ok(Ok(None)) => unknown("the client disconnected", &got),
             Ok(Err(error)) => unknown(&error.to_string(), &got),
@@ -111,6 +112,7 @@ async fn exchange_raw(
     mut stream: TcpStream,
     head: String,
     request: &Request,
+    timeout_ms: u64,
     got: &mut Vec<u8>,
 ) -> Result<Option<NodeHttpResponse>> {
     let body = vec![b'x'; request.body_bytes];
@@ -143,7 +145,7 @@ async fn exchange_raw(
             sleep(wait).await;
             return leave(&stream);
         }
-        Behavior::Stalls => sleep(Duration::from_millis(TIMEOUT_MS + 500)).await,
+        Behavior::Stalls => sleep(Duration::from_millis(timeout_ms + 500)).await,
         _ => {}
     }
     let mut buffer = vec![0; READ_BYTES];
@@ -232,7 +234,7 @@ mod tests {
         let (mut server, _) = listener.accept().await.unwrap();
         let behavior = Behavior::LeavesInBody { sent_bytes: 2 };
         let request = Request { behavior, body_bytes: 9, answer_bytes: 0, work_ms: 0 };
-        let left = exchange_raw(client, "head".into(), &request, &mut Vec::new()).await.unwrap();
+        let left = exchange_raw(client, "head".into(), &request, 0, &mut Vec::new()).await.unwrap();
         assert!(left.is_none());
         let mut got = Vec::new();
         let error = server.read_to_end(&mut got).await.unwrap_err();

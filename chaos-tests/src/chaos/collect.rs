@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use muster_api::{Account, Function, Instance, Usage};
+use muster_testing::wait::until_within;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -15,7 +16,6 @@ use super::op::{Mode, Op, Verdict};
 use super::plan::{Plan, Task};
 use super::workload::RunContext;
 use super::{background, catalog, faults, jobs, watch};
-use crate::wait::until;
 
 /// Between two attempts at a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -92,14 +92,14 @@ pub async fn final_state(context: &RunContext, plan: &Plan, executions: &Executi
     let mut final_state = FinalState { calls: background::finish(context).await?, ..FinalState::default() };
     let within = Duration::from_millis(context.bounds.settle_ms);
     // A timeout is no error here: the invariants check the result.
-    let _quiet = until("usage is in the ledger", within, || quiet(context)).await;
-    let _agreed = until("instances match running processes", within, || agree(context)).await;
+    let _quiet = until_within("usage is in the ledger", within, || quiet(context)).await;
+    let _agreed = until_within("instances match running processes", within, || agree(context)).await;
     for node in 1..=plan.nodes {
         final_state.views.insert(node, view(context, node).await?);
     }
     // Different replicas are kept too, so that the report can show the difference.
     let seen = Mutex::new(Replicas::default());
-    let _same = until("replicas are identical", within, || async {
+    let _same = until_within("replicas are identical", within, || async {
         let (applied, replicas) = replicas(context, plan).await?;
         let same = replicas.values().all(|view| Some(view) == replicas.values().next());
         *seen.lock() = (applied, replicas);
@@ -118,7 +118,7 @@ pub async fn final_state(context: &RunContext, plan: &Plan, executions: &Executi
         ensure!(same, "the instances still change");
         Ok(())
     };
-    let unsettled = until("usage and instances are consistent", within, still).await;
+    let unsettled = until_within("usage and instances are consistent", within, still).await;
     let taken = latest.into_inner();
     let Some((usage, instances, running)) = taken else {
         return Err(unsettled.err().context("nothing was collected")?);
@@ -155,7 +155,7 @@ pub fn panics(context: &RunContext, plan: &Plan) -> Vec<(u64, String)> {
 pub async fn ended(context: &RunContext, plan: &Plan) -> Vec<u64> {
     let mut ended = Vec::new();
     for node in 1..=plan.nodes {
-        if context.cluster.ended(node, Duration::ZERO).await.is_ok() {
+        if context.cluster.ended_within(node, Duration::ZERO).await.is_ok() {
             ended.push(node);
         }
     }

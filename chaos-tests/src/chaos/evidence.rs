@@ -21,6 +21,9 @@ pub struct Bounds {
     pub recovery_ms: u64,
     /// After the last fault was healed, every node can write and invoke within this time.
     pub liveness_ms: u64,
+    /// The timeout of all functions. Without a fault, an invocation succeeds within it, even with a cold start.
+    #[serde(default = "timeout_ms")]
+    pub timeout_ms: u64,
     /// An invocation ends at most this long after its function's timeout.
     pub margin_ms: u64,
     /// After the last fault, instances match running processes, and replicas match each other, within this time.
@@ -37,6 +40,7 @@ impl Default for Bounds {
         Bounds {
             recovery_ms: 5_000,
             liveness_ms: 30_000,
+            timeout_ms: timeout_ms(),
             margin_ms: 3_000,
             settle_ms: 30_000,
             readiness_ms: readiness_ms(),
@@ -44,6 +48,17 @@ impl Default for Bounds {
             usage_loss_ms: 1_000,
         }
     }
+}
+
+impl Bounds {
+    /// The longest time that a client waits for an invocation.
+    pub fn invocation_ms(&self) -> u64 {
+        self.timeout_ms + self.margin_ms
+    }
+}
+
+fn timeout_ms() -> u64 {
+    8_000
 }
 
 /// The documented `raft.quorum_fresh_ms`, plus the time of a message that was being sent.

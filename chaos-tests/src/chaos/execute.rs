@@ -51,7 +51,8 @@ impl Keys {
     }
 }
 
-/// Executes operation `id` and returns its outcome; `limit` is the timeout of administrative requests.
+/// Executes operation `id` and returns its outcome; `limit` is the timeout of administrative requests, and
+/// `wait` that of invocations.
 ///
 /// # Errors
 /// If the request cannot be built.
@@ -62,10 +63,10 @@ pub async fn execute(
     id: u64,
     op: &Op,
     limit: Option<Duration>,
-    margin: Duration,
+    wait: Duration,
 ) -> Result<Outcome> {
     if let Op::Invoke { function, caller, work_ms, mode } = op {
-        return Ok(invoke(cluster, keys, node, id, function, caller, (*work_ms, *mode), margin).await);
+        return Ok(invoke(cluster, keys, node, id, function, caller, (*work_ms, *mode), wait).await);
     }
     let Some(request) = request(cluster, keys, node, id, op)? else {
         return Ok(Outcome::new(Verdict::Skipped));
@@ -199,7 +200,7 @@ async fn invoke(
     function: &str,
     caller: &str,
     (work_ms, mode): (u64, Mode),
-    margin: Duration,
+    limit: Duration,
 ) -> Outcome {
     let Some(secret) = keys.get(caller) else { return Outcome::new(Verdict::Skipped) };
     let mode = match mode {
@@ -209,7 +210,6 @@ async fn invoke(
         Mode::Exhaust => "&mode=exhaust",
     };
     let path = format!("/function/{function}/run?{TOKEN}={id}&work_ms={work_ms}{mode}");
-    let limit = Duration::from_millis(catalog::TIMEOUT_MS) + margin;
     let request = cluster.request(node, Method::POST, &path, Some(&secret.key)).timeout(limit);
     match send(request.body("x")).await {
         Ok(answer) => invoked(&answer),

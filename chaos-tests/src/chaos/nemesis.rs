@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use muster_testing::wait::until_within;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -14,7 +15,6 @@ use super::evidence::Window;
 use super::faults::{self, Fault, Impact, Layer, Target};
 use super::plan::{Plan, PlannedFault, Role};
 use super::workload::RunContext;
-use crate::wait::until;
 
 /// How long to search for the leader. Other faults may prevent the election of one.
 const LEADER_WITHIN: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ impl Nemesis {
         let RunContext { cluster, recorder, .. } = &self.context;
         let fault = faults::by_name(&planned.fault).context("no such fault")?;
         let layer = fault.info().layer;
-        let free = until("a node is free", FREE_WITHIN, || async {
+        let free = until_within("a node is free", FREE_WITHIN, || async {
             let leader = tokio::time::timeout(LEADER_WITHIN, cluster.leader()).await;
             let nodes = self.select(planned, fault.as_ref(), leader.ok().and_then(Result::ok));
             ensure!(!nodes.is_empty(), "all nodes with this role have a fault of the same layer");

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use muster_api::{Action, CreateKey, Role};
+use muster_testing::wait::DEADLINE;
 
 use super::catalog::{self, ACCOUNTS};
 use super::evidence::{Bounds, Evidence, FinalState, LivenessCheck};
@@ -22,8 +23,6 @@ use super::{collect, faults};
 use crate::cluster::programs;
 use crate::{Cluster, Engine, Settings, functions};
 
-/// The first deployment may take longer, because the programs are not in the page cache yet.
-const DEPLOY_WITHIN: Duration = Duration::from_secs(30);
 /// Shorter than the timeouts of the workload, so that nodes can respond with an error first.
 const PROPOSE_TIMEOUT_MS: i64 = 4_000;
 const READ_TIMEOUT_MS: i64 = 3_000;
@@ -207,13 +206,8 @@ async fn prepare(context: &RunContext, plan: &Plan, executions: &ExecutionLog) -
             keys.put(&account, &made.id, &made.key);
         }
     }
-    let is_newest = || async {
-        let view = root.cluster().await?;
-        anyhow::ensure!(view.version > 1 && view.next_version.is_none(), "{view:?}");
-        Ok(())
-    };
-    crate::wait::until("the new cluster has its newest version", DEPLOY_WITHIN, is_newest).await?;
-    for (name, spec) in catalog::invoked(executions, &jobs.log)? {
+    cluster.await_newest_version().await?;
+    for (name, spec) in catalog::invoked(executions, &jobs.log, context.bounds.timeout_ms)? {
         root.put_function(name, &spec).await.with_context(|| format!("cannot deploy {name}"))?;
     }
     for worker in 0..plan.workers {
@@ -223,9 +217,9 @@ async fn prepare(context: &RunContext, plan: &Plan, executions: &ExecutionLog) -
     }
     for (_, name) in catalog::INVOKED {
         if ![catalog::CRASH].contains(&name) {
-            root.wait_ready(name, DEPLOY_WITHIN).await?;
+            root.wait_ready(name, DEADLINE).await?;
         }
     }
-    root.wait_ready(catalog::OUTLIVING, DEPLOY_WITHIN).await?;
+    root.wait_ready(catalog::OUTLIVING, DEADLINE).await?;
     cluster.await_applied().await
 }

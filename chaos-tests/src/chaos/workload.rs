@@ -56,8 +56,8 @@ impl RunContext {
     /// If it cannot be recorded.
     pub async fn act(&self, worker: u64, node: u64, op: &Op, limit: Option<Duration>) -> Result<Outcome> {
         let id = self.recorder.begin(worker, node, op)?;
-        let margin = Duration::from_millis(self.bounds.margin_ms);
-        let outcome = execute(&self.cluster, &self.keys, node, id, op, limit, margin).await?;
+        let wait = Duration::from_millis(self.bounds.invocation_ms());
+        let outcome = execute(&self.cluster, &self.keys, node, id, op, limit, wait).await?;
         self.recorder.end(id, outcome.clone())?;
         Ok(outcome)
     }

@@ -5,9 +5,9 @@ use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use muster_testing::wait::until_blocking;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -95,23 +95,17 @@ pub fn processes_of(dir: &Path) -> Vec<u32> {
     pids.filter(belongs).collect()
 }
 
-/// Kills the cluster's processes and waits a few seconds at most until they are gone.
-pub(super) fn kill_processes_of(dir: &Path) -> Result<(), String> {
-    let deadline = Instant::now() + Duration::from_secs(5);
-    loop {
+/// Kills the cluster's processes and waits until they are gone.
+pub(super) fn kill_processes_of(dir: &Path) -> Result<()> {
+    until_blocking("the processes have ended", || {
         let left = processes_of(dir);
-        if left.is_empty() {
-            return Ok(());
-        }
         for pid in &left {
             if let Ok(pid) = i32::try_from(*pid) {
                 // It may have gone meanwhile.
                 let _gone = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
         }
-        if Instant::now() >= deadline {
-            return Err(format!("processes {left:?} survive SIGKILL"));
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        ensure!(left.is_empty(), "processes {left:?} survive SIGKILL");
+        Ok(())
+    })
 }

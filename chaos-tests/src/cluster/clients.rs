@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use muster_api::CreateKey;
 use muster_client::{Client, Key, Options};
+use muster_testing::wait::{DEADLINE, until};
 
-use super::{Cluster, READY_WITHIN};
-use crate::wait::until;
+use super::Access;
 
-impl Cluster {
+impl Access {
     /// A client of all nodes with the root key.
     ///
     /// # Panics
@@ -31,7 +31,15 @@ impl Cluster {
         let key = Key::new(key).expect("a key is printable");
         // Short if there is another node to try.
         let attempt_timeout = Duration::from_secs(if nodes.len() > 1 { 5 } else { 15 });
-        let options = Options { attempt_timeout, ..Options::default() };
+        let options = match self.is_patient {
+            true => Options {
+                connect_timeout: DEADLINE,
+                attempt_timeout: DEADLINE,
+                deadline: DEADLINE,
+                ..Options::default()
+            },
+            false => Options { attempt_timeout, ..Options::default() },
+        };
         let urls: Vec<String> = nodes.iter().map(|n| self.url(*n)).collect();
         Client::with_options(urls, Some(key), options).expect("the harness's own addresses are valid")
     }
@@ -59,7 +67,7 @@ impl Cluster {
             }
             Ok(client.create_key(account, &CreateKey::default()).await?.key)
         };
-        let key = until(&format!("{account} has a key"), READY_WITHIN, made).await?;
+        let key = until(&format!("{account} has a key"), made).await?;
         self.await_applied().await?;
         Ok(key)
     }
@@ -82,7 +90,7 @@ impl Cluster {
                 ensure!(applied >= newest, "it has applied {applied} of {newest}");
                 Ok(())
             };
-            until(&format!("node {n} catches up"), READY_WITHIN, look).await?;
+            until(&format!("node {n} catches up"), look).await?;
         }
         Ok(())
     }

@@ -217,12 +217,12 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
+    use muster_testing::wait::{DEADLINE, holds};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::time::timeout;
 
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(10);
     const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok";
 
     /// A proxy in front of a server that counts its requests and answers each with `ok`.
@@ -250,7 +250,7 @@ mod tests {
 
     async fn ask(proxy: &DockerProxy) -> String {
         let mut answer = String::new();
-        timeout(LONG, send(proxy).await.read_to_string(&mut answer)).await.unwrap().unwrap();
+        timeout(DEADLINE, send(proxy).await.read_to_string(&mut answer)).await.unwrap().unwrap();
         answer
     }
 
@@ -282,22 +282,14 @@ mod tests {
         proxy.set(Impairment::Hang);
         drop(send(&proxy).await);
         let mut waits = send(&proxy).await;
-        let both = crate::wait::until("both requests are affected", LONG, || async {
-            anyhow::ensure!(proxy.affected_requests() == 2, "{}", proxy.affected_requests());
-            Ok(())
-        });
-        both.await.unwrap();
+        holds(|| proxy.affected_requests() == 2).await;
         let silent = timeout(Duration::from_millis(100), waits.read_u8()).await;
         assert!(silent.is_err() && done.load(Relaxed) == 0);
         proxy.set(Impairment::None);
         let mut answer = String::new();
-        timeout(LONG, waits.read_to_string(&mut answer)).await.unwrap().unwrap();
+        timeout(DEADLINE, waits.read_to_string(&mut answer)).await.unwrap().unwrap();
         assert!(answer.ends_with("ok"), "{answer}");
-        let both = crate::wait::until("both were carried out", LONG, || async {
-            anyhow::ensure!(done.load(Relaxed) == 2, "{}", done.load(Relaxed));
-            Ok(())
-        });
-        both.await.unwrap();
+        holds(|| done.load(Relaxed) == 2).await;
     }
 
     #[tokio::test]

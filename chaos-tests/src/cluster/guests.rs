@@ -11,11 +11,11 @@ use http::Method;
 use muster_api::CreateToken;
 use muster_local::config::Address;
 use muster_local::free_ports;
+use muster_testing::wait::until_within;
 use parking_lot::MutexGuard;
 
 use super::Cluster;
 use super::node::{Node, NodeLaunchOptions};
-use crate::wait::until;
 
 /// The last log message of a node that was removed.
 const REMOVED_MESSAGE: &str = "this node was removed from the cluster";
@@ -70,7 +70,7 @@ impl Cluster {
             ensure!(member.is_some_and(|member| member.role != "joining"), "{member:?}");
             Ok(())
         };
-        until(&format!("the guest {guest} is a member"), within, look).await?;
+        until_within(&format!("the guest {guest} is a member"), within, look).await?;
         self.guests().joined.insert(guest);
         Ok(())
     }
@@ -94,13 +94,13 @@ impl Cluster {
             }
             Ok(())
         };
-        until(&format!("the guest {guest} is removed"), within, removed).await?;
+        until_within(&format!("the guest {guest} is removed"), within, removed).await?;
         if !joined {
             self.clear_host_of(guest).await?;
         }
         if joined {
             let look = || async { node.ended()?.context("it still runs") };
-            let ended = until(&format!("the guest {guest} ends"), within, look).await?;
+            let ended = until_within(&format!("the guest {guest} ends"), within, look).await?;
             let reported = node.log().contains(REMOVED_MESSAGE);
             ensure!(
                 ended.success() && reported,

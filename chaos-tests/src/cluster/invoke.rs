@@ -6,7 +6,7 @@ use http::Method;
 use muster_api::{InvocationState, Problem, headers};
 use reqwest::RequestBuilder;
 
-use super::Cluster;
+use super::Access;
 
 /// The answer to an invocation.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ impl NodeHttpResponse {
     }
 }
 
-impl Cluster {
+impl Access {
     /// A request to node `n`, with a key if one is given.
     pub fn request(&self, n: u64, method: Method, path: &str, key: Option<&str>) -> RequestBuilder {
         let request = self.http.request(method, format!("{}{path}", self.url(n)));
@@ -83,7 +83,7 @@ pub struct NodeInvoker {
 }
 
 impl NodeInvoker {
-    /// As [`Cluster::invoke`].
+    /// As [`Access::invoke`].
     ///
     /// # Errors
     /// If the node could not be reached or the answer broke off.

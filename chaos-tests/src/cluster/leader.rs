@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use http::Method;
+use muster_testing::wait::until;
 use tokio::task::JoinSet;
 
-use super::{Cluster, READY_WITHIN};
-use crate::wait::until;
+use super::Cluster;
 
 /// How long one node may take to name the leader.
 const ASK_LIMIT: Duration = Duration::from_millis(500);
@@ -16,9 +16,9 @@ impl Cluster {
     /// The leader: a node that is ready and leads, while no running node knows a later term.
     ///
     /// # Errors
-    /// If there is no leader within [`READY_WITHIN`].
+    /// If there is no leader at the deadline.
     pub async fn leader(&self) -> Result<u64> {
-        until("there is a leader", READY_WITHIN, || self.present_leader()).await
+        until("there is a leader", || self.present_leader()).await
     }
 
     async fn present_leader(&self) -> Result<u64> {

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use http::Method;
+use muster_testing::wait::{DEADLINE, PermanentError, until, until_within};
 use nix::sys::signal::Signal;
 
+use super::Cluster;
 use super::settings::data_dir;
-use super::{Cluster, READY_WITHIN};
-use crate::wait::{PermanentError, until};
 
 impl Cluster {
     /// SIGKILL; returns when the process is gone.
@@ -56,11 +56,16 @@ impl Cluster {
     /// Waits until a node's process has ended.
     ///
     /// # Errors
-    /// If it has not, within the time.
-    pub async fn ended(&self, n: u64, within: Duration) -> Result<ExitStatus> {
+    /// If it has not, at the deadline.
+    pub async fn ended(&self, n: u64) -> Result<ExitStatus> {
+        self.ended_within(n, DEADLINE).await
+    }
+
+    /// Like [`ended`](Self::ended), with another bound.
+    pub async fn ended_within(&self, n: u64, within: Duration) -> Result<ExitStatus> {
         let node = self.node(n);
         let look = || async { node.ended()?.context("it still runs") };
-        until(&format!("node {n} ends"), within, look).await
+        until_within(&format!("node {n} ends"), within, look).await
     }
 
     /// Kills the node if it runs, starts it again and waits until it is ready and its host has
@@ -160,7 +165,7 @@ impl Cluster {
             ensure!(host.incarnation >= least && host.condition == "ready", "its host is {host:?}");
             Ok((host.incarnation, start))
         };
-        let waited = until(&format!("node {n} is ready"), READY_WITHIN, look).await;
+        let waited = until(&format!("node {n} is ready"), look).await;
         let incarnation = waited.with_context(|| format!("the end of its log:\n{}", self.log_tail(n)))?;
         self.incarnations().insert(n, incarnation);
         Ok(())

@@ -2,16 +2,15 @@
 
 use std::fs;
 use std::process::ExitStatus;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use muster_api::{ClusterNode, CreateToken, CreatedToken};
 use muster_local::config::Address;
 use muster_local::free_ports;
+use muster_testing::wait::until;
 
 use super::node::{Node, NodeLaunchOptions};
-use super::{Cluster, Proxy, READY_WITHIN};
-use crate::wait::until;
+use super::{Cluster, Proxy};
 
 impl Cluster {
     /// Starts a node that joins by a new token; returns at once, with its number.
@@ -41,7 +40,7 @@ impl Cluster {
             self.links.insert(n, proxy);
         }
         let node = self.joiner(address, created, NodeLaunchOptions::default())?;
-        self.nodes.insert(n, node);
+        self.access.nodes.insert(n, node);
         self.begin(n)?;
         Ok(n)
     }
@@ -83,9 +82,9 @@ impl Cluster {
     ///
     /// # Errors
     /// If it still runs.
-    pub async fn retire(&mut self, n: u64, within: Duration) -> Result<ExitStatus> {
-        let ended = self.ended(n, within).await?;
-        let node = self.nodes.remove(&n).with_context(|| format!("there is no node {n}"))?;
+    pub async fn retire(&mut self, n: u64) -> Result<ExitStatus> {
+        let ended = self.ended(n).await?;
+        let node = self.access.nodes.remove(&n).with_context(|| format!("there is no node {n}"))?;
         self.retired.push(node);
         Ok(ended)
     }
@@ -96,7 +95,7 @@ impl Cluster {
     /// If it cannot be killed.
     pub fn kill_and_retire(&mut self, n: u64) -> Result<()> {
         self.kill(n)?;
-        let node = self.nodes.remove(&n).with_context(|| format!("there is no node {n}"))?;
+        let node = self.access.nodes.remove(&n).with_context(|| format!("there is no node {n}"))?;
         self.retired.push(node);
         Ok(())
     }
@@ -113,7 +112,7 @@ impl Cluster {
             ensure!(members.iter().all(|member| member.id != n), "{members:?}");
             Ok(())
         };
-        until(&format!("node {n} is gone"), READY_WITHIN, gone).await
+        until(&format!("node {n} is gone"), gone).await
     }
 
     /// The cluster's nodes as node `n` knows them.
@@ -140,6 +139,6 @@ impl Cluster {
             }
             Ok(())
         };
-        until(&format!("the voters are {voters:?}"), READY_WITHIN, look).await
+        until(&format!("the voters are {voters:?}"), look).await
     }
 }

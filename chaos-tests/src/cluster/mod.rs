@@ -3,6 +3,8 @@
 //! [`Settings`] describe it, [`start`] starts it and [`teardown`] removes it. [`node`] is one process; [`lifecycle`]
 //! kills, pauses and restarts nodes; [`members`] adds and removes them, and [`guests`] are nodes that join for a while.
 //!
+//! [`shared`] is one cluster for many tests, which the [`keeper`] runs. They get only its [`access`].
+//!
 //! Queries: [`clients`], [`invoke`], [`leader`], [`views`] (the state that each node has) and [`instances`]
 //! (the processes and containers that run). Faults: [`proxy`] and [`network`] between nodes,
 //! [`docker_proxy`] for Docker, and [`clock`]. [`programs`] finds or builds the programs, [`turn`] limits how many
@@ -10,6 +12,7 @@
 //!
 //! Configuration files, ports and the removal of containers come from `muster-local`, which `muster dev` uses too.
 
+mod access;
 mod cleanup;
 mod clients;
 mod clock;
@@ -17,6 +20,7 @@ mod docker_proxy;
 mod guests;
 mod instances;
 mod invoke;
+pub mod keeper;
 mod leader;
 mod lifecycle;
 mod members;
@@ -25,21 +29,23 @@ mod node;
 pub mod programs;
 mod proxy;
 mod settings;
+mod shared;
 mod start;
 mod teardown;
 mod turn;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use muster_faultdisk::Mount;
 use muster_local::docker;
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
+pub use access::Access;
 use cleanup::Guard;
 pub use cleanup::processes_of;
 pub use clock::Clock;
@@ -50,15 +56,13 @@ pub use network::Network;
 use node::Node;
 pub use proxy::{Link, Proxy};
 pub use settings::{Engine, Settings};
+pub use shared::SharedCluster;
 pub use turn::{CLUSTERS_MAX, ClusterPermit};
-
-/// A debug build on a busy machine takes a few seconds.
-pub const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Real nodes in a folder of their own. Nodes are numbered from 1. Dropping it takes everything down.
 #[derive(Debug)]
 pub struct Cluster {
-    nodes: BTreeMap<u64, Node>,
+    access: Access,
     /// Removed nodes, kept for their logs.
     retired: Vec<Node>,
     guests: Mutex<guests::Guests>,
@@ -69,13 +73,10 @@ pub struct Cluster {
     /// Nodes that a fault may make end.
     may_end: Mutex<BTreeSet<u64>>,
     network: Option<Network>,
-    paused: Mutex<BTreeSet<u64>>,
     /// By node: how many times it had registered, and been started, when it was last seen ready.
     incarnations: Mutex<BTreeMap<u64, (u64, u64)>>,
     engine: Engine,
-    root_key: String,
     id: String,
-    http: reqwest::Client,
     // Dropped in this order: mounts first, the guard before the folder that it watches, the permit last.
     disks: BTreeMap<u64, Mount>,
     _guard: Guard,
@@ -84,29 +85,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The numbers of all nodes.
-    pub fn numbers(&self) -> Vec<u64> {
-        self.nodes.keys().copied().collect()
-    }
-
-    /// Nodes whose process is running and not paused.
-    pub fn running(&self) -> Vec<u64> {
-        let paused = self.paused().clone();
-        let alive = self.nodes.iter().filter(|(_, node)| node.pid().is_some());
-        alive.map(|(n, _)| *n).filter(|n| !paused.contains(n)).collect()
-    }
-
     /// How often a node's process was started.
     pub fn starts(&self, n: u64) -> u64 {
         self.node(n).starts()
-    }
-
-    pub fn others(&self, n: u64) -> Vec<u64> {
-        self.numbers().into_iter().filter(|other| *other != n).collect()
-    }
-
-    pub fn root_key(&self) -> &str {
-        &self.root_key
     }
 
     /// The cluster's id, with which its containers are labelled.
@@ -121,16 +102,6 @@ impl Cluster {
     /// A node's configuration.
     pub fn config_file(&self, n: u64) -> &Path {
         self.node(n).config_file()
-    }
-
-    /// `http://` and the address of a node's public listener.
-    pub fn url(&self, n: u64) -> String {
-        format!("http://{}", self.node(n).address.http)
-    }
-
-    /// The `host:port` of a node's public listener.
-    pub fn address(&self, n: u64) -> &str {
-        &self.node(n).address.http
     }
 
     /// The proxy in front of the peer listener of node `n`, under [`Settings::proxied`].
@@ -201,20 +172,19 @@ impl Cluster {
         processes_of(self.dir.path())
     }
 
-    fn node(&self, n: u64) -> &Node {
-        self.nodes.get(&n).unwrap_or_else(|| panic!("there is no node {n}"))
-    }
-
-    /// A node that can be asked.
-    fn running_node(&self) -> Result<u64> {
-        self.running().first().copied().context("no node runs")
-    }
-
     fn paused(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         self.paused.lock()
     }
 
     fn incarnations(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, u64)>> {
         self.incarnations.lock()
+    }
+}
+
+impl Deref for Cluster {
+    type Target = Access;
+
+    fn deref(&self) -> &Access {
+        &self.access
     }
 }

@@ -179,7 +179,7 @@ fn once_per_run(what: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
     lock.lock().with_context(|| format!("cannot lock {}", path.display()))?;
     let mut done_for = String::new();
     lock.read_to_string(&mut done_for).with_context(|| format!("cannot read {}", path.display()))?;
-    let run = run_id();
+    let run = TestRun::current().id;
     if done_for == run {
         return Ok(());
     }
@@ -192,10 +192,20 @@ fn once_per_run(what: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
     note().with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Identifies this test run. nextest and `muster-testing` give each run an id; any other process is a run of its own.
-fn run_id() -> String {
-    let given = env::var("NEXTEST_RUN_ID").or_else(|_| env::var("MUSTER_TEST_RUN_ID"));
-    given.unwrap_or_else(|_| format!("{}-alone", std::process::id()))
+/// nextest and `muster-testing` give each run an id, and start its tests. Any other process is a run of its own.
+pub(super) struct TestRun {
+    pub(super) id: String,
+    /// The process that lives as long as the run.
+    pub(super) pid: u32,
+}
+
+impl TestRun {
+    pub(super) fn current() -> Self {
+        match env::var("NEXTEST_RUN_ID").or_else(|_| env::var("MUSTER_TEST_RUN_ID")) {
+            Ok(id) => TestRun { id, pid: std::os::unix::process::parent_id() },
+            Err(_) => TestRun { id: format!("{}-alone", std::process::id()), pid: std::process::id() },
+        }
+    }
 }
 
 /// Its stderr is this program's, so that the progress of a build is seen.

@@ -153,9 +153,9 @@ async fn due(sent: Instant, link: &mut watch::Receiver<Link>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use muster_testing::wait::{DEADLINE, done};
 
-    const LONG: Duration = Duration::from_secs(10);
+    use super::*;
 
     /// A server that echoes, behind a proxy, and a connection to it.
     async fn echo() -> (Proxy, TcpStream) {
@@ -177,7 +177,7 @@ mod tests {
         let began = Instant::now();
         client.write_all(b"hello").await.unwrap();
         let mut answer = [0; 5];
-        tokio::time::timeout(LONG, client.read_exact(&mut answer)).await.unwrap().unwrap();
+        done(client.read_exact(&mut answer)).await.unwrap();
         assert_eq!(&answer, b"hello");
         began.elapsed()
     }
@@ -190,7 +190,7 @@ mod tests {
         assert!(round_trip(&mut client).await >= Duration::from_millis(200));
         proxy.set(Link::Open);
         // On a busy machine one may be late; over a link that is still slow all would be.
-        let mut best = LONG;
+        let mut best = DEADLINE;
         for _ in 0..20 {
             best = best.min(round_trip(&mut client).await);
         }
@@ -207,7 +207,7 @@ mod tests {
         let read = tokio::time::timeout(Duration::from_millis(100), client.read_exact(&mut answer)).await;
         assert!(read.is_err(), "nothing arrives");
         proxy.set(Link::Open);
-        tokio::time::timeout(LONG, client.read_exact(&mut answer)).await.unwrap().unwrap();
+        done(client.read_exact(&mut answer)).await.unwrap();
         assert_eq!(&answer, b"later");
     }
 
@@ -216,10 +216,10 @@ mod tests {
         let (proxy, mut client) = echo().await;
         round_trip(&mut client).await;
         proxy.set(Link::Cut);
-        let ended = tokio::time::timeout(LONG, client.read(&mut [0; 1])).await.unwrap();
+        let ended = done(client.read(&mut [0; 1])).await;
         assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
         let mut refused = TcpStream::connect(proxy.address()).await.unwrap();
-        let ended = tokio::time::timeout(LONG, refused.read(&mut [0; 1])).await.unwrap();
+        let ended = done(refused.read(&mut [0; 1])).await;
         assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
         proxy.set(Link::Open);
         round_trip(&mut TcpStream::connect(proxy.address()).await.unwrap()).await;

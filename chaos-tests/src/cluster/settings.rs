@@ -6,6 +6,24 @@ use anyhow::{Context, Result};
 use muster_local::config::{self, Address};
 use toml::{Table, Value};
 
+/// If this variable is set, [`Settings::patient`] changes nothing.
+const STRICT_TIMERS: &str = "MUSTER_TEST_STRICT_TIMERS";
+/// The timeouts after which a node gives up on another one, or on a client.
+const TIMEOUTS: [&str; 10] = [
+    "controller.down_after_ms",
+    "controller.returning_after_ms",
+    "gateway.body_idle_ms",
+    "gateway.connect_timeout_ms",
+    "gateway.quorum_grace_ms",
+    "gateway.token_ttl_ms",
+    "raft.permission_lease_ms",
+    "raft.propose_timeout_ms",
+    "raft.quorum_fresh_ms",
+    "raft.read_timeout_ms",
+];
+/// Half of the deadline of the tests, so that a test sees a node's error before it gives up itself.
+const PATIENCE_MS: i64 = 30_000;
+
 /// The engines whose instances the harness can watch.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,
@@ -40,7 +58,7 @@ impl From<Engine> for muster_local::Engine {
 }
 
 /// What kind of cluster to start. [`Settings::shipped`] leaves the nodes their defaults. [`Settings::default`] has
-/// Raft timings that several clusters of debug builds on one small machine do not upset.
+/// slower elections. A test of the gate adds [`patient`](Self::patient) to either.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub(super) nodes: u64,
@@ -50,6 +68,7 @@ pub struct Settings {
     pub(super) faulty_disks: bool,
     pub(super) faulty_clocks: bool,
     pub(super) networked: bool,
+    pub(super) is_patient: bool,
     pub(super) log: String,
     pub(super) versions: Option<String>,
     /// Merged into every node's configuration.
@@ -76,11 +95,30 @@ impl Settings {
             faulty_disks: false,
             faulty_clocks: false,
             networked: false,
+            is_patient: false,
             // openraft logs each lost connection many times, and the tests cut connections on purpose.
             log: "info,openraft=off".into(),
             versions: None,
             overrides: Table::new(),
         }
+    }
+
+    /// Keeps a slow machine from looking like a failure: no lease ends, no node is declared down and no request to a node
+    /// times out. A test that needs one of these timeouts sets it afterwards. A dead leader is replaced after about 2 s.
+    ///
+    /// With `MUSTER_TEST_STRICT_TIMERS` set, this does nothing, and the same tests cover the real timeouts.
+    #[must_use]
+    pub fn patient(mut self) -> Self {
+        if std::env::var_os(STRICT_TIMERS).is_some() {
+            return self;
+        }
+        self.is_patient = true;
+        TIMEOUTS
+            .into_iter()
+            .fold(self, |settings, timeout| settings.set(timeout, PATIENCE_MS))
+            .set("raft.heartbeat_ms", 200)
+            .set("raft.election_min_ms", 400)
+            .set("raft.election_max_ms", 1_200)
     }
 
     /// How many nodes, all of them voters; 3 by default.
@@ -201,6 +239,12 @@ impl Settings {
         config.insert("join".into(), join.into());
         config::merge(&mut config, &self.overrides);
         config.to_string()
+    }
+
+    /// Whether nothing keeps a new cluster from the newest cluster version.
+    pub(super) fn raises_version(&self) -> bool {
+        let held = self.overrides.get("raft").and_then(|raft| raft.get("hold_version")?.as_bool());
+        self.versions.is_none() && held != Some(true)
     }
 
     fn data_dir(&self, node: u64) -> String {

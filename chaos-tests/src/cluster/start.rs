@@ -8,13 +8,13 @@ use anyhow::{Context, Result, ensure};
 use muster_faultdisk::Mount;
 use muster_local::config::{Address, ROOT_KEY_FILE, SECRET_FILE};
 use muster_local::free_ports;
+use muster_testing::wait::until;
 use parking_lot::Mutex;
 
 use super::cleanup::{CLUSTER_ID_FILE, Guard};
 use super::node::{Node, NodeLaunchOptions};
 use super::settings::{Settings, disk_dir, docker_socket};
-use super::{Clock, Cluster, ClusterPermit, DockerProxy, Network, Proxy, READY_WITHIN, programs};
-use crate::wait::until;
+use super::{Access, Clock, Cluster, ClusterPermit, DockerProxy, Network, Proxy, programs};
 
 /// How often a start is tried if other programs take the chosen ports.
 const STARTS_MAX: u32 = 5;
@@ -91,13 +91,8 @@ impl Cluster {
             node.claim(settings.versions.as_deref());
             nodes.insert(address.id, node);
         }
-        let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls_without_roots()?)
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .build()?;
         let cluster = Cluster {
-            nodes,
+            access: Access { nodes, ..Access::new(settings.is_patient)? },
             retired: Vec::new(),
             guests: Mutex::default(),
             settings: settings.clone(),
@@ -106,12 +101,9 @@ impl Cluster {
             clocks,
             may_end: Mutex::default(),
             network,
-            paused: Mutex::default(),
             incarnations: Mutex::default(),
             engine: settings.engine,
-            root_key: String::new(),
             id: String::new(),
-            http,
             disks,
             _guard: guard,
             dir,
@@ -132,10 +124,14 @@ impl Cluster {
             }
             Ok(fs::read_to_string(&key_file)?.trim().to_owned())
         };
-        let waited = until("the cluster has begun", READY_WITHIN, look).await;
-        self.root_key = waited.with_context(|| self.log_tails())?;
+        let waited = until("the cluster has begun", look).await;
+        self.access.root_key = waited.with_context(|| self.log_tails())?;
         for n in self.numbers() {
             self.await_ready(n).await?;
+        }
+        // A node waits for this only for a limited time before it is ready.
+        if self.is_patient && self.settings.raises_version() {
+            self.await_newest_version().await?;
         }
         let cluster: muster_api::Cluster = self.get(self.running_node()?, "/v1/cluster").await?;
         self.id = cluster.cluster_id.context("a cluster that has begun has an id")?;
@@ -145,12 +141,4 @@ impl Cluster {
     fn lost_a_port(&self) -> bool {
         self.nodes.values().any(Node::lost_its_port)
     }
-}
-
-/// The HTTP client needs a TLS configuration, though the tests use plain HTTP.
-fn tls_without_roots() -> Result<rustls::ClientConfig> {
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.context("cannot set up TLS")?;
-    Ok(config.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth())
 }

@@ -20,6 +20,20 @@ impl Cluster {
         self.nodes.keys().map(tail).chain(guests).collect::<Vec<_>>().join("\n")
     }
 
+    /// One message for each node whose log has a panic.
+    pub(super) fn panics(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        let own = self.nodes.values().chain(&self.retired).map(|node| (node.address.id, node.log()));
+        let guests = self.guest_numbers().into_iter().map(|n| (n, self.guest_log(n)));
+        for (n, log) in own.chain(guests) {
+            let panics = log.lines().filter(|line| line.contains("panicked at")).count();
+            if panics > 0 {
+                problems.push(format!("node {n} panicked {panics} times:\n{}", tail(&log)));
+            }
+        }
+        problems
+    }
+
     fn take_down(&self) -> Vec<String> {
         let mut problems = Vec::new();
         for node in self.nodes.values() {
@@ -31,13 +45,21 @@ impl Cluster {
         for node in self.numbers().into_iter().chain(self.guest_numbers()) {
             problems.extend(self.remove_sandboxes(node).err().map(|error| format!("{error:#}")));
         }
-        problems.extend(cleanup::kill_processes_of(self.dir.path()).err());
+        problems.extend(cleanup::kill_processes_of(self.dir.path()).err().map(|error| format!("{error:#}")));
         if self.engine == Engine::Docker && !self.id.is_empty() {
             let removed =
                 docker::remove_containers(&self.id).and_then(|()| docker::remove_package_images(&self.id));
             problems.extend(removed.err().map(|error| error.to_string()));
         }
         problems
+    }
+}
+
+/// Prints the problems, and panics if there are any, unless the test fails already.
+pub(super) fn fail_on(problems: &[String]) {
+    if !problems.is_empty() {
+        eprintln!("{}", problems.join("\n"));
+        assert!(std::thread::panicking(), "the teardown of the cluster failed: {}", problems.join("; "));
     }
 }
 
@@ -50,22 +72,11 @@ impl Drop for Cluster {
     /// # Panics
     /// If something could not be removed, or a node has panicked, unless the test fails already.
     fn drop(&mut self) {
-        let failing = std::thread::panicking();
-        if failing {
+        if std::thread::panicking() {
             eprintln!("{}", self.log_tails());
         }
         let mut problems = self.take_down();
-        let own = self.nodes.values().chain(&self.retired).map(|node| (node.address.id, node.log()));
-        let guests = self.guest_numbers().into_iter().map(|n| (n, self.guest_log(n)));
-        for (n, log) in own.chain(guests) {
-            let panics = log.lines().filter(|line| line.contains("panicked at")).count();
-            if panics > 0 {
-                problems.push(format!("node {n} panicked {panics} times:\n{}", tail(&log)));
-            }
-        }
-        if !problems.is_empty() {
-            eprintln!("{}", problems.join("\n"));
-            assert!(failing, "the teardown of the cluster failed: {}", problems.join("; "));
-        }
+        problems.extend(self.panics());
+        fail_on(&problems);
     }
 }

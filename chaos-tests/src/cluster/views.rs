@@ -1,20 +1,15 @@
 //! The state that each node has.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use http::Method;
 use muster_api::Instance;
+use muster_testing::wait::until;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::Cluster;
-use crate::wait::until;
-
-/// How long a read is repeated while there is no quorum, and how often.
-const QUORUM_WITHIN: Duration = Duration::from_secs(15);
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+use super::{Access, Cluster};
 
 /// All replicas must give the same answers to these.
 const VIEWS: [&str; 6] = [
@@ -26,26 +21,33 @@ const VIEWS: [&str; 6] = [
     "/v1/decisions?consistency=local",
 ];
 
-impl Cluster {
+impl Access {
     /// The answer of node `n` to a `GET` with the root key.
     ///
     /// # Errors
     /// For any status but 200, with the answer.
     pub async fn get<T: DeserializeOwned>(&self, n: u64, path: &str) -> Result<T> {
-        let began = Instant::now();
-        loop {
+        let text = self.get_text(n, path).await?;
+        serde_json::from_str(&text).with_context(|| format!("node {n} answers {path} with {text}"))
+    }
+
+    async fn get_text(&self, n: u64, path: &str) -> Result<String> {
+        let ask = || async {
             let answer = self.request(n, Method::GET, path, Some(&self.root_key)).send().await?;
-            let status = answer.status();
-            let text = answer.text().await?;
-            // On a busy machine the quorum may be lost for a moment. Then the request is repeated.
-            if status == 503 && !path.contains("consistency=local") && began.elapsed() < QUORUM_WITHIN {
-                tokio::time::sleep(ASK_AGAIN).await;
-                continue;
+            anyhow::Ok((answer.status(), answer.text().await?))
+        };
+        // On a busy machine the quorum may be lost for a moment. Only then is the request repeated.
+        let with_quorum = || async {
+            match ask().await {
+                Ok((status, text)) if status == 503 && !path.contains("consistency=local") => {
+                    bail!("{status}: {text}")
+                }
+                other => Ok(other),
             }
-            ensure!(status == 200, "node {n} answers {path} with {status}: {text}");
-            return serde_json::from_str(&text)
-                .with_context(|| format!("node {n} answers {path} with {text}"));
-        }
+        };
+        let (status, text) = until(&format!("node {n} answers {path}"), with_quorum).await??;
+        ensure!(status == 200, "node {n} answers {path} with {status}: {text}");
+        Ok(text)
     }
 
     /// All instances of a function, ended ones included, by a linearizable read.
@@ -75,13 +77,28 @@ impl Cluster {
     pub async fn applied(&self, n: u64) -> Result<u64> {
         self.metric(n, "muster_raft_applied_index").await
     }
+}
+
+impl Cluster {
+    /// Waits until a new cluster has the newest cluster version.
+    ///
+    /// # Errors
+    /// With its status at the deadline.
+    pub async fn await_newest_version(&self) -> Result<()> {
+        let is_newest = || async {
+            let view = self.client().cluster().await?;
+            ensure!(view.version > 1 && view.next_version.is_none(), "{view:?}");
+            Ok(())
+        };
+        until("the cluster has its newest version", is_newest).await
+    }
 
     /// Waits until all running nodes have applied the same entries and have the same state.
     ///
     /// # Errors
     /// With the difference that is left at the deadline.
-    pub async fn converged(&self, within: Duration) -> Result<()> {
-        until("all nodes know the same", within, || self.agree()).await
+    pub async fn converged(&self) -> Result<()> {
+        until("all nodes know the same", || self.agree()).await
     }
 
     async fn agree(&self) -> Result<()> {

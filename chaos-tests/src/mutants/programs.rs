@@ -106,7 +106,7 @@ fn build_tests(cargo: &mut Command) -> Result<Vec<TestProgram>> {
 fn cargo_with_mutants(command: &str) -> Command {
     let ordinary = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
     let mut cargo = cargo(command);
-    cargo.args(["--features=mutants", "--target-dir"]).arg(target_dir());
+    cargo.args(["--config=.cargo/optimized.toml", "--features=mutants", "--target-dir"]).arg(target_dir());
     cargo.env("CARGO_BUILD_BUILD_DIR", repository().join(ordinary));
     cargo
 }

@@ -103,9 +103,10 @@ pub async fn tests(
     for program in tests {
         let mut command = tokio::process::Command::from(with(mutant, program.command()));
         command.env("MUSTER_BIN_DIR", programs::program_dir());
+        command.args([filter, "--include-ignored"]);
         // Failures are expected here, so proptest need not minimize or store them.
         command.env("PROPTEST_MAX_SHRINK_ITERS", "0").env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "true");
-        let output = command.arg(filter).output().await.context("cannot run the tests")?;
+        let output = command.output().await.context("cannot run the tests")?;
         text += &String::from_utf8_lossy(&output.stdout);
     }
     let failed = text.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));

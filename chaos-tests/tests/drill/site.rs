@@ -9,10 +9,8 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Result, ensure};
 use muster_chaos::cluster::programs;
-use muster_chaos::wait::until;
+use muster_testing::wait::until;
 use tempfile::TempDir;
-
-use super::SOON;
 
 /// The last byte of the address of the operator's machine.
 pub(super) const OPERATOR: u8 = 100;
@@ -120,7 +118,7 @@ impl Site {
 
     /// Repeats a script until it succeeds.
     pub(super) async fn eventually(&self, host: u8, script: &str) -> String {
-        until("a command succeeds", SOON, || self.run(host, script)).await.unwrap()
+        until("a command succeeds", || self.run(host, script)).await.unwrap()
     }
 
     pub(super) fn shared(&self) -> PathBuf {

@@ -5,10 +5,9 @@ use std::fs;
 
 use anyhow::ensure;
 use muster_api::{CallState, ScheduleStatus};
-use muster_chaos::wait::until;
+use muster_testing::wait::until;
 use serde_json::Value;
 
-use super::SOON;
 use super::site::{OPERATOR, Site};
 
 const WAITING: usize = 2;
@@ -86,7 +85,7 @@ impl Tenant {
             );
             Ok(())
         };
-        until("the schedule runs", SOON, has_run).await.unwrap();
+        until("the schedule runs", has_run).await.unwrap();
     }
 
     pub(super) async fn run_waiting_invocations(&self, site: &Site) {

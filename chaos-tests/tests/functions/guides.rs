@@ -6,11 +6,11 @@ use std::path::Path;
 
 use anyhow::ensure;
 use muster_chaos::cluster::programs;
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Settings};
 use muster_testing::Need;
+use muster_testing::wait::until;
 
-use super::{SOON, done, shell};
+use super::{done, shell};
 
 /// A page, and for each of its blocks a part of the last line that it prints.
 type Page = (&'static str, &'static [&'static str]);
@@ -49,13 +49,14 @@ fn every_guide_has_a_test() {
 
 #[test(needs(Need::program("python3"), Need::program("curl")))]
 async fn the_examples_work_when_pasted() {
-    let cluster = Cluster::start(Settings::default()).await.unwrap();
+    let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
     for page in PAGES {
         paste(&cluster, page);
     }
 }
 
 #[test(needs(Need::program("python3"), Need::program("aws")))]
+#[ignore = "left to .ci/full: runs slow external tools"]
 async fn the_lambda_example_works_when_pasted() {
     paste(&Cluster::start(Settings::default().nodes(1)).await.unwrap(), FROM_LAMBDA);
 }
@@ -141,6 +142,6 @@ async fn each_step_of_the_first_week_has_its_effect() {
             ensure!(printed.contains(wanted), "{printed}");
             Ok(())
         };
-        until(block, SOON, has_effect).await.unwrap();
+        until(block, has_effect).await.unwrap();
     }
 }

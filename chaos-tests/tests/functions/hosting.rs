@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use muster_chaos::{Engine, Settings};
 use muster_testing::DOCKER;
+use muster_testing::wait::holds_blocking;
 
 use super::projects::{Desk, PYTHON, PYTHON_HANDLER};
 use crate::needs::SANDBOX;
@@ -22,6 +23,7 @@ make_server(os.environ.get('MUSTER_BIND_ADDRESS', ''), int(os.environ['PORT']), 
 const SERVER_SETTINGS: &str = "command = ['python3', 'server.py']\n";
 
 #[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for long timeouts"]
 async fn a_broken_version_does_not_replace_a_working_one() {
     let desk = Desk::new(Engine::Process).await;
     let files =
@@ -40,12 +42,13 @@ async fn a_broken_version_does_not_replace_a_working_one() {
 
 #[test(needs(PYTHON))]
 async fn a_function_sets_its_own_limit_for_bodies() {
-    let desk = Desk::new(Engine::Process).await;
+    let desk = Desk::shared().await;
+    let [a, b] = desk.cluster.names(["a", "b"]);
     let app =
         "handle = lambda request: str(len(request['wsgi.input'].read(int(request['CONTENT_LENGTH'] or 0))))";
     let settings = format!("{SERVER_SETTINGS}body_max_bytes = 8000000");
-    desk.up("a", &[("function.toml", &settings), ("server.py", SERVER), ("app.py", app)]);
-    desk.up("b", &[("function.toml", SERVER_SETTINGS), ("server.py", SERVER), ("app.py", app)]);
+    desk.up(a, &[("function.toml", &settings), ("server.py", SERVER), ("app.py", app)]);
+    desk.up(b, &[("function.toml", SERVER_SETTINGS), ("server.py", SERVER), ("app.py", app)]);
     let post = |name, bytes| {
         let url = format!("{}/function/{name}", desk.cluster.url(1));
         let curl = format!(
@@ -53,8 +56,8 @@ async fn a_function_sets_its_own_limit_for_bodies() {
         );
         desk.shell(&format!("head -c {bytes} /dev/zero | {curl}")).0
     };
-    assert_eq!(post("a", 8_000_000), "8000000 200");
-    for refused in [post("a", 8_000_001), post("b", 8_000_000)] {
+    assert_eq!(post(a, 8_000_000), "8000000 200");
+    for refused in [post(a, 8_000_001), post(b, 8_000_000)] {
         assert!(refused.ends_with(" 413"), "{refused}");
     }
 }
@@ -85,16 +88,19 @@ async fn share_dependencies_on_disk(engine: Engine) {
 }
 
 #[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: runs slow external tools"]
 async fn processes_share_dependencies() {
     share_dependencies_on_disk(Engine::Process).await;
 }
 
 #[test(slow, needs(SANDBOX, PYTHON))]
+#[ignore = "left to .ci/full: runs slow external tools"]
 async fn sandboxes_share_dependencies() {
     share_dependencies_on_disk(Engine::Sandbox).await;
 }
 
 #[test(slow, needs(DOCKER, PYTHON))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn containers_get_shared_dependencies() {
     share_dependencies(Engine::Docker).await;
 }
@@ -139,9 +145,8 @@ async fn a_function_reaches_its_service_across_a_restart_and_a_move() {
     let settings = format!("{PYTHON_HANDLER}services = ['db']\negress = []\nscaling.min = 1");
     desk.write("a", &[("function.toml", &settings), ("handler.py", handler)]);
     assert!(desk.shell("! muster up a").1.contains("muster service set db"));
-    let becomes = |port: u16, text| {
-        let is_there = format!("muster invoke a -d {port} | grep -q {text}");
-        desk.shell(&format!("timeout 60 sh -c 'until {is_there}; do sleep 0.1; done'"));
+    let becomes = |port: u16, text: &str| {
+        holds_blocking(|| desk.shell(&format!("muster invoke a -d {port} || true")).0.contains(text));
     };
     desk.shell(&format!("muster service set db {first}; muster up a"));
     becomes(first.port(), "first");

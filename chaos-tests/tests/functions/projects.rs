@@ -1,9 +1,10 @@
 //! `muster up` with projects as their own ecosystems lay them out, and what their programs find in a sandbox.
 
 use std::fs;
+use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt;
 
-use muster_chaos::{Cluster, Engine, Settings};
+use muster_chaos::{Access, Cluster, Engine, Settings, SharedCluster};
 use muster_testing::{DOCKER, Need};
 use tempfile::TempDir;
 
@@ -34,9 +35,9 @@ for version in "12":
             wheel.writestr(path, text)
 "#;
 
-/// A node, and a folder for projects.
-pub(super) struct Desk {
-    pub(super) cluster: Cluster,
+/// A cluster, and a folder for projects.
+pub(super) struct Desk<C = Cluster> {
+    pub(super) cluster: C,
     pub(super) dir: TempDir,
 }
 
@@ -46,10 +47,18 @@ impl Desk {
     }
 
     pub(super) async fn with(settings: Settings) -> Desk {
-        let cluster = Cluster::start(settings.nodes(1)).await.unwrap();
+        let cluster = Cluster::start(settings.nodes(1).patient()).await.unwrap();
         Desk { cluster, dir: TempDir::new().unwrap() }
     }
+}
 
+impl Desk<SharedCluster> {
+    pub(super) async fn shared() -> Self {
+        Desk { cluster: SharedCluster::join().await.unwrap(), dir: TempDir::new().unwrap() }
+    }
+}
+
+impl<C: Deref<Target = Access>> Desk<C> {
     pub(super) fn write(&self, name: &str, files: &[(&str, &str)]) {
         for (path, text) in files {
             let path = self.dir.path().join(name).join(path);
@@ -80,6 +89,7 @@ impl Desk {
 }
 
 #[test(slow, needs(SANDBOX, PYTHON))]
+#[ignore = "left to .ci/full: runs slow external tools"]
 async fn python_dependencies_work_as_in_a_virtual_environment() {
     let desk = Desk::new(Engine::Sandbox).await;
     desk.make_wheels();
@@ -104,39 +114,41 @@ async fn python_dependencies_work_as_in_a_virtual_environment() {
     assert_eq!(desk.up("b", &[("function.toml", settings)]).0, "tool 2\ntool 2");
 }
 
-async fn deploy_procfile(engine: Engine) {
-    let desk = Desk::new(engine).await;
+fn deploy_procfile(desk: &Desk<impl Deref<Target = Access>>) {
+    let shop = desk.cluster.name("shop");
     let files = [
         ("Procfile", "web: python -m http.server $PORT\r\n"),
         (".gitignore", ".env\n*.key"),
         (".env", ""),
         ("private.key", ""),
     ];
-    let (listing, said) = desk.up("shop", &files);
+    let (listing, said) = desk.up(shop, &files);
     assert!(listing.contains("Procfile") && !listing.contains(".env"), "{listing}");
     for part in ["found a Procfile", "memory_mb = 512", "added `.env`", "may hold secrets: private.key\n"] {
         assert!(said.contains(part), "{part}\n{said}");
     }
-    let (_, again) = desk.up("shop", &[]);
+    let (_, again) = desk.up(shop, &[]);
     assert!(again.contains("unchanged") && !again.contains("found"), "{again}");
 }
 
 #[test(needs(PYTHON))]
 async fn a_project_without_a_function_file_runs_as_a_process() {
-    deploy_procfile(Engine::Process).await;
+    deploy_procfile(&Desk::shared().await);
 }
 
 #[test(needs(SANDBOX, PYTHON))]
 async fn a_project_without_a_function_file_runs_in_a_sandbox() {
-    deploy_procfile(Engine::Sandbox).await;
+    deploy_procfile(&Desk::new(Engine::Sandbox).await);
 }
 
 #[test(slow, needs(DOCKER, PYTHON))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn a_project_without_a_function_file_runs_as_a_container() {
-    deploy_procfile(Engine::Docker).await;
+    deploy_procfile(&Desk::new(Engine::Docker).await);
 }
 
 #[test(slow, needs(Need::program("node"), Need::program("npm")))]
+#[ignore = "left to .ci/full: runs slow external tools"]
 async fn an_npm_project_runs_its_scripts_with_development_dependencies() {
     let desk = Desk::new(Engine::Process).await;
     let generator = "#!/usr/bin/env node\nrequire('fs').copyFileSync('source', process.argv[2])";
@@ -160,6 +172,7 @@ async fn a_sandbox_has_a_locale_and_a_usable_tmp() {
 }
 
 #[test(slow, needs(SANDBOX, Need::program("java"), Need::program("javac")))]
+#[ignore = "left to .ci/full: runs slow external tools"]
 async fn the_hosts_java_has_tls_and_sees_the_limits() {
     let desk = Desk::new(Engine::Sandbox).await;
     let source = r#"class App { public static void main(String[] arguments) throws Exception {
@@ -188,15 +201,18 @@ async fn a_program_that_cannot_be_executed_fails_its_deployment() {
 
 #[test]
 async fn files_from_windows_are_read() {
-    let desk = Desk::new(Engine::Process).await;
+    let desk = Desk::shared().await;
+    let name = desk.cluster.name("a");
     let utf16 =
         |text: &str| Vec::from_iter(format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes));
     fs::write(desk.dir.path().join("key"), utf16(desk.cluster.root_key())).unwrap();
     fs::write(
         desk.dir.path().join("a.json"),
-        utf16(r#"{"name": "a", "command": ["cat"], "protocol": "stdio"}"#),
+        utf16(&format!(r#"{{"name": "{name}", "command": ["cat"], "protocol": "stdio"}}"#)),
     )
     .unwrap();
-    let line = "unset MUSTER_KEY; export MUSTER_KEY_FILE=key; muster deploy a.json --wait >&2; muster invoke a -d Ada";
-    assert_eq!(desk.shell(line).0, "Ada");
+    let line = format!(
+        "unset MUSTER_KEY; export MUSTER_KEY_FILE=key; muster deploy a.json --wait >&2; muster invoke {name} -d Ada"
+    );
+    assert_eq!(desk.shell(&line).0, "Ada");
 }

@@ -1,20 +1,18 @@
 //! Connections to stock servers: the reuse probe, and the settings that decide without it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::ensure;
 use http::Method;
-use muster_chaos::wait::until;
-use muster_chaos::{Engine, Settings};
+use muster_chaos::{Access, Engine, Settings};
 use muster_testing::Need;
+use muster_testing::wait::until;
 use serde_json::{Value, json};
 
 use super::projects::{Desk, PYTHON};
 use crate::needs::SANDBOX;
 
 const NODE: Need = Need::program("node");
-const SOON: Duration = Duration::from_secs(60);
 const REQUESTS: usize = 20;
 
 /// It numbers its connections, and reads no body.
@@ -58,7 +56,7 @@ pub(super) async fn await_version(desk: &Desk, version: u16) {
         ensure!(cluster.version >= version, "it is {}", cluster.version);
         Ok(())
     };
-    until("the cluster version is raised", SOON, is_raised).await.unwrap();
+    until("the cluster version is raised", is_raised).await.unwrap();
 }
 
 fn deploy_node(desk: &Desk, name: &str, settings: &str) {
@@ -67,8 +65,8 @@ fn deploy_node(desk: &Desk, name: &str, settings: &str) {
 }
 
 /// A POST with a key, or without a body an anonymous GET.
-async fn invoke(desk: &Desk, target: &str, body: Option<&'static str>) -> Value {
-    let (cluster, path) = (&desk.cluster, format!("/function/{target}"));
+async fn invoke(cluster: &Access, target: &str, body: Option<&'static str>) -> Value {
+    let path = format!("/function/{target}");
     let request = match body {
         Some(body) => cluster.request(1, Method::POST, &path, Some(cluster.root_key())).body(body),
         None => cluster.request(1, Method::GET, &path, None),
@@ -82,7 +80,7 @@ async fn check(desk: &Desk, name: &str, is_reused: bool, probes: u64) {
     for body in [Some("hello"), None] {
         let mut connections = BTreeSet::new();
         for _ in 0..REQUESTS {
-            let seen = invoke(desk, name, body).await;
+            let seen = invoke(&desk.cluster, name, body).await;
             assert_eq!(seen["probes"], probes, "{name}");
             connections.insert(seen["connection"].as_u64().unwrap());
         }
@@ -96,10 +94,11 @@ async fn await_no_instances(desk: &Desk) {
         ensure!(desk.cluster.client().instances(None).await?.is_empty(), "some are live");
         Ok(())
     };
-    until("the instances have stopped", SOON, have_stopped).await.unwrap();
+    until("the instances have stopped", have_stopped).await.unwrap();
 }
 
 #[test(needs(NODE))]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn evidence_or_the_spec_decides_whether_connections_are_reused() {
     let desk = desk(Engine::Process).await;
     for (name, settings, is_reused, probes) in [
@@ -116,6 +115,7 @@ async fn evidence_or_the_spec_decides_whether_connections_are_reused() {
 }
 
 #[test(needs(NODE))]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn a_version_from_before_the_upgrade_is_probed_once() {
     let desk = Desk::with(Settings::shipped().versions("1..4")).await;
     await_version(&desk, 4).await;
@@ -136,24 +136,26 @@ async fn a_version_from_before_the_upgrade_is_probed_once() {
 }
 
 #[test(needs(SANDBOX, NODE))]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn an_adopted_instance_keeps_the_evidence() {
     let desk = desk(Engine::Sandbox).await;
     deploy_node(&desk, "a", "");
-    let before = invoke(&desk, "a", None).await;
+    let before = invoke(&desk.cluster, "a", None).await;
     desk.cluster.kill(1).unwrap();
     desk.cluster.restart(1).await.unwrap();
-    assert_eq!(invoke(&desk, "a", None).await["id"], before["id"]);
+    assert_eq!(invoke(&desk.cluster, "a", None).await["id"], before["id"]);
     check(&desk, "a", true, 4).await;
 }
 
 #[test(needs(PYTHON))]
 async fn pythons_http_server_never_runs_a_body_as_a_request() {
-    let desk = desk(Engine::Process).await;
+    let desk = Desk::shared().await;
     for (name, change) in [
         ("stock", ""),
         ("renamed", "do_OPTIONS = do_GET; server_version = 'shop'"),
         ("reads-the-probe", "do_OPTIONS = read_and_respond"),
     ] {
+        let name = desk.cluster.name(name);
         let settings = format!(
             "command = ['python3', 'server.py']\npublic = true\nscaling.max = 1\nenv.CHANGE = {change:?}"
         );
@@ -162,7 +164,7 @@ async fn pythons_http_server_never_runs_a_body_as_a_request() {
             ["GET /forged HTTP/1.1\r\nHost: a\r\n\r\n", "GET /forged\r\n\r\n", "GET /forged\r\nRest: "]
         {
             for (path, body) in [("/first", Some(body)), ("/second", Some("")), ("/third", None)] {
-                let seen = invoke(&desk, &format!("{name}{path}"), body).await;
+                let seen = invoke(&desk.cluster, &format!("{name}{path}"), body).await;
                 let seen = seen.as_array().unwrap();
                 assert!(
                     seen.ends_with(&[json!(path)]) && !seen.contains(&json!("/forged")),
@@ -175,11 +177,12 @@ async fn pythons_http_server_never_runs_a_body_as_a_request() {
 
 #[test]
 async fn traffic_settings_read_back_and_mistakes_are_explained() {
-    let desk = desk(Engine::Process).await;
+    let desk = Desk::shared().await;
+    let name = desk.cluster.name("a");
     let write =
-        |settings: &str| desk.write("a", &[("function.toml", &format!("command = ['true']\n{settings}"))]);
+        |settings: &str| desk.write(name, &[("function.toml", &format!("command = ['true']\n{settings}"))]);
     let stored = async || {
-        let function: Value = desk.cluster.get(1, "/v1/functions/a").await.unwrap();
+        let function: Value = desk.cluster.get(1, &format!("/v1/functions/{name}")).await.unwrap();
         ["reuse_connections", "affinity", "anonymous_in_flight", "anonymous_requests_per_second"]
             .map(|field| function["spec"].get(field).cloned())
     };
@@ -187,12 +190,12 @@ async fn traffic_settings_read_back_and_mistakes_are_explained() {
         "reuse_connections = 'auto'\naffinity = { header = 'Mcp-Session-Id' }\nanonymous_in_flight = 7\n\
          anonymous_requests_per_second = 9",
     );
-    desk.shell("muster deploy a");
+    desk.shell(&format!("muster deploy {name}"));
     write("");
-    desk.shell("muster deploy a");
+    desk.shell(&format!("muster deploy {name}"));
     assert_eq!(stored().await, [None, None, None, None]);
     desk.cluster
-        .request(1, Method::POST, "/v1/functions/a/rollback", Some(desk.cluster.root_key()))
+        .request(1, Method::POST, &format!("/v1/functions/{name}/rollback"), Some(desk.cluster.root_key()))
         .header("content-type", "application/json")
         .body("{}")
         .send()
@@ -202,7 +205,7 @@ async fn traffic_settings_read_back_and_mistakes_are_explained() {
         .unwrap();
     let written = [json!("auto"), json!({ "header": "Mcp-Session-Id" }), json!(7), json!(9)];
     assert_eq!(stored().await, written.map(Some));
-    let (shown, _) = desk.shell("muster functions a; muster versions a");
+    let (shown, _) = desk.shell(&format!("muster functions {name}; muster versions {name}"));
     for part in ["header Mcp-Session-Id", "7 in flight", "9 a second", "reused if safe", "affinity removed"] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
@@ -214,7 +217,7 @@ async fn traffic_settings_read_back_and_mistakes_are_explained() {
         ("anonymous_in_flight = 0", "between 1 and 1000000"),
     ] {
         write(settings);
-        let (_, said) = desk.shell("! muster deploy a");
+        let (_, said) = desk.shell(&format!("! muster deploy {name}"));
         assert!(said.contains(cause) && said.contains("line 3"), "{said}");
     }
 }

@@ -3,12 +3,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use muster_api::{Decision, Instance, Node, Usage};
-use muster_chaos::wait::until;
 use muster_chaos::{Cluster, Engine, Settings, functions};
+use muster_testing::wait::{DEADLINE, stays, until};
 use muster_testing::{DOCKER, Need, ROOT};
 use reqwest::Method;
 
@@ -16,7 +15,6 @@ use super::projects::{Desk, PYTHON};
 use super::reuse::await_version;
 use crate::needs::SANDBOX;
 
-const SOON: Duration = Duration::from_secs(60);
 const ZRAM: Need = Need::new("zram", || {
     let control = fs::metadata("/sys/class/zram-control/hot_add");
     let is_open = control.is_ok_and(|control| control.permissions().mode() & 0o400 != 0);
@@ -62,7 +60,7 @@ async fn sleeper(cluster: &Cluster, name: &str) -> Instance {
         ensure!(all.len() == 1 && all[0].sleeping && all[0].phase == "ready", "{all:?}");
         all.pop().context("there is one")
     };
-    until("the instance sleeps", SOON, sleeps).await.unwrap()
+    until("the instance sleeps", sleeps).await.unwrap()
 }
 
 /// Sends a request that must wake the instance, and returns the response.
@@ -87,6 +85,7 @@ async fn node(cluster: &Cluster) -> Node {
 }
 
 #[test(needs(PYTHON))]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn a_process_sleeps_wakes_and_is_metered_apart() {
     let desk = desk(Settings::default()).await;
     deploy(&desk, "a", "");
@@ -111,7 +110,7 @@ async fn a_process_sleeps_wakes_and_is_metered_apart() {
         ensure!(asleep > 0 && awake + asleep == lived.unsigned_abs(), "{awake} + {asleep} of {lived} ms");
         Ok(())
     };
-    until("all its time is charged once", SOON, is_conserved).await.unwrap();
+    until("all its time is charged once", is_conserved).await.unwrap();
 }
 
 async fn survives_its_node_and_is_replaced(engine: Engine) {
@@ -128,11 +127,13 @@ async fn survives_its_node_and_is_replaced(engine: Engine) {
 }
 
 #[test(needs(SANDBOX, PYTHON))]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn a_sleeping_sandbox_survives_its_node_and_is_replaced() {
     survives_its_node_and_is_replaced(Engine::Sandbox).await;
 }
 
 #[test(slow, needs(DOCKER, PYTHON))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
 async fn a_sleeping_container_survives_its_node_and_is_replaced() {
     survives_its_node_and_is_replaced(Engine::Docker).await;
 }
@@ -149,26 +150,25 @@ async fn sleepers_share_a_node_that_has_room_for_one_instance() {
         sleepers.push(sleeper(cluster, name).await);
     }
     let waking = futures_util::future::join_all(sleepers.iter().map(|sleeper| wake(cluster, 1, sleeper)));
-    let watching = async {
-        loop {
-            let reserved = node(cluster).await.reserved;
-            assert!(reserved.memory_mb <= 150, "{reserved:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    let fits = || async {
+        let reserved = node(cluster).await.reserved;
+        ensure!(reserved.memory_mb <= 150, "{reserved:?}");
+        Ok(())
     };
     tokio::select! {
         _ = waking => {}
-        () = watching => {}
+        watched = stays("the instances fit", DEADLINE, fits) => panic!("not all have woken: {watched:?}"),
     }
 }
 
 #[test]
+#[ignore = "left to .ci/full: depends on short timeouts"]
 async fn a_sleeper_wakes_through_any_node_and_without_a_leader() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
     (spec.scaling.min, spec.scaling.sleep_after_ms, spec.serve_without_quorum) = (1, Some(200.into()), true);
     let deployed = || async { Ok(cluster.client().put_function("a", &spec).await?) };
-    until("the cluster accepts the function", SOON, deployed).await.unwrap();
+    until("the cluster accepts the function", deployed).await.unwrap();
     for n in cluster.numbers() {
         let sleeper = sleeper(&cluster, "a").await;
         cluster.await_applied().await.unwrap();
@@ -189,6 +189,7 @@ impl Drop for Zram {
 }
 
 #[test(needs(ROOT, ZRAM, SANDBOX, PYTHON))]
+#[ignore = "left to .ci/full: changes the swap of the machine"]
 async fn a_sleeper_is_paged_out_to_the_zram_of_its_node() {
     let settings = Settings::default().engine(Engine::Sandbox).set("sleep.storage", "zram");
     let desk = Desk::with(settings.set("sleep.zram_mb", 512)).await;
@@ -222,6 +223,7 @@ impl Drop for SwapFile {
 }
 
 #[test(needs(ROOT, SANDBOX, PYTHON))]
+#[ignore = "left to .ci/full: changes the swap of the machine"]
 async fn a_sleeper_is_paged_out_to_a_swap_file_unless_it_has_secrets() {
     let _swap = SwapFile::new();
     let desk = desk(Settings::default().engine(Engine::Sandbox)).await;

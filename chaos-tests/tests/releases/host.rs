@@ -1,17 +1,19 @@
 //! A host with the files of an earlier release, on which this release runs with default settings.
 
 use std::fs::{self, File};
+use std::io::Cursor;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use http::Method;
-use muster_chaos::cluster::{Clock, ClusterPermit, READY_WITHIN, programs};
-use muster_chaos::wait::until;
+use muster_chaos::cluster::{Clock, ClusterPermit, programs};
 use muster_local::config::{self, Address};
 use muster_local::{Engine, free_ports};
+use muster_testing::wait::until;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -92,7 +94,7 @@ impl Host {
                 }
                 Ok(())
             };
-            let waited = until("the node is ready", READY_WITHIN, ready).await;
+            let waited = until("the node is ready", ready).await;
             waited.with_context(|| fs::read_to_string(&log).unwrap()).unwrap();
             if !lost_port() {
                 return;
@@ -130,6 +132,11 @@ impl Host {
         Ok(serde_json::from_str(&self.call("root", Method::GET, path, "").await?)?)
     }
 
+    pub(super) async fn take_backup(&self) -> Cursor<Bytes> {
+        let response = self.send("root", Method::GET, "/v1/cluster/backup", "").await.unwrap();
+        Cursor::new(response.bytes().await.unwrap())
+    }
+
     fn configure(&mut self) {
         let ports = free_ports(2).unwrap();
         let [http, peer] = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}"));
@@ -152,7 +159,7 @@ impl Host {
     }
 
     /// Its instances end with it.
-    fn kill(&mut self) {
+    pub(super) fn kill(&mut self) {
         if let Some(mut node) = self.node.take() {
             let _may_have_ended = (node.kill(), node.wait());
         }

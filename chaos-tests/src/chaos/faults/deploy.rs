@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use async_trait::async_trait;
+use muster_testing::wait::until_within;
 
 use super::{ENDS_BY_ITSELF_MS, Fault, FaultInfo, Layer, Target};
 use crate::Cluster;
 use crate::chaos::catalog::{LONG, POISONED};
-use crate::wait::until;
 
 /// If other faults prevent it for this long, nothing is tested.
 const WITHIN: Duration = Duration::from_secs(45);
@@ -31,6 +31,6 @@ impl Fault for Deploy {
             }
             Ok(target.nodes.clone())
         };
-        Ok(until("the functions are deployed", WITHIN, restart).await.unwrap_or_default())
+        Ok(until_within("the functions are deployed", WITHIN, restart).await.unwrap_or_default())
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
+use muster_testing::wait::until_within;
 
 use super::{Fault, FaultInfo, Layer, Prerequisite, Target};
 use crate::Cluster;
 use crate::cluster::Impairment;
-use crate::wait::until;
 
 /// A node lists its containers every second, and immediately after its start. A paused node sends nothing until it
 /// continues.
@@ -44,7 +44,7 @@ impl Fault for DockerFault {
             cluster.docker_link(*node).set((self.impairment)(target.choice));
         }
         let affected = |node: &u64| cluster.docker_link(*node).affected_requests() > 0;
-        let all = until("all nodes are affected", EFFECT_WITHIN, || async {
+        let all = until_within("all nodes are affected", EFFECT_WITHIN, || async {
             ensure!(target.nodes.iter().all(affected), "a node has sent no request to Docker");
             Ok(())
         });

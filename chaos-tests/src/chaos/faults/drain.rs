@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use async_trait::async_trait;
+use muster_testing::wait::until_within;
 
 use super::{Fault, FaultInfo, Layer, Target};
 use crate::Cluster;
-use crate::wait::until;
 
 /// If other faults prevent it for this long, nothing is tested.
 const BEGINS_WITHIN: Duration = Duration::from_secs(45);
@@ -28,7 +28,7 @@ impl Fault for Drain {
         let (client, mut drained) = (cluster.client(), Vec::new());
         for node in &target.nodes {
             let drain = || async { Ok(client.drain_node(*node).await.map(|()| *node)?) };
-            drained.extend(until("a node is drained", BEGINS_WITHIN, drain).await.ok());
+            drained.extend(until_within("a node is drained", BEGINS_WITHIN, drain).await.ok());
         }
         Ok(drained)
     }
@@ -36,8 +36,10 @@ impl Fault for Drain {
     async fn heal(&self, cluster: &Cluster, target: &Target) -> Result<()> {
         let client = cluster.client();
         for node in &target.nodes {
-            until("a node is undrained", ENDS_WITHIN, || async { Ok(client.undrain_node(*node).await?) })
-                .await?;
+            until_within("a node is undrained", ENDS_WITHIN, || async {
+                Ok(client.undrain_node(*node).await?)
+            })
+            .await?;
         }
         Ok(())
     }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use muster_testing::wait::until_within;
 
 use super::Target;
 use crate::Cluster;
 use crate::cluster::RunningInstance;
-use crate::wait::until;
 
 /// A node that is down gets instances only after its restart.
 const FOUND_WITHIN: Duration = Duration::from_secs(45);
@@ -34,7 +34,7 @@ where
             Ok(running)
         };
         // A timeout is no error: the result has only the affected instances.
-        affected.extend(until("an instance is affected", FOUND_WITHIN, look).await.ok());
+        affected.extend(until_within("an instance is affected", FOUND_WITHIN, look).await.ok());
     }
     Ok(affected)
 }

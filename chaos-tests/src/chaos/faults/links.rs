@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
+use muster_testing::wait::until_within;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Fault, FaultInfo, Impact, Layer, Prerequisite, Target, await_readyz};
 use crate::Cluster;
 use crate::cluster::network::{CLIENTS, Impairment, ImpairmentGuard, Link};
-use crate::wait::until;
 
 /// How much longer than planned a fault may last, so that a packet is affected. Even idle nodes send reports and usage.
 const EFFECT_WITHIN: Duration = Duration::from_secs(5);
@@ -121,7 +121,7 @@ impl Fault for LinkFault {
     async fn affected(&self, cluster: &Cluster, target: &Target) -> Vec<u64> {
         let affected_nodes = (self.of.affected_nodes)(target, &cluster.numbers());
         // A timeout is no error: the result has only the affected nodes.
-        let _all = until("all nodes are affected", EFFECT_WITHIN, || async {
+        let _all = until_within("all nodes are affected", EFFECT_WITHIN, || async {
             ensure!(self.affected_of(&affected_nodes) == affected_nodes, "not yet");
             Ok(())
         })

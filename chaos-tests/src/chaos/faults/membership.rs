@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use async_trait::async_trait;
+use muster_testing::wait::until_within;
 use parking_lot::Mutex;
 
 use super::{Fault, FaultInfo, Layer, Target};
 use crate::Cluster;
-use crate::wait::until;
 
 /// If other faults prevent it from joining for this long, nothing is tested.
 const JOINS_WITHIN: Duration = Duration::from_secs(20);
@@ -44,7 +44,7 @@ impl Fault for Membership {
             *self.guest.lock() = Some(guest);
             Ok(guest)
         };
-        let Ok(guest) = until("a temporary node has started", JOINS_WITHIN, invited).await else {
+        let Ok(guest) = until_within("a temporary node has started", JOINS_WITHIN, invited).await else {
             return Ok(Vec::new());
         };
         match cluster.join_guest(guest, JOINS_WITHIN).await {

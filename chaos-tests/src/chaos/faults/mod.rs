@@ -46,12 +46,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
 use http::Method;
+use muster_testing::wait::until;
 use serde::{Deserialize, Serialize};
 
 use super::workload::RunContext;
 use crate::Cluster;
-use crate::cluster::READY_WITHIN;
-use crate::wait::until;
 
 pub use info::{ENDS_BY_ITSELF_MS, FaultInfo, Prerequisite};
 
@@ -158,7 +157,7 @@ impl Target {
 }
 
 async fn await_readyz(cluster: &Cluster, node: u64) -> Result<()> {
-    until(&format!("node {node} is ready again"), READY_WITHIN, || readyz(cluster, node)).await
+    until(&format!("node {node} is ready again"), || readyz(cluster, node)).await
 }
 
 async fn readyz(cluster: &Cluster, node: u64) -> Result<()> {

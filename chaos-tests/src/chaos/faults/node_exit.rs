@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use muster_faultdisk::{Command, Counters};
+use muster_testing::wait::{until, until_within};
 
 use super::Target;
 use crate::Cluster;
-use crate::cluster::READY_WITHIN;
-use crate::wait::until;
 
 /// A node that is stopped by another fault is only affected after it continues.
 pub(super) const EFFECT_WITHIN: Duration = Duration::from_secs(45);
@@ -57,9 +56,10 @@ pub(super) async fn counted(before: Vec<(u64, u64)>, count: impl Fn(u64) -> Resu
 /// # Errors
 /// If it continues.
 pub(super) async fn ends(cluster: &Cluster, node: u64) -> Result<()> {
-    until(&format!("node {node} ends"), ENDS_WITHIN, || async {
+    until_within(&format!("node {node} ends"), ENDS_WITHIN, || async {
         // A node that is stopped or was restarted meanwhile shows nothing.
-        let shows = cluster.running().contains(&node) && cluster.ended(node, Duration::ZERO).await.is_err();
+        let shows =
+            cluster.running().contains(&node) && cluster.ended_within(node, Duration::ZERO).await.is_err();
         ensure!(!shows, "it continues although its disk has failed");
         Ok(())
     })
@@ -95,7 +95,7 @@ pub(super) async fn recover(cluster: &Cluster, target: &Target, exit_messages: &
 
 /// Fails if the node has ended without one of `exit_messages`.
 async fn revive_until_ready(cluster: &Cluster, node: u64, exit_messages: &[&str]) -> Result<()> {
-    until(&format!("node {node} has recovered"), READY_WITHIN, || async {
+    until(&format!("node {node} has recovered"), || async {
         cluster.revive(node, exit_messages)?;
         super::readyz(cluster, node).await
     })

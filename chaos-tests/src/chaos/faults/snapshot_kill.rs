@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use muster_testing::wait::until_within;
 use tokio::time::timeout;
 
 use super::{Fault, FaultInfo, Layer, Prerequisite, Target, log_growth};
 use crate::Cluster;
-use crate::wait::until;
 
 /// More entries than the others keep in their logs: see `run`.
 const BEHIND_ENTRIES: u64 = 1_200;
@@ -56,7 +56,7 @@ impl Fault for SnapshotKill {
                 let moment = target.choice >> (8 * kill);
                 if kill == 0 {
                     let answers = || async { cluster.applied(*node).await };
-                    let _late = until("it answers", STARTS_WITHIN, answers).await;
+                    let _late = until_within("it answers", STARTS_WITHIN, answers).await;
                     tokio::time::sleep(Duration::from_millis(moment % LIVES_MAX_MS)).await;
                 } else {
                     let began = Instant::now();

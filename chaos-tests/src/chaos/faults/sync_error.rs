@@ -65,7 +65,7 @@ async fn fail_sync_of_store(cluster: &Cluster, node: u64) -> Result<Option<u64>>
             return Ok(Some(node));
         }
         // A starting node also ends if it cannot sync another file.
-        if cluster.ended(node, OTHER_EXIT_WITHIN).await.is_ok() {
+        if cluster.ended_within(node, OTHER_EXIT_WITHIN).await.is_ok() {
             return Ok(Some(node));
         }
     }

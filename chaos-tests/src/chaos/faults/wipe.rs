@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
+use muster_testing::wait::until_within;
 
 use super::{Fault, FaultInfo, Layer, Target};
 use crate::Cluster;
-use crate::wait::until;
 
 /// The node is refused with the first message from another node.
 const REFUSED_WITHIN: Duration = Duration::from_secs(20);
@@ -39,14 +39,14 @@ impl Fault for Wipe {
         let mut affected = Vec::new();
         for (node, from) in logged {
             let refused = || async {
-                cluster.ended(node, Duration::ZERO).await?;
+                cluster.ended_within(node, Duration::ZERO).await?;
                 let log = cluster.log(node);
                 let reported = log.get(from..).is_some_and(|reported| reported.contains(REASON));
                 ensure!(reported, "its process ended without a message about its data");
                 Ok(())
             };
             // If the other nodes have faults too, they may not refuse it in time. Then nothing was tested.
-            if until("a wiped node leaves", REFUSED_WITHIN, refused).await.is_ok() {
+            if until_within("a wiped node leaves", REFUSED_WITHIN, refused).await.is_ok() {
                 affected.push(node);
             }
         }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use super::super::catalog::TIMEOUT_MS;
 use super::super::disturbance::Spans;
 use super::super::evidence::Evidence;
 use super::super::faults::Layer;
@@ -11,8 +10,8 @@ use super::super::job_log::JobRun;
 use super::super::jobs::Kind;
 use super::{Finding, Invariant};
 
-/// A host that is down is waited for at least this long.
-const WAIT_US: u64 = (TIMEOUT_MS + 10_000) * 1_000;
+/// A host that is down is waited for at least this much longer than the function's timeout.
+const OVERRUN_MS: u64 = 10_000;
 /// After a fault, a host counts as down and may begin a late request for this long.
 const GRACE_US: u64 = 5_000_000;
 
@@ -63,9 +62,10 @@ fn given_up(run: &Evidence) -> Spans {
             run.of_nodes().filter(|window| window.layer != Layer::Clock && window.nodes.contains(&node));
         Spans::new(own.map(|window| (window.begin_us, window.end_us + GRACE_US))).into_vec()
     });
+    let wait_us = (run.bounds.timeout_ms + OVERRUN_MS) * 1_000;
     let overdue = |(begin, end): (u64, u64)| match run.faulty(begin, end, 0, |layer| layer == Layer::Clock) {
         true => Some((begin, end)),
-        false => (begin + WAIT_US < end).then_some((begin + WAIT_US, end)),
+        false => (begin + wait_us < end).then_some((begin + wait_us, end)),
     };
     Spans::new(outages.filter_map(overdue))
 }

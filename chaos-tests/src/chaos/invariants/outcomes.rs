@@ -1,7 +1,7 @@
 //! Every invocation ends within its deadline, with a response or an error that says whether the function may have run. Only
 //! a node with a fault may close a connection without a response. Times in which the machine was too slow are subtracted.
 
-use super::super::catalog::{ACCOUNTS, NEVER_READY, TIMEOUT_MS};
+use super::super::catalog::{ACCOUNTS, NEVER_READY};
 use super::super::disturbance::{Disturbances, Spans};
 use super::super::evidence::Evidence;
 use super::super::faults::Layer;
@@ -92,7 +92,7 @@ fn problems(
         }
         return problems;
     }
-    let limit_us = (TIMEOUT_MS + run.bounds.margin_ms) * 1_000;
+    let limit_us = run.bounds.invocation_ms() * 1_000;
     if waited_us > limit_us && !disturbed {
         problems.push("exceeded its deadline");
     }
