@@ -26,8 +26,10 @@ deadline=$(($(date +%s) + hours * 3600))
 reports=target/chaos/nightly
 rm -rf "$reports"
 mkdir -p "$reports"
+source .ci/tools.bash
 cargo build --workspace
-chaos=target/debug/muster-chaos
+build_optimized
+chaos=$MUSTER_BIN_DIR/muster-chaos
 
 engines=(process)
 if [ "$(id -u)" -eq 0 ] && target/debug/muster-node check-sandbox; then
@@ -96,8 +98,13 @@ else
     echo "Chromium is not available: the slow browser tests are skipped"
 fi
 
+# The remaining checks build what they need.
+unset MUSTER_BIN_DIR
+
 upgraded=yes
 chaos-tests/releases/rolling_upgrade.py 2>&1 | tee "$reports/upgrade.txt" || upgraded=no
+# From this release, an upgrade also raises the cluster version.
+chaos-tests/releases/rolling_upgrade.py --release d51ae4f 2>&1 | tee -a "$reports/upgrade.txt" || upgraded=no
 
 hosted=yes
 if [ "$(id -u)" -eq 0 ] && command -v qemu-system-x86_64 >/dev/null && command -v mmdebstrap >/dev/null; then
