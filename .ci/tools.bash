@@ -77,7 +77,8 @@ unpack_server() ( # a package, then its programs
 unpack_servers() {
     local server words updated=
     for server in "pebble pebble pebble-challtestsrv" "prometheus prometheus promtool" "nginx nginx" "haproxy haproxy" "caddy caddy" \
-        "mosquitto mosquitto mosquitto_passwd" "nats-server nats-server" "redis-server redis-server redis-cli"; do
+        "mosquitto mosquitto mosquitto_passwd" "nats-server nats-server" "redis-server redis-server redis-cli" \
+        "keepalived keepalived"; do
         read -ra words <<<"$server"
         hash "${words[@]:1}" 2>/dev/null && continue
         # Without root, the lists that the machine has must do.

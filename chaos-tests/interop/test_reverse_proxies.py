@@ -9,6 +9,8 @@ import socket
 import ssl
 import subprocess
 import textwrap
+import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import pytest
@@ -94,6 +96,7 @@ def start(cluster, server, config, is_default, node_ports=None):
     node_ports = node_ports or [cluster.base + node for node in (1, 2, 3)]
     config = re.sub(r"10\.0\.0\.(\d):8081", lambda node: f"127.0.0.1:{node_ports[int(node[1]) - 1]}", config)
     config = config.replace("*:443", f"127.0.0.1:{port}").replace(":443 {", f":{port} {{\n bind 127.0.0.1")
+    config = re.sub(r"\b8079\b", str(free_port()), config)
     config = config.replace("/etc/ssl/muster", str(cluster.folder))
     file = folder / "config"
     if server == "nginx":
@@ -101,7 +104,7 @@ def start(cluster, server, config, is_default, node_ports=None):
         file.write_text(f"daemon off; master_process off; pid {folder}/pid; events {{}} http {{ access_log off; {paths}\n{config}}}")
         command = [tool("nginx"), "-e", "stderr", "-c", file]
     elif server == "HAProxy":
-        file.write_text("global\n maxconn 100\n" + HAPROXY_DEFAULTS + config)
+        file.write_text("global\n maxconn 400\n" + HAPROXY_DEFAULTS + config)
         command = [tool("haproxy"), "-db", "-f", file]
     else:
         file.write_text("{\n admin off\n auto_https off\n}\n" + config)
@@ -251,3 +254,69 @@ def test_a_followed_log_continues_when_the_node_behind_nginx_dies(cluster, tmp_p
             until(lambda: arrives("after"))
         finally:
             cluster.dev("restart", 3)
+
+
+@pytest.fixture
+def recipes(cluster):
+    """All three proxies, once all nodes are ready."""
+    until(lambda: all(cluster.http("GET", "/readyz/engine", node=node).ok for node in (1, 2, 3)))
+    until(lambda: all(cluster.http("GET", "/readyz", node=node).ok for node in (1, 2, 3)))
+    with contextlib.ExitStack() as stack:
+        fronts = [stack.enter_context(start(cluster, server, recipe(server), False)) for server in SERVERS]
+        until(lambda: all(front.get("/readyz").ok for front in fronts))
+        yield fronts
+
+
+def post(front, path, seconds):
+    """The status, or what happened instead."""
+    headers = {"Authorization": f"Bearer {front.cluster.key}"}
+    try:
+        return requests.post(front.url + path, data="x", headers=headers, verify=front.ca_file, timeout=seconds).status_code
+    except requests.Timeout:
+        return "hangs"
+    except requests.ConnectionError:
+        return "closed"
+
+
+def follower(cluster):
+    return until(lambda: cluster.api("GET", "/v1/cluster")["leader"]) % 3 + 1
+
+
+def test_no_request_waits_for_a_hung_node(cluster, recipes):
+    """The function does not exist, so that no response depends on where instances run."""
+    node, sent = follower(cluster), {server: [] for server in SERVERS}
+    cluster.dev("pause", node)
+    try:
+        with ThreadPoolExecutor(100) as pool:
+            # Longer than the 10 s after which nginx tries a failed node again.
+            for _ in range(65):
+                for front in recipes:
+                    sent[front.server].append(pool.submit(post, front, "/function/absent", 5))
+                time.sleep(0.2)
+    finally:
+        cluster.dev("resume", node)
+    outcomes = {server: [request.result() for request in each] for server, each in sent.items()}
+    print({server: {kind: each.count(kind) for kind in set(each)} for server, each in outcomes.items()})
+    assert set(outcomes["HAProxy"][:20]) <= {404, 502, "closed"}
+    assert set(outcomes["nginx"] + outcomes["Caddy"] + outcomes["HAProxy"][20:]) == {404}
+
+
+def test_a_node_that_stops_finishes_its_requests_behind_a_recipe(cluster, recipes, tmp_path):
+    runs, node = tmp_path / "runs", follower(cluster)
+    cluster.deploy("long", f"echo >> {runs}; sleep 7", cpu_millis=100, concurrency=9)
+    with ThreadPoolExecutor(9) as pool:
+        sent = [pool.submit(post, front, "/function/long", 60) for front in recipes * 3]
+        until(lambda: len(runs.read_text()) == 9)
+        cluster.dev("restart", node)
+    assert ([request.result() for request in sent], len(runs.read_text())) == ([200] * 9, 9)
+
+
+def test_nginx_and_haproxy_pass_local_reads_without_a_quorum(cluster, recipes):
+    with contextlib.ExitStack() as stack:
+        for node in (1, 2):
+            cluster.dev("kill", node)
+            stack.callback(cluster.dev, "restart", node)
+        until(lambda: cluster.http("GET", "/readyz", node=3).status_code == 503)
+        for front in recipes[:2]:
+            until(lambda front=front: "quorum" in front.get("/readyz").text)
+            assert all(front.get("/v1/cluster?consistency=local").ok for _ in range(4))
