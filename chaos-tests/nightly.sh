@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The nightly tests: chaos runs with all faults, alone and combined, with new seeds; then simulated clusters, a rolling
-# upgrade from the last release, the package on hosts in QEMU, and then all mutants (seeded bugs).
+# The nightly tests: chaos runs with all faults, alone and combined, with new seeds; then a turnover of all stores,
+# simulated clusters, a rolling upgrade from the last release, the package on hosts in QEMU, and then all mutants (seeded bugs).
 #
 #     chaos-tests/nightly.sh [--hours H] [--seconds S] [--seed N] [--simulate M] [--no-mutants]
 #
@@ -44,7 +44,7 @@ fi
 passed=0 failures=() inconclusive=()
 
 run() { # engine, comma-separated faults
-    local dir="$reports/$seed-$1-$2"
+    local dir="$reports/$seed-$1-${2:0:200}" # the list of all faults is too long for a file name
     local command=("$chaos" --seed "$seed" --seconds "$seconds" --faults "$2" --engine "$1")
     # Debug builds on few cores recover more slowly than the documented limit of 5 s.
     command+=(--recovery-bound-ms 15000 --report "$dir")
@@ -82,6 +82,13 @@ while [ "$(date +%s)" -lt "$deadline" ]; do
         done
     done
 done
+
+turnover=("$chaos" turnover --seed "$seed" --report "$reports/turnover")
+if "${turnover[@]}"; then
+    passed=$((passed + 1))
+else
+    failures+=("${turnover[*]}")
+fi
 
 simulated=yes
 if [ "$simulate" -gt 0 ]; then

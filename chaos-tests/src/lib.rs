@@ -2,7 +2,8 @@
 //!
 //! Start with [`cluster::Cluster`]: real `muster-node` processes in a temporary folder, with methods to kill, pause and
 //! restart nodes and to send requests. [`Settings`] describes the cluster; [`load`] sends
-//! requests in the background and records their results; [`receiver`] gets callbacks; [`functions`] has specs to deploy. [`chaos`] is the chaos runner.
+//! requests in the background and records their results; [`receiver`] gets callbacks; [`functions`] has specs to deploy. [`chaos`] is the chaos runner,
+//! and [`turnover`] destroys every store in turn.
 //!
 //! Tests that disturb no node use the [`SharedCluster`]. Requests to either kind go through [`Access`].
 //!
@@ -18,5 +19,6 @@ pub mod functions;
 pub mod load;
 pub mod mutants;
 pub mod receiver;
+pub mod turnover;
 
 pub use cluster::{Access, Cluster, Engine, Settings, SharedCluster};

@@ -3,15 +3,16 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
-use muster_chaos::Engine;
 use muster_chaos::chaos::evidence::{Bounds, Evidence};
 use muster_chaos::chaos::plan::Plan;
 use muster_chaos::chaos::report::Report;
 use muster_chaos::chaos::summary::Summary;
 use muster_chaos::chaos::{faults, page, recorder, run, soak};
+use muster_chaos::{Engine, turnover};
 
 /// Start a cluster, inject faults while clients use it, and check that its guarantees hold. Exit status: 0 all
 /// invariants hold; 1 an invariant is violated or the run failed; 2 wrong usage; 3 inconclusive
@@ -35,6 +36,8 @@ enum Command {
     },
     /// Do many runs with different seeds and faults, and write a page about all of them. SIGINT stops it
     Soak(SoakArguments),
+    /// Destroy the stores of five nodes in turn, and check that the cluster repairs itself and loses nothing
+    Turnover(TurnoverArguments),
     /// Serve as a function of a run. Only the cluster starts this
     #[command(hide = true)]
     Function,
@@ -86,6 +89,19 @@ struct SoakArguments {
     bound_arguments: BoundArguments,
 }
 
+#[derive(Debug, Args)]
+struct TurnoverArguments {
+    /// Selects the order of the nodes and of the faults [default: a new one]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// How long clients write. The run takes longer if the repairs do
+    #[arg(long, default_value_t = 1_800, value_parser = clap::value_parser!(u64).range(5..=7_200))]
+    seconds: u64,
+    /// Folder for the report and the nodes' logs
+    #[arg(long, default_value = "target/chaos/turnover")]
+    report: PathBuf,
+}
+
 /// The bounds that the cluster must keep.
 #[derive(Debug, Args)]
 struct BoundArguments {
@@ -127,6 +143,7 @@ fn main() -> ExitCode {
                 Some(Command::Function) => recorder::serve().await.map(|()| Verdict::Passed),
                 Some(Command::Check { evidence, report }) => check(&evidence, report.as_deref()),
                 Some(Command::Soak(soaking)) => run_soak(soaking).await,
+                Some(Command::Turnover(arguments)) => run_turnover(arguments).await,
                 None => run_once(arguments.chaos).await,
             }
         })
@@ -183,6 +200,12 @@ async fn run_soak(soaking: SoakArguments) -> Result<Verdict> {
     .await?;
     say(&format!("{}\nall runs: {}", total.text(), soaking.report.join("index.html").display()));
     Ok(if total.is_good() { Verdict::Passed } else { Verdict::Violated })
+}
+
+async fn run_turnover(TurnoverArguments { seed, seconds, report }: TurnoverArguments) -> Result<Verdict> {
+    let passed =
+        turnover::run(seed.map_or_else(new_seed, Ok)?, Duration::from_secs(seconds), &report).await?;
+    Ok(if passed { Verdict::Passed } else { Verdict::Violated })
 }
 
 async fn run_once(chaos: RunArguments) -> Result<Verdict> {

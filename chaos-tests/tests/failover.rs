@@ -427,7 +427,7 @@ async fn a_follower_behind_a_purged_log_gets_a_snapshot() {
 
 #[test]
 async fn a_node_without_its_data_is_refused() {
-    let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
+    let cluster = Cluster::start(Settings::default().patient().set("raft.rebuild", false)).await.unwrap();
     let client = cluster.client();
     // Node 1 bootstrapped the cluster. Without its data it must not bootstrap another one.
     for wiped in [2, 1] {

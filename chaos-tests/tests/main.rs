@@ -5,10 +5,12 @@
 #[macro_use]
 extern crate muster_testing;
 
+mod agreement;
 mod backups;
 mod billing;
 mod calls;
 mod clock;
+mod copies;
 mod defaults;
 mod deploy;
 mod drill;
@@ -33,11 +35,13 @@ mod packages;
 mod partition;
 mod paused;
 mod power;
+mod rebuild;
 mod recovery;
 mod rejoin;
 mod releases;
 mod requests;
 mod revocation;
+mod rotation;
 mod scaling;
 mod secrets;
 mod series;

@@ -175,7 +175,7 @@ async fn a_node_that_was_given_up_leaves_no_containers() {
 #[test]
 #[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_node_with_a_lost_disk_is_replaced() {
-    let mut cluster = Cluster::start(Settings::default()).await.unwrap();
+    let mut cluster = Cluster::start(Settings::default().set("raft.rebuild", false)).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let lost = cluster.others(leader)[0];
     let work = BackgroundLoad::start(&cluster, &cluster.others(lost)).await;

@@ -176,3 +176,27 @@ fn connection(network: &Network) -> (TcpStream, TcpStream) {
     }
     (client, server)
 }
+
+#[test(needs(NETWORK))]
+fn connections_can_fail_in_one_direction() {
+    let network = Network::start(2).unwrap();
+    let listen = |n| network.inside(n, || TcpListener::bind((network.address(n), 0))).unwrap().unwrap();
+    let (one, two) = (listen(1), listen(2));
+    let connect = |from, to: &TcpListener, limit| {
+        network.inside(from, || TcpStream::connect_timeout(&to.local_addr().unwrap(), limit)).unwrap()
+    };
+    let mut old = connect(1, &two, DEADLINE).unwrap();
+    let (mut accepted, _) = two.accept().unwrap();
+    for (impairment, limit, error, old_works) in [
+        (Impairment::RefuseConnects, DEADLINE, ErrorKind::ConnectionRefused, true),
+        (Impairment::LoseConnects, SILENCE, ErrorKind::TimedOut, true),
+        (Impairment::CutOutgoing, SILENCE, ErrorKind::TimedOut, false),
+    ] {
+        let _fault = network.impose(impairment, [THERE], 0);
+        assert_eq!(connect(1, &two, limit).unwrap_err().kind(), error, "{impairment:?}");
+        connect(2, &one, DEADLINE).unwrap();
+        old.write_all(b"x").unwrap();
+        accepted.set_read_timeout(Some(if old_works { DEADLINE } else { SILENCE })).unwrap();
+        assert_eq!(receive(|| accepted.read(&mut [0])), old_works.then_some(1), "{impairment:?}");
+    }
+}

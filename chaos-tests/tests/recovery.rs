@@ -264,7 +264,7 @@ fn database(dir: &Path) -> PathBuf {
 #[test]
 #[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_node_with_a_corrupt_store_refuses_to_start_and_is_replaced() {
-    let mut cluster = Cluster::start(settings()).await.unwrap();
+    let mut cluster = Cluster::start(settings().set("raft.rebuild", false)).await.unwrap();
     let key = fill(&cluster).await;
     let damaged = cluster.others(cluster.leader().await.unwrap())[0];
     cluster.kill(damaged).unwrap();

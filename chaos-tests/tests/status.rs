@@ -208,6 +208,31 @@ async fn a_pause_shows_until_the_cluster_is_resumed() {
     }
 }
 
+#[test(needs(FUSE))]
+#[ignore = "left to .ci/full: it waits for the shipped timeouts"]
+async fn the_frozen_disk_of_an_idle_node_shows_everywhere_until_it_thaws() {
+    let cluster = Cluster::start(Settings::shipped().faulty_disks()).await.unwrap();
+    await_quorum(&cluster, 1, 1, &[]).await;
+    let shows = async |is_frozen: bool| {
+        let (code, status) = muster(&cluster, &[1], "cluster status").await?;
+        ensure!(code == Some(0) && status.contains("disk is frozen") == is_frozen, "{status}");
+        for (path, words) in [
+            ("/ui/", "node 3 is impaired"),
+            ("/ui/nodes", "node 3 is impaired"),
+            ("/metrics", r#"muster_problem{code="disk_frozen",member="3",level="warning"} 1"#),
+        ] {
+            ensure!(text(&cluster, 1, path).await?.contains(words) == is_frozen, "{path}");
+        }
+        ensure!(text(&cluster, 3, "/readyz").await.is_err() == is_frozen, "/readyz");
+        Ok(())
+    };
+    cluster.disk(3).tell(&muster_faultdisk::Command::Freeze).unwrap();
+    let shown = until("the cause is shown", || shows(true)).await;
+    cluster.disk(3).tell(&muster_faultdisk::Command::Thaw).unwrap();
+    shown.unwrap();
+    until("the node has returned", || shows(false)).await.unwrap();
+}
+
 /// A cluster of one node with the function `f`, of which this many instances are ready.
 async fn with_instances(engine: Engine, count: u32) -> Cluster {
     let cluster = Cluster::start(Settings::shipped().patient().nodes(1).engine(engine)).await.unwrap();

@@ -10,6 +10,7 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 
 use crate::Error;
+use crate::nodes::Watch;
 
 /// The most bytes that [`ResponseBody::bytes`] collects. Read longer responses chunk by chunk.
 pub(crate) const COLLECTED_MAX: usize = 256 * 1024 * 1024;
@@ -23,6 +24,8 @@ enum RequestBodySource {
     Bytes(Bytes),
     /// The first attempt that polls the stream takes it out. A refused connection leaves it in place.
     Stream(Arc<Mutex<Option<Chunks>>>),
+    /// Opens a new stream for each attempt.
+    Reopened(Box<dyn Fn() -> Chunks + Send + Sync>),
 }
 
 impl Body {
@@ -36,10 +39,27 @@ impl Body {
         Body(RequestBodySource::Stream(Arc::new(Mutex::new(Some(Box::pin(chunks))))))
     }
 
+    pub(crate) fn reopened<S>(open: impl Fn() -> S + Send + Sync + 'static) -> Self
+    where
+        S: Stream<Item = io::Result<Bytes>> + Send + 'static,
+    {
+        Body(RequestBodySource::Reopened(Box::new(move || Box::pin(open()))))
+    }
+
+    pub(crate) fn is_stream(&self) -> bool {
+        !matches!(self.0, RequestBodySource::Bytes(_))
+    }
+
+    /// Whether it can be sent again even after it was read.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        !matches!(self.0, RequestBodySource::Stream(_))
+    }
+
     /// The body for one more attempt; `None` if an earlier attempt started to read the stream.
     pub(crate) fn attempt(&self) -> Option<reqwest::Body> {
         match &self.0 {
             RequestBodySource::Bytes(bytes) => Some(bytes.clone().into()),
+            RequestBodySource::Reopened(open) => Some(reqwest::Body::wrap_stream(open())),
             RequestBodySource::Stream(source) => {
                 let whole = source.lock().is_some();
                 whole.then(|| reqwest::Body::wrap_stream(LazyStream { source: source.clone(), begun: None }))
@@ -62,7 +82,7 @@ impl fmt::Debug for Body {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             RequestBodySource::Bytes(bytes) => write!(f, "Body({} bytes)", bytes.len()),
-            RequestBodySource::Stream(_) => f.write_str("Body(stream)"),
+            RequestBodySource::Stream(_) | RequestBodySource::Reopened(_) => f.write_str("Body(stream)"),
         }
     }
 }
@@ -95,11 +115,12 @@ pub struct ResponseBody {
     /// Bytes that [`fill`](Self::fill) has read already.
     prefix: Bytes,
     rest: Option<reqwest::Response>,
+    pub(crate) watch: Option<Watch>,
 }
 
 impl ResponseBody {
     pub(crate) fn new(node: &str, response: reqwest::Response) -> Self {
-        ResponseBody { node: node.to_owned(), prefix: Bytes::new(), rest: Some(response) }
+        ResponseBody { node: node.to_owned(), prefix: Bytes::new(), rest: Some(response), watch: None }
     }
 
     /// The next chunk, or `None` at the end.
@@ -152,7 +173,15 @@ impl ResponseBody {
 
     async fn receive(&mut self) -> Result<Option<Bytes>, Error> {
         let Some(response) = &mut self.rest else { return Ok(None) };
-        let chunk = response.chunk().await.map_err(|e| Error::after_sending(&self.node, e))?;
+        let read = match &self.watch {
+            None => response.chunk().await,
+            Some(watch) => tokio::select! {
+                biased;
+                read = response.chunk() => read,
+                error = watch.hung() => return Err(error),
+            },
+        };
+        let chunk = read.map_err(|e| Error::after_sending(&self.node, e))?;
         if chunk.is_none() {
             self.rest = None;
         }

@@ -22,7 +22,10 @@ use crate::{Body, Error, Key, ResponseBody};
 /// * The connection broke or the request timed out after it was sent: the node may have executed it. It is
 ///   retried only if executing it twice is harmless: reads, `PUT`, `DELETE`, and invocations marked with
 ///   [`Request::idempotent`](crate::Request).
-/// * 503: the same rule. An invocation is also retried if Muster says that the function did not start.
+/// * 503 and 507: the same rule. A request is also retried if Muster says that it had no effect.
+/// * The node hangs: with several addresses, the client probes `/readyz` before a write or an invocation, and while it waits.
+///   A request that may be retried moves on within 2 s. Any other fails once its node has been silent for 10 s while
+///   another responds. A slow function is not cut off.
 ///
 /// When every node has failed, the client waits as long as `Retry-After` says, plus jitter, and tries again
 /// until [`Options::deadline`].
@@ -118,9 +121,9 @@ impl Client {
         self
     }
 
-    /// The address of the node that responded last.
+    /// The address of the node that responded last or, if that has failed since, of the next one.
     pub fn node(&self) -> &str {
-        self.transport.current().as_str().trim_end_matches('/')
+        self.transport.current()
     }
 
     /// A read whose response is streamed. Fails over only until a node starts to respond.

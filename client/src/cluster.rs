@@ -1,7 +1,7 @@
 //! The cluster and its nodes.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use muster_api::{Cluster, CreateToken, CreatedToken, Node, Transfer, Transferred};
+use muster_api::{Cluster, CreateToken, CreatedToken, KeyRotation, Node, Transfer, Transferred};
 
 use crate::client::route;
 use crate::transport::{Call, RetryRule};
@@ -10,6 +10,11 @@ use crate::{Body, Client, Consistency, Error, ResponseBody};
 impl Client {
     /// Leader, term and members, as the node that responds knows them.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
+        self.get(&["v1", "cluster"], &[]).await
+    }
+
+    /// As [`cluster`](Self::cluster), with the cluster's health, problems and zones.
+    pub async fn cluster_status(&self) -> Result<muster_api::ClusterStatus, Error> {
         self.get(&["v1", "cluster"], &[]).await
     }
 
@@ -102,6 +107,23 @@ impl Client {
     /// Starts the work that a cluster holds after `muster-node restore --paused`. Has no effect on other clusters.
     pub async fn resume(&self) -> Result<(), Error> {
         self.post_empty(&["v1", "cluster", "resume"]).await
+    }
+
+    /// Begins to replace the peer secret, and then the key for secrets. [`key_rotation`](Self::key_rotation) shows the
+    /// progress.
+    pub async fn rotate_peer_secret(&self) -> Result<(), Error> {
+        self.post_empty(&["v1", "cluster", "rotation", "peer-secret"]).await
+    }
+
+    /// Begins to replace the key for secrets. Later backups need the new key, so save a node's `secrets.key_file` once
+    /// [`key_rotation`](Self::key_rotation) shows that the rotation is complete.
+    pub async fn rotate_secrets_key(&self) -> Result<(), Error> {
+        self.post_empty(&["v1", "cluster", "rotation", "secrets-key"]).await
+    }
+
+    /// The progress of the rotation of the cluster's keys.
+    pub async fn key_rotation(&self) -> Result<KeyRotation, Error> {
+        self.get(&["v1", "cluster", "rotation"], &[]).await
     }
 
     /// Moves a node's instances to other nodes and places no new ones there until it is undrained.

@@ -18,7 +18,7 @@ pub enum Error {
         /// How long to wait before the next attempt.
         retry_after: Option<Duration>,
     },
-    /// No node could be connected to. Nothing was sent.
+    /// No node could be connected to, or none responded to a probe. Nothing was sent.
     #[error("cannot connect to any node: {}", list(tried))]
     Unreachable { tried: Vec<UnreachableNode> },
     /// The connection broke after the request was sent. The node may have executed it.
@@ -60,6 +60,37 @@ pub struct UnreachableNode {
     /// The node's certificate is valid, but not signed by a trusted authority: see
     /// [`Options::ca_file`](crate::Options::ca_file).
     pub unknown_issuer: bool,
+}
+
+impl UnreachableNode {
+    pub(crate) fn new(node: &str, why: String) -> Self {
+        UnreachableNode {
+            url: node.to_owned(),
+            why: muster_outbound::rule().explain(node, why),
+            unknown_issuer: false,
+        }
+    }
+
+    /// Explains a failure to connect.
+    pub(crate) fn after(node: &str, error: &reqwest::Error) -> Self {
+        let unknown_issuer = crate::tls::is_unknown_issuer(error);
+        let why = match unknown_issuer {
+            true => "its certificate is not signed by a trusted authority".to_owned(),
+            false if crate::tls::is_plain_text(error) => {
+                "it does not speak TLS: use http:// in place of https://".to_owned()
+            }
+            false => match root_cause(error) {
+                // What `openssl req -x509` makes without further options.
+                cause if cause.contains("CaUsedAsEndEntity") => {
+                    "its certificate is for an authority, not for \
+                             a server: make it with `basicConstraints=CA:FALSE`"
+                        .to_owned()
+                }
+                cause => cause,
+            },
+        };
+        UnreachableNode { unknown_issuer, ..UnreachableNode::new(node, why) }
+    }
 }
 
 impl Error {

@@ -17,7 +17,7 @@
 //! Start with [`Client`], which explains retries, and [`Error`], which tells whether a failed request may
 //! have had an effect. [`detailed()`] adds the code of the error.
 //!
-//! `transport.rs` does the failover; the endpoints are in one file per resource. The
+//! `transport.rs` does the failover, and `nodes.rs` finds a node that responds; the endpoints are in one file per resource. The
 //! `muster` command line (`client/cli`) uses only this library.
 
 mod accounts;
@@ -37,8 +37,10 @@ mod lenient;
 mod lists;
 mod log_reader;
 mod logs;
+mod nodes;
 mod packages;
 mod plans;
+mod probe;
 mod proxy;
 mod secrets;
 mod series;

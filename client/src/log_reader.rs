@@ -77,11 +77,12 @@ impl Client {
             ("after", Some(after).filter(|after| !after.is_empty())),
         ];
         let given: Vec<_> = parameters.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-        match detailed(self.open_logs(function, query, &given)).await {
+        let logs = match detailed(self.open_logs(function, query, &given)).await {
             // A node of an earlier release. The reader filters its lines.
-            Err(error) if error.code() == Some(ErrorCode::InvalidQuery) => self.logs(function, query).await,
-            opened => Ok(opened?),
-        }
+            Err(error) if error.code() == Some(ErrorCode::InvalidQuery) => self.logs(function, query).await?,
+            opened => opened?,
+        };
+        Ok(if query.follow { logs.impatient() } else { logs })
     }
 }
 

@@ -9,7 +9,7 @@ use muster_api::LogLine;
 use tokio::time::timeout;
 
 use crate::client::route;
-use crate::transport::{Call, RetryRule};
+use crate::transport::{Call, REPEAT_PATIENCE, RetryRule};
 use crate::{Body, Client, Consistency, Error, ResponseBody};
 
 /// The longest line of a response in bytes: 16 KiB of text, each byte of which may be escaped.
@@ -122,6 +122,14 @@ impl Logs {
                 }
             }
         }
+    }
+
+    /// Gives a hung node up early, for a reader that can continue on another one.
+    pub(crate) fn impatient(mut self) -> Self {
+        if let Some(watch) = &mut self.body.watch {
+            watch.patience = REPEAT_PATIENCE;
+        }
+        self
     }
 
     async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {

@@ -39,17 +39,37 @@ impl Client {
         bytes: u64,
         content: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Result<Package, Error> {
+        self.upload(digest, bytes, Body::stream(content)).await
+    }
+
+    /// Like [`put_package`](Self::put_package), but starts again on the next node if one fails or its disk is full. `open`
+    /// returns the content from its beginning. Each node is tried at most once.
+    pub async fn put_package_with<S>(
+        &self,
+        digest: &str,
+        bytes: u64,
+        open: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Result<Package, Error>
+    where
+        S: Stream<Item = io::Result<Bytes>> + Send + 'static,
+    {
+        self.upload(digest, bytes, Body::reopened(open)).await
+    }
+
+    async fn upload(&self, digest: &str, bytes: u64, body: Body) -> Result<Package, Error> {
+        // Otherwise gigabytes could be sent over and over for an hour.
+        let wait_and_retry = !body.is_repeatable();
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes));
         let call = Call {
             method: Method::PUT,
             path: route(&["v1", "packages", digest], &[])?,
             headers,
-            body: Body::stream(content),
+            body,
             repeat: RetryRule::Harmless,
             limit: Some(STORE_LIMIT),
             deadline: STORE_LIMIT,
-            wait_and_retry: true,
+            wait_and_retry,
             head_limit: None,
             streams: false,
             invocation: false,

@@ -1,9 +1,9 @@
 //! Sends a request until a node answers it: failover, retries, deadlines.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap};
 use http::{Method, StatusCode};
 use muster_api::{ErrorCode, InvocationState, PROBLEM_JSON, Problem, ProblemDetails, headers};
@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use crate::body::COLLECTED_MAX;
 use crate::error::root_cause;
+use crate::nodes::{Nodes, Watch};
 use crate::unknown::UnknownLog;
 use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, detailed, lenient, proxy, uncoded};
 
@@ -27,17 +28,21 @@ const BROKEN_ROUNDS_MAX: u32 = 2;
 const BROKEN_PAUSE: Duration = Duration::from_millis(100);
 /// The shortest wait before a node is tried again, even if `Retry-After` is shorter.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The [`Watch::patience`] of a read, which costs little to repeat.
+const READ_PATIENCE: Duration = Duration::from_millis(500);
+/// The patience of anything else that can continue on another node.
+pub(crate) const REPEAT_PATIENCE: Duration = Duration::from_secs(1);
+/// The least patience of a request that fails if its node is given up.
+const FINAL_PATIENCE: Duration = Duration::from_secs(10);
 /// How many characters of an unexpected response an error quotes.
 const QUOTED_MAX: usize = 200;
 
 #[derive(Debug)]
 pub(crate) struct Transport {
-    nodes: Vec<Url>,
+    nodes: Arc<Nodes>,
     key: Option<Key>,
     pub(crate) options: Options,
     http: reqwest::Client,
-    /// Index of the node that answered last. The next request starts there.
-    current: AtomicUsize,
     pub(crate) unknown: Arc<UnknownLog>,
 }
 
@@ -46,7 +51,7 @@ pub(crate) struct Transport {
 pub(crate) enum RetryRule {
     /// Always: it is idempotent.
     Harmless,
-    /// Only if Muster says that the function did not start.
+    /// Only if Muster says that the function did not start, or that nothing was changed.
     IfNotStarted,
 }
 
@@ -104,12 +109,13 @@ impl Transport {
             .user_agent(concat!("muster/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|e| Error::invalid("the HTTP client", root_cause(&e)))?;
-        Ok(Transport { nodes, key, options, http, current: AtomicUsize::new(0), unknown: Arc::default() })
+        let nodes = Arc::new(Nodes::new(nodes, http.clone(), options.connect_timeout));
+        Ok(Transport { nodes, key, options, http, unknown: Arc::default() })
     }
 
-    /// The node that answered last, or the first one.
-    pub(crate) fn current(&self) -> &Url {
-        &self.nodes[self.current.load(Ordering::Relaxed)]
+    /// The node at which the next request starts.
+    pub(crate) fn current(&self) -> &str {
+        self.nodes.name(self.nodes.current())
     }
 
     /// Sends `call` until a node answers it.
@@ -127,21 +133,26 @@ impl Transport {
         let mut number = 1;
         loop {
             let mut round = RoundFailures::default();
-            let first = self.current.load(Ordering::Relaxed);
-            for index in (first..self.nodes.len()).chain(0..first) {
-                let left = call.deadline.saturating_sub(began.elapsed());
-                if left.is_zero() && !round.is_empty() {
+            let mut untried: Vec<usize> = self.nodes.starting_at(self.nodes.current()).collect();
+            let left = || call.deadline.saturating_sub(began.elapsed());
+            while !untried.is_empty() {
+                if left().is_zero() && !round.is_empty() {
                     return Err(round.into_error());
                 }
-                match self.attempt(&self.nodes[index], call, left).await {
-                    Ok(answer) => {
-                        self.current.store(index, Ordering::Relaxed);
-                        return Ok(answer);
-                    }
-                    Err(Failure::Final(error)) => {
-                        self.current.store(index, Ordering::Relaxed);
-                        return Err(error);
-                    }
+                // A read does no harm on a node that hangs, so its first attempt saves the probe.
+                let node = match call.is_read() && number == 1 && round.is_empty() {
+                    true => untried[0],
+                    false => match self.choose(&mut untried, &round, left()).await {
+                        Ok(node) => node,
+                        Err(unreachable) => {
+                            round.tried.extend(unreachable);
+                            break;
+                        }
+                    },
+                };
+                untried.retain(|other| *other != node);
+                match self.watched_attempt(node, &untried, call, left()).await {
+                    Ok(answer) => return Ok(answer),
                     Err(failure) if !call.may_repeat(&failure) => return Err(failure.into_error()),
                     Err(failure) => {
                         *maybe_executed |= !matches!(failure, Failure::Refused(_));
@@ -159,8 +170,66 @@ impl Transport {
         }
     }
 
-    async fn attempt(&self, node: &Url, call: &Call, left: Duration) -> Result<Response, Failure> {
-        let name = node.as_str().trim_end_matches('/');
+    /// The node for the next attempt.
+    async fn choose(
+        &self,
+        untried: &mut [usize],
+        round: &RoundFailures,
+        left: Duration,
+    ) -> Result<usize, Vec<UnreachableNode>> {
+        let current = self.nodes.current();
+        untried.rotate_left(untried.iter().position(|node| *node == current).unwrap_or(0));
+        if self.nodes.is_trusted(untried[0]) {
+            return Ok(untried[0]);
+        }
+        let Options { connect_timeout, deadline, .. } = self.options;
+        // A node that has responded deserves another attempt more than the silent ones deserve a long wait.
+        let has_alternative = round.busy.is_some() || round.broken.is_some();
+        let limit = if has_alternative { connect_timeout } else { left.min(deadline).max(connect_timeout) };
+        self.nodes.choose(untried, limit).boxed().await
+    }
+
+    /// An attempt that ends if its node hangs. Its outcome decides where later requests start.
+    async fn watched_attempt(
+        &self,
+        node: usize,
+        untried: &[usize],
+        call: &Call,
+        left: Duration,
+    ) -> Result<Response, Failure> {
+        let watch = |patience| Watch { nodes: Arc::clone(&self.nodes), node, patience };
+        let last_resort = watch(FINAL_PATIENCE.max(self.options.attempt_timeout));
+        let failover = watch(match call.is_read() {
+            true => READ_PATIENCE,
+            // An upload may fill the link, and so delay the probes of its own node.
+            false if call.body.is_stream() => FINAL_PATIENCE,
+            false => REPEAT_PATIENCE,
+        });
+        let may_fail_over =
+            call.repeat == RetryRule::Harmless && call.body.is_repeatable() && !untried.is_empty();
+        let mut result = tokio::select! {
+            biased;
+            result = self.attempt(self.nodes.name(node), call, left) => result,
+            // A function that has started needs no quorum to finish.
+            error = failover.outdone(untried, !call.invocation), if may_fail_over => Err(Failure::Broken(error)),
+            error = last_resort.hung(), if self.nodes.count() > 1 => Err(Failure::Broken(error)),
+        };
+        match &result {
+            Ok(_) | Err(Failure::Final(_)) => self.nodes.prefer(node),
+            Err(_) => self.nodes.avoid(node),
+        }
+        if let Ok(response) = &mut result
+            && self.nodes.count() > 1
+        {
+            response.body.watch = Some(last_resort);
+            if call.invocation {
+                self.nodes.note_served(node);
+            }
+        }
+        result
+    }
+
+    async fn attempt(&self, name: &str, call: &Call, left: Duration) -> Result<Response, Failure> {
         let url = Url::parse(&format!("{name}{}", call.path)).map_err(|e| {
             Failure::Final(Error::invalid(format!("the path `{}`", call.path), e.to_string()))
         })?;
@@ -191,26 +260,7 @@ impl Transport {
         };
         match sent {
             Ok(response) => Response::read(name, response, call, Arc::clone(&self.unknown)).await,
-            Err(error) if error.is_connect() => {
-                let unknown_issuer = crate::tls::is_unknown_issuer(&error);
-                let why = match unknown_issuer {
-                    true => "its certificate is not signed by a trusted authority".to_owned(),
-                    false if crate::tls::is_plain_text(&error) => {
-                        "it does not speak TLS: use http:// in place of https://".to_owned()
-                    }
-                    false => match root_cause(&error) {
-                        // What `openssl req -x509` makes without further options.
-                        cause if cause.contains("CaUsedAsEndEntity") => {
-                            "its certificate is for an authority, not for \
-                             a server: make it with `basicConstraints=CA:FALSE`"
-                                .to_owned()
-                        }
-                        cause => cause,
-                    },
-                };
-                let why = muster_outbound::rule().explain(name, why);
-                Err(Failure::Refused(UnreachableNode { url: name.to_owned(), why, unknown_issuer }))
-            }
+            Err(error) if error.is_connect() => Err(Failure::Refused(UnreachableNode::after(name, &error))),
             Err(error) if error.is_builder() => {
                 Err(Failure::Final(Error::invalid("the request", root_cause(&error))))
             }
@@ -220,6 +270,10 @@ impl Transport {
 }
 
 impl Call {
+    fn is_read(&self) -> bool {
+        self.method == Method::GET && !self.invocation
+    }
+
     fn may_repeat(&self, failure: &Failure) -> bool {
         let harmless = match failure {
             Failure::Refused(_) => return true,
@@ -227,7 +281,7 @@ impl Call {
             Failure::Broken(_) => self.repeat == RetryRule::Harmless,
             Failure::Busy { not_started, .. } => self.repeat == RetryRule::Harmless || *not_started,
         };
-        harmless && self.body.attempt().is_some()
+        harmless && (self.body.is_repeatable() || self.body.attempt().is_some())
     }
 }
 
@@ -257,7 +311,11 @@ impl Response {
         let whole = filled.map_err(Failure::Broken)?;
         match answer.problem(invocation) {
             Some(problem) if is_problem && whole => {
-                let not_started = problem.invocation_state == Some(InvocationState::NotStarted);
+                let not_started = match invocation {
+                    true => problem.invocation_state == Some(InvocationState::NotStarted),
+                    // A change that may have been made has the code `outcome_unknown`.
+                    false => matches!(problem.code, ErrorCode::NoQuorum | ErrorCode::DiskFull),
+                };
                 detailed::record(&problem);
                 let error = Error::Problem {
                     problem: Box::new(problem.into()),
@@ -314,7 +372,7 @@ impl Response {
     }
 
     fn refusal(&self, error: Error, not_started: bool) -> Failure {
-        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+        if matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::INSUFFICIENT_STORAGE) {
             Failure::Busy { error, retry_after: muster_outbound::retry_after(&self.headers), not_started }
         } else {
             Failure::Final(error)
@@ -325,8 +383,7 @@ impl Response {
         let advice = proxy::advice(self.status, &self.headers).unwrap_or_default();
         match self.status {
             StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
-                let why = muster_outbound::rule().explain(&self.node, advice);
-                Failure::Refused(UnreachableNode { url: self.node.clone(), why, unknown_issuer: false })
+                Failure::Refused(UnreachableNode::new(&self.node, advice))
             }
             StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
                 Failure::Broken(self.malformed(&advice, None))
@@ -357,7 +414,7 @@ enum Failure {
     Refused(UnreachableNode),
     /// The node may have executed the request.
     Broken(Error),
-    /// The node is temporarily unable to execute it (503).
+    /// The node is temporarily unable to execute it (503 or 507).
     Busy { error: Error, retry_after: Option<Duration>, not_started: bool },
     /// Another attempt would fail too.
     Final(Error),

@@ -1,6 +1,7 @@
 //! Failover and retries: which requests are sent again, and to which node.
 
 mod fake;
+mod hung;
 
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,15 @@ fn functions() -> Reply {
 
 fn client(urls: &[&str]) -> Client {
     Client::new(urls, None).expect("node URLs")
+}
+
+/// Stops tokio's clock until the result is dropped, so that the first node keeps its head start even on a busy machine.
+fn stop_clock() -> std::sync::mpsc::Sender<()> {
+    let (guard, dropped) = std::sync::mpsc::channel();
+    tokio::time::pause();
+    // A paused clock does not jump while a blocking task runs.
+    tokio::task::spawn_blocking(move || dropped.recv_timeout(DEADLINE));
+    guard
 }
 
 #[tokio::test]
@@ -37,6 +47,7 @@ async fn an_unreachable_node_is_skipped_by_later_requests_too() {
 
 #[tokio::test]
 async fn requests_start_at_the_node_that_answered_last() {
+    let _stopped = stop_clock();
     let breaking = FakeNode::breaking();
     let node = FakeNode::new(|_, _| functions());
     let client = client(&[&breaking.url, &node.url]);
@@ -70,6 +81,7 @@ async fn a_node_that_accepts_the_connection_but_sends_no_logs_times_out() {
 /// Which requests are retried on the next node after the first one closed the connection.
 #[tokio::test]
 async fn retries_after_a_broken_connection() {
+    let _stopped = stop_clock();
     for (request, repeated) in [
         ("list", true),
         ("put", true),
@@ -123,6 +135,7 @@ async fn an_unread_stream_can_fail_over() {
 
 #[tokio::test]
 async fn a_retried_deletion_accepts_404() {
+    let _stopped = stop_clock();
     let gone = || FakeNode::new(|_, _| Reply::problem(404, "Not found", "no function `alpha`"));
     let (breaking, node) = (FakeNode::breaking(), gone());
     client(&[&breaking.url, &node.url]).delete_function("alpha", false).await.unwrap();
@@ -161,6 +174,43 @@ async fn busy_nodes_are_not_tried_past_the_deadline() {
     }
 }
 
+#[tokio::test]
+async fn a_change_goes_to_the_next_node_only_if_it_was_not_made() {
+    let _stopped = stop_clock();
+    for (status, code, is_repeated) in [
+        (507, Some("disk_full"), true),
+        (507, None, true),
+        (503, Some("no_quorum"), true),
+        (503, Some("outcome_unknown"), false),
+        (503, Some("shutting_down"), false),
+        (503, None, false),
+    ] {
+        let first = FakeNode::new(move |_, _| {
+            code.into_iter()
+                .fold(Reply::problem(status, "", ""), |reply, code| reply.with("muster-error-code", code))
+        });
+        let second = FakeNode::new(|_, _| Reply::json(201, &fake::account("bob")));
+        let created = client(&[&first.url, &second.url]).create_account("bob", Role::User).await;
+        assert_eq!(
+            (created.is_ok(), second.lines().len()),
+            (is_repeated, usize::from(is_repeated)),
+            "{status} {code:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_upload_starts_again_after_a_full_disk() {
+    let _stopped = stop_clock();
+    let nodes = [(); 2].map(|()| FakeNode::new(|_, _| Reply::problem(507, "Disk nearly full", "")));
+    let open = || futures_util::stream::iter(["ab", "cd"].map(|part| Ok(part.into())));
+    let stored = client(&[&nodes[0].url, &nodes[1].url]).put_package_with("sha256:0", 4, open).await;
+    assert_eq!(stored.unwrap_err().status(), Some(507));
+    for node in nodes {
+        assert_eq!(node.seen().iter().map(|seen| &seen.body).collect::<Vec<_>>(), ["abcd"]);
+    }
+}
+
 /// Which invocations are retried after a 503.
 #[tokio::test]
 async fn invocations_are_retried_only_if_they_did_not_start() {
@@ -194,7 +244,7 @@ async fn a_node_that_does_not_answer_is_given_up_after_a_timeout() {
     assert_eq!(done(listing).await.unwrap().unwrap().len(), 1);
 
     let options = Options { invoke_timeout: Some(Duration::from_millis(200)), ..options };
-    let client = Client::with_options([&silent_url, &node.url], None, options).unwrap();
+    let client = Client::with_options([&silent_url], None, options).unwrap();
     let error = client.invoke("alpha", Request::post("x")).await.unwrap_err();
     assert!(matches!(error, Error::Timeout { .. }), "{error:?}");
 }
@@ -318,6 +368,7 @@ async fn keys_are_sent_but_never_printed() {
 
 #[tokio::test]
 async fn readyz_tries_each_node_once() {
+    let _stopped = stop_clock();
     // `/readyz` answers in plain text.
     let busy = || FakeNode::new(|_, _| Reply::raw(503, "no quorum").with("retry-after", "3600"));
     let (first, second) = (busy(), busy());
@@ -413,6 +464,7 @@ async fn the_earlier_names_still_work() {
 
 #[tokio::test]
 async fn events_are_sent_as_a_batch_and_retried_after_a_lost_response() {
+    let _stopped = stop_clock();
     let (breaking, node) =
         (FakeNode::breaking(), FakeNode::new(|_, _| Reply::json(202, &json!({"invocations": ["a1"]}))));
     let events = [
@@ -428,6 +480,7 @@ async fn events_are_sent_as_a_batch_and_retried_after_a_lost_response() {
 
 #[tokio::test]
 async fn rotating_the_webhook_secret_is_not_retried_after_a_lost_response() {
+    let _stopped = stop_clock();
     let (breaking, node) =
         (FakeNode::breaking(), FakeNode::new(|_, _| Reply::json(200, &json!({"secret": "whsec_a"}))));
     client(&[&breaking.url, &node.url]).rotate_webhook_secret("bob").await.unwrap_err();

@@ -37,6 +37,34 @@ groups:
         annotations:
           summary: "The next failure of a voter ends the quorum. Run `muster cluster status`."
 
+      - alert: MusterReplicaDiverged
+        expr: max by (member) (max_over_time(muster_problem{code="replica_diverged"}[10m]))
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "The data of member {{ $labels.member }} differed from that of the others. Run `muster cluster status`, and check its disk."
+
+      - alert: MusterRebuildsExhausted
+        expr: max by (member) (muster_problem{code="rebuilds_exhausted"})
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "Member {{ $labels.member }} has lost its data too often to be rebuilt again. Replace its disk."
+
+      - alert: MusterClusterUnhealthy
+        expr: max by (code, member) (muster_problem{level="failing",code!~"no_quorum|not_ready|replica_diverged|rebuilds_exhausted"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster has the problem {{ $labels.code }}. Run `muster cluster status`."
+
+      - alert: MusterClusterDegraded
+        expr: max by (code, member) (muster_problem{level="warning",code!~"node_silent|node_down"})
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster works around the problem {{ $labels.code }}. Run `muster cluster status`."
+
       - alert: MusterEngineDown
         expr: muster_engine_up == 0 and muster_quorum == 1
         for: 2m

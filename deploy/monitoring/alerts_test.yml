@@ -56,6 +56,26 @@ tests:
           - { labels: '{alertname="MusterSlowDisk"}', value: 1 }
           - { labels: '{alertname="MusterSlowPeerLink",peer="2"}', value: 1 }
 
+  - name: each problem fires one alert, however many nodes know it, and a divergence even after its repair
+    interval: 1m
+    input_series:
+      - { series: 'muster_quorum{instance="a"}', values: 1x10 }
+      - { series: 'muster_problem{instance="a",code="no_inodes",member="2",level="warning"}', values: 1x10 }
+      - { series: 'muster_problem{instance="b",code="no_inodes",member="2",level="warning"}', values: 1x10 }
+      - { series: 'muster_problem{instance="a",code="unreachable",member="3",level="warning"}', values: _x9 1 1 }
+      - { series: 'muster_problem{instance="a",code="node_down",member="5",level="warning"}', values: 1x10 }
+      - { series: 'muster_problem{instance="a",code="no_healthy_host",level="failing"}', values: 1x10 }
+      - { series: 'muster_problem{instance="a",code="replica_diverged",member="4",level="failing"}', values: _x3 1 stale }
+      - { series: 'muster_problem{instance="a",code="rebuilds_exhausted",member="5",level="failing"}', values: 1x10 }
+    promql_expr_test:
+      - expr: count by (alertname, code, member) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="MusterClusterDegraded",code="no_inodes",member="2"}', value: 1 }
+          - { labels: '{alertname="MusterClusterUnhealthy",code="no_healthy_host"}', value: 1 }
+          - { labels: '{alertname="MusterReplicaDiverged",member="4"}', value: 1 }
+          - { labels: '{alertname="MusterRebuildsExhausted",member="5"}', value: 1 }
+
   - name: a healthy cluster of one node, whose last sync was slow
     interval: 1m
     input_series:

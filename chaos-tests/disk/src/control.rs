@@ -7,17 +7,32 @@ use serde::{Deserialize, Serialize};
 pub enum Command {
     /// Cut the power, which returns immediately. Unsynced data is lost, and all open files return EIO from then on. Newly
     /// opened files have the durable content.
-    Cut { survivors: Survivors },
+    Cut {
+        survivors: Survivors,
+    },
     /// The same after the next write, so that there is certainly unsynced data.
-    CutAtWrite { survivors: Survivors },
+    CutAtWrite {
+        survivors: Survivors,
+    },
     /// Refuse writes that need new space with ENOSPC until [`Command::Heal`], and syncs of earlier ones, whose data is lost.
     /// With `overwrites`, refuse all writes, as a copy-on-write file system does.
-    Full { overwrites: bool },
+    Full {
+        overwrites: bool,
+    },
     /// Let this many of the next syncs fail with EIO and lose their data. As on Linux since 4.13, every other handle that is
     /// open for the same file also gets the error, at its next sync.
-    SyncError { syncs: u32 },
+    SyncError {
+        syncs: u32,
+    },
     /// Delay each sync by this time until [`Command::Heal`].
-    Slow { sync_ms: u64, jitter_ms: u64 },
+    Slow {
+        sync_ms: u64,
+        jitter_ms: u64,
+    },
+    /// Let all writes and syncs hang until [`Command::Thaw`] or [`Command::Heal`]. Reads still work. As on a frozen file
+    /// system, a process that hangs there does not end even if it is killed.
+    Freeze,
+    Thaw,
     /// End all faults.
     Heal,
     /// Only return the counters.
@@ -48,6 +63,8 @@ pub struct Counters {
     /// The inode of the file or directory whose sync failed last.
     pub failed_inode: u64,
     pub slowed_syncs: u64,
+    /// Writes and syncs that had to wait because the disk was frozen.
+    pub frozen_requests: u64,
     pub cuts: u64,
     /// Unsynced bytes that power cuts have lost.
     pub dropped_bytes: u64,

@@ -31,6 +31,7 @@ pub struct Disk {
     cut_at_write: Option<Survivors>,
     failing_syncs: u32,
     slow: Option<(u64, u64)>,
+    is_frozen: bool,
     counters: Counters,
 }
 
@@ -56,7 +57,10 @@ impl Disk {
             Command::Full { overwrites } => self.full = Some(FullDiskMode { overwrites }),
             Command::SyncError { syncs } => self.failing_syncs = syncs,
             Command::Slow { sync_ms, jitter_ms } => self.slow = Some((sync_ms, jitter_ms)),
+            Command::Freeze => self.is_frozen = true,
+            Command::Thaw => self.is_frozen = false,
             Command::Heal => {
+                self.is_frozen = false;
                 (self.full, self.cut_at_write, self.failing_syncs, self.slow) = (None, None, 0, None);
             }
             Command::Counters => {}
@@ -174,6 +178,16 @@ impl Disk {
         let len = usize::try_from(len).ok().filter(|len| *len <= FILE_BYTES_MAX).ok_or(Errno::EFBIG)?;
         self.file(inode)?.resize(len);
         Ok(())
+    }
+
+    /// Whether a new write or sync must wait until the disk thaws.
+    pub fn holds_request(&mut self) -> bool {
+        self.counters.frozen_requests += u64::from(self.is_frozen);
+        self.is_frozen
+    }
+
+    pub fn is_frozen(&self) -> bool {
+        self.is_frozen
     }
 
     /// The delay of the next sync. Only its caller waits.

@@ -25,6 +25,7 @@ use crate::tree::{Inode, Node};
 
 /// How long the kernel may cache a response.
 const TTL: Duration = Duration::ZERO;
+const THAW_POLL: Duration = Duration::from_millis(10);
 const BLOCK_BYTES: u32 = 4096;
 const GENERATION: Generation = Generation(0);
 
@@ -45,19 +46,25 @@ impl Fuse {
         lock(&self.0)
     }
 
-    /// Responds immediately, or after the delay of a slow disk. Each delayed sync has its own thread.
-    fn sync(&self, handle: FileHandle, reply: ReplyEmpty) {
-        let disk = Arc::clone(&self.0);
-        let delay = self.disk().sync_delay();
-        let sync = move || {
-            thread::sleep(delay.unwrap_or_default());
-            let synced = lock(&disk).sync(handle.0);
-            empty(synced, reply);
-        };
-        match delay {
-            None => sync(),
-            Some(_) => drop(thread::spawn(sync)),
+    /// Executes a write or a sync. One that must wait for a slow or frozen disk gets its own thread.
+    fn when_due(&self, delay: Option<Duration>, request: impl FnOnce(&mut Disk) + Send + 'static) {
+        let is_held = self.disk().holds_request();
+        if !is_held && delay.is_none() {
+            return request(&mut self.disk());
         }
+        let disk = Arc::clone(&self.0);
+        thread::spawn(move || {
+            thread::sleep(delay.unwrap_or_default());
+            while lock(&disk).is_frozen() {
+                thread::sleep(THAW_POLL);
+            }
+            request(&mut lock(&disk));
+        });
+    }
+
+    fn sync(&self, handle: FileHandle, reply: ReplyEmpty) {
+        let delay = self.disk().sync_delay();
+        self.when_due(delay, move |disk| empty(disk.sync(handle.0), reply));
     }
 }
 
@@ -254,10 +261,11 @@ impl Filesystem for Fuse {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.disk().write(handle.0, offset, data) {
+        let data = data.to_vec();
+        self.when_due(None, move |disk| match disk.write(handle.0, offset, &data) {
             Ok(()) => reply.written(u32::try_from(data.len()).expect("a request is at most some MiB")),
             Err(errno) => reply.error(error(errno)),
-        }
+        });
     }
 
     /// Called when a file is closed, which is no sync.

@@ -2,7 +2,7 @@
 //!
 //! A killed process loses nothing that it has written, because the kernel still has the data. So only a disk that loses data can
 //! show whether a program syncs what it acknowledges. This FUSE file system stores two versions of each file: the one that
-//! programs see, and the one on the medium. A sync copies the first to the second. It can also be full, fail syncs or delay them.
+//! programs see, and the one on the medium. A sync copies the first to the second. It can also be full or frozen, fail syncs or delay them.
 //!
 //! * [`content`]: the two versions of a file;
 //! * [`tree`]: directories, their journal, and the inodes;

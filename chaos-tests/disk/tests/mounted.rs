@@ -257,3 +257,21 @@ fn drop_unmounts_the_disk_even_with_an_open_file() {
     let mounts = fs::read_to_string("/proc/mounts").unwrap();
     assert!(!mounts.contains(dir.path().to_str().unwrap()));
 }
+
+#[test(needs(FUSE))]
+fn a_frozen_disk_holds_writes_and_syncs_until_it_thaws() {
+    let (mount, _dir) = mounted();
+    let [(written, path), (synced, _), (_, read)] =
+        ["written", "synced", "read"].map(|name| file(&mount, name));
+    mount.tell(&Command::Freeze).unwrap();
+    let held = [
+        std::thread::spawn(move || written.write_all_at(b"late", 0)),
+        std::thread::spawn(move || synced.sync_all()),
+    ];
+    holds_blocking(|| mount.tell(&Command::Counters).unwrap().frozen_requests == 2);
+    assert_eq!(fs::read(read).unwrap(), b"");
+    assert!(held.iter().all(|thread| !thread.is_finished()));
+    mount.tell(&Command::Thaw).unwrap();
+    held.into_iter().for_each(|thread| thread.join().unwrap().unwrap());
+    assert_eq!(fs::read(path).unwrap(), b"late");
+}

@@ -68,7 +68,12 @@ impl Checks {
         if let Some(reason) = host.ended() {
             return Err(format!("node {} ended by itself: {reason}", host.id));
         }
-        let Some(services) = host.services() else { return Ok(()) };
+        // Replicas that serve agree. So do all others, unless their disks were replaced.
+        let is_judged = !host.is_tampered || host.admits_by(now_ms).is_some();
+        let Some(services) = host.services().filter(|_| is_judged) else {
+            self.forget(host.id);
+            return Ok(());
+        };
         let published = services.consensus.state();
         let applied = published.applied_index();
         let seen = self.seen.entry(host.id).or_default();
@@ -84,7 +89,7 @@ impl Checks {
             if *published.state != ClusterState::default() {
                 let (first, state) =
                     self.states.entry(applied).or_insert_with(|| (host.id, Arc::clone(&published.state)));
-                if *first != host.id && *state != published.state {
+                if (*first != host.id || host.is_tampered) && *state != published.state {
                     return Err(format!("nodes {first} and {} differ at index {applied}", host.id));
                 }
             }

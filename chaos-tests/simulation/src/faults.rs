@@ -7,7 +7,7 @@ use muster_chaos::chaos::rng::Rng;
 
 use crate::checks::Checks;
 use crate::host::Host;
-use crate::network::{Conditions, Network};
+use crate::network::{Conditions, Network, links};
 
 #[derive(Clone, Copy, Debug)]
 enum Repair {
@@ -120,7 +120,7 @@ impl Faults {
     ) -> &'static str {
         let at = usize::try_from(self.rng.below(hosts.len() as u64)).unwrap_or(0);
         let ids: Vec<u64> = hosts.iter().map(|host| host.id).collect();
-        match self.rng.below(20) {
+        match self.rng.below(23) {
             0..=3 => {
                 self.crash(now_ms, at, hosts, checks);
                 "crash"
@@ -198,6 +198,21 @@ impl Faults {
                 "sync error"
             }
             18 | 19 => self.set_trap(now_ms, hosts, network),
+            20 => {
+                network.break_some(links(hosts.len() as u64), &mut self.rng);
+                self.later(now_ms, 100, 8_000, Repair::Links);
+                "link matrix"
+            }
+            21 => {
+                hosts[at].disk.set_frozen(true);
+                self.later(now_ms, 200, 6_000, Repair::Disk(at));
+                "frozen disk"
+            }
+            22 => {
+                hosts[at].disk.set_full(true);
+                self.later(now_ms, 200, 4_000, Repair::Disk(at));
+                "full disk"
+            }
             14 => {
                 hosts[at].containers.kill_one();
                 "container killed"
@@ -281,7 +296,11 @@ fn apply_repair(repair: Repair, now_ms: u64, hosts: &mut [Host], network: &Netwo
         Repair::Start(at) => hosts[at].start(now_ms),
         Repair::Links => network.repair(),
         Repair::Conditions => network.set_conditions(Conditions::CALM),
-        Repair::Disk(at) => hosts[at].disk.set_barrier(Duration::from_millis(1)),
+        Repair::Disk(at) => {
+            hosts[at].disk.set_barrier(Duration::from_millis(1));
+            hosts[at].disk.set_frozen(false);
+            hosts[at].disk.set_full(false);
+        }
         Repair::Drift(at) => hosts[at].drift_percent = 0,
         Repair::Containers(at) => hosts[at].containers.set_trouble(0, (5, 300)),
     }

@@ -1,29 +1,28 @@
 //! A simulated host: a disk, containers and clocks, and the node's process. The process is a tokio runtime with a single thread,
 //! whose clock only advances with the ticks of the simulation.
 
+mod boot;
+mod supervisor;
+
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::Context;
 use muster_chaos::chaos::rng::Rng;
-use muster_consensus::Identity;
 use muster_core::ClusterState;
-use muster_core::authority::AuthoritySeed;
-use muster_core::ids::{NodeId, StoreId};
+use muster_core::ids::StoreId;
 use muster_core::version::{NEXT_RELEASE, Range};
-use muster_net::peers::Medium;
 use muster_net::rpc::Server;
-use muster_net::simulated::serve_peer;
 use muster_node::Config;
-use muster_node::services::{Dependencies, Services};
-use muster_storage::{Memory, Store};
+use muster_node::services::Services;
+use muster_storage::Memory;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::{advance, sleep};
 
+pub(crate) use self::supervisor::recover;
 use crate::containers::Containers;
-use crate::network::{Network, Request, address};
+use crate::network::{Network, Request};
 use crate::system;
 
 /// The start of simulated time: 2026-01-01, 00:00 UTC.
@@ -32,7 +31,18 @@ pub(crate) const TICK: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 pub struct Host {
+    /// Its number, which is the id of its first node.
     pub id: u64,
+    /// The id of its present node.
+    pub node: u64,
+    /// The settings for its next start.
+    pub config: Config,
+    /// Whether its process may end by itself, and is then started again.
+    pub is_supervised: bool,
+    /// Why a supervised process has ended, each time.
+    pub exits: Vec<String>,
+    /// Whether its disk was replaced, and its node has not been rebuilt since.
+    pub(crate) is_tampered: bool,
     pub disk: Memory,
     pub containers: Containers,
     /// The error of the wall clock.
@@ -49,8 +59,9 @@ pub struct Host {
     process: Option<Process>,
     network: Network,
     rng: Rng,
-    /// `None` for the defaults.
-    settings: Option<Settings>,
+    /// The id that an empty store gets.
+    fresh_store: StoreId,
+    recovery: Option<supervisor::Recovery>,
 }
 
 /// Settings that depend on the seed.
@@ -75,8 +86,20 @@ struct Process {
 
 impl Host {
     pub fn new(id: u64, seed: u64, network: Network, settings: Option<Settings>) -> Host {
+        let mut config = boot::config(id);
+        if let Some(settings) = settings {
+            config.raft.snapshot_after_entries = settings.snapshot_after_entries;
+            config.raft.keep_entries = settings.keep_entries;
+            config.agent.drain_grace_ms = 2_000;
+            config.agent.pause_idle_after_ms = settings.pause_idle_after_ms;
+        }
         Host {
             id,
+            node: id,
+            config,
+            is_supervised: false,
+            exits: Vec::new(),
+            is_tampered: false,
             disk: Memory::new(),
             containers: Containers::new(id, seed),
             wall_error_ms: 0,
@@ -89,7 +112,8 @@ impl Host {
             process: None,
             network,
             rng: Rng::new(seed, 2_000 + id),
-            settings,
+            fresh_store: StoreId(id),
+            recovery: None,
         }
     }
 
@@ -101,30 +125,8 @@ impl Host {
         self.show_time(now_ms);
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without IO needs nothing from the system");
-        let (disk, network, containers) = (self.disk.clone(), self.network.clone(), self.containers.clone());
-        let (id, settings, versions) = (self.id, self.settings, self.versions);
-        let starting = runtime.spawn(async move {
-            let store = Store::in_memory(&disk).context("the store does not open")?;
-            let node = NodeId(id);
-            // Each host keeps its disk.
-            let own = store.claim_node(node, StoreId(id))?;
-            let identity = Identity { node, store: own, incarnation: store.begin_incarnation()? };
-            let mut config = config(id, settings);
-            config.raft.versions = versions;
-            let dependencies = Dependencies {
-                store,
-                identity,
-                peers: config.gateway.peer_client(Medium::Simulated(network.link(id, containers.clone()))),
-                authority: Some(AuthoritySeed([7; 32])),
-                engines: containers.connection(),
-                packages_dir: None,
-                calls_dir: None,
-                previous_run: None,
-            };
-            let services = Services::start(config, dependencies).await?;
-            tokio::spawn(accept(services.peer_server.clone(), network, id));
-            Ok(services)
-        });
+        self.recovery = None;
+        let starting = runtime.spawn(self.boot());
         self.held_until_ms = 0;
         self.process = Some(Process {
             runtime,
@@ -137,6 +139,7 @@ impl Host {
 
     /// Ends the process and cuts the power. Unsynced data may be lost.
     pub fn crash(&mut self, now_ms: u64) {
+        self.recovery = None;
         if self.end(now_ms) {
             let rng = &mut self.rng;
             self.disk.cut_power(|unsynced| usize::try_from(rng.below(unsynced as u64 + 1)).unwrap_or(0));
@@ -224,12 +227,13 @@ impl Host {
             self.end(now_ms);
             self.disk_failed = true;
         }
+        self.supervise(now_ms);
     }
 
     /// Whether the node considers itself the leader.
     pub fn leads(&self) -> bool {
         let leader = self.services().and_then(|services| services.consensus.leader());
-        leader.is_some_and(|(leader, _)| leader.0 == self.id)
+        leader.is_some_and(|(leader, _)| leader.0 == self.node)
     }
 
     fn ticks(&mut self) -> u32 {
@@ -280,40 +284,7 @@ pub(crate) fn wall_ms() -> u64 {
     u64::try_from(since.as_millis()).expect("a simulation is short")
 }
 
-async fn accept(server: Server, network: Network, node: u64) {
-    let mut connections = network.listen(node);
-    while let Some((caller, socket)) = connections.recv().await {
-        tokio::spawn(serve_peer(socket, NodeId(caller), server.clone()));
-    }
-}
-
 async fn answer(server: Server, network: Network, request: Request) {
-    let answer = server.answer(NodeId(request.from), &request.path, request.body.clone()).await;
+    let answer = server.answer(request.caller, &request.path, request.body.clone()).await;
     network.answer(&request, answer.map_err(u16::from));
-}
-
-fn config(id: u64, settings: Option<Settings>) -> Config {
-    let peer = address(id);
-    let text = format!(
-        r#"
-        node_id = {id}
-        data_dir = "/nowhere"
-        [http]
-        listen = "192.0.2.1:80"
-        [peer]
-        listen = "192.0.2.1:81"
-        advertise = "{peer}"
-        [capacity]
-        memory_mb = 4096
-        cpu_millis = 16000
-        "#
-    );
-    let mut config: Config = toml::from_str(&text).expect("the configuration of a simulated node");
-    if let Some(settings) = settings {
-        config.raft.snapshot_after_entries = settings.snapshot_after_entries;
-        config.raft.keep_entries = settings.keep_entries;
-        config.agent.drain_grace_ms = 2_000;
-        config.agent.pause_idle_after_ms = settings.pause_idle_after_ms;
-    }
-    config
 }

@@ -5,12 +5,14 @@ use std::{panic, thread};
 
 use muster_consensus::Member;
 use muster_core::Command;
-use muster_core::ids::{ClusterId, NodeId};
+use muster_core::accounts::KeyHash;
+use muster_core::ids::{ClusterId, NodeId, StoreId, TokenId};
+use muster_core::members::{self, Addresses};
 use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 
 use crate::admin::root_key;
-use crate::host::Host;
+use crate::host::{Host, recover};
 use crate::network::{Network, address};
 use crate::system;
 
@@ -47,6 +49,26 @@ pub(crate) fn bootstrap(founders: &[Host], mut commands: Vec<Command>) {
     });
 }
 
+/// Join tokens for the nodes with these ids, and their use.
+pub(crate) fn enrollments(founders: u64, joiners: &[u64]) -> Vec<Command> {
+    let hash = KeyHash::of("a simulated token");
+    let tokens = joiners.iter().map(|id| members::Command::CreateToken {
+        token: TokenId(*id),
+        hash,
+        // Long, because clocks jump by hours.
+        expires_in: members::TOKEN_LIFETIME_MAX,
+        above: NodeId(founders),
+        replaces: None,
+    });
+    let uses = joiners.iter().map(|id| members::Command::Enroll {
+        token: TokenId(*id),
+        hash,
+        store: StoreId(*id),
+        addresses: Addresses { http: address(*id), peer: address(*id) },
+    });
+    tokens.chain(uses).map(Command::Members).collect()
+}
+
 /// Runs the network and each host for the millisecond that ends at `now_ms`, and checks the host right after its turn.
 pub(crate) fn tick(
     hosts: &mut [Host],
@@ -54,7 +76,8 @@ pub(crate) fn tick(
     now_ms: u64,
     mut check: impl FnMut(&Host) -> Result<(), String>,
 ) -> Result<(), String> {
-    let at = |id: u64| &hosts[usize::try_from(id - 1).expect("few hosts")];
+    recover(hosts, now_ms);
+    let at = |id: u64| &hosts[index(id)];
     let mut arrived = network.advance(now_ms, |id| at(id).services().is_some(), |id| at(id).is_held(now_ms));
     for host in hosts {
         let requests = arrived.extract_if(.., |request| request.to == host.id).collect();
@@ -64,12 +87,39 @@ pub(crate) fn tick(
     PANIC.lock().clone().map_or(Ok(()), Err)
 }
 
+/// The ids of the voters, by the node that has applied most. During a change, these are the old and the new ones.
+pub(crate) fn voters(hosts: &[Host]) -> Vec<u64> {
+    let newest = hosts
+        .iter()
+        .filter_map(Host::services)
+        .max_by_key(|services| services.consensus.state().applied_index());
+    let members = newest.into_iter().flat_map(|services| services.consensus.status().members);
+    members.filter(|(_, member)| member.voter).map(|(node, _)| node.0).collect()
+}
+
+/// Whether all nodes run and have applied a membership with `count` voters, all of which are present nodes.
+pub(crate) fn agree_on_voters(hosts: &[Host], count: usize) -> bool {
+    let is_present = |voter: &NodeId| hosts.iter().any(|host| host.node == voter.0);
+    hosts.iter().all(|host| {
+        let Some(services) = host.services() else { return false };
+        let raft = services.consensus.log_metrics();
+        let sets = raft.membership_config.membership().get_joint_config();
+        *raft.membership_config.log_id() <= raft.last_applied
+            && matches!(&sets[..], [voters] if voters.len() == count && voters.iter().all(is_present))
+    })
+}
+
+/// The position of a host in the list of all.
+pub(crate) fn index(host: u64) -> usize {
+    usize::try_from(host - 1).expect("few hosts")
+}
+
 /// What each node knows, for a failure message.
 pub(crate) fn describe(hosts: &[Host]) -> String {
     let mut lines = String::new();
     for host in hosts {
         let Some(services) = host.services() else {
-            lines += &format!("\n  node {}: not there", host.id);
+            lines += &format!("\n  node {}: not there, exits {:?}", host.id, host.exits);
             continue;
         };
         let published = services.consensus.state();

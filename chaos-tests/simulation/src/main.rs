@@ -49,12 +49,13 @@ fn one(arguments: &Arguments) -> ExitCode {
         instances,
         figures,
         faults,
+        lasting,
         fingerprint,
         violation,
     } = outcome;
     println!(
         "seed {}: {nodes} nodes, {virtual_ms} virtual ms, {entries} entries, {instances} instances, \
-         {figures:?}, {faults:?}, {slowness:?}, fingerprint {fingerprint:016x}",
+         {figures:?}, {faults:?}, lasting {lasting}, {slowness:?}, fingerprint {fingerprint:016x}",
         arguments.seed
     );
     match violation {

@@ -1,9 +1,12 @@
 //! The simulated network. Calls and responses are delayed, lost, repeated or blocked by partitions at random, and may overtake
 //! each other. Forwarded invocations and streams use a `connection`, which has the same faults as TCP would show them.
+//!
+//! Its ends are hosts. A host's number is the id of its first node, and stays when that node is rebuilt.
 
 mod connection;
+mod obstacles;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +23,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use self::connection::Connections;
+use self::obstacles::Obstacles;
 use crate::containers::Containers;
 use crate::trace::Trace;
 
@@ -29,6 +33,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The peer address of a node.
 pub fn address(node: u64) -> String {
     format!("node-{node}:1")
+}
+
+/// Both directions of all links among the first `hosts` hosts.
+pub fn links(hosts: u64) -> impl Iterator<Item = (u64, u64)> {
+    (1..=hosts).flat_map(move |from| (1..=hosts).map(move |to| (from, to))).filter(|(from, to)| from != to)
 }
 
 /// The behavior of the network, apart from partitions.
@@ -47,8 +56,12 @@ impl Conditions {
 #[derive(Clone, Debug)]
 pub struct Request {
     pub call: u64,
+    /// The node on the host `from`.
+    pub caller: NodeId,
     pub from: u64,
     pub to: u64,
+    /// The node that the caller expects there.
+    pub target: NodeId,
     pub path: String,
     pub body: Bytes,
 }
@@ -70,8 +83,9 @@ struct State {
     rng: Rng,
     now_ms: u64,
     conditions: Conditions,
-    /// Ordered pairs of nodes between which nothing is transmitted.
-    cut: BTreeSet<(u64, u64)>,
+    obstacles: Obstacles,
+    /// The node that was last started on each host.
+    nodes: BTreeMap<u64, NodeId>,
     /// Nodes with a slow connection, with their bytes per millisecond.
     slow_lines: BTreeMap<u64, u64>,
     /// Packets by time of arrival, then in the order of sending.
@@ -90,7 +104,8 @@ impl Network {
             rng: Rng::new(seed, 1),
             now_ms: 0,
             conditions: Conditions::CALM,
-            cut: BTreeSet::new(),
+            obstacles: Obstacles::default(),
+            nodes: BTreeMap::new(),
             slow_lines: BTreeMap::new(),
             under_way: BTreeMap::new(),
             sent: 0,
@@ -102,8 +117,9 @@ impl Network {
     }
 
     /// The end of the network with which `node` reaches other nodes and its own containers.
-    pub fn link(&self, node: u64, containers: Containers) -> Arc<dyn simulated::Network> {
-        Arc::new(Link { node, network: self.clone(), containers })
+    pub fn link(&self, host: u64, node: NodeId, containers: Containers) -> Arc<dyn simulated::Network> {
+        self.lock().nodes.insert(host, node);
+        Arc::new(Link { host, node, network: self.clone(), containers })
     }
 
     pub fn set_conditions(&self, conditions: Conditions) {
@@ -113,15 +129,6 @@ impl Network {
     /// Limits the bytes per millisecond that a node receives.
     pub fn slow_down(&self, node: u64, bytes_per_ms: u64) {
         self.lock().slow_lines.insert(node, bytes_per_ms);
-    }
-
-    /// Blocks everything from one node to another.
-    pub fn cut(&self, from: u64, to: u64) {
-        self.lock().cut.insert((from, to));
-    }
-
-    pub fn repair(&self) {
-        self.lock().cut.clear();
     }
 
     /// Advances the time and returns the calls that arrive. Responses are delivered to their callers. Calls to nodes for which
@@ -149,7 +156,7 @@ impl Network {
             }
             match packet {
                 Packet::Request(request) if state.is_cut_short(&request) => {}
-                Packet::Request(request) if !listens(to) => {
+                Packet::Request(request) if !listens(to) || state.refuses(&request) => {
                     let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
                     state.send_answer(
                         request.to,
@@ -205,8 +212,10 @@ impl Network {
 }
 
 impl State {
-    fn is_cut(&self, from: u64, to: u64) -> bool {
-        self.cut.contains(&(from, to))
+    /// TLS would also refuse a request for a node that its host no longer runs.
+    fn refuses(&self, request: &Request) -> bool {
+        self.obstacles.refuses(request.from, request.to)
+            || self.nodes.get(&request.to) != Some(&request.target)
     }
 
     /// Whether the caller gave up before a slow connection had transmitted the whole request.
@@ -226,7 +235,9 @@ impl State {
     }
 
     fn send_answer(&mut self, from: u64, to: u64, call: u64, outcome: Outcome) {
-        if self.is_cut(from, to) || self.rng.chance(self.conditions.loss_percent) {
+        if self.obstacles.loses(from, to, outcome.as_ref().map_or(0, Bytes::len))
+            || self.rng.chance(self.conditions.loss_percent)
+        {
             return;
         }
         let arrival = self.arrival();
@@ -235,12 +246,14 @@ impl State {
 
     /// Sends a request; returns false if a partition prevents it.
     fn send_request(&mut self, request: Request) -> bool {
-        if self.is_cut(request.from, request.to) {
+        if self.obstacles.blocks(request.from, request.to) {
             return false;
         }
         let copies = 1 + u64::from(self.rng.chance(self.conditions.repeat_percent));
         for _ in 0..copies {
-            if self.rng.chance(self.conditions.loss_percent) {
+            if self.obstacles.loses(request.from, request.to, request.body.len())
+                || self.rng.chance(self.conditions.loss_percent)
+            {
                 continue;
             }
             let (at_ms, number) = self.arrival();
@@ -253,7 +266,8 @@ impl State {
 
 /// One node's end of the network.
 struct Link {
-    node: u64,
+    host: u64,
+    node: NodeId,
     network: Network,
     containers: Containers,
 }
@@ -266,7 +280,12 @@ impl fmt::Debug for Link {
 
 impl simulated::Network for Link {
     fn connect_node(&self, node: NodeId) -> BoxFuture<'_, io::Result<Socket>> {
-        Box::pin(async move { self.network.connect(self.node, node.0).await.map(Socket::new) })
+        Box::pin(async move {
+            let host =
+                self.network.lock().nodes.iter().find(|(_, runs)| **runs == node).map(|(host, _)| *host);
+            let to = host.ok_or(io::ErrorKind::ConnectionRefused)?;
+            self.network.connect(self.node, self.host, to).await.map(Socket::new)
+        })
     }
 
     fn connect_instance(&self, address: SocketAddr) -> io::Result<Socket> {
@@ -286,14 +305,21 @@ impl Transport for Link {
         Box::pin(async move {
             let number = address.strip_prefix("node-").and_then(|rest| rest.strip_suffix(":1"));
             let to = number.and_then(|number| number.parse().ok()).expect("an address made here");
-            assert_eq!(to, target.0, "an address of another node");
             let (caller, answer) = oneshot::channel();
             let (call, sent) = {
                 let mut state = self.network.lock();
                 let call = state.sent;
                 state.callers.insert(call, caller);
                 state.sent += 1;
-                let request = Request { call, from: self.node, to, path: path.to_owned(), body: body.into() };
+                let request = Request {
+                    call,
+                    caller: self.node,
+                    from: self.host,
+                    to,
+                    target,
+                    path: path.to_owned(),
+                    body: body.into(),
+                };
                 (call, state.send_request(request))
             };
             let timed_out = || io::Error::from(io::ErrorKind::TimedOut).into();

@@ -1,6 +1,9 @@
 //! One run: the start, a phase with faults in which safety is checked, and a phase without faults in which liveness is checked.
+//! Then comes a `lasting` fault, during which the cluster must work.
 //!
 //! A run with [`Slowness`] must also be steady before the faults, and has its slowness while liveness is checked.
+
+mod lasting;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,18 +11,15 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_chaos::chaos::rng::Rng;
-use muster_core::Command;
-use muster_core::accounts::KeyHash;
-use muster_core::ids::{NodeId, StoreId, TokenId};
+use muster_core::ids::NodeId;
 use muster_core::instances::Phase;
-use muster_core::members::{self, Addresses};
 use muster_core::version::{NEXT_RELEASE, SUPPORTED};
 use tokio::time::sleep;
 
 use crate::checks::{self, Checks};
 use crate::faults::{Faults, keeps_time};
 use crate::host::{Host, Settings};
-use crate::network::{Network, address};
+use crate::network::Network;
 use crate::slowness::{Slowness, steady_term};
 use crate::trace::Trace;
 use crate::workload::{FUNCTIONS, Figures, History, Workload, call, prove_alive};
@@ -54,6 +54,8 @@ pub struct Outcome {
     pub instances: u64,
     pub figures: Figures,
     pub faults: BTreeMap<&'static str, u64>,
+    /// The hosts with a lasting fault, and its kind.
+    pub lasting: String,
 }
 
 struct World {
@@ -68,6 +70,7 @@ struct World {
     trace: Trace,
     /// When each host gets the newer release, after the start.
     upgrades: Vec<(u64, usize)>,
+    lasting: Vec<(u64, lasting::Fault)>,
 }
 
 /// Runs a seed with `seconds` of faults. Call it only once per process.
@@ -102,6 +105,7 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool, slow: bool) -> Outcome {
         history: History::new(keeps_time(seed)),
         trace: trace.clone(),
         upgrades: Vec::new(),
+        lasting: Vec::new(),
     };
     world.make_old(&mut Rng::new(seed, 9_000), seconds);
     world.hosts.iter().for_each(|host| host.disk.set_forgetful(lying_disks));
@@ -118,27 +122,8 @@ fn run_here(seed: u64, seconds: u64, lying_disks: bool, slow: bool) -> Outcome {
         instances: state.map_or(0, |state| state.state.instances.last_generation().0),
         figures: world.history.figures(),
         faults: faults.injected().clone(),
+        lasting: format!("{:?}", world.lasting),
     }
-}
-
-/// Join tokens for the nodes with these ids, and their use.
-fn enrollments(founders: u64, joiners: &[u64]) -> Vec<Command> {
-    let hash = KeyHash::of("a simulated token");
-    let tokens = joiners.iter().map(|id| members::Command::CreateToken {
-        token: TokenId(*id),
-        hash,
-        // Long, because clocks jump by hours.
-        expires_in: members::TOKEN_LIFETIME_MAX,
-        above: NodeId(founders),
-        replaces: None,
-    });
-    let uses = joiners.iter().map(|id| members::Command::Enroll {
-        token: TokenId(*id),
-        hash,
-        store: StoreId(*id),
-        addresses: Addresses { http: address(*id), peer: address(*id) },
-    });
-    tokens.chain(uses).map(Command::Members).collect()
 }
 
 impl World {
@@ -206,7 +191,10 @@ impl World {
         if let Some(slowness) = self.slowness {
             slowness.impose(&self.hosts, &self.network);
         }
-        self.prove_liveness()
+        let old_disks: Vec<_> = self.hosts.iter().map(|host| host.disk.copy()).collect();
+        self.prove_liveness()?;
+        self.endure_lasting_fault(&mut Rng::new(seed, 9_003), &mut workload, &old_disks)?;
+        self.settle()
     }
 
     /// Under load, slowness alone causes no election, ends no permission lease, and makes no node count as down. Then the
@@ -283,7 +271,7 @@ impl World {
         if joiners.iter().all(known) {
             return;
         }
-        let commands = enrollments(self.founders, &joiners);
+        let commands = hosts::enrollments(self.founders, &joiners);
         self.hosts[at]
             .spawn(async move { while services.consensus.propose_all(commands.clone()).await.is_err() {} });
     }
@@ -308,11 +296,16 @@ impl World {
         self.until(left, "each node writes and reads", |world| done.load(Relaxed) == world.hosts.len())?;
         self.prove_service()?;
         self.finish_background()?;
-        self.until(CONVERGED_LIMIT_MS, "the running instances match the desired ones", World::has_converged)?;
         self.until(ALIVE_LIMIT_MS, "all are at the newest version", |world| {
             let version = |host: &Host| host.services().map(|services| services.consensus.version());
             world.hosts.iter().all(|host| version(host) == Some(NEXT_RELEASE.newest))
         })?;
+        self.settle()
+    }
+
+    /// Waits until nothing is left to do, and checks all guarantees.
+    fn settle(&mut self) -> Result<(), String> {
+        self.until(CONVERGED_LIMIT_MS, "the running instances match the desired ones", World::has_converged)?;
         let until = self.now_ms + QUIET_MS;
         while self.now_ms < until {
             self.tick()?;
@@ -388,9 +381,9 @@ impl World {
         });
         enough
             && self.hosts.iter().all(|host| {
-                let placed = state.instances.on_node(NodeId(host.id)).map(|(id, _)| id).collect();
+                let placed = state.instances.on_node(NodeId(host.node)).map(|(id, _)| id).collect();
                 // An instance without its reservation must not run.
-                let is_consistent = state.instances.on_node(NodeId(host.id)).all(|(id, instance)| {
+                let is_consistent = state.instances.on_node(NodeId(host.node)).all(|(id, instance)| {
                     !instance.sleep.is_ordered()
                         && (instance.sleep.is_awake() || host.containers.is_paused(id))
                 });

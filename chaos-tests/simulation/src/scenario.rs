@@ -14,31 +14,31 @@
 //! a sync 1 ms, and a launch up to 500 ms. `MUSTER_SCENARIO_SEED` draws other times, and a scenario should pass with any.
 //! The [`Checks`] apply throughout.
 //!
-//! This file has time and faults, `operator` what an admin does and sees, and `callers` the invocations.
+//! This file has time, `setup` the start, `faults` the faults, `operator` what an admin does and sees, and `callers` the
+//! invocations. A node is named by the number of its host, also after a rebuild has given it a new id.
 
 mod callers;
+mod faults;
 mod operator;
+mod setup;
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 use std::{env, thread};
 
 use muster_core::ClusterState;
-use muster_core::version::SUPPORTED;
 use muster_node::services::Services;
 use tokio::sync::oneshot;
 
 pub use self::callers::{Load, statuses};
+pub use self::setup::Setup;
 use crate::checks::Checks;
-use crate::faults::cut_off;
 use crate::host::Host;
-use crate::hosts;
+use crate::hosts::{self, index};
 pub use crate::invocation::{Response, job, request};
 use crate::network::Network;
-use crate::trace::Trace;
 
 /// Set in the process that runs a scenario.
 const IS_CHILD: &str = "MUSTER_SCENARIO_CHILD";
@@ -62,10 +62,15 @@ pub struct Pending<T>(oneshot::Receiver<T>);
 /// It must be the whole body of a `#[test]`. That test is run again in a child process, because a simulation repeats exactly
 /// only if it has a process to itself.
 pub fn scenario(nodes: u64, script: impl FnOnce(&mut Cluster) + Send + 'static) {
+    scenario_with(Setup::founders(nodes), script);
+}
+
+/// Like [`scenario`], for a cluster with joining nodes, labels or other settings.
+pub fn scenario_with(setup: Setup, script: impl FnOnce(&mut Cluster) + Send + 'static) {
     if env::var_os(IS_CHILD).is_some() {
         let seed =
             env::var("MUSTER_SCENARIO_SEED").map_or(1, |seed| seed.parse().expect("a seed is a number"));
-        return hosts::simulate(seed, move || script(&mut Cluster::boot(nodes, seed)));
+        return hosts::simulate(seed, move || script(&mut setup.boot(seed)));
     }
     let mut child = Command::new(env::current_exe().expect("the test binary has a path"));
     child.arg(thread::current().name().expect("a test's thread has its name"));
@@ -147,53 +152,32 @@ impl Cluster {
         Arc::clone(&states.max_by_key(|published| published.applied_index()).expect("a node runs").state)
     }
 
-    /// Ends a node's process. Its containers stay.
-    pub fn crash(&mut self, node: u64) {
-        self.hosts[index(node)].crash(self.now_ms);
-        self.checks.forget(node);
+    /// The ids of the voters.
+    pub fn voters(&self) -> Vec<u64> {
+        hosts::voters(&self.hosts)
     }
 
-    /// Starts a node that has crashed, and waits until it admits callers.
-    pub fn restart(&mut self, node: u64) {
-        self.hosts[index(node)].start(self.now_ms);
-        self.until("the node has a lease", |cluster| cluster.host(node).admits_by(cluster.now_ms).is_some());
+    /// The highest term in which a running node knows a leader.
+    pub fn term(&self) -> u64 {
+        let votes = self
+            .hosts
+            .iter()
+            .filter_map(Host::services)
+            .map(|services| services.consensus.role().borrow().vote);
+        votes.filter(|vote| vote.committed).map(|vote| vote.leader_id.term).max().unwrap_or(0)
     }
 
-    /// Cuts a node off from the others until [`Network::repair`]. Its clients still reach it.
-    pub fn isolate(&mut self, node: u64) {
-        cut_off(index(node), &self.hosts, &self.network);
+    /// Whether a node admits callers.
+    pub fn serves(&self, node: u64) -> bool {
+        self.host(node).admits_by(self.now_ms).is_some()
     }
 
-    fn boot(nodes: u64, seed: u64) -> Cluster {
-        let network = Network::new(seed, Trace::new());
-        let start = |id| {
-            let mut host = Host::new(id, seed, network.clone(), None);
-            host.versions = SUPPORTED;
-            host.disk.set_barrier(Duration::from_millis(1));
-            host.start(0);
-            host
-        };
-        let hosts = (1..=nodes).map(start).collect();
-        let mut cluster = Cluster { network, hosts, checks: Checks::default(), now_ms: 0 };
-        cluster.until("the nodes have started", |cluster| {
-            cluster.hosts.iter().all(|host| host.services().is_some())
-        });
-        hosts::bootstrap(&cluster.hosts, Vec::new());
-        cluster.until("all nodes are registered and admit callers", |cluster| {
-            let is_complete = |state: Arc<ClusterState>| {
-                state.version == SUPPORTED.newest && state.nodes.iter().count() == cluster.hosts.len()
-            };
-            cluster.hosts.iter().all(|host| host.admits_by(cluster.now_ms).is_some_and(is_complete))
-        });
-        cluster
-    }
-
-    fn services(&self, node: u64) -> &Services {
+    pub fn services(&self, node: u64) -> &Services {
         self.host(node).services().expect("the node runs")
     }
 
     /// Runs a client's task in a node's process. It has no result if the node crashes.
-    fn spawn<T: Send + 'static>(
+    pub fn spawn<T: Send + 'static>(
         &self,
         node: u64,
         task: impl Future<Output = T> + Send + 'static,
@@ -210,8 +194,4 @@ impl Cluster {
             panic!("after {} virtual ms: {violation}", self.now_ms);
         }
     }
-}
-
-fn index(node: u64) -> usize {
-    usize::try_from(node - 1).expect("few hosts")
 }

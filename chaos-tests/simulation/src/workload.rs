@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_api::InvocationState;
 use muster_chaos::chaos::rng::Rng;
@@ -12,6 +13,7 @@ use muster_core::ledger::{Usage, UsageRow};
 use muster_core::units::Millis;
 use muster_core::{ClusterState, Command, CommandResult, Reply};
 use muster_gateway::Meter;
+use muster_net::tasks::Retry;
 use muster_node::services::Services;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -24,6 +26,8 @@ use crate::trace::Trace;
 pub const FUNCTIONS: u64 = 4;
 /// The function whose responses wait until their usage is durable.
 const DURABLE: u64 = 3;
+/// A function that the random operations neither change nor keep busy.
+pub(crate) const WITNESS: u64 = FUNCTIONS + 1;
 pub const OWNER: &str = "owner";
 /// Almost the maximum size of a spec.
 const LARGE_TEXT_BYTES: usize = 23_000;
@@ -309,6 +313,23 @@ pub async fn prove_alive(services: Services, history: History, trace: Trace, nam
     }
     while services.consensus.linearize().await.is_err() {}
     read(services, history, trace).await;
+}
+
+/// Creates the function [`WITNESS`], with two instances.
+pub(crate) fn witness() -> Command {
+    put(&format!("f{WITNESS}"), WITNESS, WITNESS, 2, 0)
+}
+
+/// Returns once an entry of several packets is committed through this node. Its command is refused, so it changes nothing.
+pub(crate) async fn write_large(services: Services) {
+    let mut command = put("never", 0, 0, 0, LARGE_TEXT_BYTES / 4);
+    if let Command::Functions(functions::Command::Put { if_version, .. }) = &mut command {
+        *if_version = Some(u64::MAX);
+    }
+    Retry::every(Duration::from_millis(100))
+        .until_ok(|| services.consensus.propose(command.clone()), drop)
+        .await
+        .expect_err("the function has no such version");
 }
 
 async fn create(services: Services, history: History, trace: Trace, name: String) {

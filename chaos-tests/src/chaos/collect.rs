@@ -15,7 +15,7 @@ use super::execution_log::ExecutionLog;
 use super::op::{Mode, Op, Verdict};
 use super::plan::{Plan, Task};
 use super::workload::RunContext;
-use super::{background, catalog, faults, jobs, watch};
+use super::{background, catalog, faults, jobs, members, watch};
 
 /// Between two attempts at a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -57,7 +57,19 @@ pub async fn liveness(context: &RunContext, plan: &Plan) -> Result<Vec<LivenessC
         }
     }
     all.push(background::fires(context).await);
+    all.push(is_complete(context).await);
     Ok(all)
+}
+
+/// Checks that all nodes take work again, and that none has lost its vote or rebuilt itself without need.
+async fn is_complete(context: &RunContext) -> LivenessCheck {
+    let (began, within) = (Instant::now(), Duration::from_millis(context.bounds.liveness_ms));
+    let complete = || members::complete(&context.cluster, &context.ids);
+    let (after_ms, detail) = match until_within("the cluster is complete", within, complete).await {
+        Ok(()) => (u64::try_from(began.elapsed().as_millis()).ok(), String::new()),
+        Err(error) => (None, format!("{error:#}")),
+    };
+    LivenessCheck { node: 1, what: "members".to_owned(), after_ms, detail }
 }
 
 async fn attempt(

@@ -6,13 +6,14 @@ use muster_api::{Instance, Usage};
 use serde::{Deserialize, Serialize};
 
 use super::background::Call;
-use super::disturbance::{self, Disturbances};
-use super::faults::Layer;
+use super::disturbance::{self, Disturbances, Spans};
+use super::faults::{self, Layer};
 use super::history::Entry;
 use super::instance_counts::InstanceCounts;
 use super::jobs::Job;
 use super::machine::Machine;
 use super::plan::{Plan, Role};
+use super::status::StatusSample;
 
 /// The time limits that a run checks where the documentation names no number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,6 +55,16 @@ impl Bounds {
     /// The longest time that a client waits for an invocation.
     pub fn invocation_ms(&self) -> u64 {
         self.timeout_ms + self.margin_ms
+    }
+
+    /// The longest time without a write during a fault. As documented, a leader that cannot commit gives way within 5 s.
+    pub fn giving_way_ms(&self) -> u64 {
+        self.recovery_ms.max(5_000 + self.margin_ms)
+    }
+
+    /// How long a fault may go unnoticed. As documented, what a node cannot serve is replaced within 10 s.
+    pub fn detection_ms(&self) -> u64 {
+        self.recovery_ms.max(10_000 + self.margin_ms)
     }
 }
 
@@ -194,6 +205,8 @@ pub struct Evidence {
     pub missed: Vec<String>,
     pub samples: Vec<Sample>,
     #[serde(default)]
+    pub statuses: Vec<StatusSample>,
+    #[serde(default)]
     pub population: Vec<Population>,
     /// Times when the machine was too slow: a write to disk or a timer of this program was late.
     pub stalls: Vec<(u64, u64)>,
@@ -210,6 +223,16 @@ impl Evidence {
     /// The faults of nodes, without those of engines, clients and membership.
     pub fn of_nodes(&self) -> impl Iterator<Item = &Window> {
         self.windows.iter().filter(|window| window.layer.is_of_node())
+    }
+
+    /// By node: the times from the destruction of its store until it was rebuilt.
+    pub fn rebuilds(&self) -> BTreeMap<u64, Spans> {
+        let destroys =
+            |w: &&Window| faults::by_name(&w.fault).is_some_and(|fault| fault.info().destroys_store);
+        let of = |node| self.windows.iter().filter(move |w| w.nodes.contains(&node)).filter(destroys);
+        (1..=self.plan.nodes)
+            .map(|node| (node, Spans::new(of(node).map(|w| (w.begin_us, w.end_us)))))
+            .collect()
     }
 
     /// As [`Disturbances::on`], for a single question. For many, keep the `Disturbances`.
@@ -257,6 +280,7 @@ pub(crate) mod tests {
             windows: Vec::new(),
             missed: Vec::new(),
             samples: Vec::new(),
+            statuses: Vec::new(),
             population: Vec::new(),
             stalls: Vec::new(),
             instance_counts: InstanceCounts::default(),

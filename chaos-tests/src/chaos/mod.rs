@@ -28,6 +28,7 @@ pub mod invariants;
 pub mod job_log;
 pub mod jobs;
 pub mod machine;
+pub mod members;
 pub mod nemesis;
 pub mod op;
 pub mod page;
@@ -38,6 +39,7 @@ mod revocations;
 pub mod rng;
 pub mod run;
 pub mod soak;
+pub mod status;
 pub mod summary;
 #[cfg(test)]
 mod synthetic;

@@ -9,10 +9,10 @@ use anyhow::{Context, Result, ensure};
 use muster_testing::wait::until_within;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use super::evidence::Window;
 use super::faults::{self, Fault, Impact, Layer, Target};
+use super::members::REBUILDS_MAX;
 use super::plan::{Plan, PlannedFault, Role};
 use super::workload::RunContext;
 
@@ -42,18 +42,25 @@ struct Nemesis {
 /// If a fault cannot be injected or healed, or a node does not recover.
 pub async fn run(context: RunContext, plan: &Plan) -> Result<InjectedFaults> {
     let nemesis = Arc::new(Nemesis { context, current: Mutex::default(), injected: Mutex::default() });
-    let began = Instant::now();
-    let mut tasks = JoinSet::new();
-    for planned in plan.schedule.clone() {
-        let nemesis = Arc::clone(&nemesis);
-        tasks.spawn(async move {
-            tokio::time::sleep_until(began + Duration::from_millis(planned.at_ms)).await;
-            let injected = nemesis.inject(&planned).await;
-            injected.with_context(|| format!("the fault {} at {} ms", planned.fault, planned.at_ms))
-        });
-    }
-    while let Some(task) = tasks.join_next().await {
-        task.context("a fault panicked")??;
+    let is_alone =
+        |planned: &PlannedFault| faults::by_name(&planned.fault).is_some_and(|f| f.info().is_alone);
+    let mut planned_ms = 0;
+    // A group begins when the one before has ended, which may be later than planned.
+    for group in plan.schedule.chunk_by(|a, b| !is_alone(a) && !is_alone(b)) {
+        let mut tasks = JoinSet::new();
+        for planned in group {
+            let (nemesis, planned) = (Arc::clone(&nemesis), planned.clone());
+            tasks.spawn(async move {
+                tokio::time::sleep(Duration::from_millis(planned.at_ms.saturating_sub(planned_ms))).await;
+                let injected = nemesis.inject(&planned).await;
+                injected.with_context(|| format!("the fault {} at {} ms", planned.fault, planned.at_ms))
+            });
+        }
+        while let Some(task) = tasks.join_next().await {
+            task.context("a fault panicked")??;
+        }
+        planned_ms =
+            group.last().map_or(0, |last| last.at_ms + if is_alone(last) { last.span_ms } else { 0 });
     }
     let mut injected = std::mem::take(&mut *nemesis.injected());
     injected.windows.sort_by_key(|window| window.begin_us);
@@ -83,7 +90,7 @@ impl Nemesis {
         recorder.note(&format!("{} on {nodes:?} as {:?}", planned.fault, planned.role))?;
         let mut affected = fault.inject(cluster, &target).await?;
         let Impact { nodes: impaired, severed } = fault.impact(&target, &cluster.numbers());
-        tokio::time::sleep(span).await;
+        fault.last(cluster, &target).await?;
         affected.extend(fault.affected(cluster, &target).await);
         affected.sort_unstable();
         affected.dedup();
@@ -91,6 +98,12 @@ impl Nemesis {
         fault.heal(cluster, &target).await?;
         recorder.note(&format!("healed: {} on {nodes:?}", planned.fault))?;
         fault.recover(cluster, &target).await?;
+        if fault.info().is_alone {
+            // Nodes that were taken out of work must return by themselves.
+            for node in cluster.numbers() {
+                cluster.await_ready(node).await?;
+            }
+        }
         let end_us = recorder.now_us();
         self.current().retain(|(of, node), _| *of != layer || !nodes.contains(node));
         self.injected().windows.push(Window {
@@ -119,6 +132,7 @@ impl Nemesis {
         };
         let mut free: Vec<u64> =
             all.iter().copied().filter(|node| !current.contains_key(&(layer, *node))).collect();
+        free.retain(|node| !fault.info().destroys_store || self.context.ids.rebuilds(*node) < REBUILDS_MAX);
         let from = usize::try_from(planned.choice % all.len() as u64).expect("a small number");
         let nodes: Vec<u64> = match planned.role {
             Role::Leader => free.into_iter().filter(|node| Some(*node) == leader).collect(),

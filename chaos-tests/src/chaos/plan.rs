@@ -17,6 +17,8 @@ use crate::Engine;
 const WARM_UP_MS: u64 = 2_000;
 /// The longest fault lasts this fraction of the run.
 const LONGEST_PART: u64 = 4;
+/// The most faults that destroy stores, because repeated rebuilds back off.
+const STORE_LOSSES_MAX: usize = 5;
 /// Streams of random numbers: one for faults, then one per worker.
 const FAULT_STREAM: u64 = 0;
 const WORKER_STREAM: u64 = 1;
@@ -69,6 +71,7 @@ pub enum Task {
     Calls,
     Revocations,
     Outliving { node: u64 },
+    Steady { node: u64 },
 }
 
 /// The next operation of a worker.
@@ -119,6 +122,7 @@ impl Plan {
             Task::Calls => after_probes + 3,
             Task::Revocations => after_probes + 4,
             Task::Outliving { node } => after_probes + 4 + node,
+            Task::Steady { node } => after_probes + 4 + self.nodes + node,
         }
     }
 
@@ -159,9 +163,12 @@ impl Plan {
         rng.shuffle(&mut turns);
         let end_ms = self.seconds * 1_000;
         let mut at_ms = WARM_UP_MS;
-        while at_ms < end_ms && !self.faults.is_empty() {
+        // Faults that are alone make the run longer if otherwise some fault would not get its turn.
+        let mut alone_ms = 0;
+        while at_ms < end_ms + if turns.is_empty() { 0 } else { alone_ms } && !self.faults.is_empty() {
             let name = turns.pop().unwrap_or_else(|| rng.pick(&self.faults).clone());
             let (least, most) = faults::by_name(&name).map_or((500, 2_000), |fault| fault.info().span_ms);
+            let is_alone = faults::by_name(&name).is_some_and(|fault| fault.info().is_alone);
             let role = rng.weighted(&[
                 (40, Role::Leader),
                 (30, Role::Follower),
@@ -175,8 +182,19 @@ impl Plan {
             let span_ms = rng.between(least, most);
             schedule.push(PlannedFault { fault: name, at_ms, span_ms, role, choice: rng.below(1 << 32) });
             // Often before the previous fault is healed, so that faults overlap.
-            at_ms += rng.between(1_500, 5_000);
+            let pause_ms = rng.between(1_500, 5_000);
+            at_ms += pause_ms;
+            if is_alone {
+                at_ms += span_ms;
+                alone_ms += span_ms + pause_ms;
+            }
         }
+        let mut losses = 0;
+        schedule.retain(|planned| {
+            let destroys = faults::by_name(&planned.fault).is_some_and(|fault| fault.info().destroys_store);
+            losses += usize::from(destroys);
+            !destroys || losses <= STORE_LOSSES_MAX
+        });
         schedule
     }
 }
@@ -396,6 +414,16 @@ mod tests {
             a.command(),
             "cargo run -p muster-chaos -- --seed 42 --seconds 60 --nodes 3 --faults kill,pause --engine process"
         );
+    }
+
+    #[test]
+    fn lasting_faults_follow_each_other_and_all_get_their_turn() {
+        let faults = ["link-matrix", "disk-frozen", "large-packets"].map(str::to_owned);
+        for seed in 0..50 {
+            let schedule = Plan::new(seed, 10, 3, Engine::Process, &faults).schedule;
+            assert_eq!(schedule.len(), faults.len());
+            assert!(schedule.windows(2).all(|pair| pair[0].at_ms + pair[0].span_ms < pair[1].at_ms));
+        }
     }
 
     #[test]

@@ -24,7 +24,7 @@ const LEADERS_MAX: usize = 40;
 const LAYERS: [(Layer, &str); 7] = [
     (Layer::Process, "processes that are killed or paused"),
     (Layer::Network, "networks that partition, lose or delay packets"),
-    (Layer::Disk, "disks that are full, slow or failing, and power cuts"),
+    (Layer::Disk, "disks that are full, slow, failing or lost, and power cuts"),
     (Layer::Clock, "clocks that jump or drift"),
     (Layer::Engine, "failing engines and instances"),
     (Layer::Load, "clients that overload nodes, are slow or disconnect"),
@@ -251,7 +251,7 @@ fn untested(run: &Evidence) -> Vec<String> {
             untested.push(format!("{what}: without {}", left.join(", ")));
         }
     }
-    untested.push("upgrades to a new version, and hardware that corrupts stored data".into());
+    untested.push("upgrades to a new version, and hardware that flips single bits".into());
     untested
 }
 

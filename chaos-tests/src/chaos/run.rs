@@ -115,6 +115,7 @@ async fn on(
         cluster: Arc::clone(cluster),
         recorder,
         keys: Arc::default(),
+        ids: Arc::default(),
         jobs: Arc::new(Jobs::new(jobs)),
         bounds: bounds.clone(),
         engine: plan.engine,
@@ -133,15 +134,20 @@ async fn on(
         Ok(affected) => (affected, end(&context, &plan, &executions).await?),
         Err(error) => (InjectedFaults::default(), cut_short(&context, &plan, Vec::new(), error)?),
     };
+    let mut entries = context.recorder.take();
+    for (_, outcome) in entries.iter_mut().filter_map(|entry| entry.end.as_mut()) {
+        outcome.host = outcome.host.map(|id| context.ids.number(id));
+    }
     Ok(Evidence {
         plan,
         bounds,
         version,
         machine,
-        entries: context.recorder.take(),
+        entries,
         windows: affected.windows,
         missed: affected.missed,
         samples: seen.samples,
+        statuses: seen.statuses,
         population: seen.population,
         stalls: seen.stalls,
         instance_counts: seen.instance_counts,

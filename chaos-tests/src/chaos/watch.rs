@@ -53,6 +53,7 @@ pub(super) async fn node(
 pub(super) async fn sample(context: &RunContext, node: u64) -> Option<Sample> {
     let start = context.cluster.starts(node);
     let view: muster_api::Cluster = local(context, node, "/v1/cluster", SAMPLE_LIMIT).await?;
+    let leader = context.cluster.leader_in(&view);
     let digest = view.digest.map(|applied| {
         let short = applied.digest.chars().take(DIGEST_CHARS).collect();
         (applied.index, short)
@@ -61,7 +62,7 @@ pub(super) async fn sample(context: &RunContext, node: u64) -> Option<Sample> {
     (context.cluster.starts(node) == start).then_some(Sample {
         at_us,
         node,
-        leader: view.leader,
+        leader,
         term: view.term,
         start,
         digest,

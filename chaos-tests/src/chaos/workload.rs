@@ -11,14 +11,16 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::catalog::{ACCOUNTS, OUTLIVING, REDEPLOYED};
+use super::catalog::{ACCOUNTS, INTERVAL, OUTLIVING, REDEPLOYED};
 use super::evidence::{Bounds, Population, Sample};
 use super::execute::{Keys, execute};
 use super::history::Recorder;
 use super::instance_counts::{self, InstanceCounts};
 use super::jobs::{self, Jobs};
+use super::members::Ids;
 use super::op::{Mode, Op, Outcome, Verdict};
 use super::plan::{Plan, Task};
+use super::status::{self, StatusSample};
 use super::{background, revocations, watch};
 use crate::{Cluster, Engine};
 
@@ -31,6 +33,7 @@ const READ_BACK_LIMIT: Duration = Duration::from_millis(250);
 const REDEPLOY_EVERY: Duration = Duration::from_millis(1_500);
 /// Several times within a permission lease.
 const OUTLIVE_EVERY: Duration = Duration::from_millis(400);
+const INVOKE_EVERY: Duration = Duration::from_secs(1);
 /// After this many writes, a probe uses a new register.
 const PROBE_EPOCH: u64 = 60;
 const STALL_EVERY: Duration = Duration::from_millis(100);
@@ -45,6 +48,7 @@ pub struct RunContext {
     pub recorder: Arc<Recorder>,
     pub keys: Arc<Keys>,
     pub jobs: Arc<Jobs>,
+    pub ids: Arc<Ids>,
     pub bounds: Bounds,
     pub engine: Engine,
 }
@@ -75,6 +79,7 @@ pub struct Workload {
 #[derive(Debug, Default)]
 pub struct RunObservations {
     pub samples: Vec<Sample>,
+    pub statuses: Vec<StatusSample>,
     pub population: Vec<Population>,
     pub stalls: Vec<(u64, u64)>,
     pub instance_counts: InstanceCounts,
@@ -98,6 +103,8 @@ impl Workload {
         for node in 1..=plan.nodes {
             tasks.spawn(probe(context.clone(), plan.clone(), node, stop.clone()));
             tasks.spawn(outlive(context.clone(), plan.clone(), node, stop.clone()));
+            tasks.spawn(invoke_steadily(context.clone(), plan.clone(), node, stop.clone()));
+            tasks.spawn(status::watch(context.clone(), node, Arc::clone(&seen), stop.clone()));
             tasks.spawn(watch::node(context.clone(), node, Arc::clone(&seen), stop.clone()));
         }
         tasks.spawn(watch::population(context.clone(), Arc::clone(&seen), stop.clone()));
@@ -144,6 +151,22 @@ async fn outlive(context: RunContext, plan: Plan, node: u64, stop: CancellationT
         rest(&stop, OUTLIVE_EVERY).await;
     }
     Ok(())
+}
+
+/// Invokes an ordinary function through one node. It does not wait for responses, so one that hangs hides no recovery.
+async fn invoke_steadily(context: RunContext, plan: Plan, node: u64, stop: CancellationToken) -> Result<()> {
+    let (function, caller) = (INTERVAL.to_owned(), ACCOUNTS[0].to_owned());
+    let op = Op::Invoke { function, caller, work_ms: 0, mode: Mode::Answer };
+    let (worker, mut sent) = (plan.worker(Task::Steady { node }), JoinSet::new());
+    while !stop.is_cancelled() {
+        let (context, op) = (context.clone(), op.clone());
+        sent.spawn(async move { context.act(worker, node, &op, None).await.map(drop) });
+        rest(&stop, INVOKE_EVERY).await;
+        while let Some(ended) = sent.try_join_next() {
+            ended.context("an invocation panicked")??;
+        }
+    }
+    sent.join_all().await.into_iter().collect()
 }
 
 /// Deploys new versions of functions under load. Instances of the old version must finish their requests.

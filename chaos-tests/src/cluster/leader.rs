@@ -13,12 +13,18 @@ use super::Cluster;
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 
 impl Cluster {
-    /// The leader: a node that is ready and leads, while no running node knows a later term.
+    /// The number of the leader: a node that is ready and leads, while no running node knows a later term.
     ///
     /// # Errors
     /// If there is no leader at the deadline.
     pub async fn leader(&self) -> Result<u64> {
         until("there is a leader", || self.present_leader()).await
+    }
+
+    /// The number of the leader that a view names.
+    pub fn leader_in(&self, view: &muster_api::Cluster) -> Option<u64> {
+        let member = view.nodes.iter().find(|member| Some(member.id) == view.leader);
+        member.map(|member| self.number_of(member.id, &member.address)).or(view.leader)
     }
 
     async fn present_leader(&self) -> Result<u64> {
@@ -28,11 +34,12 @@ impl Cluster {
             let request = self.request(n, Method::GET, path, Some(&self.root_key)).timeout(ASK_LIMIT);
             async move {
                 let answer = request.send().await?.error_for_status()?;
-                answer.json::<muster_api::Cluster>().await.map(|view| (view.term, n, view.leader))
+                answer.json::<muster_api::Cluster>().await.map(|view| (n, view))
             }
         });
         let asked: JoinSet<Result<_, reqwest::Error>> = asked.collect();
-        let views: Vec<(u64, u64, Option<u64>)> = asked.join_all().await.into_iter().flatten().collect();
+        let by_number = |(n, view): (u64, muster_api::Cluster)| (view.term, n, self.leader_in(&view));
+        let views: Vec<_> = asked.join_all().await.into_iter().flatten().map(by_number).collect();
         let term = views.iter().map(|(term, ..)| *term).max().context("no node answers")?;
         let newest = views.iter().find(|(t, n, leader)| *t == term && *leader == Some(*n));
         let (_, leader, _) = newest.with_context(|| format!("(term, node, leader): {views:?}"))?;

@@ -7,17 +7,30 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use http::Method;
+use muster_faultdisk::Command;
 use muster_testing::wait::{DEADLINE, PermanentError, until, until_within};
 use nix::sys::signal::Signal;
 
 use super::Cluster;
 use super::settings::data_dir;
 
+/// A registration of a node's host.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Registration {
+    id: u64,
+    /// How often it had registered under this id.
+    incarnation: u64,
+    /// How often its process had been started.
+    start: u64,
+}
+
 impl Cluster {
-    /// SIGKILL; returns when the process is gone.
+    /// SIGKILL; returns when the process is gone. A frozen disk thaws, because the process could not end otherwise.
     pub fn kill(&self, n: u64) -> Result<()> {
         self.paused().remove(&n);
-        self.node(n).kill()
+        let thawed = self.disks.get(&n).map(|disk| disk.tell(&Command::Thaw)).transpose();
+        self.node(n).kill()?;
+        thawed.map(drop).context("cannot thaw the disk")
     }
 
     /// Sends SIGKILL to all nodes, then waits until all have ended.
@@ -94,7 +107,7 @@ impl Cluster {
     /// If the folder cannot be moved.
     pub fn put_data_back(&self, n: u64) -> Result<()> {
         let (data, aside) = self.data_dirs(n);
-        fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
+        self.wipe(n)?;
         fs::rename(&aside, &data).with_context(|| format!("cannot move {}", aside.display()))?;
         // The move must survive a power cut of the disk.
         let folder = data.parent().context("the data is in no folder")?;
@@ -105,6 +118,13 @@ impl Cluster {
     /// Only debug builds of the programs can do this.
     pub fn claim_versions(&self, n: u64, versions: Option<&str>) {
         self.node(n).claim(versions);
+    }
+
+    /// Sets `raft.rebuild` of a node, from its next start on.
+    pub fn allow_rebuild(&self, n: u64, may: bool) -> Result<()> {
+        let mut config: toml::Table = fs::read_to_string(self.config_file(n))?.parse()?;
+        muster_local::config::merge(&mut config, &format!("raft.rebuild = {may}").parse()?);
+        self.node(n).write_config(&config.to_string())
     }
 
     /// Starts a node's process and returns at once.
@@ -152,18 +172,22 @@ impl Cluster {
     /// # Errors
     /// With the end of its log.
     pub async fn await_ready(&self, n: u64) -> Result<()> {
-        let (known, seen) = self.incarnations().get(&n).copied().unwrap_or_default();
+        let known = self.incarnations().get(&n).copied().unwrap_or_default();
         let look = || async {
             let start = self.node(n).starts();
             // The same process may be waited for more than once.
-            let least = if start == seen { known } else { known + 1 };
+            let least = (known.id, known.incarnation + u64::from(start != known.start));
             self.revive_if_its_port_was_taken(n)?;
             let answer = self.request(n, Method::GET, "/readyz", None).send().await?;
             ensure!(answer.status() == 200, "/readyz answers {}", answer.status());
             let hosts: Vec<muster_api::Node> = self.get(n, "/v1/nodes?consistency=local").await?;
-            let host = hosts.into_iter().find(|host| host.id == n).context("its host is unknown")?;
-            ensure!(host.incarnation >= least && host.condition == "ready", "its host is {host:?}");
-            Ok((host.incarnation, start))
+            let own = hosts.into_iter().filter(|host| self.number_of(host.id, &host.address) == n);
+            let host = own.max_by_key(|host| host.id).context("its host is unknown")?;
+            ensure!(
+                (host.id, host.incarnation) >= least && host.condition == "ready",
+                "its host is {host:?}"
+            );
+            Ok(Registration { id: host.id, incarnation: host.incarnation, start })
         };
         let waited = until(&format!("node {n} is ready"), look).await;
         let incarnation = waited.with_context(|| format!("the end of its log:\n{}", self.log_tail(n)))?;
@@ -184,6 +208,11 @@ impl Cluster {
             true => bail!(ended),
             false => Err(PermanentError(ended).into()),
         }
+    }
+
+    /// A node's data directory.
+    pub fn data_dir(&self, n: u64) -> PathBuf {
+        self.data_dirs(n).0
     }
 
     /// The file in which sled keeps the store of a node.

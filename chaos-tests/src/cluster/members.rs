@@ -124,7 +124,7 @@ impl Cluster {
         Ok(cluster.nodes)
     }
 
-    /// Waits until every running node knows exactly these voters.
+    /// Waits until every running node knows exactly the voters with these ids.
     ///
     /// # Errors
     /// With what they know instead.

@@ -2,6 +2,7 @@
 //!
 //! [`Settings`] describe it, [`start`] starts it and [`teardown`] removes it. [`node`] is one process; [`lifecycle`]
 //! kills, pauses and restarts nodes; [`members`] adds and removes them, and [`guests`] are nodes that join for a while.
+//! [`stores`] destroys their data, and [`ids`] follows those that rebuild themselves.
 //!
 //! [`shared`] is one cluster for many tests, which the [`keeper`] runs. They get only its [`access`].
 //!
@@ -18,6 +19,7 @@ mod clients;
 mod clock;
 mod docker_proxy;
 mod guests;
+mod ids;
 mod instances;
 mod invoke;
 pub mod keeper;
@@ -31,6 +33,7 @@ mod proxy;
 mod settings;
 mod shared;
 mod start;
+mod stores;
 mod teardown;
 mod turn;
 mod views;
@@ -57,6 +60,7 @@ use node::Node;
 pub use proxy::{Link, Proxy};
 pub use settings::{Engine, Settings};
 pub use shared::SharedCluster;
+pub use stores::{Damage, DataCopy};
 pub use turn::{CLUSTERS_MAX, ClusterPermit};
 
 /// Real nodes in a folder of their own. Nodes are numbered from 1. Dropping it takes everything down.
@@ -73,8 +77,8 @@ pub struct Cluster {
     /// Nodes that a fault may make end.
     may_end: Mutex<BTreeSet<u64>>,
     network: Option<Network>,
-    /// By node: how many times it had registered, and been started, when it was last seen ready.
-    incarnations: Mutex<BTreeMap<u64, (u64, u64)>>,
+    /// By node: when it was last seen ready.
+    incarnations: Mutex<BTreeMap<u64, lifecycle::Registration>>,
     engine: Engine,
     id: String,
     // Dropped in this order: mounts first, the guard before the folder that it watches, the permit last.
@@ -176,7 +180,7 @@ impl Cluster {
         self.paused.lock()
     }
 
-    fn incarnations(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, u64)>> {
+    fn incarnations(&self) -> MutexGuard<'_, BTreeMap<u64, lifecycle::Registration>> {
         self.incarnations.lock()
     }
 }

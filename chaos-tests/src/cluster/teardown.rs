@@ -36,8 +36,8 @@ impl Cluster {
 
     fn take_down(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        for node in self.nodes.values() {
-            if let Err(error) = node.kill() {
+        for n in self.numbers() {
+            if let Err(error) = self.kill(n) {
                 problems.push(format!("{error:#}"));
             }
         }

@@ -199,6 +199,26 @@ pub const MUTANTS: &[Mutant] = &[
         proof: Proof::Chaos { faults: "partition", seconds: 25, seeds: &[1, 2, 3, 4] },
         catchers: &["readiness"],
     },
+    // Faults that last. The seeds make them hit the leader, or all nodes.
+    Mutant {
+        name: "leader-never-gives-way",
+        wrong: "a leader that cannot commit stays the leader",
+        proof: Proof::Chaos { faults: "large-packets", seconds: 12, seeds: &[2, 7, 14] },
+        catchers: &["availability"],
+    },
+    Mutant {
+        name: "status-always-healthy",
+        wrong: "the status is healthy whatever the problems",
+        proof: Proof::Chaos { faults: "disk-frozen", seconds: 12, seeds: &[4, 10, 15] },
+        catchers: &["status"],
+    },
+    // A chaos run never rolls a store back while other nodes are down. This test does, and checks `agreement`.
+    Mutant {
+        name: "wrong-data-serves",
+        wrong: "an old copy of a store votes, and replicas that differ keep serving",
+        proof: Proof::Cluster { filter: "replicas_that_serve_agree_after_a_rollback" },
+        catchers: &[],
+    },
     // Permissions.
     Mutant {
         name: "admins-kept",

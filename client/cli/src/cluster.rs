@@ -1,5 +1,6 @@
 //! `muster cluster`: show and change the cluster's members.
 
+mod rotate;
 pub(super) mod status;
 
 use std::path::PathBuf;
@@ -39,9 +40,13 @@ impl Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show the quorum, the leader and the members; the exit code is 1 without a quorum
+    /// Show the problems, the leader and the members; the exit code is 1 if the cluster is unhealthy
     #[command(alias = "show")]
-    Status,
+    Status {
+        /// Also exit with 1 for a problem that the cluster works around, such as one node that is down
+        #[arg(long)]
+        strict: bool,
+    },
     /// Write a backup of the cluster's whole state, its packages and the bodies of async invocations, or verify a backup file
     ///
     /// The cluster keeps serving meanwhile. `muster-node restore` creates a new cluster from a backup. A backup
@@ -62,6 +67,15 @@ enum Command {
     },
     /// Start the schedules, async invocations and callbacks that `muster-node restore --paused` holds
     Resume,
+    /// Replace the peer secret or the key for secrets while the cluster serves
+    ///
+    /// Save a node's `secrets.key_file` afterwards, because later backups need the new key. If this command is interrupted,
+    /// the cluster completes the rotation by itself.
+    Rotate {
+        /// What to replace. A new peer secret comes with a new key for secrets
+        #[arg(value_name = "WHAT")]
+        what: rotate::Key,
+    },
     /// Transfer the leadership to another node, for example before you stop the leader
     Transfer {
         /// The new leader [default: any voter that has caught up]
@@ -97,7 +111,7 @@ struct JoinTokenArguments {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
     match arguments.command {
-        Command::Status => status::run(context).await,
+        Command::Status { strict } => status::run(context, strict).await,
         Command::Backup(arguments) => backup::run(context, arguments).await,
         Command::Token(joining) => {
             let created = token(context, &joining, None).await?;
@@ -118,6 +132,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             note("the cluster runs schedules, async invocations and callbacks");
             Ok(())
         }
+        Command::Rotate { what } => rotate::run(context, what).await,
         Command::Transfer { to } => {
             let leader = client.transfer_leadership(to).await.changing("transfer the leadership")?;
             note(&format!("node {leader} is the leader"));

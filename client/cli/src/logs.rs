@@ -111,6 +111,7 @@ impl Lines {
     async fn next(&mut self) -> Result<Option<LogLine>, Error> {
         loop {
             let (read, may_continue) = (self.reader.next().await, self.reader.may_continue());
+            let has_waited = matches!(read, Err(Error::Timeout { .. }));
             let is_broken = match read {
                 Ok(None) if self.follow && may_continue => false,
                 Ok(line) => {
@@ -126,7 +127,9 @@ impl Lines {
                     true
                 }
             };
-            tokio::time::sleep(PAUSE).await;
+            if !has_waited {
+                tokio::time::sleep(PAUSE).await;
+            }
             match self.resume().await {
                 // So the node did end the stream: the function is deleted, or the permission is gone.
                 Err(error) if !is_broken && matches!(error.status(), Some(401 | 403 | 404)) => {

@@ -66,7 +66,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             let status = async {
                 let cluster = ask(client, context).await.ok();
                 cluster.iter().flat_map(warnings).for_each(|warning| note(&warning));
-                Ok(cluster)
+                Ok(cluster.map(|status| status.cluster))
             };
             let (mut nodes, cluster) =
                 tokio::try_join!(paging.read(client, List::nodes()), status).doing("list nodes")?;

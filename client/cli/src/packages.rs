@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, IsTerminal, Read, Seek, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
-use futures_util::stream;
+use futures_util::{Stream, stream};
 use muster_client::api::Package;
 use muster_client::{Client, List};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
+use tokio::sync::Mutex;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -94,6 +96,22 @@ pub(super) async fn upload(client: &Client, path: &Path) -> Result<String, Failu
     PackageFile::open(path)?.upload(client).await
 }
 
+/// The file from its beginning. Each stream keeps its own position, because that of a failed attempt may still be read.
+fn content(file: Arc<Mutex<File>>, bytes: u64) -> impl Stream<Item = io::Result<Bytes>> {
+    let progress = Progress { total: bytes, sent: 0, percent: None, shown: io::stderr().is_terminal() };
+    stream::try_unfold((file, progress), |(shared, mut progress)| async move {
+        let mut piece = vec![0; PIECE_BYTES];
+        // Blocking, but the file is in the page cache since its digest was computed.
+        let mut file = shared.lock().await;
+        file.seek(io::SeekFrom::Start(progress.sent))?;
+        let count = file.read(&mut piece)?;
+        drop(file);
+        piece.truncate(count);
+        progress.add(count);
+        Ok((count > 0).then(|| (Bytes::from(piece), (shared, progress))))
+    })
+}
+
 /// A package in a file on this machine.
 pub(super) struct PackageFile {
     file: File,
@@ -149,17 +167,8 @@ impl PackageFile {
             note(&format!("the cluster already has {shown}"));
             return Ok(digest);
         }
-        self.file.rewind().map_err(|error| unreadable(shown, &error))?;
-        let progress = Progress { total: bytes, sent: 0, percent: None, shown: io::stderr().is_terminal() };
-        // Blocking, but the file is in the page cache since its digest was computed.
-        let content = stream::try_unfold((self.file, progress), |(mut file, mut progress)| async move {
-            let mut piece = vec![0; PIECE_BYTES];
-            let count = file.read(&mut piece)?;
-            piece.truncate(count);
-            progress.add(count);
-            Ok((count > 0).then(|| (Bytes::from(piece), (file, progress))))
-        });
-        let stored = client.put_package(&digest, bytes, content).await;
+        let file = Arc::new(Mutex::new(self.file));
+        let stored = client.put_package_with(&digest, bytes, move || content(Arc::clone(&file), bytes)).await;
         stored.changing(format_args!("store the package {shown}"))?;
         note(&format!("stored {shown}, {bytes} bytes, as {digest}"));
         Ok(digest)

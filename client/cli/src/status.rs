@@ -56,7 +56,8 @@ struct Functions {
 }
 
 pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> {
-    let cluster = fetch(context).await?;
+    let health = fetch(context).await?;
+    let cluster = &health.cluster;
     let client = match cluster.has_quorum() {
         true => context.client.clone(),
         false => context.client.clone().with_consistency(Consistency::Local),
@@ -67,12 +68,12 @@ pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> 
         client.recent_totals(Duration::from_millis(RECENT_MS)),
         client.invocations(None, Some(CallState::Dead), None),
     );
-    let mut problems = warnings(&cluster);
+    let mut problems = warnings(&health);
     let hosts = part("the nodes", hosts, &mut problems);
     let functions = part("the functions", functions, &mut problems);
     let recent = part("the recent requests", recent, &mut problems);
     let dead = part("the dead letters", dead, &mut problems);
-    problems.extend(of_nodes(&cluster, hosts.as_deref().unwrap_or_default()));
+    problems.extend(of_nodes(cluster, hosts.as_deref().unwrap_or_default()));
     problems.extend(functions.iter().flatten().filter_map(of_function));
     problems.extend(recent.iter().flat_map(of_requests));
     problems.extend(dead.as_deref().and_then(of_dead_letters));
@@ -97,8 +98,8 @@ pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> 
         }),
         requests: recent.map(|recent| recent.totals),
     };
-    let shown = context.output.show(&status, || status.text(&cluster));
-    must_have_quorum(&cluster).and(shown)
+    let shown = context.output.show(&status, || status.text(cluster));
+    must_have_quorum(cluster).and(shown)
 }
 
 /// A part that the account may not see, or that an earlier release lacks, is left out. Another failure is a problem.

@@ -1,4 +1,4 @@
-//! A fake node: it gives the responses that a test defines, and records the requests.
+//! A fake node: it gives the responses that a test defines, and records the requests, except for the client's probes.
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 #![allow(dead_code, clippy::allow_attributes, reason = "no test file uses all of it")]
 
@@ -10,12 +10,14 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{HeaderMap, Request, Response};
 use muster_tls::{PublicTls, TlsStream};
 use serde_json::{Value, json};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 
 /// The largest request body in bytes.
 const BODY_MAX: usize = 64 * 1024 * 1024;
+
+const PROBE_AGENT: &str = "muster-probe/";
 
 /// A recorded request.
 #[derive(Clone, Debug)]
@@ -119,6 +121,11 @@ impl FakeNode {
                 let mut head = [0; 4096];
                 let count = stream.read(&mut head).await.unwrap();
                 let head = String::from_utf8_lossy(&head[..count]).into_owned();
+                if head.contains(PROBE_AGENT) {
+                    let _client_gone =
+                        stream.write_all(b"HTTP/1.1 204 OK\r\nconnection: close\r\n\r\n").await;
+                    continue;
+                }
                 let mut words = head.split(' ').map(str::to_owned);
                 let (method, target) = (words.next().unwrap(), words.next().unwrap());
                 seen.lock().unwrap().push(RecordedRequest {
@@ -235,6 +242,9 @@ async fn answer(
         headers: parts.headers,
         body,
     };
+    if one.header("user-agent").is_some_and(|agent| agent.starts_with(PROBE_AGENT)) {
+        return Response::default();
+    }
     let before = {
         let mut seen = seen.lock().unwrap();
         seen.push(one.clone());

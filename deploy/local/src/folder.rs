@@ -203,9 +203,16 @@ impl Folder {
         let is_partial_key = name
             .rsplit_once('.')
             .is_some_and(|(stem, pid)| stem == SECRETS_KEY_FILE && pid.parse::<u32>().is_ok());
+        let peer_key = name
+            .trim_end_matches(".partial")
+            .strip_prefix("peer-")
+            .and_then(|rest| rest.strip_suffix(".key"));
         is_partial_key
-            || of_node
-                .is_some_and(|end| ["", ".toml", ".log", ".pid"].contains(&end.trim_end_matches(".new")))
+            || peer_key.is_some_and(|hash| hash.len() == 8 && u32::from_str_radix(hash, 16).is_ok())
+            || of_node.is_some_and(|end| {
+                ["", ".toml", ".log", ".pid", ".member", ".member.partial"]
+                    .contains(&end.trim_end_matches(".new"))
+            })
             || [CLUSTER_ID_FILE, ENV_FILE, OVERRIDES_FILE, SECRET_FILE, SECRETS_KEY_FILE, SESSIONS_FILE]
                 .contains(&written)
             || (written != name && written == SETTINGS_FILE)
@@ -281,7 +288,7 @@ mod tests {
         folder.save(&settings()).unwrap();
         let foreign = ["main.py", "node1.js", "node_modules", "secrets.key.old", "server.key"];
         foreign.iter().for_each(|name| folder.write(name, "work").unwrap());
-        ["env", "node1.toml", "root.key", "secrets.key.4711"]
+        ["env", "node1.member", "node1.toml", "root.key", "secrets.key.4711"]
             .iter()
             .for_each(|name| folder.write(name, "mk_1").unwrap());
         fs::create_dir_all(folder.file("node1/db")).unwrap();

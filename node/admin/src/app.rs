@@ -60,9 +60,6 @@ pub struct Handles {
     pub store: muster_storage::Store,
     pub meter: muster_controller::metering::Meter,
     pub peers: muster_net::PeerClient,
-    /// The fingerprint of the cluster's certificate authority, which join tokens contain. None in a simulation, where
-    /// nodes have no certificates.
-    pub authority: Option<muster_tls::Fingerprint>,
     pub dashboard: muster_dashboard::Settings,
     pub logs: Logs,
     pub series: Arc<muster_series::Recorder>,
@@ -79,6 +76,8 @@ pub struct Handles {
     pub is_cluster_created: Arc<AtomicBool>,
     /// Whether this node has started its engines and registered as a host. Not set while it tries.
     pub is_host: Arc<OnceLock<bool>>,
+    /// Cancelled when the node begins to stop. It still serves while its instances are replaced.
+    pub stopping: CancellationToken,
     /// Ends answers that would otherwise never end, such as followed logs.
     pub stop: CancellationToken,
 }

@@ -15,25 +15,27 @@ use muster_core::members::{Command as Members, EnrolledNode, TOKEN_LIFETIME_MAX}
 use muster_core::nodes::Condition;
 use muster_core::units::Millis;
 use muster_core::version::Step;
-use muster_core::{Command, Reply, membership};
+use muster_core::{Command, Reply, membership, mutant};
 use muster_identity::join_token::Token;
 use muster_problem::ApiError;
 use muster_util::random;
 use muster_util::time::time;
 use serde::Deserialize;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::nodes::condition;
+use super::problems;
 
 /// Enough time to copy a token to another machine.
 const TOKEN_LIFETIME: Millis = Millis::from_secs(600);
 /// How often a read of the status checks whether the quorum that it waits for is lost.
 const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(50);
-/// How long the status waits for a change of the members. That takes two commits.
-const MEMBERSHIP_CHANGE_LIMIT: Duration = Duration::from_secs(5);
+/// How long the status waits for the first host of a new cluster, which registers just after `/readyz` succeeds.
+const FIRST_HOST_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
@@ -43,36 +45,23 @@ pub(super) fn routes() -> OpenApiRouter<App> {
         .routes(routes!(transfer_leadership))
 }
 
-/// The cluster's quorum, leader and members.
+/// The cluster's health, quorum, leader and members.
 ///
 /// For every account. Without a quorum the response is what this node knows, and names no leader.
 #[utoipa::path(
     get,
     path = "/v1/cluster",
     params(Read),
-    responses((status = 200, description = "The cluster.", body = api::Cluster))
+    responses((status = 200, description = "The cluster.", body = api::ClusterStatus))
 )]
 async fn get_cluster(
     State(app): State<App>,
     _caller: Caller,
     Params(read): Params<Read>,
-) -> Result<Json<api::Cluster>, ApiError> {
-    // Operators need this answer most when the cluster has no quorum, so it does not wait for one then.
-    let quorum_lost = async {
-        while app.consensus.has_quorum() {
-            tokio::time::sleep(QUORUM_CHECK_EVERY).await;
-        }
-    };
-    let from_leader = async {
-        let _may_be_stale = read.consistency.wait_for_state(&app).await;
-        app.controller.applied_by_node().await
-    };
-    let applied_by_node = tokio::select! {
-        biased;
-        () = quorum_lost => BTreeMap::new(),
-        applied = from_leader => applied,
-    };
-    let status = settled_status(&app.consensus).await;
+) -> Result<Json<api::ClusterStatus>, ApiError> {
+    let deadline = Instant::now() + app.controller.health().stalled_after();
+    let (applied_by_node, mut found) = ask_leader(&app, read, deadline).await;
+    let status = settled_status(&app.consensus, deadline).await;
     let published = app.consensus.state();
     let silent = app.silent.borrow().clone();
     let state = &published.state;
@@ -141,21 +130,59 @@ async fn get_cluster(
     if !app.consensus.has_quorum() {
         cluster.set_no_quorum();
     }
-    Ok(Json(cluster))
+    found.extend(problems::known(&app));
+    let mut response = api::ClusterStatus::new(cluster, problems::distinct(found));
+    if mutant!("status-always-healthy") {
+        response.healthy = Some(true);
+    }
+    response.zones = crate::redundancy::nodes_by_zone(state);
+    response.zone_loss_tolerated = crate::redundancy::is_zone_loss_tolerated(&app);
+    Ok(Json(response))
+}
+
+/// How far each node has applied the log, and the problems that nodes have reported. Operators need the status most when the
+/// cluster has no quorum, so this does not wait for one.
+async fn ask_leader(
+    app: &App,
+    read: Read,
+    deadline: Instant,
+) -> (BTreeMap<NodeId, u64>, Vec<api::ClusterProblem>) {
+    let asking = async {
+        let lacks_host =
+            || app.is_host.get().is_none() && !app.consensus.with_state(|state| state.nodes.any_takes_work());
+        let _elapsed = timeout(FIRST_HOST_LIMIT, wait_while(lacks_host)).await;
+        if !matches!(timeout_at(deadline, read.consistency.wait_for_state(app)).await, Ok(Ok(()))) {
+            return (BTreeMap::new(), vec![problems::not_ready(app, "it cannot read the latest state")]);
+        }
+        tokio::join!(app.controller.applied_by_node(), app.controller.health().reported_problems())
+    };
+    tokio::select! {
+        biased;
+        () = wait_while(|| app.consensus.has_quorum()) => Default::default(),
+        known = asking => known,
+    }
+}
+
+async fn wait_while(holds: impl Fn() -> bool) {
+    while holds() {
+        sleep(QUORUM_CHECK_EVERY).await;
+    }
 }
 
 /// The members, once a change of them that is in progress is committed. Until then a quorum needs the previous voters, so
 /// an operator who saw three voters and stopped the leader could lose it.
-async fn settled_status(consensus: &muster_consensus::Consensus) -> muster_consensus::Status {
-    let deadline = tokio::time::Instant::now() + MEMBERSHIP_CHANGE_LIMIT;
+async fn settled_status(
+    consensus: &muster_consensus::Consensus,
+    deadline: Instant,
+) -> muster_consensus::Status {
     loop {
         let (status, raft) = (consensus.status(), consensus.log_metrics());
         let is_joint = raft.membership_config.membership().get_joint_config().len() > 1;
         let is_settled = !is_joint && *raft.membership_config.log_id() <= raft.last_applied;
-        if is_settled || !consensus.has_quorum() || tokio::time::Instant::now() >= deadline {
+        if is_settled || !consensus.has_quorum() || Instant::now() >= deadline {
             return status;
         }
-        tokio::time::sleep(QUORUM_CHECK_EVERY).await;
+        sleep(QUORUM_CHECK_EVERY).await;
     }
 }
 
@@ -194,7 +221,7 @@ async fn create_join_token(
         let detail = format!("`expires_in_ms` must be between 1 and {}", TOKEN_LIFETIME_MAX.0);
         return Err(ApiError::BadRequest(detail));
     }
-    let Some(authority) = app.authority else {
+    let Some(authority) = app.peers.authority() else {
         let detail = "the nodes of this cluster have no certificates, so no node can join it";
         return Err(ApiError::Unavailable(detail.into()));
     };

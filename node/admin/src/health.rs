@@ -35,8 +35,12 @@ async fn readyz(State(app): State<App>) -> Response {
     let has_quorum = app.consensus.has_quorum() || mutant!("readyz-without-quorum");
     let (code, problem) = if !has_quorum {
         (ErrorCode::NoQuorum, "no recent round trip to a quorum\n")
+    } else if app.stopping.is_cancelled() {
+        (ErrorCode::ShuttingDown, "the node is stopping\n")
     } else if !app.is_cluster_created.load(Ordering::Relaxed) {
         (ErrorCode::Unavailable, "the cluster was not created yet: see the node's log\n")
+    } else if super::problems::unready(&app).is_some() {
+        (ErrorCode::Unavailable, "this node is impaired: see `muster cluster status`\n")
     } else {
         return "ok\n".into_response();
     };

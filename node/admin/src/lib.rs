@@ -36,7 +36,10 @@ mod packages;
 mod paging;
 mod plans;
 mod platform;
+mod problems;
+mod redundancy;
 mod resume;
+mod rotation;
 mod schedules;
 mod secrets;
 mod series;
@@ -93,6 +96,7 @@ const ADMIN: &[Resource] = &[
     plans::routes,
     platform::routes,
     resume::routes,
+    rotation::routes,
     schedules::routes,
     secrets::routes,
     series::routes,

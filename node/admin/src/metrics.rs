@@ -19,6 +19,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
+use super::problems;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(metrics))
@@ -52,6 +53,8 @@ impl Collector for NodeMetrics {
         let out = &mut MetricWriter(encoder);
         self.0.calls.attempts.encode(out)?;
         write_status(&self.0, out)?;
+        crate::redundancy::write_metrics(&self.0, out)?;
+        write_problems(&self.0, out)?;
         write_node_metrics(&self.0, out)
     }
 }
@@ -84,6 +87,20 @@ fn write_status(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
         "1 if this node has started its engines and can run instances.",
         is_host.into(),
     )
+}
+
+fn write_problems(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
+    let problems = problems::distinct(problems::known(app));
+    let is_healthy = problems.iter().all(|problem| !problem.failing);
+    out.gauge("muster_healthy", "1 if this node knows of no failing problem.", is_healthy.into())?;
+    let help = "1 for each problem of the cluster that this node knows of.";
+    let mut family = out.0.encode_descriptor("muster_problem", help, None, MetricType::Gauge)?;
+    problems.iter().try_for_each(|problem| {
+        let member = problem.node.map(|id| id.to_string()).unwrap_or_default();
+        let level = if problem.failing { "failing" } else { "warning" };
+        let labels = [("code", problem.code.as_str()), ("member", member.as_str()), ("level", level)];
+        family.encode_family(&labels)?.encode_gauge(&1_i64)
+    })
 }
 
 fn by_peer<V: EncodeGaugeValue>(

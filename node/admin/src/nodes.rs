@@ -185,7 +185,12 @@ fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
 
 /// Why a node is in its condition. For a draining node also why its remaining instances are not moved yet.
 fn condition_reason(state: &ClusterState, id: NodeId, node: &Node) -> String {
-    let reason = node.reason.clone();
+    let reason = match node.impairment {
+        Some(impairment) if node.condition == Condition::Ready || impairment.is_out => {
+            impairment.cause.to_string()
+        }
+        _ => node.reason.clone(),
+    };
     if node.condition != Condition::Draining {
         return reason;
     }

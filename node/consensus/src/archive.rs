@@ -91,6 +91,7 @@ pub fn begin_archive<W: Write>(
     // The seed of the certificate authority would allow a reader to impersonate any node. A restored cluster gets a new one.
     let mut state = ClusterState::clone(state);
     state.authority = None;
+    state.rotation = state.rotation.for_backup();
     let contents = Contents { state, digest: applied.digest };
     contents.encode(|slice| writer.write_all(&slice)).map_err(io::Error::other)?;
     Ok(writer)

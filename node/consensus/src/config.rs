@@ -10,7 +10,7 @@ use serde::Deserialize;
 /// The replicated log. The defaults fail over in about half a second on a LAN. They also work with round trips of 150
 /// ms and disk syncs of 500 ms; with both, a write takes up to 3 s and a failover 4 to 7 s. The node logs a warning for
 /// syncs from 100 ms and round trips from 50 ms. A leader whose sync takes longer than 1 s stops sending, so that
-/// another is elected.
+/// another is elected, unless the other disks are slow too.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
@@ -25,6 +25,9 @@ pub struct Config {
     pub snapshot_after_entries: u64,
     /// How many log entries are kept behind a snapshot, for followers that lag a little.
     pub keep_entries: u64,
+    /// When the log is larger than this and than four snapshots, a snapshot is taken early, and only the newest quarter
+    /// of the log is kept.
+    pub log_max_mb: u64,
     /// How long a write is retried. After that it returns 503, and its outcome is unknown.
     pub propose_timeout_ms: u64,
     /// How long a linearizable read waits for a quorum.
@@ -41,6 +44,9 @@ pub struct Config {
     pub voters_max: usize,
     /// While any node has this set, the cluster version is not raised, so that an upgrade can still be rolled back.
     pub hold_version: bool,
+    /// Whether a node whose data is lost, damaged or outdated sets it aside and joins again under a new id. If false, it
+    /// exits and waits for the operator.
+    pub rebuild: bool,
     /// The cluster versions that this node supports. Not a setting: tests use it to simulate other releases.
     #[serde(skip)]
     pub versions: Range,
@@ -54,12 +60,14 @@ impl Default for Config {
             election_max_ms: 250,
             snapshot_after_entries: 20_000,
             keep_entries: 5_000,
+            log_max_mb: 32,
             propose_timeout_ms: 10_000,
             read_timeout_ms: 5_000,
             quorum_fresh_ms: 2_000,
             permission_lease_ms: 3_000,
             voters_max: 5,
             hold_version: false,
+            rebuild: true,
             versions: SUPPORTED,
         }
     }
@@ -76,6 +84,7 @@ impl Config {
         }
         for (name, value) in [
             ("snapshot_after_entries", self.snapshot_after_entries),
+            ("log_max_mb", self.log_max_mb),
             ("propose_timeout_ms", self.propose_timeout_ms),
             ("read_timeout_ms", self.read_timeout_ms),
             ("quorum_fresh_ms", self.quorum_fresh_ms),

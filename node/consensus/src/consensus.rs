@@ -27,7 +27,9 @@ use crate::election::ElectionTimer;
 use crate::endpoints::HAND_OVER;
 use crate::error::{ProposeError, ReadError, RpcError, StartError};
 use crate::identities::{Identities, Identity};
+use crate::integrity::{Integrity, Verdict};
 use crate::leases::{LeaseTable, margin};
+use crate::links::Links;
 use crate::machine::Machine;
 use crate::membership::address_book::Hints;
 use crate::membership::change::ChangeError;
@@ -40,7 +42,6 @@ use crate::reads::Reads;
 use crate::replica::Replica;
 use crate::replication::NetworkFactory;
 use crate::replication::commit_notices::CommitNotices;
-use crate::replication::leader_durability::STALLED_LIMIT_MIN;
 use crate::replication::lost_entries::LostEntriesDetector;
 use crate::replication::pacing::Pacing;
 use crate::snapshot::receive::SnapshotReceiver;
@@ -63,6 +64,7 @@ pub struct Consensus {
     pub(crate) replica: Replica,
     pub(crate) peers: Peers,
     pub(crate) versions: Versions,
+    pub(crate) verdict: Verdict,
     proposer: Proposer,
     reads: Reads,
     /// Carries `true` once this node was removed from the cluster.
@@ -122,7 +124,11 @@ impl Consensus {
             let (state, applied_index, pending) =
                 (machine.published(), machine.applied_index(), machine.pending());
             let identities = Identities::new(identity, store.identity().cluster, Arc::clone(&state));
-            let peers = Peers::new(transport, identities.clone());
+            let links = Links::new(node, config, durable.clone());
+            let integrity = Integrity::open(identities.clone(), config, store, &machine, durable.clone());
+            let integrity = integrity.await.map_err(StartError::Log)?;
+            let peers =
+                Peers::new(links.measuring(transport), identities.clone()).checked_by(Arc::clone(&integrity));
             let pacing = Pacing::new(config.keep_entries);
             let commit_notices = CommitNotices::default();
             let network = NetworkFactory {
@@ -130,22 +136,30 @@ impl Consensus {
                 commit_notices: commit_notices.clone(),
                 peers: peers.clone(),
                 durable: durable.clone(),
-                stalled_limit: Duration::from_millis(config.election_max_ms).max(STALLED_LIMIT_MIN),
+                links: links.clone(),
                 lost_entries: LostEntriesDetector::default(),
             };
             let election = ElectionTimer::new(Arc::clone(&raft_config));
             let log_reader = log.clone();
             let raft = start_raft(node, raft_config, network, log, machine, &versions).await?;
+            let compaction = crate::compaction::run(
+                raft.clone(),
+                log_reader.clone(),
+                store.snapshots(),
+                config.log_max_mb,
+            );
             identities.verify_cluster(log_reader, store).await?;
             let replica = Replica {
                 raft,
                 identities,
+                integrity,
                 peers: peers.clone(),
                 clock: ClusterClock::new(Arc::clone(&state)),
                 state,
                 applied_index,
                 durable,
                 election,
+                links,
                 leases: LeaseTable::new(Duration::from_millis(config.permission_lease_ms)),
                 pacing,
                 commit_notices,
@@ -155,14 +169,18 @@ impl Consensus {
                 snapshot_receiver: SnapshotReceiver::new(store.snapshots()),
                 arrivals: store.snapshots().arrivals(),
             };
-            tasks.spawn_detached("election timer", replica.clone().run_election_timer());
             let heartbeat = Duration::from_millis(config.heartbeat_ms);
             tasks.spawn_detached("heartbeats", replica.clone().send_heartbeats(heartbeat));
+            tasks.spawn_detached("compaction", compaction);
+            tasks.spawn_detached("link probes", replica.clone().probe_links());
+            tasks.spawn_detached("giving way", replica.clone().give_way_when_unfit());
             tasks.spawn_detached("pacing", replica.clone().pace_learners());
             let propose_timeout = Duration::from_millis(config.propose_timeout_ms);
             let read_timeout = Duration::from_millis(config.read_timeout_ms);
             let proposer = Proposer::spawn(replica.clone(), pending, propose_timeout, &tasks);
             let reads = Reads::spawn(replica.clone(), read_timeout, &tasks);
+            let verdict = replica.guard_data(reads.clone(), &tasks).await;
+            tasks.spawn_detached("election timer", replica.clone().run_election_timer());
             let removed = removal_check::spawn(replica.clone(), reads.clone(), &tasks);
             let quorum_fresh = Duration::from_millis(config.quorum_fresh_ms);
             let check_ins =
@@ -174,6 +192,7 @@ impl Consensus {
                 replica,
                 peers,
                 versions,
+                verdict,
                 proposer,
                 reads,
                 removed,
@@ -201,19 +220,20 @@ impl Consensus {
     /// Resolves with the reason when this node can no longer take part: its log failed, its data must not be used, its
     /// release does not support the cluster version, one of its tasks panicked, or it was shut down.
     pub async fn stopped(&self) -> String {
-        let mut stop_reason = self.replica.identities.stop_reason();
         let mut unsupported = self.versions.ended();
         tokio::select! {
             // An unsupported version also stops the log, so it is checked first.
             biased;
             Ok(reason) = unsupported.wait_for(Option::is_some) => reason.expect("there is a reason").to_string(),
             reason = self.log_stopped() => reason,
-            Ok(reason) = stop_reason.wait_for(Option::is_some) => reason.clone().expect("there is a reason"),
             _ = self.tasks.panicked() => PANICKED.to_owned(),
         }
     }
 
     async fn log_stopped(&self) -> String {
+        if let Some(reason) = self.condemned().await {
+            return reason;
+        }
         let raft = &self.replica.raft;
         // This channel closes when the log stops. The full metrics would wake the caller for each message.
         let mut server = raft.server_metrics();
@@ -239,6 +259,11 @@ impl Consensus {
                 Err(error) => tracing::info!(%error, "the leadership was not transferred"),
             }
         }
+    }
+
+    /// Resolves once Raft's main loop has taken a turn, or has ended. It needs no other node, but waits for a running sync.
+    pub async fn pulse(&self) {
+        let _has_ended = self.replica.raft.with_raft_state(|_| ()).await;
     }
 
     /// Stops this node's part in the Raft group. The caller closes the store afterwards.
@@ -370,6 +395,11 @@ impl Consensus {
     /// The round trip to each other member that has answered in the last seconds.
     pub fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
         self.peers.round_trips.all()
+    }
+
+    /// How long this node's present sync has been running. Zero if its disk is idle.
+    pub fn syncing_for(&self) -> Duration {
+        self.replica.durable.syncing_for()
     }
 
     /// The duration of this node's last sync, or of the present one if that is longer already.

@@ -120,7 +120,7 @@ impl Replica {
         let contact = self.contact().await?;
         Ok(if contact.role == ServerState::Leader || contact.at.elapsed() <= self.election.leader_lease() {
             PreVote::Busy
-        } else if last < self.last_log_id() {
+        } else if last < self.last_log_id() || !self.integrity.may_support(last) {
             PreVote::Behind
         } else {
             PreVote::Granted
@@ -140,14 +140,22 @@ impl Replica {
                 sleep_until(contact.at + silence).await;
                 contact = self.contact().await?;
             }
-            let Ok(Some(round_trip)) = timeout(PRE_VOTE_LIMIT, self.pre_vote(contact.vote)).await else {
+            let mut granted = timeout(PRE_VOTE_LIMIT, self.pre_vote(contact.vote)).await;
+            if matches!(granted, Ok(Some(_))) && self.defer_to_fitter_voters().await {
+                // This node may not hear from the leader that was elected meanwhile.
+                granted = timeout(ANSWER_LIMIT, self.pre_vote(contact.vote)).await;
+            }
+            let Ok(Some(round_trip)) = granted else {
                 sleep(self.election.retry_pause()).await;
                 return Ok(());
             };
             sleep((round_trip * GRACE_ROUND_TRIPS).min(GRACE_MAX)).await;
         }
         // A node that is about to stop would have to transfer the leadership again.
-        if self.contact().await? == contact && !self.transfer.is_stopping() {
+        if self.contact().await? == contact
+            && !self.transfer.is_stopping()
+            && self.integrity.may_support(self.durable.end())
+        {
             tracing::info!(silent_ms = contact.at.elapsed().as_millis(), "no leader: starting an election");
             self.election.note_election();
             self.raft.trigger().elect().await?;

@@ -1,6 +1,8 @@
 //! The RPCs about the log. `rpc` has their handlers, and `peers` calls them.
 
 use muster_core::ids::NodeId;
+use muster_core::integrity::WrongData;
+use muster_core::leadership::Report;
 use muster_core::version::Support;
 use muster_net::rpc::{Codec, Endpoint};
 use openraft::error::{Fatal, InstallSnapshotError, RaftError};
@@ -14,7 +16,9 @@ use crate::check_in::CheckIn;
 use crate::election::PreVote;
 use crate::error::RpcError;
 use crate::identities::Header;
+use crate::integrity::{Seal, Testimony};
 use crate::leases::LeaseHolder;
+use crate::links::Probe;
 use crate::membership::address_book::SearchResponse;
 use crate::membership::leadership_transfer::{TransferError, TransferRequest};
 use crate::messages::{
@@ -23,8 +27,8 @@ use crate::messages::{
 use crate::types::{LogId, Member, TypeConfig};
 use crate::versions::VersionPoll;
 
-/// An endpoint whose requests begin with the identities of both nodes.
-pub(crate) type Rpc<Q, R> = Endpoint<(Header, Q), R>;
+/// An endpoint whose requests begin with the identities of both nodes, and whose messages carry evidence about their data.
+pub(crate) type Rpc<Q, R> = Endpoint<(Header, Q), (Seal, R)>;
 pub(crate) type RaftResult<T, E = openraft::error::Infallible> = Result<T, RaftError<NodeId, E>>;
 
 /// Log entries, or a heartbeat.
@@ -33,6 +37,8 @@ pub(crate) const APPEND: Rpc<AppendEntriesRequest<TypeConfig>, RaftResult<Append
 pub(crate) const VOTE: Rpc<VoteRequest<NodeId>, RaftResult<VoteResponse<NodeId>>> = rpc("/peer/raft/vote");
 /// Whether a voter would vote for a node whose log ends with this entry.
 pub(crate) const PRE_VOTE: Rpc<Option<LogId>, Result<PreVote, Fatal<NodeId>>> = rpc("/peer/raft/pre-vote");
+/// From cluster version 8. Tests a link between two voters, and exchanges their reports.
+pub(crate) const PROBE_LINK: Rpc<Probe, Report> = rpc("/peer/raft/link");
 /// How many bytes of a snapshot the receiver has already.
 pub(crate) const OFFER_SNAPSHOT: Rpc<SnapshotOffer, RaftResult<u64>> = rpc("/peer/raft/snapshot-held");
 pub(crate) const SNAPSHOT: Rpc<
@@ -59,6 +65,10 @@ pub(crate) const STAND_ASIDE: Rpc<TransferRequest, bool> = rpc("/peer/raft/stand
 pub(crate) const CAMPAIGN: Rpc<TransferRequest, bool> = rpc("/peer/raft/campaign");
 /// The cluster versions that the receiver supports.
 pub(crate) const SUPPORT: Rpc<VersionPoll, Support> = rpc("/peer/raft/support");
+/// From cluster version 8. The end of the receiver's log, and its digest at this index.
+pub(crate) const INQUIRE: Rpc<u64, Testimony> = rpc("/peer/raft/inquire");
+/// From cluster version 8. The caller stops, because its data is wrong.
+pub(crate) const WITHDRAW: Rpc<WrongData, ()> = rpc("/peer/raft/withdraw");
 /// Whether the caller was removed from the cluster.
 pub(crate) const STANDING: Rpc<(), bool> = rpc(crate::REMOVAL_CHECK_PATH).open_to_removed();
 
@@ -69,7 +79,7 @@ where
 {
     let request = Codec {
         decode: |body| Ok(messages::decode(&body).map_err(RpcError::Decode)?),
-        ..messages::bincode()
+        encode: |request: &(Header, Q)| Ok(messages::encode_sealed(request.0.seal, request)?.into()),
     };
     let response = Codec {
         encode: |response| Ok(messages::encode(response).map_err(RpcError::Encode)?.into()),

@@ -64,9 +64,13 @@ pub enum RpcError {
     Mismatch { caller: NodeId, claimed: NodeId },
     #[error("node {0} has lost its data and no longer takes part in the cluster")]
     Disowned(NodeId),
+    #[error("the replica of node {0} differs from that of this node")]
+    Diverged(NodeId),
+    #[error("this node has just started, and does not know yet whether its data is current")]
+    Unconfirmed,
     #[error(
-        "node {node} belongs to cluster {theirs}, and this node to cluster {own}. If its cluster was restored or \
-         recovered as a new one, start the node again with an empty directory"
+        "node {node} belongs to cluster {theirs}, and this node to cluster {own}. Find out which of them has your \
+         data before you change either (docs/operations/troubleshooting.md)"
     )]
     OtherCluster { node: NodeId, own: ClusterId, theirs: ClusterId },
     #[error("the log is closed")]

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use muster_core::accounts::KeyHash;
 use muster_core::ids::{ClusterId, Incarnation, KeyId, NodeId, StoreId};
+use muster_core::integrity::{Mark, Position, Run, WrongData};
+use muster_core::leadership::{Rank, Report};
 use muster_core::units::Timestamp;
 use muster_core::version::{self, Range, Support, Version};
 use muster_core::{ClusterState, Command, Entry, ProposalId, nodes};
@@ -28,7 +30,9 @@ use crate::applied_state::AppliedState;
 use crate::check_in::CheckIn;
 use crate::digest::Digest;
 use crate::identities::{Header, Identities, Identity};
+use crate::integrity::{Evidence, Seal, Testimony};
 use crate::leases::Renewal;
+use crate::links::Probe;
 use crate::messages::{self, Proposal, ProposeResponse, ReadIndexResponse};
 use crate::snapshot::codec::Contents;
 use crate::types::{LogId, Member, TypeConfig, Vote};
@@ -73,6 +77,17 @@ fn header() -> Header {
     Identities::new(own, None, Arc::new(ArcSwap::from_pointee(applied))).header(NodeId(2))
 }
 
+fn report() -> Report {
+    Report {
+        unreached: [NodeId(4)].into(),
+        unlinked: [NodeId(4), NodeId(5)].into(),
+        sync_time: muster_core::units::Millis(9),
+        is_stalled: false,
+        membership: 7,
+        rank: Some(Rank { can_commit: true, in_majorities: 2, linked: 3, is_sound: true }),
+    }
+}
+
 fn support() -> Support {
     Support { range: Range { oldest: Version(1), newest: Version(2) }, holds: true }
 }
@@ -95,8 +110,22 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         now: entry().at,
         silent: [NodeId(7)].into(),
     };
+    let mark = |number: u8| Mark {
+        store: StoreId(number.into()),
+        run: Run { incarnation: Incarnation(3), nonce: [number; 8] },
+        position: Position { vote: (4, NodeId(1)), index: Some(812) },
+    };
+    let evidence =
+        Evidence { sender: mark(10), receiver: Some(mark(20)), sample: Some(Digest::default().sample(811)) };
+    let mut sealed = header();
+    sealed.seal = Seal { evidence: Some(evidence) };
+    let testimony = Testimony { last: Some(id(9)), digest: Some([7; 8]) };
     vec![
+        ("inquire", messages::encode_sealed(sealed.seal, &(sealed, 811_u64)).expect("plain data")),
+        ("inquire.answer", messages::encode(&(sealed.seal, testimony)).expect("plain data")),
+        ("withdraw", call(WrongData::OldCopy)),
         ("check-in.answer", messages::encode(&Some(check_in)).expect("plain data")),
+        ("link", call(Probe { report: report(), padding: vec![0; 3] })),
         ("append", call(append)),
         ("vote", call(VoteRequest::new(Vote::new(4, NodeId(1)), Some(id(9))))),
         ("propose", call(Proposal { id: entry().proposal, commands: commands().into() })),
@@ -177,10 +206,13 @@ fn decode_all(bytes: &[u8]) {
     }
     request::<AppendEntriesRequest<TypeConfig>>(bytes);
     request::<VoteRequest<NodeId>>(bytes);
+    request::<Probe>(bytes);
     request::<Proposal>(bytes);
     request::<Member>(bytes);
     request::<()>(bytes);
     request::<u64>(bytes);
+    request::<WrongData>(bytes);
+    let _result = messages::decode::<(Seal, Testimony)>(bytes);
     let _result = messages::decode::<Option<CheckIn>>(bytes);
     request::<VersionPoll>(bytes);
     let _result = messages::decode::<Support>(bytes);

@@ -3,7 +3,8 @@
 //! A voter that has lost its data has also lost its votes and the entries that it acknowledged. If it voted again under
 //! its old id, two majorities could exist that share no intact node. So each node has a random store id and an
 //! incarnation, which grows with each start. Each request names the sender with both, and the receiver with the values
-//! that the sender knows from the replicated state. A node whose data does not match stops.
+//! that the sender knows from the replicated state. A node whose data does not match stops. [`crate::integrity`] finds
+//! the old copies that these values do not show.
 //!
 //! Each request names the cluster, too. After a cluster was restored from a backup or recovered from one node, nodes of
 //! the old cluster may still run with the same ids and addresses. Their requests are refused.
@@ -15,6 +16,7 @@ mod stored_cluster;
 use std::sync::Arc;
 
 use muster_core::ids::{ClusterId, Incarnation, NodeId, StoreId};
+use muster_core::integrity::WrongData;
 use muster_core::mutant;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -22,6 +24,7 @@ use tokio::sync::watch;
 
 use crate::applied_state::{AppliedState, SharedState};
 use crate::error::RpcError;
+use crate::integrity::Seal;
 
 /// Identifies a node, its data and its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +44,7 @@ pub(crate) struct Header {
     incarnation: Option<Incarnation>,
     /// The sender's cluster. `None` while the sender has not joined one.
     cluster: Option<ClusterId>,
+    pub(crate) seal: Seal,
 }
 
 /// This node's identity, and those of the other nodes in the replicated state.
@@ -51,13 +55,13 @@ pub(crate) struct Identities {
     stored_cluster: Arc<Mutex<Option<ClusterId>>>,
     state: SharedState,
     /// Why this node must stop, once it has found out that its data must not be used.
-    stop_reason: Arc<watch::Sender<Option<String>>>,
+    finding: Arc<watch::Sender<Option<WrongData>>>,
 }
 
 impl Identities {
     pub(crate) fn new(own: Identity, stored_cluster: Option<ClusterId>, state: SharedState) -> Self {
         let stored_cluster = Arc::new(Mutex::new(stored_cluster));
-        Identities { own, stored_cluster, state, stop_reason: Arc::new(watch::Sender::new(None)) }
+        Identities { own, stored_cluster, state, finding: Arc::new(watch::Sender::new(None)) }
     }
 
     fn cluster(&self, applied: &AppliedState) -> Option<ClusterId> {
@@ -69,20 +73,27 @@ impl Identities {
     }
 
     /// Carries the reason once this node must stop because its data must not be used.
-    pub(crate) fn stop_reason(&self) -> watch::Receiver<Option<String>> {
-        self.stop_reason.subscribe()
+    pub(crate) fn finding(&self) -> watch::Receiver<Option<WrongData>> {
+        self.finding.subscribe()
     }
 
     pub(crate) fn header(&self, target: NodeId) -> Header {
         let applied = self.state.load();
         let store = applied.state.nodes.store(target);
         let incarnation = applied.state.nodes.get(target).map(|node| node.incarnation);
-        Header { sender: self.own, target, store, incarnation, cluster: self.cluster(&applied) }
+        Header {
+            sender: self.own,
+            target,
+            store,
+            incarnation,
+            cluster: self.cluster(&applied),
+            seal: Seal::default(),
+        }
     }
 
     /// Checks the header of a request before the request is processed.
     pub(crate) fn check(&self, header: &Header) -> Result<(), RpcError> {
-        let Header { sender, target, store, incarnation, cluster } = *header;
+        let Header { sender, target, store, incarnation, cluster, seal: _ } = *header;
         let applied = self.state.load();
         // First, because node and store ids of another cluster have no meaning here.
         if let (Some(own), Some(theirs)) = (self.cluster(&applied), cluster)
@@ -93,7 +104,8 @@ impl Identities {
         if target != self.own.node {
             return Err(RpcError::Misdirected(self.own.node));
         }
-        if mutant!("node-id-reused") {
+        // A process that looks for its original may reach itself, and a clone knows nothing about the original.
+        if sender.node == self.own.node || mutant!("node-id-reused") {
             return Ok(());
         }
         if applied.state.members.is_removed(sender.node) {
@@ -105,29 +117,21 @@ impl Identities {
         }
         let own = self.own;
         if store.is_some_and(|store| store != own.store) {
-            return self.refuse_own_data(format!(
-                "the data of node {} was lost or replaced: the cluster knows this node with another data directory",
-                own.node
-            ));
+            self.condemn(WrongData::Empty);
+        } else if store.is_some() && incarnation.is_some_and(|incarnation| incarnation > own.incarnation) {
+            self.condemn(WrongData::OldCopy);
         }
-        if store.is_some() && incarnation.is_some_and(|incarnation| incarnation > own.incarnation) {
-            return self.refuse_own_data(format!("the data of node {} is an old copy", own.node));
-        }
-        Ok(())
+        self.check_own()
     }
 
-    /// Makes this node stop with a reason: its data must not be used.
-    pub(crate) fn stop(&self, reason: String) {
-        self.stop_reason.send_replace(Some(reason));
+    /// Makes this node stop, because its data must not be used. Returns whether this is the first finding, which stays.
+    pub(crate) fn condemn(&self, wrong: WrongData) -> bool {
+        self.finding.send_if_modified(|finding| finding.is_none() && finding.replace(wrong).is_none())
     }
 
-    fn refuse_own_data(&self, reason: String) -> Result<(), RpcError> {
-        self.stop(format!(
-            "{reason}. It must not vote again. Restore the latest data directory, or replace the node by a new one: \
-             `muster cluster replace {}` (docs/operations/cluster.md)",
-            self.own.node
-        ));
-        Err(RpcError::Disowned(self.own.node))
+    /// Fails once this node's data was found to be wrong.
+    pub(crate) fn check_own(&self) -> Result<(), RpcError> {
+        if self.finding.borrow().is_some() { Err(RpcError::Disowned(self.own.node)) } else { Ok(()) }
     }
 }
 
@@ -182,14 +186,11 @@ mod tests {
         ] {
             let target = identities(target);
             assert_eq!(target.check(&header).is_ok(), accepted, "{name}");
-            assert_eq!(target.stop_reason().borrow().is_none(), accepted, "{name}");
+            assert_eq!(target.finding().borrow().is_none(), accepted, "{name}");
         }
         let other = identities(identity(3, 30, 1));
         assert!(matches!(other.check(&header), Err(RpcError::Misdirected(NodeId(3)))));
-        assert!(
-            other.stop_reason().borrow().is_none(),
-            "a request for another node does not concern its data"
-        );
+        assert!(other.finding().borrow().is_none(), "a request for another node does not concern its data");
     }
 
     #[test]
@@ -200,10 +201,17 @@ mod tests {
             ("a known node with another store", identity(1, 11, 1), false),
             ("a new node", identity(4, 40, 1), true),
         ] {
-            let header = Header { sender, target: NodeId(2), store: None, incarnation: None, cluster: None };
+            let header = Header {
+                sender,
+                target: NodeId(2),
+                store: None,
+                incarnation: None,
+                cluster: None,
+                seal: Seal::default(),
+            };
             assert_eq!(target.check(&header).is_ok(), accepted, "{name}");
         }
-        assert!(target.stop_reason().borrow().is_none());
+        assert!(target.finding().borrow().is_none());
     }
 
     #[test]
@@ -225,7 +233,7 @@ mod tests {
             let checked = target.check(&sender.header(NodeId(2)));
             assert_eq!(checked.is_ok(), accepted, "{name}");
             assert!(accepted || matches!(checked, Err(RpcError::OtherCluster { .. })), "{name}");
-            assert!(target.stop_reason().borrow().is_none(), "{name}");
+            assert!(target.finding().borrow().is_none(), "{name}");
         }
         // The applied state may be older than the cluster id in the store.
         let after_restart = in_cluster(2, 20, Some(7));

@@ -18,10 +18,12 @@
 //! | `proposer`, `reads` | writes and linearizable reads, in batches |
 //! | `leases`, `revocation` | when a revoked permission is no longer accepted by any node |
 //! | `machine`, `applied_state`, `digest` | the state machine, its published state, and a hash to compare replicas |
+//! | `integrity` | keeps old copies, clones and diverged replicas from voting and serving |
 //! | `clock` | the cluster clock, which all timestamps in the state use |
 //! | `snapshot` | `codec` encodes the state, `store` keeps it, `send` and `receive` transfer it |
 //! | `replication`, `runtime` | sends log entries and votes, with time limits that suit slow links and disks |
 //! | `election` | decides when this node starts an election |
+//! | `links`, `giving_way` | which voters reach each other, and when a leader gives way |
 //! | `check_in` | how a learner renews its lease and asks for entries |
 //! | `presence`, `round_trips` | which members respond, and how fast |
 //! | `membership` | voters, learners, leadership, and addresses |
@@ -50,6 +52,7 @@ mod applied_state;
 mod archive;
 mod check_in;
 mod clock;
+mod compaction;
 mod config;
 mod consensus;
 mod digest;
@@ -58,9 +61,12 @@ mod endpoints;
 mod error;
 #[cfg(test)]
 mod fuzz;
+mod giving_way;
 mod identities;
+mod integrity;
 mod leases;
 mod legacy;
+mod links;
 mod machine;
 mod membership;
 mod messages;
@@ -89,6 +95,7 @@ pub use consensus::{Consensus, MemberStatus, Status};
 pub use digest::Digest;
 pub use error::{ProposeError, ReadError, RpcError, StartError};
 pub use identities::Identity;
+pub use integrity::Suspicion;
 pub use machine::Machine;
 pub use membership::address_book::Hints;
 pub use membership::change::ChangeError;

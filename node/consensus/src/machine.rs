@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use muster_core::ids::{Incarnation, NodeId};
+use muster_core::integrity::EVIDENCE_SINCE;
 use muster_core::version::Unsupported;
 use muster_core::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId, mutant};
 use muster_net::tasks::Tasks;
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::applied_state::{AppliedState, SharedState};
 use crate::clock::now;
-use crate::digest::Digest;
+use crate::digest::{Digest, RecentDigests, Sample};
 use crate::snapshot::codec::Contents;
 use crate::snapshot::data::SnapshotData;
 use crate::snapshot::store::{SnapshotBuilder, StateSnapshots};
@@ -81,6 +82,7 @@ pub struct Machine {
     state: ClusterState,
     applied: Option<LogId>,
     digest: Option<Digest>,
+    recent_digests: RecentDigests,
     membership: StoredMembership,
     /// The voters and learners in `membership`.
     members: Arc<BTreeSet<NodeId>>,
@@ -110,6 +112,7 @@ impl Machine {
             state: ClusterState::default(),
             applied: None,
             digest: Some(Digest::default()),
+            recent_digests: RecentDigests::default(),
             membership: StoredMembership::default(),
             members: Arc::default(),
             has_joined: false,
@@ -152,11 +155,22 @@ impl Machine {
         Arc::clone(&self.pending)
     }
 
+    pub(crate) fn recent_digests(&self) -> RecentDigests {
+        self.recent_digests.clone()
+    }
+
+    /// The present digest, if replicas compare it.
+    fn sample(&self) -> Option<Sample> {
+        let digest = self.digest.filter(|_| self.state.version >= EVIDENCE_SINCE)?;
+        Some(digest.sample(self.applied?.index))
+    }
+
     fn replace_state(&mut self, meta: &SnapshotMeta, contents: Contents) {
         let old = (std::mem::replace(&mut self.state, contents.state), self.published.load_full());
         self.digest = contents.digest;
         self.applied = meta.last_log_id;
         self.set_membership(meta.last_membership.clone());
+        self.recent_digests.extend(self.sample());
         self.publish();
         self.pending.resolve_contained(&self.state);
         // A large state consists of many allocations, and freeing them takes long.
@@ -232,8 +246,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
     {
         let mut replies = Vec::new();
         let mut own_answers = Vec::new();
+        let mut samples = Vec::new();
         for log_entry in entries {
-            let log_id = log_entry.log_id;
+            let (log_id, version) = (log_entry.log_id, self.state.version);
             let applied = match &log_entry.payload {
                 EntryPayload::Blank => None,
                 EntryPayload::Membership(membership) => {
@@ -250,7 +265,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
             };
             self.applied = Some(log_id);
             replies.push(());
-            self.digest = self.digest.map(|digest| digest.then(&log_entry, applied.as_ref()));
+            let chain = self.digest.map(|digest| digest.then(&log_entry, applied.as_ref()));
+            self.digest = Digest::with_state(chain, log_id.index, version, &self.state);
+            samples.extend(self.sample());
             if let (EntryPayload::Normal(entry), Some(Applied::Results(answers))) =
                 (log_entry.payload, applied)
                 && (entry.proposal.node, entry.proposal.incarnation) == self.origin
@@ -264,6 +281,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let synced = durable.up_to(applied.index).await;
             synced.map_err(|e| StorageIOError::apply(applied, AnyError::new(&e)))?;
         }
+        // Not before the sync: until then, a leader's entries may not be committed.
+        self.recent_digests.extend(samples);
         // The seeded bug skips a new cluster, which could not start with it. So only the invariant can find the bug.
         if mutant!("answer-before-publish") && !self.state.functions.is_empty() {
             self.send_answers(&mut own_answers);

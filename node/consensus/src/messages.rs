@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use muster_core::integrity::EVIDENCE_SINCE;
 use muster_core::{Command, ProposalId};
 use muster_net::rpc::Codec;
 use muster_storage::Transfer;
@@ -9,6 +10,7 @@ use muster_storage::codec::{self, CodecError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::integrity::Seal;
 use crate::types::{SnapshotMeta, Vote};
 
 /// Format of peer messages. A release that adds one writes it once the cluster version says that all members read it. The
@@ -70,6 +72,15 @@ pub const fn bincode<T: Serialize + DeserializeOwned>() -> Codec<T> {
 
 pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Vec<u8>, CodecError> {
     codec::encode(FORMAT, message)
+}
+
+/// As [`encode`], for a message that contains `seal`. It saves the attempt at the first layout, which evidence does not fit.
+pub(crate) fn encode_sealed<T: Serialize>(seal: Seal, message: &T) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = Vec::new();
+    if seal.evidence.is_some() && codec::encode_to(FORMAT, EVIDENCE_SINCE, message, &mut bytes).is_ok() {
+        return Ok(bytes);
+    }
+    encode(message)
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {

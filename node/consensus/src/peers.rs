@@ -9,7 +9,9 @@ use openraft::network::RPCOption;
 use tokio::time::Instant;
 
 use crate::endpoints::{APPLIED, RaftResult, Rpc};
+use crate::error::RpcError;
 use crate::identities::Identities;
+use crate::integrity::Integrity;
 use crate::membership::address_book::AddressBook;
 use crate::round_trips::RoundTrips;
 use crate::transport::{CallError, Transport};
@@ -23,13 +25,25 @@ pub(crate) type RaftRpcError<E = openraft::error::Infallible> =
 pub(crate) struct Peers {
     transport: Arc<dyn Transport>,
     identities: Identities,
+    integrity: Option<Arc<Integrity>>,
     pub(crate) addresses: Arc<AddressBook>,
     pub(crate) round_trips: RoundTrips,
 }
 
 impl Peers {
     pub(crate) fn new(transport: Arc<dyn Transport>, identities: Identities) -> Self {
-        Peers { transport, identities, addresses: Arc::default(), round_trips: RoundTrips::default() }
+        Peers {
+            transport,
+            identities,
+            integrity: None,
+            addresses: Arc::default(),
+            round_trips: RoundTrips::default(),
+        }
+    }
+
+    /// Adds evidence to requests, and discards the responses whose evidence speaks against either node.
+    pub(crate) fn checked_by(self, integrity: Arc<Integrity>) -> Self {
+        Peers { integrity: Some(integrity), ..self }
     }
 
     /// Calls a member. `address` is its committed address; if it was found at another one, that is used instead.
@@ -54,8 +68,25 @@ impl Peers {
         request: Q,
         limit: Duration,
     ) -> Result<A, CallError> {
-        let message = (self.identities.header(target), request);
-        endpoint.call_over(&*self.transport, target, address, &message, limit).await
+        let (mut header, path) = (self.identities.header(target), endpoint.path());
+        if let Some(integrity) = &self.integrity {
+            header.seal =
+                integrity.seal_request(target, path).map_err(|error| CallError::Unreachable(error.into()))?;
+        }
+        let response = endpoint.call_over(&*self.transport, target, address, &(header, request), limit).await;
+        match (response, &self.integrity) {
+            (Ok((seal, response)), Some(integrity)) => {
+                integrity
+                    .check_response(target, path, seal)
+                    .map_err(|error| CallError::Broken(error.into()))?;
+                Ok(response)
+            }
+            // So that openraft backs off, and the refusal does not pass for that of a release without pre-votes.
+            (Err(CallError::Refused(_)), Some(integrity)) if integrity.differs_from(target) => {
+                Err(CallError::Unreachable(RpcError::Diverged(target).into()))
+            }
+            (response, _) => response.map(|(_, response)| response),
+        }
     }
 
     /// Checks that a member answers, and measures the round trip. The answer waits for neither its disk nor its log.

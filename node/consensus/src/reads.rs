@@ -84,6 +84,12 @@ impl Reads {
         self.task.complete(read, Instant::now() + self.task.timeout, Vec::new()).await;
     }
 
+    /// Gives up the permission lease, for a node that can no longer renew it.
+    pub(crate) fn end_lease(&self) {
+        self.progress.confirmed.at.store(0, Ordering::Relaxed);
+        self.progress.caught_up.at.store(0, Ordering::Relaxed);
+    }
+
     /// Returns once this node has applied everything that was acknowledged before the call.
     pub(crate) async fn linearize(&self) -> Result<(), ReadError> {
         let (waiter, answer) = oneshot::channel();

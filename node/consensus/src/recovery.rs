@@ -201,13 +201,16 @@ impl SurvivingData {
                 openraft::Entry { log_id: log_id(2), payload: EntryPayload::Normal(entry) },
             ];
             self.log.blocking_append(entries).await?;
+            // Last, so that an interrupted recovery does not let wrong data back into the old cluster.
+            self.store.notes().start_over().await?;
             Ok(())
         })
     }
 
-    /// Whether `node` is the only voter, so that nothing needs to be recovered.
+    /// Whether `node` is the only voter and may use its data, so that nothing needs to be recovered.
     pub fn is_only_voter(&self, node: NodeId) -> bool {
-        self.members().into_iter().all(|(id, (_, votes))| (id == node) == votes)
+        matches!(self.store.notes().verdict(), Ok(None))
+            && self.members().into_iter().all(|(id, (_, votes))| (id == node) == votes)
     }
 }
 

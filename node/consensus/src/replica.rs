@@ -1,6 +1,7 @@
 //! This node as a member of the Raft group: what the public handle, the background tasks and the RPC handler share.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::ids::NodeId;
@@ -15,7 +16,9 @@ use crate::check_in::Attendance;
 use crate::clock::ClusterClock;
 use crate::election::ElectionTimer;
 use crate::identities::Identities;
+use crate::integrity::Integrity;
 use crate::leases::{LeaseHolder, LeaseTable, Renewal};
+use crate::links::Links;
 use crate::membership::transfer_state::TransferState;
 use crate::messages::{Proposal, ProposeResponse, ReadIndexResponse};
 use crate::peers::Peers;
@@ -36,6 +39,7 @@ const PATIENCE_PER_MEMBER: Duration = Duration::from_millis(20);
 pub(crate) struct Replica {
     pub(crate) raft: Raft,
     pub(crate) identities: Identities,
+    pub(crate) integrity: Arc<Integrity>,
     pub(crate) peers: Peers,
     pub(crate) clock: ClusterClock,
     pub(crate) state: SharedState,
@@ -44,6 +48,7 @@ pub(crate) struct Replica {
     /// Which log entries are durable on this node.
     pub(crate) durable: DurabilityWatch<TypeConfig>,
     pub(crate) election: ElectionTimer,
+    pub(crate) links: Links,
     pub(crate) leases: LeaseTable,
     pub(crate) pacing: Pacing,
     pub(crate) commit_notices: CommitNotices,

@@ -13,11 +13,13 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapsho
 
 use crate::RPC_PREFIX;
 use crate::endpoints::{
-    APPEND, APPLIED, CAMPAIGN, CHECK_IN, HAND_OVER, LEASES, MOVED, OFFER_SNAPSHOT, PRE_VOTE, PROPOSE,
-    READ_INDEX, RaftResult, Rpc, SEARCH, SNAPSHOT, STAND_ASIDE, STANDING, SUPPORT, VOTE,
+    APPEND, APPLIED, CAMPAIGN, CHECK_IN, HAND_OVER, INQUIRE, LEASES, MOVED, OFFER_SNAPSHOT, PRE_VOTE,
+    PROBE_LINK, PROPOSE, READ_INDEX, RaftResult, Rpc, SEARCH, SNAPSHOT, STAND_ASIDE, STANDING, SUPPORT, VOTE,
+    WITHDRAW,
 };
 use crate::error::RpcError;
 use crate::identities::Header;
+use crate::integrity::Seal;
 use crate::messages::{SnapshotOffer, SnapshotPart};
 use crate::replica::Replica;
 use crate::snapshot::data::SnapshotData;
@@ -30,22 +32,29 @@ pub(crate) fn register(router: &mut Router, replica: Replica) {
     router.reserve(RPC_PREFIX);
     // Without the check of the header, which refuses removed nodes.
     router.add(&STANDING, &replica, async |replica, caller, _| {
-        Ok(replica.state.load().state.members.is_removed(caller))
+        Ok((Seal::default(), replica.state.load().state.members.is_removed(caller)))
     });
     let mut checked = CheckedRouter { router, replica };
     checked.add(&APPEND, append);
     checked.add(&VOTE, async |replica, caller, request| {
         check_caller(caller, request.vote.leader_id.node_id)?;
+        replica.integrity.admitted().await?;
+        if !replica.integrity.may_support(request.last_log_id) {
+            return Err(RpcError::Unconfirmed);
+        }
         replica.election.note_election();
         Ok(replica.raft.vote(request).await)
     });
     checked.add(&PRE_VOTE, async |replica, _, last| Ok(replica.answer_pre_vote(last).await));
+    checked.add(&PROBE_LINK, async |replica, caller, probe| Ok(replica.answer_probe(caller, probe)));
     checked.add(&OFFER_SNAPSHOT, async |replica, caller, offer| {
         check_caller(caller, offer.vote.leader_id.node_id)?;
+        replica.integrity.admitted().await?;
         Ok(prepare_snapshot(&replica, offer).await)
     });
     checked.add(&SNAPSHOT, async |replica, caller, part| {
         check_caller(caller, part.vote.leader_id.node_id)?;
+        replica.integrity.admitted().await?;
         // In a separate task, because it must finish even if the caller closes the connection.
         let receiving = tokio::spawn(async move { receive_snapshot(&replica, part).await });
         Ok(receiving.await.expect("receiving a snapshot does not panic"))
@@ -66,6 +75,11 @@ pub(crate) fn register(router: &mut Router, replica: Replica) {
         .add(&STAND_ASIDE, async |replica, caller, request| Ok(replica.release_vote(caller, request).await));
     checked
         .add(&CAMPAIGN, async |replica, caller, request| Ok(replica.start_election(caller, request).await));
+    checked.add(&INQUIRE, async |replica, _, index| Ok(replica.integrity.testify(index)));
+    checked.add(&WITHDRAW, async |replica, caller, wrong| {
+        replica.integrity.note_withdrawal(caller, wrong);
+        Ok(())
+    });
     checked.add(&SUPPORT, async |replica, _, poll| Ok(replica.versions.answer(poll)));
 }
 
@@ -83,12 +97,15 @@ impl CheckedRouter<'_> {
     ) where
         F: Future<Output = Result<R, RpcError>> + Send + 'static,
     {
+        let path = endpoint.path();
         self.router.add(endpoint, &self.replica, move |replica, caller, (header, request)| async move {
-            check_header(&replica, caller, &header).map_err(rpc::Refusal::bad_request)?;
+            check_header(&replica, caller, path, &header).await.map_err(rpc::Refusal::bad_request)?;
             if replica.attendance.record(header.sender) {
                 replica.pacing.note_restart(caller);
             }
-            handler(replica, caller, request).await.map_err(rpc::Refusal::bad_request)
+            let response =
+                handler(Arc::clone(&replica), caller, request).await.map_err(rpc::Refusal::bad_request)?;
+            Ok((replica.integrity.seal_response(caller, header.seal), response))
         });
     }
 }
@@ -99,6 +116,8 @@ async fn append(
     request: AppendEntriesRequest<TypeConfig>,
 ) -> Result<RaftResult<AppendEntriesResponse<NodeId>>, RpcError> {
     check_caller(caller, request.vote.leader_id.node_id)?;
+    replica.integrity.admitted().await?;
+    replica.integrity.check_append(&request)?;
     let heartbeat_after = request.entries.is_empty().then_some(request.prev_log_id);
     let appended = replica.raft.append_entries(request).await;
     // openraft returns before the entries are durable, but the leader counts this response towards the quorum.
@@ -159,9 +178,16 @@ fn is_outdated(vote: Vote, own_vote: Vote) -> bool {
     vote.partial_cmp(&own_vote).is_none_or(Ordering::is_lt)
 }
 
-fn check_header(replica: &Replica, caller: NodeId, header: &Header) -> Result<(), RpcError> {
+async fn check_header(
+    replica: &Replica,
+    caller: NodeId,
+    path: &str,
+    header: &Header,
+) -> Result<(), RpcError> {
     check_caller(caller, header.sender.node)?;
-    replica.identities.check(header)
+    replica.identities.check(header)?;
+    replica.integrity.check_request(caller, path, header.seal)?;
+    replica.refuse_clone(caller, path, header.seal).await
 }
 
 /// Refuses a request that names another node than its caller as the sender, leader or proposer.

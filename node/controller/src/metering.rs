@@ -47,6 +47,8 @@ const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(100);
 const BATCHES_PER_PROPOSAL: usize = 64;
 /// The format of a batch in the journal.
 const FORMAT: u8 = 1;
+/// That of a batch from before a rebuild, which begins with the id of the node that recorded it.
+const INHERITED_FORMAT: u8 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Batch {
@@ -330,13 +332,53 @@ async fn ship(meter: Meter, node: NodeId, journal: Journal, consensus: Consensus
     .await;
 }
 
-fn command(node: NodeId, record: &[u8]) -> Command {
-    let batch: Batch = codec::decode(&[FORMAT], muster_storage::RECORD_MAX, record)
-        .expect("the journal returns the records that were written to it");
+/// Copies the unshipped usage of node `old` to the journal of its successor. The batches keep their node and their numbers,
+/// so those that the ledger has already are not counted again.
+///
+/// # Errors
+/// If a journal cannot be used. The batches before the error were copied.
+pub async fn inherit(old: NodeId, from: &Journal, to: &Journal) -> anyhow::Result<()> {
+    for (_, record) in from.pending(usize::MAX)? {
+        to.append(codec::encode(INHERITED_FORMAT, &decode(old, &record)?)?).await?;
+    }
+    Ok(())
+}
+
+/// A record in the journal of `owner`, with the node that recorded it.
+fn decode(owner: NodeId, record: &[u8]) -> Result<(NodeId, Batch), codec::CodecError> {
+    match record.first() {
+        Some(&INHERITED_FORMAT) => codec::decode(&[INHERITED_FORMAT], muster_storage::RECORD_MAX, record),
+        _ => Ok((owner, codec::decode(&[FORMAT], muster_storage::RECORD_MAX, record)?)),
+    }
+}
+
+fn command(owner: NodeId, record: &[u8]) -> Command {
+    let (node, batch) =
+        decode(owner, record).expect("the journal returns the records that were written to it");
     Command::Ledger(ledger::Command::RecordUsage {
         node,
         incarnation: batch.incarnation,
         batch: batch.number,
         rows: batch.rows,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_storage::{Memory, Store};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn inherited_usage_keeps_its_node_through_several_rebuilds() {
+        let [first, second, third] = [(); 3].map(|()| Store::in_memory(&Memory::new()).unwrap().journal());
+        let batch = Batch { incarnation: Incarnation(7), number: 9, rows: Vec::new() };
+        let recorded = codec::encode(FORMAT, &batch).unwrap();
+        first.append(recorded.clone()).await.unwrap();
+        inherit(NodeId(1), &first, &second).await.unwrap();
+        inherit(NodeId(4), &second, &third).await.unwrap();
+        let (_, inherited) = third.pending(1).unwrap().remove(0);
+        assert_eq!(inherited, [2, 1, 7, 9, 0]);
+        assert_eq!(command(NodeId(5), &inherited), command(NodeId(1), &recorded));
+    }
 }

@@ -5,10 +5,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Generation, InstanceId};
+use crate::ids::{ClusterId, Generation, InstanceId, NodeId};
 
 /// The BLAKE3 context that separates the key for connection tokens from other uses of the seed.
 const TOKEN_CONTEXT: &str = "Muster 2026-12-17 connection tokens of instances";
+/// The same for proofs of membership.
+const PROOF_CONTEXT: &str = "Muster 2026-12-29 proofs of membership";
 
 /// The seed of the certificate authority's private key. With it one can create a certificate for any node. It is
 /// replicated and stored, but never printed.
@@ -22,6 +24,13 @@ impl fmt::Debug for AuthoritySeed {
 }
 
 impl AuthoritySeed {
+    /// The secret by which the host that joined as `first` proves that, after it has lost its data.
+    pub fn membership_proof(&self, cluster: ClusterId, first: NodeId) -> String {
+        let mut hasher = blake3::Hasher::new_keyed(&blake3::derive_key(PROOF_CONTEXT, &self.0));
+        hasher.update(&cluster.0.to_le_bytes()).update(&first.0.to_le_bytes());
+        hasher.finalize().to_hex().to_string()
+    }
+
     /// The token of an instance. It is always the same for the same instance, so nodes need not store it.
     pub fn connection_token(&self, instance: InstanceId, generation: Generation) -> ConnectionToken {
         let key = blake3::derive_key(TOKEN_CONTEXT, &self.0);
@@ -57,7 +66,7 @@ impl fmt::Debug for ConnectionToken {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Incarnation, NodeId};
+    use crate::ids::Incarnation;
     use crate::{ClusterState, Command, Entry, ProposalId};
 
     #[test]

@@ -61,7 +61,7 @@ impl ClusterState {
         let id: InstanceId = id.parse().map_err(|_| Unauthenticated::Malformed)?;
         let generation = Generation(generation.parse().map_err(|_| Unauthenticated::Malformed)?);
         let secret = blake3::Hash::from_hex(secret).map_err(|_| Unauthenticated::Malformed)?;
-        let seed = self.authority.as_ref().ok_or(Unauthenticated::Unknown)?;
+        let seed = self.instance_seed(generation).ok_or(Unauthenticated::Unknown)?;
         // The comparison of hashes takes constant time.
         if seed.instance_secret(id, generation) != secret {
             return Err(Unauthenticated::Unknown);

@@ -9,8 +9,12 @@
 //!   which node) and [`window`] (utilization) from the [`observation`]s that nodes report; [`sleep`] has the rules for idle
 //!   instances that are frozen;
 //! * the cluster: [`membership`] computes the leader's next change to the Raft membership, and [`version`] decides when the
-//!   cluster can use a new version; [`layout`] adds fields to stored types;
-//! * [`reconcile`] computes the next actions of the agent on a node;
+//!   cluster can use a new version; [`layout`] adds fields to stored types; [`zones`] groups the nodes that fail together;
+//! * [`leadership`] decides whether a voter is fit to lead;
+//! * [`integrity`] tells whether a node's data is wrong;
+//! * [`rotation`] replaces the peer secret and the key for secrets;
+//! * [`health`] decides which nodes are unable to work although they report;
+//! * [`reconcile`] computes the next actions of the agent on a node, and [`scrub`] the files that it checks next;
 //! * [`quota`] shares the limits on calls among the nodes;
 //! * [`billing`] decides who pays for an instance, [`plans`] what usage costs, and [`statement`] computes what an account
 //!   pays for a month.
@@ -24,11 +28,15 @@ pub mod calls;
 pub mod certificates;
 mod error_text;
 pub mod functions;
+pub mod handover;
+pub mod health;
 pub mod idle_histogram;
 pub mod ids;
 pub mod instance_key;
 pub mod instances;
+pub mod integrity;
 pub mod layout;
+pub mod leadership;
 pub mod ledger;
 mod maps;
 pub mod members;
@@ -40,10 +48,13 @@ pub mod packages;
 pub mod planner;
 pub mod plans;
 pub mod quota;
+pub mod rebuild;
 pub mod reconcile;
 pub mod rejection;
 mod resources;
+pub mod rotation;
 pub mod scheduler;
+pub mod scrub;
 pub mod secrets;
 pub mod services;
 pub mod sleep;
@@ -52,6 +63,7 @@ pub mod statement;
 pub mod units;
 pub mod version;
 pub mod window;
+pub mod zones;
 
 pub use accounts::Caller;
 pub use error_text::with_causes;

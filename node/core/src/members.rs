@@ -3,11 +3,15 @@
 //! The Raft membership (voters and learners) is kept in the Raft log and not here. [`crate::membership`] compares
 //! both and changes the Raft membership step by step.
 
+use std::collections::BTreeMap;
+
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::{Caller, KeyHash};
 use crate::ids::{Incarnation, NodeId, StoreId, TokenId};
+use crate::layout::Since;
+use crate::rebuild::Lineage;
 use crate::rejection::Rejection;
 use crate::units::{Millis, Timestamp};
 
@@ -43,6 +47,9 @@ pub enum Command {
     /// Proposed by the leader when a node that is being removed has no vote and no valid permission lease. Its id is
     /// never used again.
     Expel { node: NodeId },
+    /// Gives a new id to the host that joined as `first`, and removes its present id `old` without draining. See
+    /// [`crate::rebuild`]. `above` is as in `CreateToken`.
+    Rebuild { first: NodeId, old: NodeId, store: StoreId, addresses: Addresses, above: NodeId },
 }
 
 /// The addresses on which a node listens.
@@ -114,12 +121,20 @@ pub struct Members {
     removing: OrdMap<NodeId, Removal>,
     #[serde(deserialize_with = "crate::maps::set")]
     removed: OrdSet<NodeId>,
+    /// The members that have rebuilt themselves, by their first ids.
+    #[serde(with = "Since::<8>")]
+    rebuilt: BTreeMap<NodeId, Lineage>,
 }
 
 impl Members {
     /// The nodes that joined with a token and have not been removed.
     pub fn enrolled(&self) -> impl Iterator<Item = (NodeId, &EnrolledNode)> {
         self.enrolled.iter().map(|(id, enrolled)| (*id, enrolled))
+    }
+
+    /// The member in whose place a node has joined.
+    pub fn replaces(&self, node: NodeId) -> Option<NodeId> {
+        self.enrolled.get(&node)?.replaces
     }
 
     /// Makes `founder` the only member. All other `known` nodes are removed, and all tokens become invalid.
@@ -131,7 +146,48 @@ impl Members {
             removed.insert(node);
         }
         removed.remove(&founder);
-        *self = Members { last_id, removed, ..Members::default() };
+        let mut rebuilt = std::mem::take(&mut self.rebuilt);
+        rebuilt.retain(|_, lineage| lineage.node == founder);
+        rebuilt.values_mut().for_each(|lineage| lineage.was_drained = false);
+        *self = Members { last_id, removed, rebuilt, ..Members::default() };
+    }
+
+    /// The members that have rebuilt themselves, with their first ids.
+    pub fn rebuilds(&self) -> impl Iterator<Item = (NodeId, &Lineage)> {
+        self.rebuilt.iter().map(|(first, lineage)| (*first, lineage))
+    }
+
+    pub fn lineage(&self, first: NodeId) -> Option<&Lineage> {
+        self.rebuilt.get(&first)
+    }
+
+    /// The id with which a member's host founded or joined the cluster.
+    pub fn first_id(&self, node: NodeId) -> NodeId {
+        self.rebuilds().find(|(_, lineage)| lineage.node == node).map_or(node, |(first, _)| first)
+    }
+
+    /// The inverse of [`first_id`](Self::first_id).
+    pub fn present_id(&self, first: NodeId) -> NodeId {
+        self.lineage(first).map_or(first, |lineage| lineage.node)
+    }
+
+    /// Enrolls the host `first` under a new id above `highest`.
+    pub(crate) fn rebuild(
+        &mut self,
+        first: NodeId,
+        addresses: &Addresses,
+        highest: NodeId,
+        was_drained: bool,
+        now: Timestamp,
+    ) -> NodeId {
+        let (old, node) = (self.present_id(first), self.next_id(highest));
+        let unfinished =
+            self.enrolled.get(&old).and_then(|old| old.replaces).filter(|id| self.may_serve(*id));
+        let replaces = unfinished.or(Some(old));
+        self.enrolled.insert(node, EnrolledNode { addresses: addresses.clone(), replaces, at: now });
+        let row = self.lineage(first).map_or(0, |lineage| lineage.in_a_row(now)) + 1;
+        self.rebuilt.insert(first, Lineage { node, at: now, row, was_drained });
+        node
     }
 
     pub fn removing(&self) -> impl Iterator<Item = (NodeId, &Removal)> {
@@ -166,6 +222,11 @@ impl Members {
         for id in invalid {
             self.tokens.remove(&id);
         }
+    }
+
+    pub(crate) fn revoke_unused_tokens(&mut self) {
+        let tokens = std::mem::take(&mut self.tokens).into_iter();
+        self.tokens = tokens.filter(|(_, token)| token.used_by.is_some()).collect();
     }
 
     pub(crate) fn check_not_removed(&self, node: NodeId) -> Result<(), Rejection> {
@@ -203,10 +264,7 @@ impl Members {
         if self.tokens.len() >= TOKENS_MAX {
             return Err(Rejection::Limit { what: "tokens".into(), max: TOKENS_MAX as u64 });
         }
-        let seen = [self.removing.get_max().map(|(id, _)| *id), self.removed.get_max().copied()];
-        let seen = seen.into_iter().flatten().max().unwrap_or_default();
-        let node = NodeId(self.last_id.max(highest).max(seen).0 + 1);
-        self.last_id = node;
+        let node = self.next_id(highest);
         let expires_at = token.expires_at;
         self.tokens.insert(id, Token { node, ..token });
         Ok((node, expires_at))
@@ -292,8 +350,16 @@ impl Members {
         }
         self.removing.remove(&node);
         self.enrolled.remove(&node);
+        self.rebuilt.retain(|_, lineage| lineage.node != node);
         self.removed.insert(node);
         Ok(true)
+    }
+
+    fn next_id(&mut self, highest: NodeId) -> NodeId {
+        let seen = [self.removing.get_max().map(|(id, _)| *id), self.removed.get_max().copied()];
+        let seen = seen.into_iter().flatten().max().unwrap_or_default();
+        self.last_id = NodeId(self.last_id.max(highest).max(seen).0 + 1);
+        self.last_id
     }
 
     fn drop_expired_tokens(&mut self, now: Timestamp) {

@@ -5,6 +5,7 @@ use crate::functions::EngineKind;
 use crate::ids::{Incarnation, NodeId, StoreId, TokenId};
 use crate::members::{Addresses, Command, TOKENS_MAX};
 use crate::nodes::{self, Condition, Profile, Resources};
+use crate::rebuild::Denial;
 use crate::state::{Applied, ClusterState, Entry, ProposalId, Reply};
 use crate::units::{Millis, Timestamp};
 use crate::{CommandResult, Rejection};
@@ -181,4 +182,82 @@ fn a_node_that_is_being_removed_cannot_become_ready() {
         Condition::Down,
         "a forced removal does not wait for it"
     );
+}
+
+/// Host 1 replaces its member `old`. Returns the new id.
+fn rebuild(world: &mut World, at: u64, old: u64, store: u64) -> Option<u64> {
+    let addresses = Addresses { http: "h:1".into(), peer: "h:2".into() };
+    let (first, old, store) = (NodeId(1), NodeId(old), StoreId(store));
+    match world.members(at, Command::Rebuild { first, old, store, addresses, above: NodeId(3) }).ok()? {
+        Reply::Enrolled { node } => Some(node.0),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_rebuild_can_be_repeated_until_the_new_node_has_registered() {
+    let mut world = World::default();
+    world.register(0, 1, 1).unwrap();
+    assert_eq!([1, 2].map(|at| rebuild(&mut world, at, 1, 70)), [Some(4); 2]);
+    assert!(!world.state.members.may_serve(NodeId(1)));
+    assert_eq!(world.state.members.first_id(NodeId(4)), NodeId(1));
+    world.register(3, 4, 1).unwrap();
+    assert_eq!(rebuild(&mut world, MINUTE, 1, 70), None, "a late duplicate");
+    assert_eq!(rebuild(&mut world, MINUTE, 4, 70), Some(5), "node 4 may have voted");
+}
+
+#[test]
+fn rebuilds_back_off_until_an_hour_has_passed() {
+    let (mut world, mut at) = (World::default(), 0);
+    let mut node = rebuild(&mut world, at, 1, 1).unwrap();
+    for (pause_s, in_a_row, is_repeated, is_exhausted) in [
+        (10, 2, false, false),
+        (30, 3, true, false),
+        (90, 4, true, false),
+        (270, 5, true, true),
+        (3600, 1, false, false),
+    ] {
+        at += pause_s * 1_000;
+        assert_eq!(rebuild(&mut world, at - 1, node, at), None, "{pause_s}");
+        node = rebuild(&mut world, at, node, at).unwrap();
+        let (lineage, now) = (world.state.members.lineage(NodeId(1)).unwrap(), Timestamp(at));
+        let found = (lineage.in_a_row(now), lineage.is_repeated(now), lineage.is_exhausted(now));
+        assert_eq!(found, (in_a_row, is_repeated, is_exhausted));
+    }
+}
+
+#[test]
+fn removed_hosts_and_copies_get_no_rebuild() {
+    let remove = |force| Command::Remove { node: NodeId(4), force };
+    for (commands, peer, want) in [
+        (vec![], "h:2", Ok(NodeId(4))),
+        (vec![], "copy:2", Err(Denial::Elsewhere { node: NodeId(4), address: "h:2".into() })),
+        (vec![remove(false)], "h:2", Err(Denial::Removed(NodeId(4)))),
+        (vec![remove(true), Command::Expel { node: NodeId(4) }], "h:2", Err(Denial::Removed(NodeId(1)))),
+    ] {
+        let mut world = World::default();
+        rebuild(&mut world, 0, 1, 70).unwrap();
+        for command in commands {
+            world.members(1, command).unwrap();
+        }
+        assert_eq!(crate::rebuild::check(&world.state, NodeId(1), peer, Timestamp(MINUTE)), want);
+    }
+}
+
+#[test]
+fn a_drain_outlasts_rebuilds_until_it_is_undone() {
+    let set = |node, condition| {
+        let (node, incarnation, reason) = (NodeId(node), Incarnation(1), String::new());
+        crate::Command::Nodes(nodes::Command::SetCondition { node, incarnation, condition, reason })
+    };
+    let mut world = World::default();
+    world.register(0, 1, 1).unwrap();
+    world.apply(0, set(1, Condition::Draining)).unwrap();
+    rebuild(&mut world, 0, 1, 70).unwrap();
+    rebuild(&mut world, MINUTE, 4, 71).unwrap();
+    world.register(MINUTE, 5, 1).unwrap();
+    assert_eq!(world.state.nodes.get(NodeId(5)).unwrap().condition, Condition::Draining);
+    world.apply(MINUTE, set(5, Condition::Ready)).unwrap();
+    world.register(MINUTE, 5, 2).unwrap();
+    assert_eq!(world.state.nodes.get(NodeId(5)).unwrap().condition, Condition::Ready);
 }

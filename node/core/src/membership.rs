@@ -6,20 +6,30 @@
 //!
 //! * A node that has joined becomes a learner. When it has caught up it becomes a voter, unless there are
 //!   `voters_max` voters already, which is an odd number. All learners that can vote are promoted in one change. If a
-//!   voter leaves, its replacement is part of the same change. So the number of voters is even only if there is no
-//!   learner that could make it odd.
+//!   voter leaves, its replacement is part of the same change.
+//! * A learner takes the vote of a voter that has failed, and the voters spread over the zones ([`votes`]).
+//! * A learner gets a vote only when it has fetched the packages, bodies and keys ([`nominees`]).
 //! * A node that is being removed loses its vote when it has left, or at once with `force`. It is expelled when its
 //!   permission leases have expired, and it leaves the Raft membership when it has learned of that.
 //! * When a node that replaces another one has caught up, the old one is removed.
 //! * No change is made that the running nodes could not commit, or after which they would have no quorum.
 
+mod standing;
+mod votes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::standing::{Preparation, Standings};
+use self::votes::Choice;
 use crate::ids::NodeId;
 use crate::members::{Addresses, Command as Members};
-use crate::nodes::Condition;
+use crate::nodes::{Condition, Node};
 use crate::state::ClusterState;
 use crate::units::Millis;
+use crate::version::Version;
+
+/// From this version on, every learner can be asked to prepare for a vote, and no leader undoes the move of one.
+pub const VOTES_MOVE_SINCE: Version = Version(8);
 
 /// How long the leader tries to inform an expelled node before it removes it from the Raft membership. The node
 /// learns of it later, when it contacts another node.
@@ -82,18 +92,49 @@ pub enum Step {
 }
 
 /// The next step; `None` if nothing needs to change, or nothing can be changed now.
-pub fn next(state: &ClusterState, view: &View, since: &RemovalTimers, limits: &Limits) -> Option<Step> {
+pub fn next(
+    state: &ClusterState,
+    view: &View,
+    since: &RemovalTimers,
+    standings: &Standings,
+    limits: &Limits,
+) -> Option<Step> {
     if view.joint {
         return Some(Step::FinishJoint);
     }
-    let steps = [replace(state, view), take_out(state, view, since), add(state, view)];
-    steps.into_iter().flatten().next().or_else(|| vote(state, view, limits)).or_else(|| {
+    let steps = [replace(state, view, standings), take_out(state, view, since), add(state, view)];
+    steps.into_iter().flatten().next().or_else(|| vote(state, view, standings, limits)).or_else(|| {
         let expelled = state.members.removing().find(|(node, removal)| {
             let refused = since.refused.get(node).is_some_and(|span| *span >= limits.lease);
             removal.is_due() && !view.voters.contains(node) && (removal.left || refused)
         });
         expelled.map(|(node, _)| Step::Propose(Members::Expel { node }))
     })
+}
+
+/// The learners that should fetch what a voter keeps, because they are about to get a vote. One that fails at it remains a
+/// nominee, and the next best is added.
+pub fn nominees(
+    state: &ClusterState,
+    view: &View,
+    standings: &Standings,
+    limits: &Limits,
+) -> BTreeSet<NodeId> {
+    if state.version < VOTES_MOVE_SINCE {
+        return BTreeSet::new();
+    }
+    let heirs = replacements(state, view).filter(|(_, old)| view.voters.contains(old));
+    let mut nominees: BTreeSet<NodeId> = heirs.map(|(new, _)| new).collect();
+    let (unable, voters_max) = (standings.unable_to_prepare(), limits.voters_max);
+    let mut choice = Choice { state, view, standings, voters_max, passed_over: BTreeSet::new() };
+    loop {
+        nominees.extend(choice.voters());
+        let passed_over = &nominees & &unable;
+        if passed_over == choice.passed_over {
+            return &nominees - &view.voters;
+        }
+        choice.passed_over = passed_over;
+    }
 }
 
 /// The best next leader: a voter that is running, is not being removed and has caught up.
@@ -105,7 +146,7 @@ pub fn successor(state: &ClusterState, view: &View) -> Option<NodeId> {
     };
     let able = view.voters.iter().copied().filter(able);
     // The lowest id decides between equal nodes, so that every caller gets the same result.
-    able.min_by_key(|node| (!is_up(state, *node), *node))
+    able.min_by_key(|node| (!is_up(state, *node), !is_fit(state, view, *node), *node))
 }
 
 /// Checks whether a node can be removed now.
@@ -152,15 +193,35 @@ pub fn check_removal(
     Ok(())
 }
 
-fn replace(state: &ClusterState, view: &View) -> Option<Step> {
-    let done = state.members.enrolled().find_map(|(node, enrolled)| {
-        let old = enrolled.replaces?;
-        let wanted = !state.members.is_removed(old)
-            && state.members.removal(old).is_none_or(|removal| !removal.force)
-            && is_candidate(state, view, node);
-        wanted.then_some(old)
-    });
-    done.map(|node| Step::Propose(Members::Remove { node, force: true }))
+fn replace(state: &ClusterState, view: &View, standings: &Standings) -> Option<Step> {
+    let is_due = |(new, old): &(NodeId, NodeId)| {
+        !view.voters.contains(old) || has_copies(state, view, standings, *new)
+    };
+    let (_, node) = replacements(state, view).find(is_due)?;
+    Some(Step::Propose(Members::Remove { node, force: true }))
+}
+
+/// Each node that has caught up, with the oldest member that it has yet to replace.
+fn replacements(state: &ClusterState, view: &View) -> impl Iterator<Item = (NodeId, NodeId)> {
+    let remains = |old: &NodeId| {
+        !state.members.is_removed(*old) && state.members.removal(*old).is_none_or(|removal| !removal.force)
+    };
+    let heirs = state
+        .members
+        .enrolled()
+        .filter(|(node, enrolled)| enrolled.replaces.is_some() && is_candidate(state, view, *node));
+    heirs.filter_map(move |(node, _)| Some((node, replaced_by(state, node).filter(remains).last()?)))
+}
+
+/// The member that a node replaces, the one that this was to replace before it failed too, and so on.
+fn replaced_by(state: &ClusterState, node: NodeId) -> impl Iterator<Item = NodeId> {
+    let previous = |node: &NodeId| state.members.replaces(*node).filter(|old| old < node);
+    std::iter::successors(previous(&node), previous)
+}
+
+fn has_copies(state: &ClusterState, view: &View, standings: &Standings, node: NodeId) -> bool {
+    // In earlier versions, a node fetches them before it registers.
+    state.version < VOTES_MOVE_SINCE || view.voters.contains(&node) || standings.is_prepared(node)
 }
 
 fn take_out(state: &ClusterState, view: &View, since: &RemovalTimers) -> Option<Step> {
@@ -180,21 +241,17 @@ fn add(state: &ClusterState, view: &View) -> Option<Step> {
     Some(Step::AddLearner { node, addresses: enrolled.addresses.clone() })
 }
 
-fn vote(state: &ClusterState, view: &View, limits: &Limits) -> Option<Step> {
-    let mut target: BTreeSet<NodeId> =
-        view.voters.iter().copied().filter(|node| !is_due_to_go(state, *node)).collect();
-    while target.len() > limits.voters_max {
-        let surplus = target.iter().copied().rfind(|node| *node != view.leader)?;
-        target.remove(&surplus);
-    }
-    let learners = view.members.keys().filter(|node| !view.voters.contains(node));
-    let candidates = learners.filter(|node| is_candidate(state, view, **node));
-    let room = limits.voters_max.saturating_sub(target.len());
-    target.extend(candidates.take(room));
+fn vote(state: &ClusterState, view: &View, standings: &Standings, limits: &Limits) -> Option<Step> {
+    let (voters_max, passed_over) = (limits.voters_max, standings.unable_to_prepare());
+    let target = Choice { state, view, standings, voters_max, passed_over }.voters();
     if target.is_empty() {
         return None;
     }
-    let changes = target != view.voters;
+    let is_prepared = target.iter().all(|node| has_copies(state, view, standings, *node));
+    if !is_prepared && !is_due_to_go(state, view.leader) && view.voters.contains(&view.leader) {
+        return None;
+    }
+    let changes = is_prepared && target != view.voters;
     if (!target.contains(&view.leader) || !view.voters.contains(&view.leader))
         && let Some(to) = successor(state, view).filter(|to| target.contains(to))
     {
@@ -206,7 +263,16 @@ fn vote(state: &ClusterState, view: &View, limits: &Limits) -> Option<Step> {
 
 /// Whether a learner can become a voter.
 fn is_candidate(state: &ClusterState, view: &View, node: NodeId) -> bool {
-    view.members.get(&node).is_some_and(|member| member.caught_up) && stays(state, node) && is_up(state, node)
+    is_fit(state, view, node) && stays(state, node)
+}
+
+/// Whether a member can do all that a voter must.
+fn is_fit(state: &ClusterState, view: &View, node: NodeId) -> bool {
+    is_replicating(state, view, node) && state.nodes.get(node).is_some_and(Node::is_working)
+}
+
+fn is_replicating(state: &ClusterState, view: &View, node: NodeId) -> bool {
+    is_up(state, node) && view.members.get(&node).is_some_and(|member| member.caught_up)
 }
 
 fn stays(state: &ClusterState, node: NodeId) -> bool {
@@ -233,3 +299,5 @@ fn majority(voters: usize) -> usize {
 #[cfg(test)]
 #[path = "membership_tests.rs"]
 mod tests;
+#[cfg(test)]
+mod votes_tests;

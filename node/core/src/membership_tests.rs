@@ -6,7 +6,7 @@ use crate::accounts::KeyHash;
 use crate::ids::{Incarnation, NodeId, StoreId, TokenId};
 use crate::members::{Addresses, Command as Members};
 use crate::membership::{
-    Limits, Member, NOTIFY_TIMEOUT, RemovalTimers, Step, View, check_removal, next, successor,
+    Limits, Member, NOTIFY_TIMEOUT, RemovalTimers, Standings, Step, View, check_removal, successor,
 };
 use crate::nodes::{self, Condition, Profile, Resources};
 use crate::state::{ClusterState, Command, Entry, ProposalId};
@@ -17,7 +17,7 @@ const LIMITS: Limits = Limits { voters_max: 5, lease: Millis(3_000) };
 /// A state with nodes in a short notation: `2` registered, `2-` down, `2+` joined and registered, `2*` joined but
 /// never registered, `2>1` joined and registered as the replacement of 1, `2~` draining for removal, `2x` has left,
 /// `2!` removed with force, `2=` expelled.
-fn state(nodes: &str) -> ClusterState {
+pub(super) fn state(nodes: &str) -> ClusterState {
     let mut commands = Vec::new();
     for word in nodes.split_whitespace() {
         let digits = word.find(|c: char| !c.is_ascii_digit()).unwrap_or(word.len());
@@ -80,7 +80,7 @@ fn register(node: NodeId) -> Command {
 
 /// `1 2 3 | 4 5?`: node 1 is the leader, 1 to 3 are voters, 4 is a learner that has caught up, and 5 is one that has
 /// not.
-fn view(members: &str) -> View {
+pub(super) fn view(members: &str) -> View {
     let (voters, learners) = members.split_once('|').unwrap_or((members, ""));
     let id = |word: &str| NodeId(word.trim_end_matches('?').parse().unwrap());
     let all = voters.split_whitespace().chain(learners.split_whitespace());
@@ -91,6 +91,11 @@ fn view(members: &str) -> View {
         joint: false,
         members: members.collect(),
     }
+}
+
+/// For a leader that has just been elected.
+fn next(state: &ClusterState, view: &View, since: &RemovalTimers, limits: &Limits) -> Option<Step> {
+    super::next(state, view, since, &Standings::new(Millis(2_000)), limits)
 }
 
 fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
@@ -149,6 +154,14 @@ fn the_next_change() {
         ("the replacement has not caught up", "1 2 3- 4>3", "1 2 3 | 4?", None),
         ("the replaced node is removed", "1 2 3- 4>3", "1 2 3 | 4", remove(3)),
         ("the replacement becomes a voter", "1 2 3! 4>3", "1 2 3 | 4", voters(&[1, 2, 4])),
+        ("a replacement that was replaced itself", "1 2 3- 4>3 5>4", "1 2 3 | 4? 5", remove(3)),
+        ("is removed afterwards", "1 2 3! 4>3 5>4", "1 2 3 | 4? 5", remove(4)),
+        (
+            "the replacement comes before other learners",
+            "1 2 3 4 5! 6 7>5",
+            "1 2 3 4 5 | 6 7",
+            voters(&[1, 2, 3, 4, 7]),
+        ),
         ("the replaced node is removed once", "1 2 4>3 3=", "1 2 4", None),
     ] {
         assert_eq!(next(&state(nodes), &view(members), &RemovalTimers::default(), &LIMITS), want, "{name}");

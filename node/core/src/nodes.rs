@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 pub use crate::resources::Resources;
 
 use crate::functions::{EngineKind, Source, Spec};
+use crate::health::Impairment;
 use crate::ids::{Incarnation, NodeId, StoreId};
+use crate::layout::Since;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::Timestamp;
 
@@ -26,6 +28,10 @@ pub enum Command {
     Claim { node: NodeId, store: StoreId },
     /// Sent by a node that has started again, before it registers.
     EndPreviousRun { node: NodeId, incarnation: Incarnation, run: PreviousRun },
+    /// Sent by a node that begins to stop. It drains, but only until it registers again.
+    Stop { node: NodeId, incarnation: Incarnation },
+    /// Proposed by the leader. Refused if the node has restarted since.
+    SetImpairment { node: NodeId, incarnation: Incarnation, impairment: Option<Impairment> },
 }
 
 /// How the previous run of a node ended.
@@ -67,7 +73,7 @@ pub enum Condition {
     Ready,
     /// Gets no new instances. Its instances are replaced on other nodes and then stopped.
     Draining,
-    /// The leader gets no reports from it. Its instances count as lost.
+    /// The leader gets no reports from it, or it [is out](Node::is_out). Its instances count as lost.
     Down,
 }
 
@@ -82,9 +88,32 @@ pub struct Node {
     pub changed_at: Timestamp,
     /// The resources of all its live instances.
     pub reserved: Resources,
+    /// Why it is unable to work. A restart clears it.
+    #[serde(with = "Since::<8>")]
+    pub impairment: Option<Impairment>,
 }
 
 impl Node {
+    /// Whether it gets new instances and async invocations. An impaired node gets them only as a last resort.
+    pub fn takes_work(&self) -> bool {
+        self.condition == Condition::Ready && self.impairment.is_none()
+    }
+
+    /// Whether it is held down although its process runs.
+    pub fn is_out(&self) -> bool {
+        self.impairment.is_some_and(|impairment| impairment.is_out)
+    }
+
+    /// Whether it drains only because its process is about to end.
+    pub fn is_stopping(&self) -> bool {
+        self.condition == Condition::Draining && !self.drain_wanted
+    }
+
+    /// Whether it is up and not impaired. It may be draining.
+    pub fn is_working(&self) -> bool {
+        self.condition != Condition::Down && self.impairment.is_none()
+    }
+
     pub fn free(&self) -> Resources {
         self.profile.reservable().minus(self.reserved)
     }
@@ -149,6 +178,7 @@ impl Nodes {
             reason: "registered".into(),
             changed_at: now,
             reserved: current.map(|node| node.reserved).unwrap_or_default(),
+            impairment: current.filter(|_| !restarted).and_then(|node| node.impairment),
         };
         self.by_id.insert(id, node);
         Ok(restarted)
@@ -167,7 +197,7 @@ impl Nodes {
         if node.incarnation != incarnation {
             return Err(Rejection::Stale(format!("node {id} runs as incarnation {}", node.incarnation)));
         }
-        if node.condition == condition {
+        if node.condition == condition && !node.is_stopping() {
             return Ok(false);
         }
         node.condition = condition;
@@ -179,6 +209,47 @@ impl Nodes {
         node.reason = reason.to_owned();
         node.changed_at = now;
         Ok(true)
+    }
+
+    /// Has no effect on a node that has restarted since, is down, or drains already.
+    pub(crate) fn stop(&mut self, id: NodeId, incarnation: Incarnation, now: Timestamp) {
+        if let Some(node) = self.by_id.get_mut(&id)
+            && node.incarnation == incarnation
+            && node.condition == Condition::Ready
+        {
+            node.condition = Condition::Draining;
+            node.reason = "the node is stopping".into();
+            node.changed_at = now;
+        }
+    }
+
+    pub(crate) fn set_impairment(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+        impairment: Option<Impairment>,
+        now: Timestamp,
+    ) -> Result<(), Rejection> {
+        let node = self.by_id.get_mut(&id).ok_or_else(|| Rejection::missing(ResourceKind::Node, id))?;
+        if node.incarnation != incarnation {
+            return Err(Rejection::Stale(format!("node {id} runs as incarnation {}", node.incarnation)));
+        }
+        // Instances that are placed from now on count as replacements of this node's.
+        if node.takes_work() && impairment.is_some() {
+            node.changed_at = now;
+        }
+        node.impairment = impairment;
+        Ok(())
+    }
+
+    /// Whether any node [takes work](Node::takes_work).
+    pub fn any_takes_work(&self) -> bool {
+        self.by_id.values().any(Node::takes_work)
+    }
+
+    /// Whether a node gets async invocations. If all nodes are impaired, they do what they can.
+    pub(crate) fn takes_calls(&self, node: &Node) -> bool {
+        node.takes_work() || node.condition == Condition::Ready && !self.any_takes_work()
     }
 
     /// The id of a node's data directory.

@@ -65,6 +65,8 @@ pub struct ReceivedReports {
     pub elapsed: Millis,
     /// The latest report of each node that has sent one to this leader.
     pub nodes: BTreeMap<NodeId, ReceivedReport>,
+    /// The voters that respond to the leader, including itself.
+    pub responding: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

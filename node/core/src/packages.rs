@@ -166,6 +166,11 @@ impl Packages {
         self.by_digest.iter().map(|(digest, package)| (*digest, package))
     }
 
+    /// The packages from this digest on, in order.
+    pub fn iter_from(&self, first: PackageDigest) -> impl Iterator<Item = (PackageDigest, &Package)> {
+        self.by_digest.range(first..).map(|(digest, package)| (*digest, package))
+    }
+
     pub fn len(&self) -> usize {
         self.by_digest.len()
     }

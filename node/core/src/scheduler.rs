@@ -14,6 +14,7 @@ pub struct Candidate {
     pub condition: Condition,
     /// Whether its reports arrive. A node that has just died is still ready in the replicated state.
     pub reporting: bool,
+    pub fitness: Fitness,
     pub has_engine: bool,
     /// Whether it has the labels of the function's `placement`.
     pub has_labels: bool,
@@ -26,8 +27,19 @@ pub struct Candidate {
     pub has_demand: bool,
     /// The instances of this function that it has or should have.
     pub instances: u32,
+    /// The same for its zone. 0 in a cluster without zones.
+    pub zone_instances: usize,
     /// How many of the latest consecutive failed launches of this function were on this node.
     pub failures: u32,
+}
+
+/// What a node's [impairment](crate::health) means for an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fitness {
+    Sound,
+    /// It gets the instance only if no sound node can.
+    LastResort,
+    Excluded,
 }
 
 /// The resources and the engine that an instance needs.
@@ -50,6 +62,7 @@ pub enum PlacementObstacle {
     Down,
     NotReporting,
     Draining,
+    Impaired,
     Labels,
     Engine,
     /// The instance needs more than the whole node has.
@@ -74,6 +87,7 @@ impl fmt::Display for NoSuitableNode {
                 PlacementObstacle::Down => write!(f, "{is} down")?,
                 PlacementObstacle::NotReporting => write!(f, "{is} not reporting")?,
                 PlacementObstacle::Draining => write!(f, "{is} draining")?,
+                PlacementObstacle::Impaired => write!(f, "{is} impaired")?,
                 PlacementObstacle::Labels => write!(f, "{lacks} the labels in `placement`")?,
                 PlacementObstacle::Engine => write!(f, "{lacks} the {} engine", self.need.engine)?,
                 PlacementObstacle::Size => {
@@ -93,11 +107,11 @@ impl fmt::Display for NoSuitableNode {
     }
 }
 
-/// Chooses among the nodes that can run the instance, by these criteria in this order:
+/// Chooses among the nodes that can run the instance, sound ones first, by these criteria in this order:
 ///
 /// 1. the fewest failed launches of this function in the latest series of failures: the cause may be the node's disk
 ///    or engine, and such a node would always have free room;
-/// 2. has the image, because pulling it takes longer than anything else;
+/// 2. the fewest instances of the function in its zone; then it has the image, because pulling it takes longer than anything else;
 /// 3. the fewest instances of the function, so that the loss of one node does not end the function. A node on which
 ///    requests wait may have one instance more than the others;
 /// 4. requests wait there;
@@ -114,7 +128,16 @@ pub fn choose(candidates: &[Candidate], need: Requirements) -> Result<NodeId, No
     }
     let rank = |c: &&Candidate| {
         let crowding = (2 * u64::from(c.instances)).saturating_sub(2 * u64::from(c.has_demand));
-        (c.failures, !c.has_image, crowding, !c.has_demand, u64::MAX - c.free.memory_mb, c.node)
+        (
+            c.fitness,
+            c.failures,
+            c.zone_instances,
+            !c.has_image,
+            crowding,
+            !c.has_demand,
+            u64::MAX - c.free.memory_mb,
+            c.node,
+        )
     };
     fitting.into_iter().min_by_key(rank).map(|c| c.node).ok_or(NoSuitableNode { need, nodes })
 }
@@ -133,6 +156,9 @@ fn obstacle(candidate: &Candidate, need: &Requirements) -> Option<PlacementObsta
     }
     if !candidate.reporting {
         return Some(PlacementObstacle::NotReporting);
+    }
+    if candidate.fitness == Fitness::Excluded {
+        return Some(PlacementObstacle::Impaired);
     }
     if !candidate.has_labels {
         return Some(PlacementObstacle::Labels);
@@ -163,6 +189,7 @@ mod tests {
             node: NodeId(node),
             condition: Condition::Ready,
             reporting: true,
+            fitness: Fitness::Sound,
             has_engine: true,
             has_labels: true,
             capacity: Resources { memory_mb: 10_000, cpu_millis: 10_000 },
@@ -170,6 +197,7 @@ mod tests {
             has_image: true,
             has_demand: false,
             instances: 0,
+            zone_instances: 0,
             failures: 0,
         }
     }
@@ -178,7 +206,7 @@ mod tests {
 
     #[test]
     fn choice_between_two_nodes() {
-        let rows: [(&str, Edit, Edit, u64); 17] = [
+        let rows: [(&str, Edit, Edit, u64); 19] = [
             ("a tie goes to the lowest id", |_| {}, |_| {}, 1),
             ("no failed launch", |c| c.failures = 1, |c| (c.has_image, c.instances) = (false, 5), 2),
             ("fewer failed launches", |c| c.failures = 2, |c| c.failures = 1, 2),
@@ -193,6 +221,8 @@ mod tests {
             ("most free memory", |_| {}, |c| c.free.memory_mb = 1025, 2),
             ("an exact fit is a fit", |c| c.free = NEED.resources, |c| c.free.memory_mb = 511, 1),
             ("down", |c| c.condition = Condition::Down, |_| {}, 2),
+            ("impaired", |c| c.fitness = Fitness::LastResort, |c| c.failures = 1, 2),
+            ("the last resort", |c| c.fitness = Fitness::Excluded, |c| c.fitness = Fitness::LastResort, 2),
             ("draining", |c| c.condition = Condition::Draining, |_| {}, 2),
             ("labels", |c| c.has_labels = false, |c| c.instances = 9, 2),
             ("not reporting", |c| c.reporting = false, |c| c.instances = 9, 2),

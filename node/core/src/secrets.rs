@@ -169,6 +169,15 @@ impl Secrets {
         self.by_name.values().map(|secret| secret.key).collect()
     }
 
+    pub(crate) fn get_mut(&mut self, owner: &AccountName, name: &SecretName) -> Option<&mut Secret> {
+        self.by_name.get_mut(&(owner.clone(), name.clone())).map(Arc::make_mut)
+    }
+
+    /// Forgets the values that were only begun. A sender that is still there begins again.
+    pub(crate) fn drop_first_parts(&mut self) {
+        self.begun.clear();
+    }
+
     pub(crate) fn begin(
         &mut self,
         owner: &AccountName,

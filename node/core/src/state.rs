@@ -35,6 +35,7 @@ mod permissions;
 mod plans;
 mod quota;
 mod recovery;
+mod rotation;
 mod schedules;
 mod secrets;
 mod services;
@@ -66,6 +67,7 @@ use crate::nodes::Nodes;
 use crate::packages::Packages;
 use crate::plans::Plans;
 use crate::rejection::Rejection;
+use crate::rotation::Rotation;
 use crate::secrets::Secrets;
 use crate::services::Services;
 use crate::units::Timestamp;
@@ -142,6 +144,7 @@ pub enum Command {
         paused: bool,
     },
     Services(crate::services::Command),
+    Rotation(crate::rotation::Command),
 }
 
 /// The result of a command that was accepted.
@@ -217,6 +220,8 @@ pub struct ClusterState {
     pub paused: bool,
     #[serde(with = "Since::<4>")]
     pub services: Services,
+    #[serde(with = "Since::<8>")]
+    pub rotation: Rotation,
 }
 
 impl ClusterState {
@@ -250,7 +255,7 @@ impl ClusterState {
             Command::Instances(command) => self.instances_command(command),
             Command::Ledger(command) => self.ledger_command(command),
             Command::SetAuthority { seed } => {
-                self.authority = Some(*seed);
+                self.set_authority(*seed);
                 Ok(Reply::Done)
             }
             Command::Members(command) => self.members_command(command, None),
@@ -269,6 +274,7 @@ impl ClusterState {
             Command::Secrets(command) => self.secrets_command(command),
             Command::Calls(command) => self.calls_command(command),
             Command::Services(command) => self.services_command(command),
+            Command::Rotation(command) => self.rotation_command(command),
             Command::Plans(command) => self.plans_command(command),
             Command::Certificates(command) => {
                 self.certificates.apply(command, self.clock);

@@ -1,9 +1,9 @@
 //! The warnings about the cluster at the top of every page.
 
 use axum::body::Body;
-use http::{Request, StatusCode};
+use http::Request;
 use maud::{Markup, html};
-use muster_api::Cluster;
+use muster_api::{Cluster, ClusterStatus, ErrorCode};
 
 use crate::failure::Failure;
 use crate::layout::{live, page};
@@ -20,14 +20,14 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
 
 /// Empty while all is well.
 pub(crate) async fn banner(visitor: &Visitor) -> Markup {
-    let cluster: Option<Cluster> = visitor.get("/v1/cluster").await.ok();
-    let addresses = cluster.iter().flat_map(|cluster| &cluster.nodes).filter(|node| !node.silent);
+    let status: Option<ClusterStatus> = visitor.get("/v1/cluster").await.ok();
+    let addresses = status.iter().flat_map(|status| &status.cluster.nodes).filter(|node| !node.silent);
     let addresses: Vec<&str> = addresses.map(|node| node.address.as_str()).take(ADDRESSES_MAX).collect();
     live(
         "cluster",
         html! {
             span hidden data-nodes=(addresses.join(" ")) {}
-            @if let Some(cluster) = &cluster { (warnings(cluster)) }
+            @if let Some(status) = &status { (warnings(status)) }
         },
     )
 }
@@ -36,8 +36,9 @@ pub(crate) async fn banner(visitor: &Visitor) -> Markup {
 pub(crate) async fn public_banner(visitor: &Visitor) -> Markup {
     let Ok(request) = Request::get("/readyz").body(Body::empty()) else { return html! {} };
     let response = visitor.client.forward(request).await;
+    let (header, no_quorum) = ErrorCode::NoQuorum.header();
     html! {
-        @if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        @if response.headers().get(header).is_some_and(|code| code == no_quorum) {
             p.banner.bad role="alert" {
                 strong { "No quorum." } " Only an existing API key can sign in, and nothing can be changed."
             }
@@ -54,7 +55,8 @@ pub(crate) fn tolerance(cluster: &Cluster) -> Markup {
     }
 }
 
-fn warnings(cluster: &Cluster) -> Markup {
+fn warnings(status: &ClusterStatus) -> Markup {
+    let cluster = &status.cluster;
     let silence = cluster.silence();
     html! {
         @if !cluster.has_quorum() {
@@ -64,6 +66,9 @@ fn warnings(cluster: &Cluster) -> Markup {
             }
         } @else if let Some(silence) = &silence {
             p.banner.warn role="status" { strong { "Degraded" } ": " (silence) ". " (tolerance(cluster)) }
+        }
+        @if let Some(problem) = status.further_problems().find(|problem| problem.failing) {
+            p.banner.bad role="alert" { strong { "Unhealthy" } ": " (problem.message) "." }
         }
         @if cluster.paused {
             p.banner role="status" {

@@ -146,6 +146,20 @@ pub trait Engine: Send + Sync + Debug {
         Err(EngineError::NoSuchPackage { package })
     }
 
+    /// Whether this engine has unpacked a package with a program. Images are not repaired.
+    fn can_repair_package(&self, _package: PackageDigest) -> bool {
+        false
+    }
+
+    /// Restores the files of an unpacked package that differ from its archive. Returns how many.
+    async fn repair_package(
+        &self,
+        _package: PackageDigest,
+        _stored: &StoredPackage,
+    ) -> Result<usize, EngineError> {
+        Ok(0)
+    }
+
     /// Removes unpacked and loaded packages, except these and those that an instance uses.
     async fn retain_packages(&self, _packages: &BTreeSet<PackageDigest>) -> Result<(), EngineError> {
         Ok(())

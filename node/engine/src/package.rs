@@ -1,5 +1,7 @@
 //! Measures packages, unpacks them to folders, and dates their files.
 
+pub(crate) mod repair;
+
 use std::fs::{self, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

@@ -13,11 +13,11 @@ use http::StatusCode;
 use muster_consensus::Consensus;
 use muster_core::calls::Content;
 use muster_core::ids::{NodeId, PackageDigest};
-use muster_core::nodes::Condition;
+use muster_core::nodes::{Condition, Node};
 use muster_core::with_causes;
 use muster_net::rpc::{Codec, Endpoint, Refusal, Router};
 use muster_net::tasks::every;
-use muster_net::{MESSAGE_MAX_BYTES, PeerClient};
+use muster_net::{CallError, MESSAGE_MAX_BYTES, PeerClient};
 use muster_storage::blobs::{FileGuard, Files};
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
@@ -100,7 +100,7 @@ impl Contents {
         let writing = tokio::task::spawn_blocking(move || {
             let digest = digest_of(&bytes);
             let held = files.hold(digest);
-            if files.has(digest) {
+            if files.check(digest) {
                 return Ok((digest, held));
             }
             let mut partial = files.begin(digest).map_err(ContentError::disk)?;
@@ -127,7 +127,7 @@ impl Contents {
             let (contents, bytes) = (self.clone(), bytes.clone());
             async move {
                 let stored = contents.call(node, &address, &KEEP, &bytes).await;
-                stored.map_err(|why| format!("node {node}: {why}"))
+                stored.map_err(|why| format!("node {node}: {}", with_causes(&why)))
             }
         };
         let mut copies: FuturesUnordered<_> = others.into_iter().map(copy).collect();
@@ -158,9 +158,9 @@ impl Contents {
         address: &str,
         endpoint: &Endpoint<Q, R>,
         request: &Q,
-    ) -> Result<R, String> {
+    ) -> Result<R, CallError> {
         let peer = self.peers.peer(node, address);
-        endpoint.call(&peer, request, COPY_LIMIT).await.map_err(|error| with_causes(&error))
+        endpoint.call(&peer, request, COPY_LIMIT).await
     }
 
     /// The bytes of a content, if necessary from another node.
@@ -185,7 +185,8 @@ impl Contents {
 
     /// A whole file, if necessary from another node.
     pub(crate) async fn read_file(&self, digest: PackageDigest) -> Result<Bytes, ContentError> {
-        if let Some(bytes) = self.read_own(digest).await? {
+        self.files()?;
+        if let Ok(Some(bytes)) = self.read_own(digest).await {
             return Ok(bytes);
         }
         self.read_from(digest, self.other_nodes(false).into_iter().chain(self.other_nodes(true))).await
@@ -195,8 +196,10 @@ impl Contents {
     pub fn other_nodes(&self, down: bool) -> Vec<(NodeId, String)> {
         self.consensus.with_state(|state| {
             let others = state.nodes.iter().filter(|(id, _)| *id != self.consensus.node());
-            let wanted = others.filter(|(_, node)| (node.condition == Condition::Down) == down);
-            wanted.map(|(id, node)| (id, node.profile.peer.clone())).collect()
+            let mut wanted: Vec<_> =
+                others.filter(|(_, node)| (node.condition == Condition::Down) == down).collect();
+            wanted.sort_by_key(|(_, node)| !node.is_working());
+            wanted.into_iter().map(|(id, node)| (id, node.profile.peer.clone())).collect()
         })
     }
 
@@ -206,26 +209,26 @@ impl Contents {
         digest: PackageDigest,
         nodes: impl IntoIterator<Item = (NodeId, String)>,
     ) -> Result<Bytes, ContentError> {
-        let mut problem = "no other node has it".to_owned();
+        let mut failure = ContentError::Lost;
         for (node, address) in nodes {
-            match self.call(node, &address, &READ, &digest).await {
+            let why = match self.call(node, &address, &READ, &digest).await {
                 Ok(bytes) if digest_of(&bytes) == digest => return Ok(bytes),
-                Ok(_) => problem = format!("the copy on node {node} is damaged"),
-                Err(why) => problem = format!("node {node}: {why}"),
+                Ok(_) | Err(CallError::Refused(404)) => continue,
+                Err(why) => with_causes(&why),
+            };
+            if self.consensus.with_state(|state| state.nodes.get(node).is_some_and(Node::is_working)) {
+                failure = ContentError::NoCopy { last_problem: format!("node {node}: {why}") };
             }
         }
-        Err(ContentError::NoCopy { last_problem: problem })
+        Err(failure)
     }
 
     /// `None`: this node does not have the file, or its copy is damaged.
     pub async fn read_own(&self, digest: PackageDigest) -> Result<Option<Bytes>, ContentError> {
-        let files = self.files()?;
-        let _held = files.hold(digest);
-        match tokio::fs::read(files.path(digest)).await {
-            Ok(bytes) => Ok(Some(Bytes::from(bytes)).filter(|bytes| digest_of(bytes) == digest)),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(ContentError::disk(error)),
-        }
+        let files = self.files()?.clone();
+        let read =
+            tokio::task::spawn_blocking(move || files.read(digest)).await.map_err(ContentError::disk)?;
+        Ok(read.map_err(ContentError::disk)?.map(Bytes::from))
     }
 
     pub(crate) fn register(&self, router: &mut Router) {
@@ -238,32 +241,45 @@ impl Contents {
         });
     }
 
-    /// Fetches the files that calls need and this node lacks. Tries all of them, and returns the first problem.
+    /// Fetches the files that calls need and this node lacks. Tries all of them, and returns the first problem. That a file is
+    /// lost is only noted.
     pub async fn fetch_missing(&self) -> Result<(), ContentError> {
         let Some(files) = self.files.clone() else { return Ok(()) };
         let state = self.consensus.cluster_state();
         let listing = tokio::task::spawn_blocking(move || {
             let present: BTreeSet<PackageDigest> = files.list()?.into_iter().collect();
             std::io::Result::Ok(
-                state.calls.files().filter(|file| !present.contains(file)).collect::<Vec<_>>(),
+                state
+                    .calls
+                    .files()
+                    .filter(|file| !present.contains(file) || files.is_damaged(*file))
+                    .collect::<Vec<_>>(),
             )
         });
         let missing = listing.await.map_err(ContentError::disk)?;
-        let fetch = |digest| async move {
-            // It may have arrived, or may no longer be needed.
-            if self.files()?.has(digest) || !self.consensus.with_state(|state| state.calls.needs_file(digest))
-            {
-                return Ok(());
-            }
-            self.files()?.room_for(0).map_err(ContentError::disk)?;
-            self.write(self.read_from(digest, self.other_nodes(false)).await?).await.map(drop)
-        };
-        let fetches = stream::iter(missing.map_err(ContentError::disk)?).map(fetch);
+        let fetches = stream::iter(missing.map_err(ContentError::disk)?).map(|digest| self.restore(digest));
         fetches
             .buffer_unordered(FETCHES_MAX)
             .fold(Ok(()), |all, one| std::future::ready(all.and(one)))
             .await?;
         self.files()?.set_copied().map_err(ContentError::disk)
+    }
+
+    /// Replaces a file that is missing or damaged, or notes that it is lost.
+    pub async fn restore(&self, digest: PackageDigest) -> Result<(), ContentError> {
+        let files = self.files()?;
+        // It may have arrived, or may no longer be needed.
+        if !self.consensus.with_state(|state| state.calls.needs_file(digest))
+            || files.has_intact(digest).await
+        {
+            return Ok(());
+        }
+        files.room_for(0).map_err(ContentError::disk)?;
+        match self.read_from(digest, self.other_nodes(false)).await {
+            Err(ContentError::Lost) => files.note_lost(digest),
+            read => drop(self.write(read?).await?),
+        }
+        Ok(())
     }
 
     /// Removes files that no call needs.

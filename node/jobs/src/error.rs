@@ -20,6 +20,8 @@ pub enum ContentError {
     NoMajority { last_problem: String },
     #[error("the body cannot be read: {last_problem}")]
     NoCopy { last_problem: String },
+    #[error("the body cannot be read: no working node has an intact copy")]
+    Lost,
     #[error("the request was missing from the backup from which the cluster was restored")]
     LostInRestore,
     #[error("the body is not in its file")]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use http::Response;
 pub use muster_http1::Request;
 use muster_http1::{End, Error, Finish, Outcome, Upload};
-use muster_tls::ClientTlsStream;
+use muster_tls::{ClientTlsStream, PeerTls};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -79,6 +79,8 @@ pub struct Pool {
     idle: Mutex<Vec<IdlePeerConnection>>,
     idle_timeout: Duration,
     head_max_bytes: usize,
+    /// `None` in a simulation.
+    tls: Option<PeerTls>,
 }
 
 #[derive(Debug)]
@@ -89,8 +91,8 @@ struct IdlePeerConnection {
 }
 
 impl Pool {
-    pub(crate) fn new(idle_timeout: Duration, head_max_bytes: usize) -> Arc<Self> {
-        Arc::new(Pool { idle: Mutex::default(), idle_timeout, head_max_bytes })
+    pub(crate) fn new(idle_timeout: Duration, head_max_bytes: usize, tls: Option<PeerTls>) -> Arc<Self> {
+        Arc::new(Pool { idle: Mutex::default(), idle_timeout, head_max_bytes, tls })
     }
 
     /// Sends a request over an idle connection, or over the one that `connect` makes, and waits for the head of its
@@ -157,7 +159,10 @@ impl Pool {
             if since.elapsed() < self.idle_timeout
                 && connection.is_idle()
                 && match connection.get_mut() {
-                    Either::Left(tls) => home.hand_over(tls.get_mut().0).is_ok(),
+                    Either::Left(stream) => {
+                        self.tls.as_ref().is_none_or(|tls| tls.is_current(stream))
+                            && home.hand_over(stream.get_mut().0).is_ok()
+                    }
                     Either::Right(_) => true,
                 }
             {

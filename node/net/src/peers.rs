@@ -3,7 +3,7 @@
 //! A connection is used for requests once the other node has answered a greeting over it: in TLS 1.3 a client may write
 //! before it learns that its certificate was refused, and could not tell whether its request was read.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::io;
 use std::pin::Pin;
@@ -111,6 +111,8 @@ struct Connections {
     address: String,
     settings: Settings,
     pool: Arc<Pool>,
+    /// Whether a connection could not be made since [`PeerClient::take_unconnected`].
+    has_failed: AtomicBool,
 }
 
 /// Another node at one of its addresses.
@@ -129,8 +131,12 @@ impl PeerClient {
 
     /// The cluster's certificate authority.
     pub fn authority(&self) -> Option<Fingerprint> {
+        self.tls().map(PeerTls::authority)
+    }
+
+    fn tls(&self) -> Option<&PeerTls> {
         match &self.0.settings.medium {
-            Medium::Tls(tls) => Some(tls.authority()),
+            Medium::Tls(tls) => Some(tls),
             Medium::Simulated(_) => None,
         }
     }
@@ -156,7 +162,9 @@ impl PeerClient {
             let is_down = node.condition == Condition::Down;
             let before = known.observed.replace((node.incarnation, is_down));
             if before.is_some_and(|(life, was_down)| life != node.incarnation || is_down && !was_down) {
-                lost.push((std::mem::take(&mut known.lost), std::mem::take(&mut known.connections)));
+                // A node that refuses new connections still votes over those that it has.
+                let closed = (!node.is_out()).then(|| std::mem::take(&mut known.connections));
+                lost.push((std::mem::take(&mut known.lost), closed));
             }
         }
         // Also for nodes and addresses that are never called again.
@@ -165,6 +173,13 @@ impl PeerClient {
         for (token, _closed) in lost {
             token.cancel();
         }
+    }
+
+    /// The nodes to which a connection could not be made since the last call.
+    pub fn take_unconnected(&self) -> BTreeSet<NodeId> {
+        let nodes = self.0.nodes.lock();
+        let all = nodes.values().flat_map(|node| &node.connections);
+        all.filter(|to| to.has_failed.swap(false, Relaxed)).map(|to| to.node).collect()
     }
 
     /// A node at this address.
@@ -177,8 +192,9 @@ impl PeerClient {
         }
         known.connections.retain(|old| !old.pool.is_empty() || Arc::strong_count(old) > 1);
         let (address, settings) = (address.to_owned(), self.0.settings.clone());
-        let pool = Pool::new(IDLE_TIMEOUT, settings.head_max_bytes);
-        let connections = Arc::new(Connections { node, address, settings, pool });
+        let pool = Pool::new(IDLE_TIMEOUT, settings.head_max_bytes, self.tls().cloned());
+        let connections =
+            Arc::new(Connections { node, address, settings, pool, has_failed: AtomicBool::new(false) });
         known.connections.push(Arc::clone(&connections));
         Peer { connections, lost }
     }
@@ -283,6 +299,28 @@ impl Peer {
         }
     }
 
+    /// Like [`call`](Self::call), over a connection that is opened for it and closed afterwards.
+    ///
+    /// # Errors
+    /// Says whether the node may have received the call.
+    pub async fn call_on_new_connection(
+        &self,
+        path: &str,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, CallError> {
+        let calling = async {
+            let connection = self.connections.dial(limit).await?;
+            if matches!(self.connections.settings.medium, Medium::Simulated(_)) {
+                return self.call(path, body, limit).await;
+            }
+            let (request, body) = (request(&Method::POST, path), Upload::new(Body::from(body)));
+            let sent = connection.send(&request, body, Lease::Caller(None), OWN_HEAD_MAX_BYTES).await;
+            read(sent.map_err(|failed| SendError::new(failed.error, failed.is_sent))?).await
+        };
+        timeout(limit, calling).await.unwrap_or_else(|late| Err(CallError::Broken(late.into())))
+    }
+
     /// Makes sure that a connection is ready to be used.
     ///
     /// # Errors
@@ -302,15 +340,17 @@ impl Connections {
     async fn connect(self: Arc<Self>) -> Result<Connection, SendError> {
         let (connected, waiting) = oneshot::channel();
         tokio::spawn(async move {
-            if let Err(Ok(unclaimed)) = connected.send(self.dial().await) {
+            let dialled = self.dial(self.settings.connect_timeout).await;
+            self.has_failed.fetch_or(dialled.is_err(), Relaxed);
+            if let Err(Ok(unclaimed)) = connected.send(dialled) {
                 self.pool.put(unclaimed);
             }
         });
         waiting.await.unwrap_or_else(|_| Err(SendError::Connect(io::ErrorKind::Interrupted.into())))
     }
 
-    async fn dial(&self) -> Result<Connection, SendError> {
-        let Settings { medium, connect_timeout, .. } = &self.settings;
+    async fn dial(&self, limit: Duration) -> Result<Connection, SendError> {
+        let medium = &self.settings.medium;
         let dialling = async {
             let socket = match medium {
                 Medium::Tls(tls) => {
@@ -321,7 +361,7 @@ impl Connections {
             };
             greet(Connection::to_proxy(socket.map_err(SendError::Connect)?)).await
         };
-        let dialled = timeout(*connect_timeout, dialling).await;
+        let dialled = timeout(limit, dialling).await;
         dialled.unwrap_or_else(|_| Err(SendError::Connect(io::ErrorKind::TimedOut.into())))
     }
 }
@@ -381,7 +421,8 @@ pub async fn call_without_certificate(
 }
 
 async fn tcp(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+    let addresses = muster_util::names::system().resolve(address, Duration::ZERO).await?;
+    let stream = crate::socket::connect_any(&addresses).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

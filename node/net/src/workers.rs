@@ -6,16 +6,12 @@
 use std::cell::Cell;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::{Arc, LazyLock, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 
-static WORKERS: LazyLock<Vec<Arc<Handle>>> = LazyLock::new(|| {
-    let failed = |error: &io::Error| tracing::warn!(%error, "cannot start a thread for invocations");
-    let count = Handle::current().metrics().num_workers();
-    (1..=count).map_while(|number| start(number).inspect_err(failed).ok()).map(Arc::new).collect()
-});
+static WORKERS: OnceLock<Vec<Arc<Handle>>> = OnceLock::new();
 
 thread_local! {
     static HOME: Cell<Home> = const { Cell::new(Home(0)) };
@@ -47,9 +43,22 @@ impl Home {
     }
 }
 
+/// Resolves once each worker that was started has run a task.
+pub async fn pulse() {
+    for worker in WORKERS.get().map_or(&[][..], Vec::as_slice) {
+        let _ran = worker.spawn(async {}).await;
+    }
+}
+
 /// The worker with the fewest connections. Each of them keeps this reference.
 pub(crate) fn least_used() -> Option<Arc<Handle>> {
-    WORKERS.iter().min_by_key(|worker| Arc::strong_count(worker)).cloned()
+    WORKERS.get_or_init(start_all).iter().min_by_key(|worker| Arc::strong_count(worker)).cloned()
+}
+
+fn start_all() -> Vec<Arc<Handle>> {
+    let failed = |error: &io::Error| tracing::warn!(%error, "cannot start a thread for invocations");
+    let count = Handle::current().metrics().num_workers();
+    (1..=count).map_while(|number| start(number).inspect_err(failed).ok()).map(Arc::new).collect()
 }
 
 fn start(number: usize) -> io::Result<Handle> {

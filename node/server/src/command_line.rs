@@ -22,10 +22,15 @@ use crate::doctor::Doctor;
 use crate::install::Install;
 use crate::install::uninstall::{Uninstall, remove_sandboxes};
 use crate::offline::{self, StoppedNode};
+use crate::rebuild::examine::UnusableData;
+use crate::rebuild::{self, Outcome, restart};
+use crate::watchdog::Watchdog;
 use crate::{Config, Node, admin_key, config, signals};
 
 /// How long blocking work, such as a call to a file system that hangs, may delay the end of the process.
 const EXIT_LIMIT: Duration = Duration::from_secs(5);
+const REMOVED: &str = "this node was removed from the cluster. To join again, empty its data directory and use a new token of \
+                       `muster cluster join` (docs/operations/cluster.md)";
 
 /// Run a node of a Muster cluster, or set up and repair one
 #[derive(Debug, Parser)]
@@ -199,7 +204,7 @@ fn execute(arguments: Arguments, log: &LogOutput) -> anyhow::Result<()> {
             let config = Config::load(&config)?;
             #[cfg(debug_assertions)]
             let config = claim_versions(config)?;
-            runtime.block_on(run_node(config))
+            runtime.block_on(run_node(config, log))
         }
         (None, None) => unreachable!("without a command, --config is required"),
     };
@@ -289,25 +294,52 @@ fn claim_versions(mut config: Config) -> anyhow::Result<Config> {
     Ok(config)
 }
 
-async fn run_node(config: Config) -> anyhow::Result<()> {
+async fn run_node(config: Config, log: &LogOutput) -> anyhow::Result<()> {
     let stop = signals::listen().context("cannot listen for signals")?;
+    let watchdog = Watchdog::start();
     for fault in muster_outbound::faults().iter().chain(&config.telemetry.warnings) {
         tracing::warn!("{fault}");
     }
+    let starting = async {
+        if let Some(reason) = restart::resume()
+            && rebuild::run(&config, &reason).await? == Outcome::Removed
+        {
+            return Ok(None);
+        }
+        Node::start(config.clone()).await.map(Some).map_err(|error| rebuild_or_fail(error, &config, log))
+    };
     let node = tokio::select! {
-        started = Node::start(config) => started?,
+        started = Box::pin(starting) => started?,
         // The start may wait for a cluster to join. It can be interrupted: the data on disk is always consistent.
         () = stop.cancelled() => return Ok(()),
+    };
+    let Some(node) = node else {
+        tracing::info!("{REMOVED}");
+        return Ok(());
     };
     tokio::select! {
         () = stop.cancelled() => {}
         // The node ends at once. The next start recovers from the data on disk.
-        reason = node.failed() => anyhow::bail!(reason),
-        () = node.removed() => tracing::info!(
-            "this node was removed from the cluster. To join again, empty its data directory and use a new token of \
-             `muster cluster join` (docs/operations/cluster.md)"
-        ),
+        error = node.failure(&config) => return Err(rebuild_or_fail(error, &config, log)),
+        never = watchdog.require(async || node.pulse().await) => match never {},
+        () = node.removed() => {
+            if node.was_removed_in_absence() && rebuild::has_newer_id(&config).await {
+                return Err(rebuild_or_fail(UnusableData::old_copy().into(), &config, log));
+            }
+            tracing::info!("{REMOVED}");
+        }
     }
     node.stop().await;
     Ok(())
+}
+
+/// Does not return if a rebuild would cure the error, and is allowed.
+fn rebuild_or_fail(error: anyhow::Error, config: &Config, log: &LogOutput) -> anyhow::Error {
+    let Some(UnusableData(reason)) = UnusableData::behind(&error) else { return error };
+    if !config.raft.rebuild {
+        return anyhow::anyhow!("{reason}. `raft.rebuild` is false. {}", rebuild::choices(config));
+    }
+    tracing::error!("{reason}. This node tries to rebuild itself");
+    log.flush();
+    anyhow::Error::new(restart::exec(&reason)).context("cannot restart for the rebuild")
 }

@@ -29,8 +29,8 @@ use crate::open_files::OpenFiles;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The id of a founding node, above 0. A node that joins gets its id from the cluster and omits this key. Never
-    /// reuse an id: a node that lost its data joins as a new one.
+    /// The id of a founding node, above 0. A node that joins gets its id from the cluster and omits this key. Leave
+    /// it as it is when the node rebuilds itself under a new id.
     pub node_id: Option<u64>,
     /// The directory for all data of this node. It is created with mode 0700 if it does not exist.
     pub data_dir: PathBuf,
@@ -391,7 +391,7 @@ impl Config {
 
     /// Whether it is certain that no node has run on the data directory.
     pub(crate) fn is_new(&self) -> bool {
-        [self.data_dir.join("format"), self.credentials_dir()]
+        [self.data_dir.join("format"), self.credentials_dir(), crate::rebuild::member_file::path(self)]
             .iter()
             .all(|path| matches!(path.try_exists(), Ok(false)))
     }

@@ -1,31 +1,41 @@
 //! Keeps a copy of everything that lives beside the log on every voter: packages, large requests and responses of async
 //! invocations, and the keys for secrets. So hosts can be replaced one after another, and any voter can recover the cluster.
 //!
-//! A new node fetches its copies before it gets a vote. Afterwards a voter is sent new bodies as they are stored, fetches
-//! new packages, and regularly fetches whatever it missed.
+//! A learner fetches its copies before it gets a vote ([`preparation`]). Afterwards it is sent new bodies as they are
+//! stored, fetches new packages, and regularly fetches whatever it missed. [`scrub`] finds damaged copies, and [`losses`] reports
+//! the files of which none is left.
+
+mod losses;
+mod preparation;
+mod scrub;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use muster_agent::packages::Packages;
 use muster_consensus::Consensus;
+use muster_controller::Controller;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_identity::secrets::Secrets;
 use muster_jobs::Contents;
-use muster_net::tasks::{Retry, every};
+use muster_net::tasks::{Retry, Tasks, every};
 use tokio::time::{Instant, sleep};
+
+pub(crate) use self::preparation::Preparer;
 
 /// With fewer voters, learners keep copies too, because they take over when a voter leaves.
 const HOLDERS_MIN: usize = 3;
 /// How often a node checks whether the holders have changed, or whether it was cut off.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// How often it looks for missing files otherwise. That reads whole directories.
-const FETCH_EVERY: Duration = Duration::from_secs(30);
+/// The pauses after such an event, until it looks for missing files again, which reads whole directories. They begin short,
+/// because bodies that were sent to the previous voters may still be committed.
+const FETCH_PAUSES: Retry = Retry::doubling(Duration::from_secs(2), Duration::from_secs(30));
 /// How often a new node tries. A file that was lost with its cluster must not keep it from joining.
 const JOIN_ATTEMPTS: u32 = 3;
 const RETRY: Retry = Retry::every(Duration::from_millis(500));
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Copies {
     pub(crate) consensus: Consensus,
     pub(crate) secrets: Secrets,
@@ -56,33 +66,60 @@ impl Copies {
         }
     }
 
-    /// Fetches missing copies whenever this node is a holder. Never returns.
-    pub(crate) async fn keep(self) {
-        let mut last: Option<(BTreeSet<NodeId>, Instant)> = None;
+    pub(crate) fn spawn(self, controller: Controller, data_dir: &Path, tasks: &Tasks) {
+        self.spawn_scrubs(data_dir, tasks);
+        tasks.spawn("copies", self.keep(controller));
+    }
+
+    /// Replaces damaged copies, and fetches missing ones whenever this node is a holder. Never returns.
+    async fn keep(self, controller: Controller) {
+        let (mut seen, mut pauses, mut due) = (None, FETCH_PAUSES, Instant::now());
         let (mut packages, mut is_complete) = (Vec::<PackageDigest>::new(), true);
         every(CHECK_EVERY, async move || {
+            self.report_losses(&controller);
             let (node, holders) = (self.consensus.node(), self.holders());
             let is_registered = self.consensus.with_state(|state| state.nodes.get(node).is_some());
-            if !is_registered || !holders.contains(&node) || !self.consensus.has_quorum() {
-                last = None;
+            if !is_registered || !self.consensus.has_quorum() {
+                seen = None;
                 return;
             }
-            if last.as_ref().is_some_and(|(known, at)| *known == holders && at.elapsed() < FETCH_EVERY) {
-                // An upload reaches only two nodes.
-                let known =
-                    self.consensus.with_state(|state| state.packages.iter().map(|(id, _)| id).collect());
-                if std::mem::replace(&mut packages, known) != packages {
-                    let _retried_later = self.packages.fetch_missing().await;
+            let (is_holder, present) = (holders.contains(&node), Some((holders, self.damaged_total())));
+            if seen != present {
+                (seen, pauses, due) = (present, FETCH_PAUSES, Instant::now());
+            }
+            if Instant::now() >= due {
+                let fetched = if is_holder { self.fetch_missing().await } else { self.replace_damaged().await };
+                if let (Err(problem), true) = (&fetched, is_complete) {
+                    tracing::warn!(%problem, "this node does not have a copy of everything, and keeps trying");
                 }
-                return;
+                (due, is_complete) = (Instant::now() + pauses.fail(), fetched.is_ok());
+            } else if is_holder {
+                // An upload reaches only two nodes.
+                let known = self.consensus.with_state(|state| state.packages.iter().map(|(id, _)| id).collect());
+                if std::mem::replace(&mut packages, known) != packages && self.packages.fetch_missing().await.is_err() {
+                    seen = None;
+                }
             }
-            let fetched = self.fetch_missing().await;
-            if let (Err(problem), true) = (&fetched, is_complete) {
-                tracing::warn!(%problem, "this node does not have a copy of everything, and keeps trying");
-            }
-            (last, is_complete) = (Some((holders, Instant::now())), fetched.is_ok());
         })
         .await;
+    }
+
+    fn damaged_total(&self) -> u64 {
+        let folders = self.packages.files().ok().into_iter().chain(self.contents.files().ok());
+        folders.map(|files| files.with_integrity(|known| known.damaged_total)).sum()
+    }
+
+    async fn replace_damaged(&self) -> anyhow::Result<()> {
+        let (Ok(packages), Ok(bodies)) = (self.packages.files(), self.contents.files()) else {
+            return Ok(());
+        };
+        for package in packages.with_integrity(|known| known.damaged.clone()) {
+            self.packages.restore(package).await?;
+        }
+        for body in bodies.with_integrity(|known| known.damaged.clone()) {
+            self.contents.restore(body).await?;
+        }
+        Ok(())
     }
 
     async fn fetch_missing(&self) -> anyhow::Result<()> {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, FromArgMatches};
 use muster_agent::config::EngineChoice;
 use muster_util::random;
@@ -57,6 +58,9 @@ pub(crate) struct Install {
     /// What runs the functions. For `sandbox`, the node runs as root. `process` isolates nothing
     #[arg(long, default_value = "sandbox", value_parser = ["sandbox", "docker", "process"])]
     engine: String,
+    /// The failure domain of this host, such as its rack or data center. Voters and instances spread over the zones
+    #[arg(long, value_name = "NAME", conflicts_with = "keep_config", value_parser = NonEmptyStringValueParser::new())]
+    zone: Option<String>,
     /// The port for clients
     #[arg(long, default_value_t = 8081, value_name = "PORT")]
     http_port: u16,
@@ -174,8 +178,10 @@ impl Install {
         let listener = |port| format!("listen = {:?}\nadvertise = {:?}\n", at(any, port), at(address, port));
         let (http, peer) = (listener(http_port), listener(peer_port));
         let data_dir = toml::Value::from(data_dir.to_string_lossy().into_owned());
+        let zone = self.zone.as_deref().map(toml::Value::from);
+        let labels = zone.map(|zone| format!("labels = {{ zone = {zone} }}\n")).unwrap_or_default();
         let common = format!(
-            "data_dir = {data_dir}\n\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n\n\
+            "data_dir = {data_dir}\n{labels}\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n\n\
              [http]\n{http}\n[peer]\n{peer}"
         );
         if !self.join.is_empty() {

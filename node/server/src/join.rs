@@ -1,6 +1,6 @@
 //! How a new node joins the cluster: it sends its token to a member, which answers with the node's id and certificate.
 //!
-//! This is the only request that a node answers to a caller without a certificate. The token contains the fingerprint
+//! A node responds to this request even if the caller has shown no certificate. The token contains the fingerprint
 //! of the cluster's certificate authority, so the new node can verify the member before it sends the secret. The
 //! cluster accepts each token once, because its use is committed to the log.
 
@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, anyhow, ensure};
 use muster_consensus::Consensus;
 use muster_core::accounts::KeyHash;
+use muster_core::authority::AuthoritySeed;
 use muster_core::ids::{NodeId, StoreId, TokenId};
 use muster_core::members::{Addresses, Command as Members};
 use muster_core::version::Range;
@@ -29,11 +30,12 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::config::{Config, Join};
+use crate::credentials::save_issued;
 
 const ENROLL: Endpoint<JoinRequest, JoinResponse> =
     Endpoint::new("/peer/enroll", MESSAGE_MAX, bincode(), bincode());
 /// The largest message. Messages contain a certificate or a request for one, which are much smaller.
-const MESSAGE_MAX: usize = 64 * 1024;
+pub(crate) const MESSAGE_MAX: usize = 64 * 1024;
 /// The format of both messages.
 const FORMAT: u8 = 1;
 /// How long one member may take to answer. It commits the use of the token and signs a certificate.
@@ -70,7 +72,7 @@ enum JoinResponse {
     NotNow(String),
 }
 
-const fn bincode<T: Serialize + DeserializeOwned>() -> Codec<T> {
+pub(crate) const fn bincode<T: Serialize + DeserializeOwned>() -> Codec<T> {
     Codec {
         encode: |message| Ok(codec::encode(FORMAT, message)?.into()),
         decode: |body| Ok(codec::decode(&[FORMAT], MESSAGE_MAX, &body)?),
@@ -148,16 +150,29 @@ async fn decide(consensus: &Consensus, lasts: Duration, join_request: JoinReques
         Ok(Err(rejection)) => return JoinResponse::Refused(rejection.to_string()),
         Err(error) => return JoinResponse::NotNow(error.to_string()),
     };
-    let issued = Authority::from_seed(seed.0).and_then(|authority| {
-        let request = CertificateSigningRequestDer::from(request);
-        // The earlier of two clocks, because other nodes refuse a certificate whose validity begins in the future.
-        let now = SystemTime::now().min(SystemTime::UNIX_EPOCH + Duration::from_millis(consensus.now().0));
-        authority.issue(node, &request, Validity { now, lasts })
-    });
-    match issued {
+    // A rotation may have come in between. From now on it waits for the new node.
+    let seed = consensus.with_state(|state| state.authority).unwrap_or(seed);
+    match issue(consensus, seed, node, request, lasts) {
         Ok(chain) => JoinResponse::Enrolled { node, chain: chain.to_der() },
         Err(error) => JoinResponse::Refused(with_causes(&error)),
     }
+}
+
+/// Signs the certificate of a new member. `request` is a PKCS #10 request in DER.
+pub(crate) fn issue(
+    consensus: &Consensus,
+    seed: AuthoritySeed,
+    node: NodeId,
+    request: Vec<u8>,
+    lasts: Duration,
+) -> Result<Chain, muster_tls::Error> {
+    // The earlier of two clocks, because other nodes refuse a certificate whose validity begins in the future.
+    let now = SystemTime::now().min(SystemTime::UNIX_EPOCH + Duration::from_millis(consensus.now().0));
+    Authority::from_seed(seed.0)?.issue(
+        node,
+        &CertificateSigningRequestDer::from(request),
+        Validity { now, lasts },
+    )
 }
 
 /// Joins the cluster and saves the node's certificate. Asks the members until one has decided.
@@ -179,7 +194,7 @@ pub(crate) async fn join(config: &Config, settings: &Join, store: StoreId) -> an
     let credentials =
         Credentials::new(chain, key).context("the member sent a certificate for another key")?;
     ensure!(credentials.node() == node, "the member sent the certificate of another node");
-    credentials.save(&config.credentials_dir()).context("cannot save the certificate")?;
+    save_issued(config, &credentials).context("cannot save the certificate")?;
     Ok(node)
 }
 

@@ -6,6 +6,8 @@
 //! * `control_plane` gives the gateway access to the replicated state, and `environment` gives the agent what instances are told.
 //! * `listeners`, `function_calls` and `credentials` connect the node with clients, instances and other nodes.
 //! * `bootstrap` creates a cluster, `join` adds this node to one, and `decommission` removes it.
+//! * `handover` has the instances replaced before the node stops, and `watchdog` lets systemd restart a node that hangs.
+//! * `rebuild` replaces wrong data, and `lost_certificate` the node's certificate.
 //! * `copies` keeps packages, request bodies and keys for secrets on every voter.
 //! * `disk` and `open_files` reserve resources for the node itself.
 //!
@@ -21,17 +23,22 @@ mod copies;
 mod credentials;
 mod decommission;
 mod disk;
+mod disk_probe;
 mod doctor;
 mod environment;
 mod function_calls;
+mod handover;
 mod install;
 mod join;
 mod listeners;
+mod lost_certificate;
 mod node;
 mod offline;
 mod open_files;
+mod rebuild;
 pub mod services;
 mod signals;
+mod watchdog;
 
 pub use config::Config;
 pub use muster_agent::engines;

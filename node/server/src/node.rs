@@ -17,7 +17,9 @@ use muster_agent::engines::EngineConnector;
 use muster_agent::last_alive;
 use muster_consensus::Identity;
 use muster_core::ids::{Incarnation, NodeId, StoreId};
-use muster_identity::acme;
+use muster_core::integrity::WrongData;
+use muster_identity::peer_keys::NodeCertificates;
+use muster_identity::{acme, rotation};
 use muster_net::ListenerTls;
 use muster_net::socket::listen;
 use muster_storage::{Options, Store};
@@ -26,12 +28,15 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
-use crate::credentials::NodeCredentials;
+use crate::credentials::peer_keys;
 use crate::disk::{self, Disk};
+use crate::disk_probe::DiskProbe;
 use crate::listeners::{keep_reloaded, public_tls, serve_peers, serve_public};
 use crate::open_files::OpenFiles;
+use crate::rebuild::examine::{self, UnusableData};
+use crate::rebuild::{member_file, reminder};
 use crate::services::{Dependencies, Services};
-use crate::{admin_key, decommission, join};
+use crate::{admin_key, decommission, join, lost_certificate};
 
 /// How long a stopping node waits until its usage is in the ledger. The rest stays in the journal.
 const SETTLE_LIMIT: Duration = Duration::from_secs(2);
@@ -44,6 +49,8 @@ pub struct Node {
     store: Store,
     services: Services,
     incarnation: Incarnation,
+    /// Set on a founding node that knew no cluster when it started.
+    new_founder: Option<Identity>,
     public_address: SocketAddr,
     /// Stops the public listener. It stops first, because its last requests may need other nodes.
     stop_public: CancellationToken,
@@ -64,37 +71,49 @@ impl Node {
         engines: impl FnOnce(&Config) -> Box<dyn EngineConnector>,
     ) -> anyhow::Result<Self> {
         muster_net::tasks::start_ticks();
+        muster_util::names::system().remember_in(&config.data_dir);
         let public_tls = public_tls(&config)?;
         let limits = config.http.limits(OpenFiles::raise()?);
+        examine::directory(&config).await?;
         let public_listener = listen(config.http.listen)?;
         let peer_listener = listen(config.peer.listen)?;
         let plain_listener = config.acme.as_ref().map(|acme| listen(acme.listen)).transpose()?;
         let (store, identity) =
             open(&config).await.map_err(|error| disk::explain(error, &config.data_dir))?;
         let Identity { node: id, incarnation, .. } = identity;
+        let (own_address, hints) = (config.peer_address(), config.hints());
+        let is_first_id = config.node_id == Some(id.0);
+        let new_founder = (is_first_id && store.identity().cluster.is_none()).then_some(identity);
+        // A founding node that has rebuilt itself must never create a cluster again.
+        config.bootstrap.take_if(|_| !is_first_id);
         config.node_id = Some(id.0);
         let data_dir = config.data_dir.clone();
-        let credentials = NodeCredentials::open(&config)?;
-        let tls = credentials.tls.clone();
+        let keys = peer_keys(&config)?;
+        let certificates =
+            NodeCertificates::open(id, keys.trust(), config.certificate_lasts(), config.credentials_dir())?;
+        let tls = certificates.tls.clone();
         let peers = config.gateway.peer_client(tls.clone());
         let dependencies = Dependencies {
             store: store.clone(),
             identity,
             peers,
-            authority: credentials.seed(),
+            authority: keys.seed(),
             engines: engines(&config),
             calls_dir: Some(config.data_dir.join("calls")),
             previous_run: last_alive::previous_run(&config.data_dir),
             packages_dir: Some(config.data_dir.join(muster_agent::packages::FOLDER)),
         };
-        let (own_address, hints) = (config.peer_address(), config.hints());
-        let services = Services::start(config, dependencies).await?;
+        let disk_probe = DiskProbe::new(&config);
+        let services = Services::start(config.clone(), dependencies).await?;
         let Services { consensus, secrets, tasks, .. } = &services;
+        rotation::spawn(keys, certificates, hints.clone(), consensus, secrets, tasks);
         let searching = consensus.clone();
         tasks.spawn("member search", async move { searching.find_members(&own_address, &hints).await });
+        tasks.spawn("member file", member_file::keep(config, identity, consensus.clone()));
+        tasks.spawn("reminders", reminder::send(consensus.clone(), services.silent.clone()));
         secrets.spawn(tasks);
-        tasks.spawn("node certificate", credentials.keep_renewed(consensus.clone()));
         tasks.spawn("disk space", disk::watch(services.disk.clone(), store.clone()));
+        tasks.spawn("disk probe", disk_probe.run(services.health().clone()));
         tasks.spawn("last alive", last_alive::keep(data_dir.clone(), identity, consensus.clone()));
         tasks.spawn("admin key requests", admin_key::answer_requests(data_dir, consensus.clone()));
         tasks.spawn_graceful("peer listener", serve_peers(peer_listener, tls, services.clone()));
@@ -114,7 +133,7 @@ impl Node {
         let serving = serve_public(public_listener, public_tls, gateway, app, limits, stop_public.clone());
         public.spawn(tasks.clone().watch("public listener", serving));
         tracing::info!(node = %id, %incarnation, address = %public_address, "listening");
-        Ok(Node { store, services, incarnation, public_address, stop_public, public })
+        Ok(Node { store, services, incarnation, new_founder, public_address, stop_public, public })
     }
 
     /// The address of the public listener.
@@ -125,6 +144,25 @@ impl Node {
     /// Resolves, with the reason, if the node can no longer take part in the cluster.
     pub async fn failed(&self) -> String {
         self.services.failed().await
+    }
+
+    /// Like [`Node::failed`]. The error is an [`UnusableData`] if a rebuild would help.
+    pub(crate) async fn failure(&self, config: &Config) -> anyhow::Error {
+        let Services { consensus, reminders, .. } = &self.services;
+        let claimed = async { Some(reminders.claimed(self.new_founder?, consensus).await) };
+        tokio::select! {
+            reason = self.failed() => match consensus.wrong_data().is_some_and(WrongData::allows_rebuild) {
+                true => UnusableData(reason).into(),
+                false => anyhow::Error::msg(reason),
+            },
+            Some(member) = claimed => examine::accept_reminder(config, member).map_or_else(|error| error, Into::into),
+        }
+    }
+
+    /// Whether only other nodes say that this one was removed, and its own log does not.
+    pub(crate) fn was_removed_in_absence(&self) -> bool {
+        let consensus = &self.services.consensus;
+        consensus.with_state(|state| state.members.may_serve(consensus.node()))
     }
 
     /// Resolves once this node was removed from the cluster. If it is removed in an orderly way, it first drains,
@@ -148,18 +186,26 @@ impl Node {
         }
     }
 
-    /// Transfers leadership, finishes the requests in flight, ships usage, and closes the store.
+    /// Resolves once the log and the threads that serve requests have each done a piece of work. Needs no quorum.
+    pub(crate) async fn pulse(&self) {
+        self.services.consensus.pulse().await;
+        muster_net::workers::pulse().await;
+    }
+
+    /// Hands over leadership and instances, finishes the requests in flight, ships usage, and closes the store.
     pub async fn stop(self) {
-        self.services.stopping.cancel();
-        self.services.consensus.step_down().await;
+        self.services.hand_over(self.incarnation).await;
         self.stop_public.cancel();
         self.public.close();
         if tokio::time::timeout(STOP_LIMIT, self.public.wait()).await.is_err() {
             tracing::warn!("requests were still in flight when the node stopped");
         }
         // After its own requests, because those may use its instances.
-        if tokio::time::timeout(STOP_LIMIT, self.services.gateway.instances().drain_all()).await.is_err() {
-            tracing::warn!("requests from other nodes were still in flight when the node stopped");
+        let finishing = async {
+            tokio::join!(self.services.gateway.instances().drain_all(), self.services.finish_jobs())
+        };
+        if tokio::time::timeout(STOP_LIMIT, finishing).await.is_err() {
+            tracing::warn!("jobs or requests from other nodes were still in flight when the node stopped");
         }
         if !self.services.meter.settle(SETTLE_LIMIT).await {
             tracing::info!("some usage stays in the journal until the next start");
@@ -181,9 +227,9 @@ impl Node {
     }
 }
 
-async fn open(config: &Config) -> anyhow::Result<(Store, Identity)> {
+async fn open_store(config: &Config) -> anyhow::Result<(Store, StoreId)> {
     let (dir, reserve) = (config.data_dir.clone(), config.disk.reserve());
-    let (store, store_id) = blocking(move || {
+    blocking(move || {
         disk::clear_before_start(&dir, &Disk::new(&dir, reserve));
         let store = Store::open(&dir, Options::default())
             .with_context(|| format!("cannot open the store in {}", dir.display()))?;
@@ -191,9 +237,20 @@ async fn open(config: &Config) -> anyhow::Result<(Store, Identity)> {
         let id = store.adopt(StoreId(random::id())).context("cannot give the store an id")?;
         Ok((store, id))
     })
-    .await?;
-    let node = match (store.identity().node, config.node_id, &config.join) {
-        (Some(node), ..) if config.node_id.is_none() => node,
+    .await
+}
+
+async fn open(config: &Config) -> anyhow::Result<(Store, Identity)> {
+    let (mut store, store_id) = open_store(config).await?;
+    let stored = store.identity();
+    examine::store(config, stored)?;
+    if let Some(node) = stored.node.filter(|node| lost_certificate::is_lost(config, *node)) {
+        lost_certificate::reissue(config, store, node).await?;
+        (store, _) = open_store(config).await?;
+    }
+    let first = examine::first_id(config, stored);
+    let node = match (stored.node, config.node_id, &config.join) {
+        (Some(node), configured, _) if configured.is_none_or(|id| Some(NodeId(id)) == first) => node,
         (_, Some(id), _) => NodeId(id),
         (_, None, Some(settings)) => {
             join::join(config, settings, store_id).await.context("cannot join the cluster")?
@@ -213,8 +270,8 @@ async fn open(config: &Config) -> anyhow::Result<(Store, Identity)> {
     Ok((store, Identity { node, store: store_id, incarnation }))
 }
 
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
-    tokio::task::spawn_blocking(work).await.context("opening the store panicked")?
+    tokio::task::spawn_blocking(work).await.context("work on the data directory panicked")?
 }

@@ -22,18 +22,22 @@ use muster_agent::logs::Logs;
 use muster_agent::packages::Packages;
 use muster_agent::{Agent, Sleepers, host, last_alive, sleep_storage};
 use muster_consensus::{Consensus, Identity, Member, Transport};
+use muster_controller::health::Health;
 use muster_controller::metering::Meter;
 use muster_controller::quotas::Quotas;
 use muster_controller::{Controller, key_uses};
 use muster_core::authority::AuthoritySeed;
 use muster_core::functions::EngineKind;
-use muster_core::ids::{ClusterId, NodeId};
+use muster_core::ids::{ClusterId, NodeId, StoreId};
+use muster_core::members::Addresses;
 use muster_core::nodes::PreviousRun;
+use muster_core::rebuild::Denial;
 use muster_core::{Command, nodes};
 use muster_engine::Engine;
 use muster_gateway::Gateway;
 use muster_identity::acme::AcmeConfig;
 use muster_identity::oidc::Identities;
+use muster_identity::peer_keys::readmission;
 use muster_identity::secrets::Secrets;
 use muster_jobs::{Calls, answer_call, is_call};
 use muster_net::rpc::{Router, Server};
@@ -49,11 +53,13 @@ use tower::ServiceExt;
 
 use crate::config::Config;
 use crate::control_plane::ReplicatedControlPlane;
-use crate::copies::Copies;
+use crate::copies::{Copies, Preparer};
 use crate::disk::Disk;
 use crate::environment::NodeEnvironment;
 use crate::function_calls::FunctionCalls;
 use crate::join::Enrollment;
+use crate::rebuild::admission::Admission;
+use crate::rebuild::reminder;
 use crate::{bootstrap, decommission};
 
 /// The pause before a proposal without a quorum is repeated.
@@ -67,7 +73,7 @@ pub struct Dependencies {
     pub identity: Identity,
     /// Carries everything that this node sends to other nodes.
     pub peers: PeerClient,
-    /// The seed of the cluster's certificate authority, if this node has the founding nodes' secret.
+    /// The seed of the cluster's certificate authority, if this node knows it without its store.
     pub authority: Option<AuthoritySeed>,
     pub engines: Box<dyn EngineConnector>,
     /// Where packages are kept. Without it, this node keeps none.
@@ -92,7 +98,9 @@ pub struct Services {
     pub(crate) telemetry: Telemetry,
     pub consensus: Consensus,
     /// The members that do not respond to this node.
-    silent: watch::Receiver<BTreeSet<NodeId>>,
+    pub(crate) silent: watch::Receiver<BTreeSet<NodeId>>,
+    admission: Admission,
+    pub(crate) reminders: reminder::Inbox,
     pub gateway: Arc<Gateway>,
     pub(crate) controller: Controller,
     pub(crate) meter: Meter,
@@ -153,12 +161,14 @@ impl Services {
             is_https: gateway_config.is_https,
             has_proxy: !gateway_config.trusted_proxies.is_empty(),
         };
+        let (probed, silent) = watch::channel(BTreeSet::new());
         let controller = Controller::new(
             &config.controller,
             &config.ledger,
             config.raft.voters_max,
             consensus.clone(),
             transport,
+            Health::new(&config.controller, consensus.clone(), peers.clone(), silent.clone()),
         );
         let quotas = Quotas::new(consensus.clone(), controller.clone());
         let secrets = Secrets::open(
@@ -193,17 +203,24 @@ impl Services {
         meter.register(&mut router);
         gateway.register(&mut router);
         secrets.register(&mut router);
+        readmission::register(&consensus, &mut router);
         logs.register(&mut router, tasks.stop_token());
         series.register(&mut router);
         packages.register(&mut router);
         calls.register(&mut router);
+        let preparer = Preparer::new(Duration::from_millis(config.controller.down_after_ms));
+        preparer.register(&mut router);
         Enrollment::new(consensus.clone(), config.certificate_lasts(), peer_warnings.clone())
             .register(&mut router);
 
         let replica = consensus.clone();
         let is_member = move |node| replica.with_state(|state| !state.members.is_removed(node));
-        let (probed, silent) = watch::channel(BTreeSet::new());
+        let admission = Admission { consensus: consensus.clone(), silent: silent.clone() };
+        admission.register(&mut router, config.certificate_lasts());
+        let reminders = reminder::Inbox::register(&mut router, node, authority);
         let services = Services {
+            admission,
+            reminders,
             silent,
             stopping: CancellationToken::new(),
             dashboard,
@@ -231,6 +248,7 @@ impl Services {
             admin: Arc::default(),
             peer_warnings,
         };
+        preparer.spawn(services.copies(), &services.tasks);
         services.spawn_tasks(&config, &quotas, probed)?;
         let startup = StartupState { previous_run, store, cluster, authority };
         let hosting = host_instances(config, identity, startup, services.clone(), engines);
@@ -255,7 +273,7 @@ impl Services {
         self.series.spawn(tasks);
         self.packages.spawn(tasks);
         self.calls.spawn(controller.clone(), self.secrets.clone(), tasks);
-        tasks.spawn("copies", self.copies().keep());
+        self.copies().spawn(controller.clone(), &config.data_dir, tasks);
         key_uses::spawn(Arc::clone(gateway), consensus.clone(), tasks);
         Ok(())
     }
@@ -293,7 +311,6 @@ impl Services {
             store: self.store.clone(),
             meter: self.meter.clone(),
             peers: self.peers.clone(),
-            authority: self.peers.authority(),
             dashboard: self.dashboard.clone(),
             acme: self.acme.clone(),
             telemetry: self.telemetry.clone(),
@@ -307,8 +324,27 @@ impl Services {
             disk: self.disk.clone(),
             is_cluster_created: Arc::clone(&self.is_cluster_created),
             is_host: Arc::clone(&self.is_host),
+            stopping: self.stopping.clone(),
             stop,
         })
+    }
+
+    /// Commits a new id for the host that joined as `first`, and whose data is wrong. The caller vouches for that host.
+    ///
+    /// # Errors
+    /// If the host may not rebuild itself, or not yet.
+    pub async fn admit_rebuilt(
+        &self,
+        first: NodeId,
+        store: StoreId,
+        addresses: Addresses,
+    ) -> Result<NodeId, Denial> {
+        self.admission.admit(first, store, addresses).await
+    }
+
+    /// What this node knows about its ability to work.
+    pub fn health(&self) -> &Health {
+        self.controller.health()
     }
 
     /// Records the usage of invocations that ended on this node.
@@ -428,11 +464,13 @@ async fn register_host(
     if startup.cluster.is_none() {
         remember(&startup.store, cluster).await?;
     }
-    // The bootstrap may have been interrupted before it committed the authority.
     if let Some(seed) = startup.authority
-        && consensus.with_state(|state| state.authority) != Some(seed)
+        && !consensus.with_state(|state| state.knows_authority(seed))
     {
-        propose_until_committed(consensus, Command::SetAuthority { seed }).await?;
+        consensus.catch_up(RETRY).await;
+        if let Some(command) = crate::credentials::announcement(config, seed, &consensus.cluster_state()) {
+            propose_until_committed(consensus, command).await?;
+        }
     }
     // The leader gives votes only to registered nodes.
     services.copies().fetch_before_voting(config.raft.voters_max).await;

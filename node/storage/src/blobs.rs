@@ -1,7 +1,9 @@
 //! Packages and large bodies on this node's disk, one file each, named by its digest.
 //!
 //! A file gets its final name once it is complete and its digest is
-//! correct. Incomplete files are removed at start.
+//! correct. Incomplete files are removed at start. [`integrity`] finds damaged files.
+
+mod integrity;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,6 +17,8 @@ use muster_util::disk::{Disk, DiskFull};
 use muster_util::random;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
+
+pub use self::integrity::{Integrity, QUICK_CHECK_MAX_BYTES};
 
 const COMPLETE: &str = ".package";
 const PARTIAL: &str = ".partial";
@@ -33,6 +37,7 @@ struct Inner {
     held: Mutex<BTreeMap<PackageDigest, usize>>,
     /// The number of [`FolderGuard`]s.
     all_held: AtomicUsize,
+    integrity: Mutex<Integrity>,
 }
 
 impl Files {
@@ -46,7 +51,13 @@ impl Files {
             }
         }
         let disk = disk.of(&dir);
-        Ok(Files(Arc::new(Inner { dir, disk, held: Mutex::default(), all_held: AtomicUsize::new(0) })))
+        Ok(Files(Arc::new(Inner {
+            dir,
+            disk,
+            held: Mutex::default(),
+            all_held: AtomicUsize::new(0),
+            integrity: Mutex::default(),
+        })))
     }
 
     /// Refuses a package if the disk does not have enough space for it.
@@ -58,26 +69,14 @@ impl Files {
         path_in(&self.0.dir, package)
     }
 
+    /// Whether the file is here, and is not known to be damaged.
     pub fn has(&self, package: PackageDigest) -> bool {
-        self.path(package).is_file()
-    }
-
-    /// Like [`has`](Self::has), but checks the digest. A damaged file is removed, so that it is fetched or uploaded again.
-    pub async fn has_intact(&self, package: PackageDigest) -> bool {
-        let path = self.path(package);
-        let check = move || {
-            let found = digest_of_file(&path)?;
-            if found != package {
-                tracing::warn!(%package, %found, "the file of a package is damaged, and is removed");
-                fs::remove_file(&path)?;
-            }
-            io::Result::Ok(found == package)
-        };
-        matches!(tokio::task::spawn_blocking(check).await, Ok(Ok(true)))
+        !self.is_damaged(package) && self.path(package).is_file()
     }
 
     /// The complete packages.
     pub fn list(&self) -> io::Result<Vec<PackageDigest>> {
+        self.restore_folder()?;
         let mut packages = Vec::new();
         for entry in fs::read_dir(&self.0.dir)? {
             let name = entry?.file_name();
@@ -111,17 +110,32 @@ impl Files {
         }
         match fs::remove_file(self.path(package)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(true),
+            _ => {
+                self.0.integrity.lock().damaged.remove(&package);
+                Ok(true)
+            }
         }
     }
 
     /// Creates the file for a new package.
     pub fn begin(&self, package: PackageDigest) -> io::Result<PartialFile> {
+        self.restore_folder()?;
         self.room_for(0)?;
         let path = self.0.dir.join(format!("{}.{:016x}{PARTIAL}", package.hex(), random::id()));
         let file = File::create_new(&path)?;
         let held = self.hold(package);
         Ok(PartialFile { files: self.clone(), package, path, file, hash: Sha256::new(), bytes: 0, held })
+    }
+
+    /// Creates the folder if it was deleted, but not its parent: a data directory that has vanished must be noticed.
+    fn restore_folder(&self) -> io::Result<()> {
+        if self.0.dir.is_dir() {
+            return Ok(());
+        }
+        match fs::create_dir(&self.0.dir) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            _ => self.0.dir.parent().map_or(Ok(()), sync_folder),
+        }
     }
 }
 
@@ -132,7 +146,11 @@ pub fn path_in(dir: &Path, digest: PackageDigest) -> PathBuf {
 
 /// Reads a file and returns its digest. Blocks.
 pub fn digest_of_file(path: &Path) -> io::Result<PackageDigest> {
-    let (mut file, mut hash, mut buffer) = (File::open(path)?, Sha256::new(), vec![0; 128 << 10]);
+    digest_of_stream(File::open(path)?)
+}
+
+fn digest_of_stream(mut file: impl Read) -> io::Result<PackageDigest> {
+    let (mut hash, mut buffer) = (Sha256::new(), vec![0; 128 << 10]);
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(PackageDigest(hash.finalize().into())),
@@ -218,8 +236,13 @@ impl PartialFile {
             return Err(ReceiveError::Digest { wanted: self.package, found });
         }
         self.file.sync_all()?;
-        fs::rename(&self.path, self.files.path(self.package))?;
+        let path = self.files.path(self.package);
+        if path.is_dir() {
+            fs::remove_dir_all(&path)?;
+        }
+        fs::rename(&self.path, path)?;
         sync_folder(&self.files.0.dir)?;
+        self.files.note_intact(self.package);
         Ok(self.files.hold(self.package))
     }
 }

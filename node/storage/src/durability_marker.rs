@@ -33,7 +33,7 @@ pub(crate) const FORMAT: u8 = 1;
 /// Format of the database record that holds the number of the last round.
 pub(crate) const ROUND_FORMAT: u8 = 1;
 
-const FILE_NAME: &str = "durability_marker";
+pub(crate) const FILE_NAME: &str = "durability_marker";
 /// A slot: the length of the marker (1), the marker, and a CRC-32 of both.
 const SLOT_BYTES: usize = 128;
 const SECTOR_BYTES: u64 = 512;
@@ -60,6 +60,8 @@ pub(crate) struct MarkerFile {
     path: PathBuf,
     marker: Marker,
     changed: ChangedFields,
+    /// The offset and the content of the slot that was written last.
+    written: Option<(u64, [u8; SLOT_BYTES])>,
 }
 
 /// The fields of the marker that the current round changes.
@@ -124,7 +126,14 @@ impl MarkerFile {
         if found.round == expected.round && expected.round > 0 {
             compare(&found, &expected, db, dir).map_err(corrupt)?;
         }
-        Ok(MarkerFile { file, path, marker: found, changed: ChangedFields::default() })
+        Ok(MarkerFile { file, path, marker: found, changed: ChangedFields::default(), written: None })
+    }
+
+    /// Whether another program has written to the file, as when a backup is copied over the directory.
+    pub(crate) fn is_overwritten(&self) -> bool {
+        let mut found = [0; SLOT_BYTES];
+        self.written
+            .is_some_and(|(offset, bytes)| self.file.read_at(&mut found, offset).is_ok() && found != bytes)
     }
 
     /// Puts the number of the next round into the round's first batch.
@@ -159,8 +168,9 @@ impl MarkerFile {
         if changed.journal {
             self.marker.journal = last(RecordKind::Journal, db, dir)?;
         }
-        let slot = self.marker.round % SLOTS;
-        let written = self.file.write_all_at(&encode(&self.marker), slot * SECTOR_BYTES);
+        let (offset, bytes) =
+            self.written.insert((self.marker.round % SLOTS * SECTOR_BYTES, encode(&self.marker)));
+        let written = self.file.write_all_at(bytes, *offset);
         written.map_err(|source| StoreError::Io { action: "write", path: self.path.clone(), source })
     }
 }

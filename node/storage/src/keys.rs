@@ -22,6 +22,12 @@ pub(crate) enum RecordKind {
     SnapshotPending = 7,
     /// How many rounds the durability thread has made durable.
     Round = 8,
+    Runs = 9,
+    Verdict = 10,
+    /// When the store's files were created.
+    BirthTime = 11,
+    /// By the peer's id.
+    PeerMark = 12,
     Log = 16,
     Journal = 17,
     SnapshotChunk = 18,

@@ -7,7 +7,7 @@
 //! Read on in this order:
 //!
 //! * [`store`]: [`Store`], its options and metrics;
-//! * [`log`], [`snapshot`], [`journal`], [`identity`]: its parts;
+//! * [`log`], [`snapshot`], [`journal`], [`identity`], [`notes`]: its parts;
 //! * `backend`: what the parts share: the database and the thread;
 //! * `durability`: the thread, with its queue, batches and syncs;
 //! * `open`: opening a directory, and the checks that this takes;
@@ -44,6 +44,7 @@ pub mod journal;
 mod keys;
 pub mod log;
 pub mod memory;
+pub mod notes;
 mod open;
 mod records;
 pub mod snapshot;
@@ -52,12 +53,12 @@ pub mod store;
 mod tests;
 
 pub use background::spawn_low_priority;
-pub use error::{StoreError, is_disk_full};
+pub use error::{StoreError, is_damage, is_disk_full};
 pub use identity::Identity;
 pub use journal::Journal;
 pub use log::{DurabilityWatch, LogStore};
 pub use memory::Memory;
-pub use open::{is_in_use, refuse_legacy};
+pub use open::{is_absent, is_in_use, refuse_legacy};
 pub use records::RECORD_MAX;
 pub use snapshot::{Arrivals, Draft, Pace, Snapshot, SnapshotReader, SnapshotStore, Transfer};
 pub use store::{Options, Stats, Store};

@@ -8,6 +8,7 @@
 
 mod cache;
 mod durable;
+mod sizes;
 mod state;
 
 use std::fmt::{self, Debug};
@@ -25,6 +26,7 @@ use serde::de::DeserializeOwned;
 
 use self::cache::{Cache, RecordInfo};
 pub use self::durable::DurabilityWatch;
+use self::sizes::Sizes;
 use self::state::State;
 use crate::backend::Backend;
 use crate::codec;
@@ -74,7 +76,8 @@ where
         let committed = load_mark(db, dir, RecordKind::Committed, "the committed log id")?;
         let purged: Option<LogId<C::NodeId>> = load_mark(db, dir, RecordKind::Purged, "the purged log id")?;
         let first = purged.as_ref().map_or(0, |id| id.index + 1);
-        let (last, last_crc) = match check_chain(db, dir, first)? {
+        let mut sizes = Sizes::default();
+        let (last, last_crc) = match check_chain(db, dir, first, &mut sizes)? {
             Some((index, crc)) => (read_id(db, dir, index)?, Some(crc)),
             None => (purged.clone(), None),
         };
@@ -90,6 +93,7 @@ where
             last,
             last_crc,
             cache,
+            sizes,
             written: 0,
             ahead: false,
         };
@@ -123,6 +127,11 @@ where
     pub fn durable(&self) -> DurabilityWatch<C> {
         let writer = &self.backend.writer;
         DurabilityWatch::new(Arc::clone(&self.state), writer.reached(), writer.sync_timer())
+    }
+
+    /// The index up to which the log must be purged to hold at most `bytes`. `None` if it holds no more than that.
+    pub fn excess_over(&self, bytes: u64) -> Option<u64> {
+        self.state.lock().sizes.excess_over(bytes)
     }
 
     /// The checksum of an entry's record, if the entry exists.
@@ -285,6 +294,7 @@ where
         for (entry, bytes, crc) in fresh {
             state.last = Some(entry.log_id.clone());
             state.last_crc = Some(crc);
+            state.sizes.push(entry.log_id.index, bytes);
             state.cache.insert(entry.log_id.index, entry, RecordInfo { bytes, crc, write: number });
         }
         state.cache.evict(writer.durable());
@@ -315,6 +325,7 @@ where
         state.written =
             writer.submit(vec![remove], None, Box::new(|| ())).map_err(StoreError::writing_logs)?;
         state.cache.truncate(log_id.index);
+        state.sizes.truncate(log_id.index);
         state.last_crc = crc;
         state.last = previous.map(|entry| entry.log_id).or_else(|| state.purged.clone());
         Ok(())
@@ -328,6 +339,7 @@ where
             .map_err(StoreError::writing_logs)?;
         let mut state = self.state.lock();
         state.cache.purge(log_id.index);
+        state.sizes.purge(log_id.index);
         if state.last.as_ref().is_none_or(|last| last.index <= log_id.index) {
             state.last = Some(log_id.clone());
             state.last_crc = None;
@@ -448,7 +460,12 @@ pub(crate) fn decode<C: RaftTypeConfig>(
 
 /// Checks that the log has no gap from `first` on, and that each entry has the checksum of the previous one. Returns
 /// the last index and the checksum of its record.
-fn check_chain(db: &Database, dir: &Path, first: u64) -> Result<Option<(u64, u32)>, StoreError> {
+fn check_chain(
+    db: &Database,
+    dir: &Path,
+    first: u64,
+    sizes: &mut Sizes,
+) -> Result<Option<(u64, u32)>, StoreError> {
     let corrupt = |what: String| StoreError::Corrupt { dir: dir.to_owned(), what };
     let mut last: Option<(u64, u32)> = None;
     for record in records::scan(db, dir, RecordKind::Log, first, u64::MAX) {
@@ -463,6 +480,7 @@ fn check_chain(db: &Database, dir: &Path, first: u64) -> Result<Option<(u64, u32
         if last.is_some_and(|(_, crc)| crc != previous_crc) {
             return Err(corrupt(format!("log entry {index} does not follow the entry before it")));
         }
+        sizes.push(index, record.len());
         last = Some((index, crc32fast::hash(&record)));
     }
     Ok(last)

@@ -14,6 +14,8 @@ use sled::IVec;
 
 use crate::keys::Key;
 
+const THAW_CHECK_EVERY: Duration = Duration::from_millis(10);
+
 /// One disk. Clones are handles to the same disk, which outlives the stores that are opened on it.
 #[derive(Clone, Default)]
 pub struct Memory(Arc<Mutex<Disk>>);
@@ -43,6 +45,10 @@ struct Disk {
     forgetful: bool,
     /// The next sync fails.
     failing: bool,
+    /// Every sync fails.
+    full: bool,
+    /// Syncs hang.
+    frozen: bool,
     /// Why the store stopped, where a process with a real disk would have aborted.
     failure: Option<String>,
     #[cfg(test)]
@@ -76,6 +82,32 @@ impl Memory {
         self.0.lock().failing = false;
     }
 
+    /// While this is set, every sync fails, as on a disk whose reserve is used up too.
+    pub fn set_full(&self, full: bool) {
+        self.0.lock().full = full;
+    }
+
+    /// While this is set, syncs hang.
+    pub fn set_frozen(&self, frozen: bool) {
+        self.0.lock().frozen = frozen;
+    }
+
+    pub fn is_frozen(&self) -> bool {
+        self.0.lock().frozen
+    }
+
+    /// Another disk of the same speed, with what is durable on this one.
+    pub fn copy(&self) -> Memory {
+        let disk = self.0.lock();
+        let (written, synced) = (disk.synced.clone(), disk.synced.clone());
+        Memory(Arc::new(Mutex::new(Disk { written, synced, barrier: disk.barrier, ..Disk::default() })))
+    }
+
+    /// An empty disk of the same speed.
+    pub fn blank(&self) -> Memory {
+        Memory(Arc::new(Mutex::new(Disk { barrier: self.0.lock().barrier, ..Disk::default() })))
+    }
+
     /// Why the store on this disk stopped, if it has since the last call. The simulated process must end then, as a
     /// real one would by aborting.
     pub fn take_failure(&self) -> Option<String> {
@@ -101,8 +133,13 @@ impl Memory {
         from.take_while(|(key, _)| key.starts_with(prefix)).map(|(k, v)| (k.to_vec(), v.to_vec())).collect()
     }
 
-    pub(crate) fn barrier_time(&self) -> Duration {
-        self.0.lock().barrier
+    /// Takes as long as a sync.
+    pub(crate) async fn wait_for_barrier(&self) {
+        let barrier = self.0.lock().barrier;
+        tokio::time::sleep(barrier).await;
+        while self.is_frozen() {
+            tokio::time::sleep(THAW_CHECK_EVERY).await;
+        }
     }
 
     pub(crate) fn range(&self, from: Key, to: Key) -> Pairs {
@@ -134,7 +171,7 @@ impl Memory {
         if disk.forgetful {
             return Ok(());
         }
-        if std::mem::take(&mut disk.failing) {
+        if std::mem::take(&mut disk.failing) || disk.full {
             disk.unsynced.clear();
             return Err(std::io::Error::other("the simulated disk fails"));
         }

@@ -47,6 +47,9 @@ const ORPHANED_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of the pieces in which the database file is [rewritten](rewrite).
 const REWRITE_BYTES: usize = 1 << 20;
 
+/// The error number of a read from a bad sector.
+const EIO: i32 = 5;
+
 /// An opened directory.
 pub(crate) struct OpenedDirectory {
     pub(crate) db: Database,
@@ -167,6 +170,11 @@ fn create_dir(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     Ok(missing)
 }
 
+/// Whether it is certain that `dir` has no store, nor the remains of one.
+pub fn is_absent(dir: &Path) -> bool {
+    ["format", "db", RESTORING].iter().all(|name| matches!(dir.join(name).try_exists(), Ok(false)))
+}
+
 /// Whether a process has the store in `dir` open. Creates nothing.
 pub fn is_in_use(dir: &Path) -> bool {
     let locked = |file: File| try_lock(&file).map(|()| DirectoryLock(file));
@@ -272,7 +280,10 @@ fn rewrite(path: &Path) -> Result<(), StoreError> {
     };
     let (mut chunk, mut offset) = (vec![0; REWRITE_BYTES], 0);
     loop {
-        let bytes = file.read_at(&mut chunk, offset).map_err(io_error("read", path))?;
+        let bytes = file.read_at(&mut chunk, offset).map_err(|error| match error.raw_os_error() {
+            Some(EIO) => corrupt(path.parent().unwrap_or(path), format!("cannot read `db`: {error}")),
+            _ => io_error("read", path)(error),
+        })?;
         if bytes == 0 {
             break;
         }

@@ -6,19 +6,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_core::ids::{ClusterId, Incarnation, NodeId, StoreId};
+use muster_core::integrity::WrongData;
 use muster_core::mutant;
 use openraft::{Entry, RaftTypeConfig};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::backend::Backend;
 use crate::database::{Database, SyncPolicy};
-use crate::durability::{FatalHandler, Progress, Target, Writer};
+use crate::durability::{FatalHandler, FileWatch, Progress, Target, Writer};
 use crate::durability_marker::MarkerFile;
 use crate::error::StoreError;
 use crate::identity::Identity;
 use crate::journal::{self, Journal};
 use crate::log::LogStore;
 use crate::memory::Memory;
+use crate::notes::Notes;
 use crate::open::{self, DirectoryLock, OpenedDirectory};
 use crate::snapshot::{self, SnapshotStore};
 
@@ -136,7 +139,13 @@ impl Store {
         let snapshots = snapshot::LiveGenerations::load(&db, dir)?;
         let journal = journal::Contents::load(&db, dir)?;
         let identity = Identity::load(&db, dir)?;
-        let writer = Writer::start(Target { db: db.clone(), dir: dir.to_owned(), fatal, marker })?;
+        let writer = Writer::start(Target {
+            db: db.clone(),
+            dir: dir.to_owned(),
+            fatal,
+            marker,
+            files: FileWatch::default(),
+        })?;
         let backend = Arc::new(Backend { writer, db, dir: dir.to_owned(), _lock: lock });
         Ok(Store(Arc::new(Parts {
             snapshots: SnapshotStore::new(Arc::clone(&backend), snapshots)?,
@@ -172,6 +181,16 @@ impl Store {
     /// The usage journal.
     pub fn journal(&self) -> Journal {
         self.0.journal.clone()
+    }
+
+    /// What the node keeps in order to recognize wrong data.
+    pub fn notes(&self) -> Notes {
+        Notes(Arc::clone(&self.0.backend))
+    }
+
+    /// Carries the reason once the store has closed itself, because its files were deleted, replaced or overwritten.
+    pub fn lost(&self) -> watch::Receiver<Option<WrongData>> {
+        self.0.backend.writer.lost()
     }
 
     pub fn dir(&self) -> &Path {

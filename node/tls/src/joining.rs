@@ -18,7 +18,10 @@ use crate::name::Fingerprint;
 
 /// Connects to any node of the cluster with this authority. Shows no certificate.
 #[derive(Clone, Debug)]
-pub struct JoinTls(Arc<ClientConfig>);
+pub struct JoinTls {
+    config: Arc<ClientConfig>,
+    authority: Fingerprint,
+}
 
 impl JoinTls {
     /// # Errors
@@ -31,7 +34,7 @@ impl JoinTls {
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_no_client_auth();
-        Ok(JoinTls(Arc::new(config)))
+        Ok(JoinTls { config: Arc::new(config), authority })
     }
 
     /// # Errors
@@ -40,9 +43,9 @@ impl JoinTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        // The library requires a name. The verifier accepts the name of any node.
-        let name = ServerName::try_from("any.muster").map_err(io::Error::other)?;
-        TlsConnector::from(Arc::clone(&self.0)).connect(name, stream).await
+        // The name selects the authority. The verifier accepts the name of any node.
+        let name = ServerName::try_from(self.authority.domain()).map_err(io::Error::other)?;
+        TlsConnector::from(Arc::clone(&self.config)).connect(name, stream).await
     }
 }
 

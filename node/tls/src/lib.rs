@@ -35,7 +35,7 @@ pub use credentials::{Credentials, NodeKey};
 pub use error::Error;
 pub use joining::JoinTls;
 pub use name::Fingerprint;
-pub use peers::PeerTls;
+pub use peers::{Certificates, PeerTls};
 pub use public::{HostCertificate, PublicTls};
 pub use tokio_rustls::client::TlsStream as ClientTlsStream;
 pub use tokio_rustls::server::TlsStream;

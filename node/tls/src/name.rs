@@ -28,9 +28,14 @@ impl Fingerprint {
         text
     }
 
+    /// The end of the names of its nodes.
+    pub(crate) fn domain(&self) -> String {
+        format!("{}.muster", self.prefix())
+    }
+
     /// The name in a node's certificate.
     pub(crate) fn node_name(&self, node: NodeId) -> String {
-        format!("node-{node}.{}.muster", self.prefix())
+        format!("node-{node}.{}", self.domain())
     }
 
     /// The node with this name. `None` if the name does not belong to this authority.

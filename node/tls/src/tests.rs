@@ -142,7 +142,7 @@ async fn new_connections_use_renewed_credentials() {
         NodeId(2),
         Validity { now: SystemTime::now(), lasts: 200 * DAY },
     );
-    two.replace(renewed.unwrap()).unwrap();
+    two.replace(only(renewed.unwrap())).unwrap();
     assert!(two.credentials().expires_at() > before);
     open.write_all(b"still here").await.unwrap();
     let mut heard = [0; 10];
@@ -154,9 +154,7 @@ async fn new_connections_use_renewed_credentials() {
     let shown = reconnected.get_ref().1.peer_certificates().unwrap()[0].to_vec();
     assert_eq!(shown, two.credentials().chain().to_der()[0]);
 
-    assert!(matches!(two.replace(issued(SECRET, 3, SystemTime::now())), Err(Error::Node { .. })));
-    let foreign = issued("ffffffffffffffffffffffffffffffff", 2, SystemTime::now());
-    assert!(matches!(two.replace(foreign), Err(Error::Authority(_))));
+    assert!(matches!(two.replace(only(issued(SECRET, 3, SystemTime::now()))), Err(Error::Node { .. })));
 }
 
 #[test]
@@ -269,4 +267,34 @@ fn the_public_certificate_is_reloaded_when_its_files_change() {
     let named = public.reload().unwrap_err().to_string();
     assert!(named.contains("cert.pem"), "{named}");
     assert!(PublicTls::load(&dir.path().join("none"), &key).is_err());
+}
+
+fn only(own: Credentials) -> crate::Certificates {
+    crate::Certificates { own, also: None, former: Vec::new() }
+}
+
+/// The certificates of a node before a rotation, and in its three steps.
+fn at_step(step: u8, node: u64) -> crate::Certificates {
+    let [old, new] = [SECRET, "the next secret"].map(|secret| issued(secret, node, SystemTime::now()));
+    let (own, also, former) = match step {
+        0 => (old, None, vec![]),
+        1 => (old, Some(new), vec![]),
+        2 => (new, Some(old.clone()), vec![old]),
+        _ => (new, None, vec![old]),
+    };
+    crate::Certificates { own, also, former }
+}
+
+#[tokio::test]
+async fn neighboring_steps_of_a_rotation_connect_and_the_last_refuses_the_old_authority() {
+    for (step, admitted) in [(0, 0..=1), (1, 0..=3), (2, 1..=3), (3, 2..=3)] {
+        let server = PeerTls::with(at_step(step, 2)).unwrap();
+        for of_caller in 0..=3 {
+            let caller = PeerTls::with(at_step(of_caller, 1)).unwrap();
+            let (_, accepted) = handshake(&server, |io| caller.connect(NodeId(2), io)).await;
+            assert_eq!(accepted.is_ok(), admitted.contains(&of_caller), "{of_caller} calls {step}");
+        }
+        let anonymous = JoinTls::new(node(1).authority()).unwrap();
+        assert_eq!(handshake(&server, |io| anonymous.connect(io)).await.1.unwrap(), None);
+    }
 }

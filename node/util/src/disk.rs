@@ -28,19 +28,22 @@ pub struct Space {
     pub free_bytes: u64,
     /// The size of the reserve.
     pub reserved_bytes: u64,
-    /// Whether there are free inodes outside of the reserve.
-    inodes_left: bool,
+    free_inodes: u64,
+    reserved_inodes: u64,
 }
 
 /// A write would use the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the disk of this node is nearly full: {} MiB are free, and {} MiB are reserved for the cluster's own data",
-    free_bytes >> 20, reserved_bytes >> 20
-)]
-pub struct DiskFull {
-    pub free_bytes: u64,
-    pub reserved_bytes: u64,
+pub enum DiskFull {
+    #[error(
+        "the disk of this node is nearly full: {} MiB are free, and {} MiB are reserved for the cluster's own data",
+        free >> 20, reserved >> 20
+    )]
+    Bytes { free: u64, reserved: u64 },
+    #[error(
+        "the disk of this node is out of inodes: {free} are free, and {reserved} are reserved for the cluster's own data"
+    )]
+    Inodes { free: u64, reserved: u64 },
 }
 
 impl From<DiskFull> for io::Error {
@@ -78,11 +81,7 @@ impl Disk {
 
     fn room_above(&self, bytes: u64, part: u64) -> Result<(), DiskFull> {
         // If this fails, so will the write, which returns the error.
-        let Ok(Space { free_bytes, reserved_bytes, inodes_left }) = self.space() else { return Ok(()) };
-        match inodes_left && free_bytes >= bytes.saturating_add(reserved_bytes / part) {
-            true => Ok(()),
-            false => Err(DiskFull { free_bytes, reserved_bytes }),
-        }
+        self.space().map_or(Ok(()), |space| space.room_above(bytes, part))
     }
 
     /// # Errors
@@ -95,8 +94,21 @@ impl Disk {
             free_bytes: disk.blocks_available().saturating_mul(disk.fragment_size()),
             reserved_bytes: percent(total).min(self.reserve.bytes),
             // File systems that do not count inodes report zero.
-            inodes_left: disk.files() == 0 || disk.files_available() >= percent(disk.files()).min(INODES_MAX),
+            free_inodes: disk.files_available(),
+            reserved_inodes: percent(disk.files()).min(INODES_MAX).max(disk.files().min(1)),
         })
+    }
+}
+
+impl Space {
+    fn room_above(self, bytes: u64, part: u64) -> Result<(), DiskFull> {
+        if self.free_bytes < bytes.saturating_add(self.reserved_bytes / part) {
+            Err(DiskFull::Bytes { free: self.free_bytes, reserved: self.reserved_bytes })
+        } else if self.free_inodes < self.reserved_inodes {
+            Err(DiskFull::Inodes { free: self.free_inodes, reserved: self.reserved_inodes })
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -106,6 +118,15 @@ const INODES_MAX: u64 = 10_000;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_error_names_what_is_lacking() {
+        for (free_bytes, free_inodes, words) in [(9, 99, "nearly full"), (99, 9, "out of inodes: 9 are free")]
+        {
+            let space = Space { free_bytes, reserved_bytes: 10, free_inodes, reserved_inodes: 10 };
+            assert!(space.room_above(0, 1).unwrap_err().to_string().contains(words), "{space:?}");
+        }
+    }
 
     #[test]
     fn writes_that_would_use_the_reserve_are_rejected() {

@@ -2,6 +2,7 @@
 //! in `muster-core`.
 
 pub mod disk;
+pub mod names;
 pub mod random;
 pub mod shares;
 pub mod time;

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use muster_core::ids::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::sleep;
@@ -22,7 +23,7 @@ const RECONNECT_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Connections {
     /// By node. Each gets the caller's id and the new connection.
-    listeners: BTreeMap<u64, UnboundedSender<(u64, Socket)>>,
+    listeners: BTreeMap<u64, UnboundedSender<(NodeId, Socket)>>,
     /// By the number of their pipe.
     under_way: BTreeMap<u64, VecDeque<Segment>>,
     pipes: u64,
@@ -34,6 +35,8 @@ struct Pipe {
     number: u64,
     from: u64,
     to: u64,
+    /// Whether `from` has opened the connection.
+    is_callers: bool,
     reader: UnboundedSender<Bytes>,
 }
 
@@ -56,14 +59,14 @@ pub(crate) struct Socket {
 
 impl Network {
     /// The connections to a node, each with its caller. They are refused once the receiver is dropped.
-    pub(crate) fn listen(&self, node: u64) -> UnboundedReceiver<(u64, Socket)> {
+    pub(crate) fn listen(&self, node: u64) -> UnboundedReceiver<(NodeId, Socket)> {
         let (listener, accepted) = unbounded_channel();
         self.lock().connections.listeners.insert(node, listener);
         accepted
     }
 
     /// Tries until a handshake gets through.
-    pub(super) async fn connect(&self, from: u64, to: u64) -> io::Result<Socket> {
+    pub(super) async fn connect(&self, caller: NodeId, from: u64, to: u64) -> io::Result<Socket> {
         loop {
             let round_trip = self.lock().handshake(from, to);
             sleep(round_trip.unwrap_or(RECONNECT_AFTER)).await;
@@ -71,9 +74,12 @@ impl Network {
                 break;
             }
         }
+        if self.lock().obstacles.refuses(from, to) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
         let listener = self.lock().connections.listeners.get(&to).cloned();
         let ((request_pipe, requests), (response_pipe, responses)) =
-            (self.pipe(from, to), self.pipe(to, from));
+            (self.pipe(from, to, true), self.pipe(to, from, false));
         let socket = |pipe, incoming| Socket {
             network: self.clone(),
             outgoing: Some(pipe),
@@ -81,24 +87,27 @@ impl Network {
             unread: Bytes::new(),
         };
         let accepted =
-            listener.and_then(|listener| listener.send((from, socket(response_pipe, requests))).ok());
+            listener.and_then(|listener| listener.send((caller, socket(response_pipe, requests))).ok());
         accepted.ok_or(io::ErrorKind::ConnectionRefused)?;
         Ok(socket(request_pipe, responses))
     }
 
-    fn pipe(&self, from: u64, to: u64) -> (Pipe, UnboundedReceiver<Bytes>) {
+    fn pipe(&self, from: u64, to: u64, is_callers: bool) -> (Pipe, UnboundedReceiver<Bytes>) {
         let connections = &mut self.lock().connections;
         connections.pipes += 1;
         let (reader, received) = unbounded_channel();
-        (Pipe { number: connections.pipes, from, to, reader }, received)
+        (Pipe { number: connections.pipes, from, to, is_callers, reader }, received)
     }
 }
 
 impl State {
     pub(super) fn deliver_segments(&mut self) {
-        let State { connections, cut, now_ms, trace, .. } = self;
+        let State { connections, obstacles, now_ms, trace, .. } = self;
         let arrives = |segment: &Segment| {
-            segment.due_ms <= *now_ms && !cut.contains(&(segment.pipe.from, segment.pipe.to))
+            let Pipe { from, to, is_callers, .. } = segment.pipe;
+            let is_held =
+                obstacles.loses(from, to, segment.bytes.len()) || is_callers && obstacles.blocks(from, to);
+            segment.due_ms <= *now_ms && !is_held
         };
         connections.under_way.retain(|number, segments| {
             let count = segments.iter().take_while(|segment| arrives(segment)).count();
@@ -112,8 +121,9 @@ impl State {
 
     /// How long a handshake takes. `None` if it is lost.
     fn handshake(&mut self, from: u64, to: u64) -> Option<Duration> {
-        let is_lost =
-            self.is_cut(from, to) || self.is_cut(to, from) || self.rng.chance(self.conditions.loss_percent);
+        let is_lost = self.obstacles.blocks(from, to)
+            || self.obstacles.loses(to, from, 0)
+            || self.rng.chance(self.conditions.loss_percent);
         (!is_lost).then(|| 2 * Duration::from_millis(self.arrival().0 - self.now_ms))
     }
 

@@ -1,22 +1,41 @@
 //! What an admin does and sees in a scenario.
 
-use http::Method;
+use http::{Method, StatusCode};
 use muster_core::instances::Phase;
 use serde_json::{Value, json};
 
 use super::Cluster;
 use crate::admin::{ask, root_key};
+use crate::workload::write_large;
 
 impl Cluster {
     /// Sends a request of `root` to the leader's admin API. It must succeed.
     #[track_caller]
     pub fn admin(&mut self, method: Method, path: &str, body: Value) -> Value {
         let leader = self.leader();
-        let (services, target) = (self.services(leader).clone(), path.to_owned());
-        let asking = async move { ask(&services, &root_key().1, method, &target, body).await };
-        let (status, response) = self.wait(self.spawn(leader, asking));
+        let (status, response) = self.ask(leader, method, path, body);
         assert!(status.is_success(), "{path} returned {status}: {response}");
         response
+    }
+
+    /// Sends a request of `root` to a node's admin API.
+    #[track_caller]
+    pub fn ask(&mut self, node: u64, method: Method, path: &str, body: Value) -> (StatusCode, Value) {
+        let (services, target) = (self.services(node).clone(), path.to_owned());
+        self.wait(self.spawn(node, async move { ask(&services, &root_key().1, method, &target, body).await }))
+    }
+
+    /// The cluster's status, as this node gives it.
+    pub fn status(&mut self, node: u64) -> Value {
+        self.ask(node, Method::GET, "/v1/cluster", Value::Null).1
+    }
+
+    /// Writes a large entry through each of these nodes, and returns how many milliseconds that took.
+    #[track_caller]
+    pub fn until_writes(&mut self, nodes: &[u64]) -> u64 {
+        let write = |node: &u64| self.spawn(*node, write_large(self.services(*node).clone()));
+        let writes: Vec<_> = nodes.iter().map(write).collect();
+        self.until("each node has written", |_| writes.iter().all(|write| !write.0.is_empty()))
     }
 
     #[track_caller]

@@ -10,7 +10,7 @@ use muster_faultdisk::Command;
 use super::{Fault, FaultInfo, Layer, Prerequisite, Target, node_exit};
 use crate::Cluster;
 
-const EXIT_MESSAGES: &[&str] = &["No space left on device"];
+pub(super) const EXIT_MESSAGES: &[&str] = &["No space left on device"];
 /// A store that reuses its files may need no new space for a long time.
 const GROWS_WITHIN: Duration = Duration::from_secs(2);
 

@@ -27,7 +27,8 @@ impl Fault for Drain {
     async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>> {
         let (client, mut drained) = (cluster.client(), Vec::new());
         for node in &target.nodes {
-            let drain = || async { Ok(client.drain_node(*node).await.map(|()| *node)?) };
+            let drain =
+                || async { Ok(client.drain_node(target.context().ids.of(*node)).await.map(|()| *node)?) };
             drained.extend(until_within("a node is drained", BEGINS_WITHIN, drain).await.ok());
         }
         Ok(drained)
@@ -37,7 +38,7 @@ impl Fault for Drain {
         let client = cluster.client();
         for node in &target.nodes {
             until_within("a node is undrained", ENDS_WITHIN, || async {
-                Ok(client.undrain_node(*node).await?)
+                Ok(client.undrain_node(target.context().ids.of(*node)).await?)
             })
             .await?;
         }

@@ -9,6 +9,9 @@ use crate::{Engine, Settings};
 /// The duration of faults that end by themselves, such as requests of misbehaving clients.
 pub const ENDS_BY_ITSELF_MS: (u64, u64) = (1, 50);
 
+/// The duration of faults that outlast the time in which the cluster must get around them.
+pub const LASTING_MS: (u64, u64) = (17_000, 20_000);
+
 /// The properties of one fault.
 #[derive(Clone, Copy, Debug)]
 pub struct FaultInfo {
@@ -22,6 +25,10 @@ pub struct FaultInfo {
     pub takes_majority: bool,
     /// Whether healing restarts the nodes.
     pub restarts: bool,
+    /// Whether no other fault overlaps with it.
+    pub is_alone: bool,
+    /// Whether its nodes lose their data for good, and must rebuild themselves.
+    pub destroys_store: bool,
     /// Messages with which a node may end because of this fault. Any other end is a violation.
     pub exit_messages: &'static [&'static str],
 }
@@ -54,6 +61,8 @@ impl FaultInfo {
             needs: Prerequisite::Nothing,
             takes_majority: true,
             restarts: false,
+            is_alone: false,
+            destroys_store: false,
             exit_messages: &[],
         }
     }
@@ -70,6 +79,16 @@ impl FaultInfo {
     /// Restarts the nodes. Recovery then also waits until they have registered and accept instances.
     pub const fn restarting(self) -> Self {
         FaultInfo { restarts: true, ..self }
+    }
+
+    /// Never overlaps with another fault, so that the cluster's reaction to it can be timed.
+    pub const fn alone(self) -> Self {
+        FaultInfo { is_alone: true, ..self }
+    }
+
+    /// Such a fault is alone and spares a majority. Otherwise it could destroy all copies of a write.
+    pub const fn destroying_the_store(self) -> Self {
+        FaultInfo { destroys_store: true, ..self.alone().sparing_a_majority() }
     }
 
     pub const fn with_exit_messages(self, exit_messages: &'static [&'static str]) -> Self {

@@ -30,7 +30,8 @@ impl Fault for InstanceHang {
                 && cluster.is_frozen(&running).await?)
         });
         let frozen = frozen.await?;
-        let affected: BTreeSet<u64> = frozen.iter().map(|running| running.node).collect();
+        let affected: BTreeSet<u64> =
+            frozen.iter().map(|running| target.context().ids.number(running.node)).collect();
         *self.frozen.lock() = frozen;
         Ok(affected.into_iter().collect())
     }

@@ -41,10 +41,15 @@ impl Fault for InstanceKill {
         let affected = instances::each(cluster, target, |running| async move {
             cluster.signal_instance(&running, InstanceSignal::Kill).await
         });
-        let affected = affected.await?.into_iter().map(|running| running.node).collect::<BTreeSet<u64>>();
+        let affected = affected
+            .await?
+            .into_iter()
+            .map(|running| target.context().ids.number(running.node))
+            .collect::<BTreeSet<u64>>();
         let stop = CancellationToken::new();
-        let (cluster, nodes, token) =
-            (Arc::clone(&target.context().cluster), target.nodes.clone(), stop.clone());
+        // A container has the id of its node, and a process the number.
+        let nodes = target.nodes.iter().flat_map(|node| [*node, target.context().ids.of(*node)]).collect();
+        let (cluster, token) = (Arc::clone(&target.context().cluster), stop.clone());
         let rng = Rng::new(target.choice, STREAM);
         let task = AbortOnDropHandle::new(tokio::spawn(kill_repeatedly(cluster, nodes, rng, token)));
         *self.killing.lock() = Some(KillTask { stop, task });

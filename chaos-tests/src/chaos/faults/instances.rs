@@ -26,7 +26,7 @@ where
     for node in &target.nodes {
         let look = || async {
             let mut instances = cluster.running_instances().await?;
-            instances.retain(|running| running.node == *node);
+            instances.retain(|running| target.context().ids.number(running.node) == *node);
             ensure!(!instances.is_empty(), "node {node} has no instance");
             let chosen = usize::try_from(target.choice % instances.len() as u64).expect("an index");
             let running = instances.swap_remove(chosen);

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use muster_testing::wait::until_within;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{Fault, FaultInfo, Impact, Layer, Prerequisite, Target, await_readyz};
+use super::{Fault, FaultInfo, Impact, LASTING_MS, Layer, Prerequisite, Target, await_readyz};
 use crate::Cluster;
 use crate::cluster::network::{CLIENTS, Impairment, ImpairmentGuard, Link};
 
@@ -44,6 +44,16 @@ impl LinkFaultSpec {
             affected_nodes: |target, _| target.nodes.clone(),
             isolates_guests: true,
         }
+    }
+
+    /// A fault that is alone, and lasts until the cluster must have got around it.
+    pub(super) const fn lasting(
+        name: &'static str,
+        impairment: fn(u64) -> Impairment,
+        links: fn(&Target, &[u64]) -> Vec<Link>,
+    ) -> Self {
+        let spec = Self::new(name, LASTING_MS, impairment, links);
+        LinkFaultSpec { info: spec.info.alone(), isolates_guests: false, ..spec }
     }
 }
 

@@ -8,7 +8,9 @@ mod clock_jump;
 mod crowd;
 mod delay;
 mod deploy;
+mod disk_frozen;
 mod disk_full;
+mod disk_stays_full;
 mod docker_fail;
 mod docker_hang;
 mod docker_impairment;
@@ -22,11 +24,14 @@ mod instance_hang;
 mod instance_kill;
 mod instances;
 mod kill;
+mod large_packets;
+mod link_matrix;
 mod links;
 mod log_growth;
 mod loss;
 mod membership;
 mod never_ready;
+mod no_connects;
 mod node_exit;
 mod one_way;
 mod oom;
@@ -37,6 +42,7 @@ mod power_cut;
 mod slow_clients;
 mod slow_disk;
 mod snapshot_kill;
+mod store_loss;
 mod sync_error;
 mod vanishing_clients;
 mod wipe;
@@ -52,7 +58,8 @@ use serde::{Deserialize, Serialize};
 use super::workload::RunContext;
 use crate::Cluster;
 
-pub use info::{ENDS_BY_ITSELF_MS, FaultInfo, Prerequisite};
+pub use info::{ENDS_BY_ITSELF_MS, FaultInfo, LASTING_MS, Prerequisite};
+pub use store_loss::StoreLoss;
 
 /// A fault that can be injected and healed. It must report which nodes were affected, because a fault without an effect
 /// tests nothing.
@@ -71,6 +78,15 @@ pub trait Fault: Send + Sync {
     /// # Errors
     /// If it cannot be injected.
     async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>>;
+
+    /// Lets the fault last for its planned time.
+    ///
+    /// # Errors
+    /// If a node misbehaves meanwhile.
+    async fn last(&self, _cluster: &Cluster, target: &Target) -> Result<()> {
+        tokio::time::sleep(target.span).await;
+        Ok(())
+    }
 
     /// More affected nodes, which can only be determined at the end. Called just before the fault is healed.
     async fn affected(&self, cluster: &Cluster, target: &Target) -> Vec<u64> {
@@ -166,6 +182,8 @@ async fn readyz(cluster: &Cluster, node: u64) -> Result<()> {
     Ok(())
 }
 
+/// `RestartSec` of the shipped systemd unit.
+pub const RESTART_AFTER: Duration = Duration::from_secs(2);
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// All faults.
@@ -201,6 +219,12 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         Box::new(sync_error::SyncError),
         Box::new(slow_disk::SLOW_DISK),
         Box::new(slow_disk::THROTTLED_DISK),
+        Box::new(disk_stays_full::DiskStaysFull),
+        Box::new(disk_frozen::DiskFrozen),
+        Box::new(StoreLoss::Wiped),
+        Box::new(StoreLoss::Vanished),
+        Box::new(StoreLoss::RolledBack),
+        Box::new(StoreLoss::Damaged),
         // Clock.
         Box::new(clock_jump::ClockJump),
         Box::new(clock_drift::ClockDrift),
@@ -213,6 +237,9 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         links::fault(delay::DELAY),
         links::fault(delay::WAN),
         links::fault(client_cut::CLIENT_CUT),
+        links::fault(link_matrix::LINK_MATRIX),
+        links::fault(no_connects::NO_CONNECTS),
+        links::fault(large_packets::LARGE_PACKETS),
     ]
 }
 

@@ -1,5 +1,5 @@
 //! `wipe`: a node loses its data and restarts with its old id. It has forgotten its votes and acknowledgements, so it must not
-//! take part. Healing restores its data.
+//! take part. It has `raft.rebuild = false` meanwhile, so it must exit. Healing restores its data.
 
 use std::time::Duration;
 
@@ -34,6 +34,7 @@ impl Fault for Wipe {
             tokio::task::block_in_place(|| cluster.kill(*node))?;
             logged.push((*node, cluster.log(*node).len()));
             cluster.set_data_aside(*node)?;
+            cluster.allow_rebuild(*node, false)?;
             cluster.begin(*node)?;
         }
         let mut affected = Vec::new();
@@ -57,6 +58,7 @@ impl Fault for Wipe {
         for node in &target.nodes {
             tokio::task::block_in_place(|| cluster.kill(*node))?;
             cluster.put_data_back(*node)?;
+            cluster.allow_rebuild(*node, true)?;
             cluster.begin(*node)?;
         }
         Ok(())

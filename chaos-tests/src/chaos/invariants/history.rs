@@ -20,13 +20,14 @@ impl Invariant for History {
     }
 
     fn statement(&self) -> &'static str {
-        "nodes at the same log index have applied the same entries, and a running node never goes back"
+        "nodes at the same log index have applied the same entries, and a running node goes back only if its store was destroyed"
     }
 
     fn check(&self, run: &Evidence) -> Finding {
         let mut finding = Finding::needing(if run.plan.nodes > 1 { PAIRS_MIN } else { 0 });
         let mut at_index: BTreeMap<u64, (&str, &Sample)> = BTreeMap::new();
         let mut last: BTreeMap<u64, (u64, &Sample)> = BTreeMap::new();
+        let rebuilds = run.rebuilds();
         let mut silent = 0_u64;
         // The samples of each node are in order of time.
         for sample in run.samples.iter().chain(&run.final_state.samples) {
@@ -46,6 +47,7 @@ impl Invariant for History {
             if let Some((before, earlier)) = last.insert(sample.node, (*index, sample))
                 && earlier.start == sample.start
                 && before > *index
+                && !rebuilds.get(&sample.node).is_some_and(|spans| spans.touch(earlier.at_us, sample.at_us))
             {
                 finding.violate(format!(
                     "{} went back from {before}, where it was at {:.3} s, to {index}",

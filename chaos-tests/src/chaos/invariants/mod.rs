@@ -2,6 +2,8 @@
 //! facts: with fewer than `least`, finding no violation proves nothing.
 
 mod administration;
+pub mod agreement;
+mod availability;
 mod calls;
 mod completion;
 mod durability;
@@ -24,6 +26,8 @@ mod replicas;
 mod revocation;
 pub mod schedules;
 mod service;
+mod status;
+mod successes;
 mod usage;
 
 use serde::Serialize;
@@ -95,6 +99,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(history::History),
         Box::new(own_writes::OwnWrites),
         Box::new(replicas::Replicas),
+        Box::new(agreement::Agreement),
         Box::new(usage::Usage),
         Box::new(executions::Executions),
         Box::new(calls::Calls),
@@ -111,6 +116,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(readiness::Readiness),
         Box::new(outage::Outage),
         Box::new(recovery::Recovery),
+        Box::new(availability::Availability),
+        Box::new(status::Status),
         Box::new(liveness::Liveness),
         Box::new(panics::Panics),
     ]

@@ -3,6 +3,8 @@
 //! For each account and function, the count is at least the number of acknowledged invocations and at most the number that
 //! may have run. With `usage_durability = "interval"`, a killed node may lose its most recent records; times in which the
 //! machine was too slow are subtracted. The charged instance time must match the time that instances ran.
+//!
+//! A destroyed store takes the records with it that were not in the ledger yet, unless the durability is `replicated`.
 
 use std::collections::BTreeMap;
 
@@ -175,6 +177,9 @@ struct Crashes {
     by_node: BTreeMap<u64, Spans>,
     stalls: Spans,
     loss_us: u64,
+    rebuilds: BTreeMap<u64, Spans>,
+    /// The time from the journal to the ledger: that of a write.
+    shipping_us: u64,
 }
 
 impl Crashes {
@@ -183,11 +188,22 @@ impl Crashes {
         let spans = |node| Spans::new(hit(node).map(|window| (window.begin_us, window.healed_us)));
         let by_node = (1..=run.plan.nodes).map(|node| (node, spans(node))).collect();
         let stalls = Spans::new(run.stalls.iter().copied());
-        Crashes { by_node, stalls, loss_us: run.bounds.usage_loss_ms * 1_000 }
+        Crashes {
+            by_node,
+            stalls,
+            loss_us: run.bounds.usage_loss_ms * 1_000,
+            rebuilds: run.rebuilds(),
+            shipping_us: run.bounds.recovery_ms * 1_000,
+        }
     }
 
     /// Whether a crash may have lost the record of an answered invocation.
     fn may_have_forgotten(&self, entry: &Entry, function: &str) -> bool {
+        if catalog::durability(function) != Some(UsageDurability::Replicated)
+            && self.lost_the_journal_of(entry)
+        {
+            return true;
+        }
         if catalog::durability(function) != Some(UsageDurability::Interval) {
             return false;
         }
@@ -198,6 +214,12 @@ impl Crashes {
         };
         // The end of the response may have been sent shortly before the crash.
         spans.touch(entry.begin_us, self.durable_us(end_us))
+    }
+
+    fn lost_the_journal_of(&self, entry: &Entry) -> bool {
+        let Some((end_us, outcome)) = &entry.end else { return false };
+        let rebuilds = outcome.host.and_then(|host| self.rebuilds.get(&host));
+        rebuilds.is_some_and(|spans| spans.touch(entry.begin_us, self.durable_us(*end_us) + self.shipping_us))
     }
 
     /// When a record that was created at `end_us` is certainly durable. Times in which the machine was too slow do not count.
@@ -325,6 +347,21 @@ mod tests {
             }
             run.final_state.usage = vec![row(function, counted, 0)];
             assert_eq!(Usage.check(&run).holds(), good, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_destroyed_store_loses_only_its_own_recent_records() {
+        for (function, host, destroyed_ms, may_be_lost) in [
+            ("acknowledged", 1, 200, true),
+            ("replicated", 1, 200, false),
+            ("acknowledged", 2, 200, false),
+            ("acknowledged", 1, 7_000, false),
+        ] {
+            let mut run = evidence();
+            run.windows.push(Window { fault: "store-wiped".into(), ..window(&[1], destroyed_ms, 9_000) });
+            push(&mut run, 100, Some((110, on(host))), invoke(function, "user-a"));
+            assert_eq!(Usage.check(&run).holds(), may_be_lost, "{function} on {host}, {destroyed_ms} ms");
         }
     }
 

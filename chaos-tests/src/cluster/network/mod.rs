@@ -10,6 +10,7 @@
 mod namespace;
 mod rules;
 mod switch;
+mod tcp;
 mod tun;
 
 use std::collections::BTreeMap;
@@ -129,6 +130,18 @@ impl Network {
     pub fn isolate(&self, n: u64) -> ImpairmentGuard {
         let others = self.namespaces.keys().filter(|other| **other != n);
         self.impose(Impairment::Cut, others.flat_map(|other| Link::between(n, *other)), 0)
+    }
+
+    /// Other nodes cannot open connections to a node. Open connections stay, and it can still connect to them.
+    pub fn refuse_connections_to(&self, n: u64) -> ImpairmentGuard {
+        let others = self.namespaces.keys().filter(|other| **other != n);
+        self.impose(Impairment::RefuseConnects, others.map(|other| Link { from: *other, to: n }), 0)
+    }
+
+    /// The packets from a node to the others are lost if they are longer than `bytes`.
+    pub fn lose_large_packets_from(&self, n: u64, bytes: usize) -> ImpairmentGuard {
+        let others = self.namespaces.keys().filter(|other| **other != n);
+        self.impose(Impairment::LoseLarger { bytes }, others.map(|other| Link { from: n, to: *other }), 0)
     }
 
     /// How many packets have been let through on a link since the start.

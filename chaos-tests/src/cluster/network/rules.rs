@@ -1,8 +1,9 @@
 //! Decides which packets are lost or late. Without IO and clock: the switch passes the time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use super::tcp;
 use crate::chaos::rng::Rng;
 
 /// One direction between two stations: nodes by their number, or [`CLIENTS`](super::CLIENTS).
@@ -32,12 +33,22 @@ pub enum Impairment {
     Delay { least: Duration, most: Duration },
     /// They pass one after the other, at this many bytes per millisecond.
     Narrow { bytes_per_ms: u64 },
+    /// Packets longer than this are lost, as on a path with a wrong MTU. The longest have 1,500 bytes.
+    LoseLarger { bytes: usize },
+    /// Attempts to connect time out, as with a full table of connections. Open connections stay.
+    LoseConnects,
+    /// Attempts to connect are refused, as by a new firewall rule. Open connections stay.
+    RefuseConnects,
+    /// Connections that the sender opens or has opened hang, as behind a stateful firewall. Those of the other side work.
+    CutOutgoing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
     Delivered,
     Lost,
+    /// Its sender gets a reset.
+    Refused,
     /// Delivered at this time.
     Late(Instant),
 }
@@ -64,6 +75,8 @@ struct State {
 pub(super) struct Rules {
     imposed: BTreeMap<u64, ActiveImpairment>,
     next: u64,
+    /// The ports to which stations have connected.
+    dialed: BTreeSet<(Link, u16)>,
     delivered: BTreeMap<Link, u64>,
 }
 
@@ -99,19 +112,26 @@ impl Rules {
         self.delivered.get(&link).copied().unwrap_or(0)
     }
 
-    /// Decides about a packet of this many bytes that is on `link` now.
-    pub(super) fn delivery(&mut self, link: Link, bytes: usize, now: Instant) -> Delivery {
-        let (mut due, mut lost) = (now, false);
+    /// Decides about a packet that is on `link` now.
+    pub(super) fn delivery(&mut self, link: Link, packet: &[u8], now: Instant) -> Delivery {
+        let (mut due, mut lost, mut refused) = (now, false, false);
+        let destination = tcp::destination_port(packet).map(|port| (link, port));
+        self.dialed.extend(destination.filter(|_| tcp::is_syn(packet)));
+        let is_outgoing = destination.is_some_and(|destination| self.dialed.contains(&destination));
         // Each fault counts the packet, also if another one has lost it already.
         for imposed in self.imposed.values_mut() {
-            match imposed.delivery(link, bytes, due, now) {
+            match imposed.delivery(link, packet, is_outgoing, due, now) {
                 Delivery::Lost => lost = true,
+                Delivery::Refused => refused = true,
                 Delivery::Late(later) => due = later,
                 Delivery::Delivered => {}
             }
         }
         if lost {
             return Delivery::Lost;
+        }
+        if refused {
+            return Delivery::Refused;
         }
         *self.delivered.entry(link).or_default() += 1;
         if due > now { Delivery::Late(due) } else { Delivery::Delivered }
@@ -120,13 +140,29 @@ impl Rules {
 
 impl ActiveImpairment {
     /// `sent` is when the packet would be forwarded without this fault.
-    fn delivery(&mut self, link: Link, bytes: usize, sent: Instant, now: Instant) -> Delivery {
+    fn delivery(
+        &mut self,
+        link: Link,
+        packet: &[u8],
+        is_outgoing: bool,
+        sent: Instant,
+        now: Instant,
+    ) -> Delivery {
         let Some(state) = self.links.get_mut(&link) else { return Delivery::Delivered };
         let delivery = match self.impairment {
             Impairment::Cut => Delivery::Lost,
             Impairment::Flap(span) if is_down(now.duration_since(self.since), span) => Delivery::Lost,
             Impairment::Lose { percent } if self.rng.chance(percent) => Delivery::Lost,
-            Impairment::Flap(_) | Impairment::Lose { .. } => Delivery::Delivered,
+            Impairment::LoseLarger { bytes } if packet.len() > bytes => Delivery::Lost,
+            Impairment::LoseConnects if tcp::is_syn(packet) => Delivery::Lost,
+            Impairment::RefuseConnects if tcp::is_syn(packet) => Delivery::Refused,
+            Impairment::CutOutgoing if is_outgoing => Delivery::Lost,
+            Impairment::CutOutgoing
+            | Impairment::LoseLarger { .. }
+            | Impairment::LoseConnects
+            | Impairment::RefuseConnects
+            | Impairment::Flap(_)
+            | Impairment::Lose { .. } => Delivery::Delivered,
             Impairment::Delay { least, most } => {
                 let late = Duration::from_micros(self.rng.between(micros(least), micros(most)));
                 let due = state.last_due.map_or(sent + late, |last| last.max(sent + late));
@@ -135,7 +171,7 @@ impl ActiveImpairment {
             }
             Impairment::Narrow { bytes_per_ms } => {
                 let begins = state.last_due.map_or(sent, |last| last.max(sent));
-                let due = begins + Duration::from_micros(bytes as u64 * 1_000 / bytes_per_ms);
+                let due = begins + Duration::from_micros(packet.len() as u64 * 1_000 / bytes_per_ms);
                 state.last_due = Some(due);
                 Delivery::Late(due)
             }
@@ -161,6 +197,7 @@ mod tests {
 
     const AB: Link = Link { from: 1, to: 2 };
     const BA: Link = Link { from: 2, to: 1 };
+    const PACKET: &[u8] = &[0; 100];
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
@@ -169,19 +206,19 @@ mod tests {
         let both = rules.impose(Impairment::Cut, Link::between(1, 2), 0, now);
         let one = rules.impose(Impairment::Cut, [AB], 0, now);
         assert_eq!(
-            [rules.delivery(AB, 100, now), rules.delivery(BA, 100, now)],
+            [rules.delivery(AB, PACKET, now), rules.delivery(BA, PACKET, now)],
             [Delivery::Lost, Delivery::Lost]
         );
-        assert_eq!(rules.delivery(Link { from: 1, to: 3 }, 100, now), Delivery::Delivered);
+        assert_eq!(rules.delivery(Link { from: 1, to: 3 }, PACKET, now), Delivery::Delivered);
         assert_eq!(rules.touched(both), BTreeMap::from([(AB, 1), (BA, 1)]));
         assert_eq!(rules.touched(one), BTreeMap::from([(AB, 1)]), "both have touched it");
         rules.lift(both);
         assert_eq!(
-            [rules.delivery(AB, 100, now), rules.delivery(BA, 100, now)],
+            [rules.delivery(AB, PACKET, now), rules.delivery(BA, PACKET, now)],
             [Delivery::Lost, Delivery::Delivered]
         );
         rules.lift(one);
-        assert_eq!(rules.delivery(AB, 100, now), Delivery::Delivered);
+        assert_eq!(rules.delivery(AB, PACKET, now), Delivery::Delivered);
         assert_eq!((rules.delivered(AB), rules.delivered(BA)), (1, 1));
     }
 
@@ -190,7 +227,7 @@ mod tests {
         let (mut rules, now) = (Rules::default(), Instant::now());
         rules.impose(Impairment::Flap(100 * MS), [AB], 0, now);
         let lost =
-            [0, 99, 100, 199, 200, 300].map(|ms| rules.delivery(AB, 100, now + ms * MS) == Delivery::Lost);
+            [0, 99, 100, 199, 200, 300].map(|ms| rules.delivery(AB, PACKET, now + ms * MS) == Delivery::Lost);
         assert_eq!(lost, [true, true, false, false, true, false]);
     }
 
@@ -199,7 +236,7 @@ mod tests {
         let draw = |seed| {
             let (mut rules, now) = (Rules::default(), Instant::now());
             rules.impose(Impairment::Lose { percent: 30 }, [AB], seed, now);
-            (0..10_000).map(|_| rules.delivery(AB, 100, now) == Delivery::Lost).collect::<Vec<_>>()
+            (0..10_000).map(|_| rules.delivery(AB, PACKET, now) == Delivery::Lost).collect::<Vec<_>>()
         };
         let lost = draw(1).into_iter().filter(|lost| *lost).count();
         assert!((2_800..3_200).contains(&lost), "{lost} of 10,000");
@@ -213,21 +250,30 @@ mod tests {
         rules.impose(Impairment::Delay { least: 20 * MS, most: 50 * MS }, [AB], 7, now);
         let mut last = now;
         for sent in (0..100).map(|ms| now + ms * MS) {
-            let Delivery::Late(due) = rules.delivery(AB, 100, sent) else { panic!("not late") };
+            let Delivery::Late(due) = rules.delivery(AB, PACKET, sent) else { panic!("not late") };
             assert!(due >= sent + 20 * MS && due >= last && due <= sent + 50 * MS, "{:?}", due - sent);
             last = due;
         }
         rules.impose(Impairment::Delay { least: 100 * MS, most: 101 * MS }, [AB], 7, now);
         let sent = now + 1_000 * MS;
-        let Delivery::Late(due) = rules.delivery(AB, 100, sent) else { panic!("not late") };
+        let Delivery::Late(due) = rules.delivery(AB, PACKET, sent) else { panic!("not late") };
         assert!(due >= sent + 120 * MS, "{:?}", due - sent);
+    }
+
+    #[test]
+    fn only_packets_above_the_limit_are_lost() {
+        let (mut rules, now) = (Rules::default(), Instant::now());
+        rules.impose(Impairment::LoseLarger { bytes: 99 }, [AB], 0, now);
+        let fates = [99, 100].map(|bytes| rules.delivery(AB, &PACKET[..bytes], now));
+        assert_eq!(fates, [Delivery::Delivered, Delivery::Lost]);
     }
 
     #[test]
     fn a_narrow_link_takes_one_packet_after_the_other() {
         let (mut rules, now) = (Rules::default(), Instant::now());
         rules.impose(Impairment::Narrow { bytes_per_ms: 10 }, [AB], 0, now);
-        let due = [(100, 0), (50, 1), (100, 40)].map(|(bytes, ms)| rules.delivery(AB, bytes, now + ms * MS));
+        let due = [(100, 0), (50, 1), (100, 40)]
+            .map(|(bytes, ms)| rules.delivery(AB, &PACKET[..bytes], now + ms * MS));
         assert_eq!(due, [10, 15, 50].map(|ms| Delivery::Late(now + ms * MS)));
     }
 }

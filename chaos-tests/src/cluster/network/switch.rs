@@ -16,6 +16,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::Mutex;
 
 use super::rules::{Delivery, Link, Rules};
+use super::tcp;
 
 /// Larger than any packet. A read returns one whole packet.
 const PACKET_MAX: usize = 16 * 1024;
@@ -124,19 +125,20 @@ impl PacketForwarder {
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => break,
                 Err(error) => return Err(error).context("cannot read from a device"),
             };
-            self.forward(from, &buffer[..length])?;
+            self.forward(at, from, &buffer[..length])?;
         }
         Ok(())
     }
 
-    fn forward(&mut self, from: u64, packet: &[u8]) -> Result<()> {
+    fn forward(&mut self, source: u8, from: u64, packet: &[u8]) -> Result<()> {
         // Packets for other addresses are dropped, such as IPv6 multicast.
         let Some(at) = destination(packet, self.network) else { return Ok(()) };
         let Some((to, _)) = self.stations.get(&at) else { return Ok(()) };
         let (link, now) = (Link { from, to: *to }, Instant::now());
-        let delivery = self.rules.lock().delivery(link, packet.len(), now);
+        let delivery = self.rules.lock().delivery(link, packet, now);
         match delivery {
             Delivery::Lost => Ok(()),
+            Delivery::Refused => self.deliver(source, &tcp::reset(packet)),
             Delivery::Delivered => self.deliver(at, packet),
             Delivery::Late(due) => {
                 self.received += 1;

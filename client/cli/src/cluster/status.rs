@@ -1,10 +1,10 @@
-//! `muster cluster status`: whether there is a quorum, the leader, and the members.
+//! `muster cluster status`: whether the cluster works, its problems, the leader, and the members.
 
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use muster_client::api::Cluster;
+use muster_client::api::{Cluster, ClusterProblem, ClusterStatus};
 use muster_client::{Client, Options};
 use tokio::time::{sleep, timeout};
 
@@ -19,10 +19,24 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// The nodes after this many are asked at the same time.
 const STAGGERED_MAX: u32 = 4;
 
-pub(super) async fn run(context: &Context) -> Result<(), Failure> {
-    let cluster = fetch(context).await?;
-    let shown = context.output.show(&cluster, || text(&cluster));
-    must_have_quorum(&cluster).and(shown)
+pub(super) async fn run(context: &Context, is_strict: bool) -> Result<(), Failure> {
+    let status = fetch(context).await?;
+    let shown = context.output.show(&status, || text(&status));
+    must_be_healthy(&status)?;
+    let warning =
+        status.problems.first().map(|problem| problem.message.clone()).or_else(|| status.cluster.silence());
+    match warning.filter(|_| is_strict) {
+        Some(warning) => Err(Failure::failed(format!("the cluster is degraded: {warning}"))),
+        None => shown,
+    }
+}
+
+fn must_be_healthy(status: &ClusterStatus) -> Result<(), Failure> {
+    must_have_quorum(&status.cluster)?;
+    match status.problems.iter().find(|problem| problem.failing) {
+        Some(problem) => Err(Failure::failed(format!("the cluster is unhealthy: {}", problem.message))),
+        None => Ok(()),
+    }
 }
 
 pub(crate) fn must_have_quorum(cluster: &Cluster) -> Result<(), Failure> {
@@ -36,7 +50,7 @@ pub(crate) fn must_have_quorum(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// The status from a node that has a quorum, if any of the given nodes has one: another may just be cut off.
-pub(crate) async fn fetch(context: &Context) -> Result<Cluster, Failure> {
+pub(crate) async fn fetch(context: &Context) -> Result<ClusterStatus, Failure> {
     let options = Options { wait_and_retry: false, ..context.options.clone() };
     let clients: Vec<Client> = (context.urls.iter())
         .filter_map(|url| Client::with_options([url], context.key.clone(), options.clone()).ok())
@@ -64,12 +78,12 @@ pub(crate) async fn fetch(context: &Context) -> Result<Cluster, Failure> {
         first = ordinary => first?,
         Some(first) = any => first,
     };
-    if first.has_quorum() {
+    if can_serve(&first) {
         return Ok(first);
     }
     let with_quorum = async {
         while let Some(response) = responses.next().await {
-            if response.as_ref().is_some_and(Cluster::has_quorum) {
+            if response.as_ref().is_some_and(can_serve) {
                 return response;
             }
         }
@@ -78,9 +92,15 @@ pub(crate) async fn fetch(context: &Context) -> Result<Cluster, Failure> {
     Ok(timeout(OTHERS_WITHIN, with_quorum).await.ok().flatten().unwrap_or(first))
 }
 
+fn can_serve(status: &ClusterStatus) -> bool {
+    status.cluster.has_quorum()
+        && status.problems.iter().all(|problem| problem.code != ClusterProblem::NOT_READY)
+}
+
 /// The status from one node, of this or an earlier release.
-pub(crate) async fn ask(client: &Client, context: &Context) -> Result<Cluster, muster_client::Error> {
-    let mut cluster = client.cluster().await?;
+pub(crate) async fn ask(client: &Client, context: &Context) -> Result<ClusterStatus, muster_client::Error> {
+    let mut status = client.cluster_status().await?;
+    let cluster = &mut status.cluster;
     // A node of an earlier release does not report the quorum, and names its last leader even without one.
     if cluster.quorum.is_none() {
         let node = Client::with_options([client.node()], None, context.options.clone())?;
@@ -92,18 +112,27 @@ pub(crate) async fn ask(client: &Client, context: &Context) -> Result<Cluster, m
             }
         }
     }
-    Ok(cluster)
+    Ok(status)
 }
 
-fn text(cluster: &Cluster) -> String {
+fn text(status: &ClusterStatus) -> String {
+    let cluster = &status.cluster;
+    let health = match status.healthy {
+        None => "",
+        Some(false) => "unhealthy",
+        Some(true) if status.problems.is_empty() => "healthy",
+        Some(true) => "degraded",
+    };
     let tolerated = cluster.failures_tolerated.map(|count| match count {
         1 => "1 node failure".to_owned(),
         count => format!("{count} node failures"),
     });
     let head = Table::of_fields(&[
         ("Cluster", cluster.cluster_id.clone().unwrap_or_else(|| "not bootstrapped".to_owned())),
+        ("Health", health.to_owned()),
         ("Leader", cluster.leader.map_or("none".to_owned(), |id| format!("node {id}"))),
         ("Tolerates", tolerated.unwrap_or_default()),
+        ("Zones", status.zone_summary().unwrap_or_default()),
         ("Term", cluster.term.to_string()),
         ("Version", version(cluster)),
     ]);
@@ -121,19 +150,21 @@ fn text(cluster: &Cluster) -> String {
             node.versions.map(|range| format!("{} to {}", range.oldest, range.newest)).unwrap_or_default(),
         ]);
     }
-    let warnings: String = warnings(cluster).into_iter().map(|warning| warning + "\n\n").collect();
+    let warnings: String = warnings(status).into_iter().map(|warning| warning + "\n\n").collect();
     format!("{warnings}{head}\n\n{table}")
 }
 
 /// What an operator must know before anything else, the most important first.
-pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn warnings(status: &ClusterStatus) -> Vec<String> {
+    let cluster = &status.cluster;
     let quorum = match (cluster.has_quorum(), cluster.silence()) {
         (true, silence) => silence,
         (false, Some(silence)) => Some(format!("no quorum: {silence}; what follows may be stale")),
         (false, None) => Some("no quorum: what follows may be stale".to_owned()),
     };
     let paused = "paused: schedules, async invocations and callbacks wait for `muster cluster resume`";
-    quorum.into_iter().chain(cluster.paused.then(|| paused.to_owned())).collect()
+    let further = status.further_problems().map(|problem| problem.message.clone());
+    quorum.into_iter().chain(further).chain(cluster.paused.then(|| paused.to_owned())).collect()
 }
 
 /// The cluster version, and which nodes do not support the next one yet.

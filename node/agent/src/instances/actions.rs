@@ -145,7 +145,7 @@ async fn start(
     let spec = context.consensus.with_state(|state| spec_of(state, instance));
     let created_at = context.consensus.with_state(|state| created_at(state, &instance.function));
     // The instance and the gateway must have the same token.
-    let token = context.consensus.with_state(|state| state.authority);
+    let token = context.consensus.with_state(|state| state.instance_seed(instance.generation));
     let token = token.map(|seed| seed.connection_token(id, instance.generation));
     let limit = spec.as_ref().map_or(Millis::from_secs(60), |spec| spec.startup_timeout);
     let deadline = Instant::now() + limit.to_duration();
@@ -241,6 +241,10 @@ async fn provide(
     deadline: Instant,
 ) -> Result<(), Failure> {
     let Some(package) = source.package else { return Ok(()) };
+    let failures = context.consensus.with_state(|state| {
+        Some(state.functions.called(&state.instances.get(id)?.callee())?.health.consecutive_failures)
+    });
+    context.packages.repair_before_launch(package, failures.is_some_and(|count| count > 0)).await;
     let mut problem = "it is still being fetched".to_owned();
     let attempt = || async {
         match context.packages.provide(source).await {
@@ -365,7 +369,7 @@ async fn calls(
         reason: format!("its node cannot listen for its invocations of other functions: {why}"),
         observed: Some("its node cannot listen for its invocations of other functions".to_owned()),
     })?;
-    let seed = context.consensus.with_state(|state| state.authority);
+    let seed = context.consensus.with_state(|state| state.instance_seed(instance.generation));
     let seed =
         seed.ok_or("the cluster has no certificate authority yet, which signs the keys of instances")?;
     Ok(Some(CallCredentials { url, key: seed.instance_key(id, instance.generation) }))

@@ -24,6 +24,8 @@ pub enum PackageError {
     Write(io::Error),
     #[error("the package {package} cannot be fetched: {last_problem}")]
     NotFetched { package: PackageDigest, last_problem: String },
+    #[error("the package {0} cannot be fetched: no working node has an intact copy, so upload it again")]
+    Lost(PackageDigest),
     #[error("no other node could copy the package: {last_problem}")]
     NotCopied { last_problem: String },
     #[error(transparent)]

@@ -8,9 +8,11 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use muster_core::ids::{NodeId, PackageDigest};
-use muster_core::with_causes;
-use muster_net::Body;
+use muster_core::nodes::{Condition, Node};
+use muster_core::{with_causes, zones};
 use muster_net::rpc::{Codec, Endpoint, Refusal, Router, Streamed};
+use muster_net::{Body, CallError};
+use muster_storage::blobs::{QUICK_CHECK_MAX_BYTES, ReceiveError};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::time::{sleep, timeout};
@@ -73,13 +75,19 @@ impl Packages {
         });
     }
 
-    /// The other nodes. The order depends on this node and the package, so that the nodes share the load.
+    /// The other nodes, the working ones first. The order depends on this node and the package, so that the nodes share the load.
     pub(super) fn other_nodes(&self, package: PackageDigest) -> Vec<NodeId> {
         let others = self.consensus.with_state(|state| {
             let all = state.nodes.iter().map(|(id, _)| id).filter(|id| *id != self.node);
             all.collect::<Vec<_>>()
         });
-        spread(others, self.node, package)
+        let mut others = spread(others, self.node, package);
+        others.sort_by_cached_key(|node| !self.is_working(*node));
+        others
+    }
+
+    fn is_working(&self, node: NodeId) -> bool {
+        self.consensus.with_state(|state| state.nodes.get(node).is_some_and(Node::is_working))
     }
 
     /// Whether this node or another one that can be reached has an intact file of a package.
@@ -107,7 +115,7 @@ impl Packages {
         &self,
         package: PackageDigest,
         bytes: u64,
-        nodes: Vec<NodeId>,
+        mut nodes: Vec<NodeId>,
     ) -> Result<FileGuard, PackageError> {
         self.files()?.room_for(bytes)?;
         let mut partial = self.files()?.begin(package).map_err(PackageError::Write)?;
@@ -116,10 +124,17 @@ impl Packages {
             if round > 0 {
                 sleep(ROUND_PAUSE).await;
             }
-            for node in &nodes {
-                if let Err(why) = self.fetch_from(*node, package, bytes, &mut partial).await {
-                    tracing::debug!(%package, %node, why, "a package could not be fetched from a node");
-                    problem = format!("node {node}: {why}");
+            // Only the nodes that may still have an intact copy are asked again.
+            for node in std::mem::take(&mut nodes) {
+                let is_resumed = partial.bytes() > 0;
+                match self.fetch_from(node, package, bytes, &mut partial).await {
+                    Ok(true) => {}
+                    Ok(false) => continue,
+                    Err(why) => {
+                        tracing::debug!(%package, %node, why, "a package could not be fetched from a node");
+                        problem = format!("node {node}: {why}");
+                        nodes.extend((partial.bytes() > 0 || self.is_working(node)).then_some(node));
+                    }
                 }
                 if partial.bytes() < bytes {
                     continue;
@@ -130,38 +145,49 @@ impl Packages {
                         tracing::info!(%package, bytes, from = %node, "a package was fetched");
                         return Ok(held);
                     }
+                    Err(ReceiveError::Io(error)) => return Err(PackageError::Write(error)),
                     Err(unfit) => {
-                        // The file is damaged on that node. Start again with the next one.
+                        // The damage may be in the part from another node. Then this one is the first to be asked again.
+                        if is_resumed {
+                            nodes.insert(0, node);
+                        }
                         problem = format!("node {node}: {}", with_causes(&unfit));
                         tracing::warn!(%package, %node, problem, "a fetched package was damaged");
                         partial = self.files()?.begin(package).map_err(PackageError::Write)?;
                     }
                 }
             }
+            if nodes.is_empty() {
+                return Err(PackageError::Lost(package));
+            }
         }
         Err(PackageError::NotFetched { package, last_problem: problem })
     }
 
+    /// Returns whether the node has a file of the full size.
     async fn fetch_from(
         &self,
         node: NodeId,
         package: PackageDigest,
         bytes: u64,
         partial: &mut PartialFile,
-    ) -> Result<(), String> {
+    ) -> Result<bool, String> {
         let opened = READ.open(&self.peers, node, &(package, partial.bytes()), OPEN_LIMIT).await;
+        if matches!(opened, Err(CallError::Refused(404))) {
+            return Ok(false);
+        }
         let mut opened = opened.map_err(|error| with_causes(&error))?;
         while partial.bytes() < bytes {
             let chunk = timeout(STALL, opened.chunk()).await.map_err(|_| "it stopped sending".to_owned())?;
             let Some(chunk) = chunk.map_err(|error| with_causes(&error))? else {
-                return Err("it sent only a part of the package".to_owned());
+                return Ok(false);
             };
             let wanted = usize::try_from(bytes - partial.bytes()).unwrap_or(usize::MAX);
             // This blocks only briefly, because it writes to the page cache. The sync at the end runs on another
             // thread.
             partial.write(&chunk[..chunk.len().min(wanted)]).map_err(|error| with_causes(&error))?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Has another node fetch the package from this one. `None`: there is no other node.
@@ -170,17 +196,19 @@ impl Packages {
         package: PackageDigest,
         bytes: u64,
     ) -> Result<Option<NodeId>, PackageError> {
-        let others = self.consensus.with_state(|state| {
-            let ready =
-                |node: &muster_core::nodes::Node| node.condition == muster_core::nodes::Condition::Ready;
-            let ready = state.nodes.iter().filter(|(id, node)| *id != self.node && ready(node));
-            ready.map(|(id, _)| id).collect::<Vec<_>>()
+        let (state, members) = (self.consensus.cluster_state(), self.consensus.status().members);
+        let mut others = self.other_nodes(package);
+        others.retain(|id| state.nodes.get(*id).is_some_and(|node| node.condition == Condition::Ready));
+        // The two copies should not fail together, and a voter needs one anyway.
+        others.sort_by_cached_key(|id| {
+            let is_near = zones::domain(&state, *id) == zones::domain(&state, self.node);
+            (!self.is_working(*id), is_near, !members.get(id).is_some_and(|member| member.voter))
         });
         if others.is_empty() {
             return Ok(None);
         }
         let mut problem = String::new();
-        for other in spread(others, self.node, package) {
+        for other in others {
             match self.copy_to(other, package, bytes).await {
                 Ok(()) => return Ok(Some(other)),
                 Err(why) => problem = format!("node {other}: {why}"),
@@ -213,8 +241,11 @@ impl Packages {
         let permit = std::sync::Arc::clone(&self.readers).try_acquire_owned();
         let permit = permit.map_err(|_| PackageError::TooManyReaders)?;
         let Ok(metadata) = tokio::fs::metadata(files.path(package)).await else { return Ok(None) };
-        // A reader checks what it gets, but one that only asks whether the file is here gets nothing.
-        if offset >= metadata.len() && !files.has_intact(package).await {
+        // A reader cannot wait for the check of a large file, and checks what it gets. But one that only asks whether the file is
+        // here gets nothing.
+        let is_checked =
+            offset >= metadata.len() || metadata.len() <= QUICK_CHECK_MAX_BYTES || files.is_damaged(package);
+        if is_checked && !files.has_intact(package).await {
             return Ok(None);
         }
         let opened = tokio::fs::File::open(files.path(package)).await;

@@ -2,11 +2,12 @@
 //!
 //! The replicated state lists the packages, but not which nodes have their files. [`files`] manages the files on this
 //! node. A node fetches a missing file from others ([`fetch`]): ahead of need for functions in the state ([`keeper`]),
-//! or when a launch waits for it.
+//! or when a launch waits for it. [`unpacked`] repairs the folders from which instances run.
 
 mod error;
 mod fetch;
 mod keeper;
+mod unpacked;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -55,6 +56,7 @@ pub struct Packages {
     locks: Arc<Mutex<BTreeMap<PackageDigest, Arc<tokio::sync::Mutex<()>>>>>,
     fetches: Arc<Semaphore>,
     readers: Arc<Semaphore>,
+    unpacked: Arc<Mutex<unpacked::Checks>>,
     pub uploads: Shares,
     pub bytes_max: u64,
     keep_unused: Duration,
@@ -74,6 +76,7 @@ impl Packages {
             files,
             engines: Arc::default(),
             locks: Arc::default(),
+            unpacked: Arc::default(),
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             uploads: Shares::new(UPLOADS_MAX, UPLOADS_PER_ACCOUNT_MAX),
@@ -107,14 +110,29 @@ impl Packages {
 
     /// Fetches the packages that this node lacks, including unused ones. Tries all of them, and returns the first problem.
     pub async fn fetch_missing(&self) -> Result<(), PackageError> {
-        let Some(files) = &self.files else { return Ok(()) };
-        let known: Vec<_> =
-            self.consensus.with_state(|state| state.packages.iter().map(|(digest, _)| digest).collect());
+        let Some(files) = self.files.clone() else { return Ok(()) };
+        let state = self.consensus.cluster_state();
+        let missing = move || {
+            state
+                .packages
+                .iter()
+                .map(|(digest, _)| digest)
+                .filter(|digest| !files.has(*digest))
+                .collect::<Vec<_>>()
+        };
         let mut result = Ok(());
-        for package in known.into_iter().filter(|package| !files.has(*package)) {
-            result = result.and(self.obtain(package).await.map(drop));
+        for package in tokio::task::spawn_blocking(missing).await? {
+            result = result.and(self.restore(package).await);
         }
         result
+    }
+
+    /// Replaces a file that is missing or damaged, or notes that it is lost.
+    pub async fn restore(&self, package: PackageDigest) -> Result<(), PackageError> {
+        match self.obtain(package).await {
+            Ok(_) | Err(PackageError::Lost(_) | PackageError::Unknown(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Like [`Packages::obtain`], with the size from any state. `None`: that state does not list the package.
@@ -133,7 +151,12 @@ impl Packages {
         }
         let bytes = bytes.ok_or(PackageError::Unknown(package))?;
         let _permit = self.fetches.acquire().await.expect("the semaphore is never closed");
-        self.fetch(package, bytes, self.other_nodes(package)).await
+        let fetched = self.fetch(package, bytes, self.other_nodes(package)).await;
+        // An upload may have arrived meanwhile.
+        if matches!(fetched, Err(PackageError::Lost(_))) && !files.has(package) {
+            files.note_lost(package);
+        }
+        fetched
     }
 
     /// Fetches a function's package and has the engine unpack or load it, unless that was done. Does nothing for a

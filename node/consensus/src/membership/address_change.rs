@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::ids::NodeId;
+use muster_core::integrity::WrongData;
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::sleep;
 
@@ -32,10 +33,7 @@ impl Replica {
         if let Some(committed) = committed.filter(|committed| *committed != own.peer)
             && self.is_also_running_at(&committed, &own.peer).await
         {
-            self.identities.stop(format!(
-                "another process runs as node {node} at {committed}: the data directory of this one is a copy. To add a \
-                 host, start it on an empty directory with a token of `muster cluster join`"
-            ));
+            self.identities.condemn(WrongData::Clone);
             return std::future::pending().await;
         }
         let mut announced = false;

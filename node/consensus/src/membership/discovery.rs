@@ -106,7 +106,7 @@ fn explain(error: &dyn std::error::Error) -> String {
     let remedies = [
         (
             "UnknownIssuer",
-            "its certificate was made from another `peer.secret_file`: compare the files on both hosts",
+            "its certificate was made from another `peer.secret_file`: compare the files on both hosts, and see docs/operations/keys.md after a rotation",
         ),
         ("UnknownCA", "it has another `peer.secret_file`: compare the files on both hosts"),
         ("not valid for name", "another node is there: compare `node_id` and the addresses on both hosts"),

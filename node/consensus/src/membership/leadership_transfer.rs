@@ -30,7 +30,7 @@ use crate::types::{SnapshotMeta, Vote};
 
 /// A follower that lags by at most this many entries may be chosen as the successor: it needs a fraction of a second for
 /// them.
-const LAG_MAX: u64 = 1_000;
+pub(crate) const LAG_MAX: u64 = 1_000;
 /// How long the leader waits for a voter that can be its successor.
 const SUCCESSOR_LIMIT: Duration = Duration::from_millis(300);
 /// How long the successor may take to receive the entries that it lacks. Writes wait during this time.
@@ -118,7 +118,10 @@ impl Replica {
             metrics.borrow_and_update();
             let recent = self.last_index().saturating_sub(LAG_MAX);
             let view = self.membership_view(recent).ok_or(TransferError::NotLeader)?;
-            if let Some(successor) = membership::successor(&self.state.load().state, &view) {
+            let linked =
+                membership::View { voters: &view.voters & &self.links.survey().linked(), ..view.clone() };
+            let among = |view: &membership::View| membership::successor(&self.state.load().state, view);
+            if let Some(successor) = among(&linked).or_else(|| among(&view)) {
                 return Ok(successor);
             }
             if view.voters.len() == 1 {

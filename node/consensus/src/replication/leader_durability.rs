@@ -12,10 +12,11 @@ use muster_core::mutant;
 use muster_storage::{DurabilityWatch, StoreError};
 use tokio::time::timeout;
 
+use crate::links::Links;
 use crate::types::{LogId, TypeConfig};
 
 /// A leader whose sync takes longer than this stops sending, so that a node with a better disk is elected before the
-/// permission leases expire.
+/// permission leases expire. It goes on if the other disks are slow too.
 pub(crate) const STALLED_LIMIT_MIN: Duration = Duration::from_secs(1);
 
 /// Why a leader must not send anything.
@@ -31,13 +32,13 @@ pub(crate) enum DurabilityError {
 #[derive(Debug)]
 pub(crate) struct LeaderDurability {
     durable: DurabilityWatch<TypeConfig>,
-    stalled_limit: Duration,
+    links: Links,
 }
 
 impl LeaderDurability {
-    /// While a sync takes longer than `stalled_limit` the leader stops sending, so that another node is elected.
-    pub(crate) fn new(durable: DurabilityWatch<TypeConfig>, stalled_limit: Duration) -> Self {
-        LeaderDurability { durable, stalled_limit }
+    /// While `links` takes its disk for stalled, the leader stops sending, so that another node is elected.
+    pub(crate) fn new(durable: DurabilityWatch<TypeConfig>, links: Links) -> Self {
+        LeaderDurability { durable, links }
     }
 
     /// Returns `committed` once that entry is durable on this node, or the last durable entry after `limit`.
@@ -53,9 +54,8 @@ impl LeaderDurability {
             synced?;
             return Ok(committed);
         }
-        let stalled_for = self.durable.syncing_for();
-        if stalled_for > self.stalled_limit {
-            Err(DurabilityError::Stalled(stalled_for))
+        if self.links.survey().is_stalled() {
+            Err(DurabilityError::Stalled(self.durable.syncing_for()))
         } else {
             Ok(self.durable.last(&id))
         }
@@ -81,7 +81,7 @@ mod tests {
     use crate::{Config, Consensus};
 
     /// How long a slow disk needs for a sync.
-    const SYNC: Duration = Duration::from_millis(300);
+    const SYNC: Duration = Duration::from_secs(2);
     const LIMIT: Duration = Duration::from_millis(25);
 
     fn id(index: u64) -> LogId {
@@ -100,7 +100,9 @@ mod tests {
         let disk = Memory::new();
         let store = Store::in_memory(&disk).expect("a store in memory opens");
         let mut log = store.log::<TypeConfig>().expect("a fresh log opens").running_ahead(&NodeId(1));
-        let durability = LeaderDurability::new(log.durable(), SYNC / 2);
+        let links = Links::new(NodeId(1), &Config::default(), log.durable());
+        links.set_voters(0, vec![(1..=3).map(NodeId).collect()]);
+        let durability = LeaderDurability::new(log.durable(), links);
         append(&mut log, 0).await;
         assert_eq!(durability.durable_commit(None, LIMIT).await.expect("nothing is committed"), None);
         assert_eq!(durability.durable_commit(Some(id(0)), LIMIT).await.expect("durable"), Some(id(0)));

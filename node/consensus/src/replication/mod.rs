@@ -27,6 +27,7 @@ use openraft::raft::{
 };
 
 use crate::endpoints::VOTE;
+use crate::links::Links;
 use crate::peers::{Peer, Peers, RaftRpcError};
 use crate::snapshot::data::SnapshotData;
 use crate::snapshot::send;
@@ -52,8 +53,7 @@ struct Superseded;
 pub(crate) struct NetworkFactory {
     pub(crate) peers: Peers,
     pub(crate) durable: DurabilityWatch<TypeConfig>,
-    /// A leader stops sending while a sync takes longer than this.
-    pub(crate) stalled_limit: Duration,
+    pub(crate) links: Links,
     pub(crate) lost_entries: LostEntriesDetector,
     pub(crate) pacing: Pacing,
     pub(crate) commit_notices: CommitNotices,
@@ -65,7 +65,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     async fn new_client(&mut self, target: NodeId, node: &Member) -> MemberNetwork {
         MemberNetwork {
             peer: Peer::new(target, node.peer.clone(), self.peers.clone()),
-            durability: LeaderDurability::new(self.durable.clone(), self.stalled_limit),
+            durability: LeaderDurability::new(self.durable.clone(), self.links.clone()),
             appender: Appender::default(),
             lost_entries: self.lost_entries.clone(),
             pacing: self.pacing.clone(),

@@ -47,9 +47,9 @@ pub(crate) struct Cluster {
     /// The supported versions of nodes that simulate another release.
     releases: BTreeMap<u64, Range>,
     members: BTreeMap<NodeId, Member>,
-    dirs: BTreeMap<u64, TempDir>,
+    pub(crate) dirs: BTreeMap<u64, TempDir>,
     /// Used in place of the directories.
-    disks: BTreeMap<u64, Memory>,
+    pub(crate) disks: BTreeMap<u64, Memory>,
     running: BTreeMap<u64, RunningMember>,
     /// Running nodes whose data directory was copied for another process.
     originals: Vec<(TempDir, RunningMember)>,
@@ -187,6 +187,15 @@ impl Cluster {
     /// Starts a stopped node, and a second process with a copy of its data at the address `peer`. After this, `id` means
     /// the second process.
     pub(crate) async fn bring_up_twice(&mut self, id: u64, peer: &str) -> Member {
+        let copy = self.copy_files(id);
+        self.bring_up(id).await;
+        self.originals.push((self.dirs.insert(id, copy).unwrap(), self.running.remove(&id).unwrap()));
+        let member = self.change_address(id, peer);
+        self.bring_up(id).await;
+        member
+    }
+
+    pub(crate) fn copy_files(&self, id: u64) -> TempDir {
         let copy = tempfile::tempdir().unwrap();
         for entry in std::fs::read_dir(self.dirs[&id].path()).unwrap() {
             let entry = entry.unwrap();
@@ -194,11 +203,16 @@ impl Cluster {
                 std::fs::copy(entry.path(), copy.path().join(entry.file_name())).unwrap();
             }
         }
-        self.bring_up(id).await;
-        self.originals.push((self.dirs.insert(id, copy).unwrap(), self.running.remove(&id).unwrap()));
-        let member = self.change_address(id, peer);
-        self.bring_up(id).await;
-        member
+        copy
+    }
+
+    /// Starts a second process of a running node on this disk. It can call the others, but has no address.
+    pub(crate) async fn start_clone(&self, id: u64, disk: &Memory) -> Consensus {
+        let (node, store) = (NodeId(id), Store::in_memory(disk).unwrap());
+        let incarnation = store.begin_incarnation().unwrap();
+        let identity = Identity { node, store: store.identity().store.unwrap(), incarnation };
+        let transport = Arc::new(NodeTransport { node, network: self.network.clone() });
+        Consensus::start(identity, &self.config, &store, transport).await.unwrap()
     }
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &Consensus> {

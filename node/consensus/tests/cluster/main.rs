@@ -3,10 +3,12 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod addresses;
+mod compaction;
 mod harness;
 mod learners;
 mod storage_suite;
 mod versions;
+mod wrong_data;
 
 use std::time::Duration;
 

@@ -1,16 +1,23 @@
 //! The leader changes Raft's membership, one step at a time. `muster_core::membership` decides which step is next.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use muster_consensus::{Consensus, Member};
+use futures_util::future::join_all;
+use muster_consensus::{Consensus, Member, bincode};
 use muster_core::Command;
 use muster_core::ids::NodeId;
-use muster_core::membership::{self, Limits, RemovalTimers, Step};
+use muster_core::membership::{self, Limits, Preparation, RemovalTimers, Standings, Step, View};
 use muster_core::units::Millis;
+use muster_net::rpc::Endpoint;
 use muster_net::tasks::every;
 use tokio::time::{Instant, timeout};
 
+use super::Controller;
+
+/// Tells a learner that it is about to get a vote. It fetches what voters keep for as long as the leader repeats this.
+pub const PREPARE: Endpoint<(), Preparation> =
+    Endpoint::new("/peer/copies/1/prepare", 64, bincode(), bincode());
 /// After this time without a commit the leader decides again. The change may still be committed later.
 const CHANGE_LIMIT: Duration = Duration::from_secs(10);
 /// How often the leader checks whether a change is due.
@@ -19,8 +26,10 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// What the leader remembers between checks, for one term.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct MembershipManager {
+    controller: Controller,
+    standings: Standings,
     /// The last log index at the previous check, and at the others within [`LAG_MAX`]; the oldest first.
     rounds: VecDeque<(Instant, u64)>,
     refused: BTreeMap<NodeId, Instant>,
@@ -28,8 +37,20 @@ pub(super) struct MembershipManager {
 }
 
 impl MembershipManager {
+    pub(super) fn new(controller: Controller) -> Self {
+        let standings = Standings::new(controller.0.limits.down_after);
+        MembershipManager {
+            controller,
+            standings,
+            rounds: VecDeque::new(),
+            refused: BTreeMap::new(),
+            expelled: BTreeMap::new(),
+        }
+    }
+
     /// Checks and changes the membership. Never returns.
-    pub(super) async fn run(mut self, consensus: Consensus, voters_max: usize) {
+    pub(super) async fn run(mut self) {
+        let (consensus, voters_max) = (self.controller.0.consensus.clone(), self.controller.0.voters_max);
         let lease = consensus.lease_and_margin();
         let limits = Limits { voters_max, lease: millis(lease) };
         every(CHECK_EVERY, async move || {
@@ -37,7 +58,13 @@ impl MembershipManager {
             if consensus.linearize().await.is_err() {
                 return;
             }
-            let Some(step) = self.next_step(&consensus, &limits) else { return };
+            let Some((view, since)) = self.observe(&consensus) else { return };
+            let nominees =
+                consensus.with_state(|state| membership::nominees(state, &view, &self.standings, &limits));
+            self.standings.set_preparations(prepare(&self.controller, nominees).await);
+            let step = consensus
+                .with_state(|state| membership::next(state, &view, &since, &self.standings, &limits));
+            let Some(step) = step else { return };
             tracing::info!(?step, "changing the membership");
             match timeout(CHANGE_LIMIT, perform(&consensus, step)).await {
                 Ok(Ok(())) => {}
@@ -48,8 +75,9 @@ impl MembershipManager {
         .await;
     }
 
-    fn next_step(&mut self, consensus: &Consensus, limits: &Limits) -> Option<Step> {
+    fn observe(&mut self, consensus: &Consensus) -> Option<(View, RemovalTimers)> {
         let now = Instant::now();
+        let passed = self.rounds.back().map_or(Duration::ZERO, |(at, _)| now - *at);
         let previous = self.rounds.back().map(|(_, index)| *index);
         self.rounds.retain(|(at, _)| now - *at <= LAG_MAX);
         let oldest = self.rounds.front().map(|(_, index)| *index).or(previous);
@@ -67,8 +95,22 @@ impl MembershipManager {
         track_since(&mut self.expelled, expelled, now);
         let since =
             RemovalTimers { refused: spans(&self.refused, now), expelled: spans(&self.expelled, now) };
-        membership::next(&published.state, &view, &since, limits)
+        self.standings.observe(&published.state, &view, millis(passed));
+        Some((view, since))
     }
+}
+
+async fn prepare(controller: &Controller, nominees: BTreeSet<NodeId>) -> BTreeMap<NodeId, Preparation> {
+    let inner = &controller.0;
+    let ask = |node| async move {
+        let Some(known) = inner.consensus.status().members.remove(&node) else {
+            return (node, Preparation::Failed);
+        };
+        let limit = inner.limits.down_after.to_duration();
+        let response = PREPARE.call_over(&*inner.transport, node, &known.member.peer, &(), limit).await;
+        (node, response.unwrap_or(Preparation::Failed))
+    };
+    join_all(nominees.into_iter().map(ask)).await.into_iter().collect()
 }
 
 /// Records since when each node is in `nodes`, and forgets the others.

@@ -26,6 +26,8 @@ use muster_util::random;
 use tokio::sync::Notify;
 
 use crate::config;
+use crate::health::Health;
+pub use membership::PREPARE;
 pub(crate) use observe::LeaderView;
 pub use observe::Load;
 use observe::Observations;
@@ -49,6 +51,7 @@ struct Inner {
     consensus: Consensus,
     transport: Arc<dyn Transport>,
     observations: Observations,
+    health: Health,
     quotas: quotas::Quotas,
     /// Requests are waiting on some node: plan now.
     urgent: Notify,
@@ -65,6 +68,7 @@ impl Controller {
         voters_max: usize,
         consensus: Consensus,
         transport: Arc<dyn Transport>,
+        health: Health,
     ) -> Self {
         let limits = Limits {
             down_after: Millis(settings.down_after_ms),
@@ -74,6 +78,7 @@ impl Controller {
         Controller(Arc::new(Inner {
             transport,
             consensus,
+            health,
             observations: Observations::default(),
             quotas: quotas::Quotas::default(),
             urgent: Notify::new(),
@@ -85,6 +90,10 @@ impl Controller {
                 days_for_months: ledger.days_for_months,
             },
         }))
+    }
+
+    pub fn health(&self) -> &Health {
+        &self.0.health
     }
 
     /// Sends a host's report to the leader. A lost report is not repeated; the next one replaces it.
@@ -160,8 +169,9 @@ impl Controller {
         }
     }
 
-    /// Starts the task that plans while this node leads.
+    /// Starts the health checks, and the task that plans while this node leads.
     pub fn spawn(&self, tasks: &Tasks) {
+        self.0.health.spawn(tasks);
         tasks.spawn("controller", self.clone().lead_when_elected());
     }
 
@@ -190,7 +200,8 @@ impl Controller {
         self.0.observations.begin();
         tokio::select! {
             () = self.plan_for_a_term(term) => {}
-            () = membership::MembershipManager::default().run(self.0.consensus.clone(), self.0.voters_max) => {}
+            () = membership::MembershipManager::new(self.clone()).run() => {}
+            () = self.0.health.judge(|age| self.0.observations.reporting_within(age)) => {}
             () = version::run(self.0.consensus.clone()) => {}
         }
         self.0.quotas.end();
@@ -254,7 +265,7 @@ impl Controller {
             return false;
         }
         let published = self.0.consensus.state();
-        let observed = self.0.observations.observed();
+        let observed = self.0.observations.observed(self.0.health.responding_voters());
         let now = self.0.consensus.now();
         let commands = planner::plan(&published.state, &observed, memory, now, &mut random::id);
         if commands.is_empty() {

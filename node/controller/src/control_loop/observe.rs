@@ -1,6 +1,7 @@
 //! The hosts' latest reports, kept by the leader. Times are of the leader's monotonic clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use muster_core::ClusterState;
 use muster_core::ids::{Incarnation, InstanceId, NodeId};
@@ -78,12 +79,22 @@ impl Observations {
         }
     }
 
-    pub(crate) fn observed(&self) -> ReceivedReports {
+    pub(crate) fn reporting_within(&self, age: Duration) -> BTreeSet<NodeId> {
+        self.0
+            .lock()
+            .by_node
+            .iter()
+            .filter(|(_, (at, _))| at.elapsed() <= age)
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
+    pub(crate) fn observed(&self, responding: BTreeSet<NodeId>) -> ReceivedReports {
         let reports = self.0.lock();
         let heard = reports.by_node.iter().map(|(node, (at, report))| {
             (*node, ReceivedReport { age: elapsed(*at), report: report.clone() })
         });
-        ReceivedReports { elapsed: elapsed(reports.since), nodes: heard.collect() }
+        ReceivedReports { elapsed: elapsed(reports.since), nodes: heard.collect(), responding }
     }
 
     pub(crate) fn loads(&self, state: &ClusterState) -> BTreeMap<InstanceId, Load> {

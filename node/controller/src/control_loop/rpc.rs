@@ -37,6 +37,7 @@ impl Controller {
     /// Adds the endpoints that other nodes call while this one leads.
     pub fn register(&self, router: &mut Router) {
         router.reserve("/peer/controller/");
+        self.0.health.register(router);
         router.add(&REPORT, self, async |controller, caller, report| {
             if report.node != caller {
                 return Err(Refusal::bad_request(ReportError::Mismatch { caller, claimed: report.node }));

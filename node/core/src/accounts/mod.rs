@@ -470,6 +470,10 @@ impl Accounts {
         }
     }
 
+    pub(crate) fn signing_key_mut(&mut self, owner: &AccountName, id: KeyId) -> Option<&mut Encrypted> {
+        Arc::make_mut(self.by_name.get_mut(owner)?).keys.get_mut(&id)?.encrypted.as_mut()
+    }
+
     pub(crate) fn revoke_key(&mut self, owner: &AccountName, id: KeyId) -> Result<(), Rejection> {
         self.check_keeps_an_admin(owner, Some(id))?;
         self.update(owner, |account| match account.keys.remove(&id) {

@@ -267,6 +267,11 @@ impl Calls {
         self.files.keys().copied()
     }
 
+    /// Those of [`files`](Self::files) from this digest on, in order.
+    pub fn files_from(&self, first: PackageDigest) -> impl Iterator<Item = PackageDigest> {
+        self.files.range(first..).map(|(digest, _)| *digest)
+    }
+
     pub fn needs_file(&self, digest: PackageDigest) -> bool {
         self.files.contains_key(&digest)
     }

@@ -27,6 +27,8 @@ pub(super) struct Context<'a> {
     /// The time at which the commands will be applied.
     pub now: Timestamp,
     pub hosts: Hosts<'a>,
+    /// Whether the nodes are in more than one zone.
+    pub has_zones: bool,
     pub queues: &'a BTreeMap<Callee, Queue>,
     /// Instances that are not in use. Computed when the first function needs room.
     pub idle: Option<Vec<Victim>>,

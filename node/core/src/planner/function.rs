@@ -3,6 +3,7 @@
 
 mod preempt;
 mod sleep;
+mod spread;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -25,10 +26,11 @@ use crate::instances::{
 };
 use crate::mutant;
 use crate::nodes::Resources;
-use crate::scheduler::{self, Candidate, NoSuitableNode, Requirements};
+use crate::scheduler::{self, Candidate, Fitness, NoSuitableNode, Requirements};
 use crate::state::Command;
 use crate::units::{Millis, Timestamp};
 use crate::window::Window;
+use crate::zones;
 
 /// The minimum number of commands for a change: the change itself and the record of its reason.
 pub(super) const COMMANDS_MIN: usize = 2;
@@ -121,6 +123,7 @@ pub(super) fn plan(
     };
     let launched = if planner.make_room_to_wake() { 0 } else { planner.launch(known) };
     planner.drain(launched);
+    planner.leave_single_zone();
     if let Some(times) = times {
         planner.sleep_or_wake(known, policy, times, &demand, request_pending);
     }
@@ -280,11 +283,13 @@ impl FunctionPlanner<'_, '_> {
         let spec = &self.called.version.spec;
         let image = spec.source.needs();
         let failures = self.failures();
+        let by_zone = self.instances_by_zone();
         let owner_room = self.context.state.owner_room(&self.callee.function, self.placed_for_owner());
         let candidate = |(id, host): (&NodeId, &Host<'_>)| Candidate {
             node: *id,
             condition: host.condition,
             reporting: host.latest.is_some(),
+            fitness: self.fitness(host),
             has_engine: host.node.has_engine_for(spec),
             has_labels: spec.hosting.is_placed_at(&host.node.profile.labels),
             capacity: host.node.profile.capacity,
@@ -298,9 +303,22 @@ impl FunctionPlanner<'_, '_> {
                 .is_none_or(|image| host.latest.is_some_and(|latest| latest.report.images.contains(image))),
             has_demand: self.queue.by_node.contains_key(id),
             instances: self.instances_on(*id),
+            zone_instances: by_zone.get(&zones::domain(self.context.state, *id)).copied().unwrap_or(0),
             failures: failures.get(id).copied().unwrap_or(0),
         };
         self.context.hosts.by_id.iter().map(candidate).collect()
+    }
+
+    /// A replacement on an impaired node would have to be replaced again, so it waits for room on another one.
+    fn fitness(&self, host: &Host<'_>) -> Fitness {
+        if host.node.impairment.is_none() {
+            return Fitness::Sound;
+        }
+        let grows = self.decision.desired > self.supply.running() + self.placed.values().sum::<u32>();
+        match grows || !self.context.hosts.has_sound_host_for(&self.called.version.spec) {
+            true => Fitness::LastResort,
+            false => Fitness::Excluded,
+        }
     }
 
     /// No memory if the node's engine holds no further instance, however small its sleepers are.
@@ -416,6 +434,8 @@ impl FunctionPlanner<'_, '_> {
         let mut surplus = self.inventory.staying_ready.clone();
         if above {
             surplus.extend(&self.inventory.staying_launching);
+        } else if self.is_leaving_single_zone() {
+            return;
         }
         self.cheapest_first(&mut surplus);
         surplus.truncate(usize::try_from(staying.saturating_sub(self.decision.desired)).expect("fits"));
@@ -432,7 +452,8 @@ impl FunctionPlanner<'_, '_> {
         }
     }
 
-    /// Sorts instances by how little it costs to stop them: instances that are not ready first; then those with the
+    /// Sorts instances by how little it costs to stop them: instances that are not ready first; then those in the fullest zone;
+    /// then those with the
     /// fewest requests in flight; then those on nodes where the fewest requests wait, since these would have to be
     /// forwarded; then the youngest, whose caches are the coldest; then by id.
     fn cheapest_first(&self, members: &mut [WantedInstance<'_>]) {
@@ -441,6 +462,7 @@ impl FunctionPlanner<'_, '_> {
             let since = m.instance.ready_at.unwrap_or(Timestamp(u64::MAX));
             (m.instance.phase, m.in_flight, here, Reverse(since), m.id)
         });
+        self.fullest_zone_first(members);
     }
 
     fn is_current(&self, member: &WantedInstance<'_>) -> bool {

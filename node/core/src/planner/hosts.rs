@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::functions::Spec;
 use crate::ids::{Incarnation, InstanceId, NodeId};
 use crate::instances::Instance;
 use crate::nodes::{self, Condition, Node, Resources};
@@ -82,6 +83,17 @@ impl<'a> Hosts<'a> {
         self.by_id.get(&node).is_some_and(|host| host.latest.is_some())
     }
 
+    /// Whether a node that is not impaired could run this spec, if it had room.
+    pub(super) fn has_sound_host_for(&self, spec: &Spec) -> bool {
+        self.by_id.values().any(|Host { node, latest, .. }| {
+            node.takes_work()
+                && latest.is_some()
+                && node.has_engine_for(spec)
+                && spec.hosting.is_placed_at(&node.profile.labels)
+                && spec.resources().fits(&node.profile.capacity)
+        })
+    }
+
     /// Whether every live node has been reporting for at least `span`.
     pub(super) fn informed(&self, elapsed: Millis, span: Millis) -> bool {
         self.informed_since.is_some_and(|since| elapsed.0 - since.0 >= span.0)
@@ -94,10 +106,15 @@ pub(super) fn check<'a>(
     state: &'a ClusterState,
     observed: &'a ReceivedReports,
     memory: &mut BTreeMap<NodeId, NodeMemory>,
-    limits: Limits,
+    mut limits: Limits,
     last_plan: Option<Millis>,
     now: Timestamp,
 ) -> (Hosts<'a>, Vec<Command>) {
+    if is_leader_in_doubt(state, observed, limits) {
+        // Time for it to give way. Not for ever, because the others may have restarted without their engines.
+        limits.down_after += limits.returning_after;
+        limits.returning_after = limits.down_after;
+    }
     let cluster_is_settled = has_run_for_long(state, observed, now);
     let step = Millis(observed.elapsed.0.saturating_sub(last_plan.unwrap_or_default().0));
     let step = step.min(STEP_MAX);
@@ -115,7 +132,10 @@ pub(super) fn check<'a>(
         let patient = received.is_none() && !(cluster_is_settled && has_run(node, now));
         if let Some(condition) = change(node, &known, patient, reports.is_some(), &limits) {
             let reason = match condition {
-                Condition::Down => format!("no report for {}", known.without_report),
+                Condition::Down => match node.impairment.filter(|impairment| impairment.is_out) {
+                    Some(impairment) => impairment.cause.to_string(),
+                    None => format!("no report for {}", known.without_report),
+                },
                 Condition::Ready | Condition::Draining => "reporting again".to_owned(),
             };
             let incarnation = node.incarnation;
@@ -138,6 +158,15 @@ pub(super) fn check<'a>(
         hosts.by_id.insert(id, host);
     }
     (hosts, commands)
+}
+
+/// Whether half of the voters that respond send no reports. Then it is likely that they cannot connect to the leader.
+fn is_leader_in_doubt(state: &ClusterState, observed: &ReceivedReports, limits: Limits) -> bool {
+    let is_up = |id: &&NodeId| state.nodes.get(**id).is_some_and(|node| node.condition != Condition::Down);
+    let up = observed.responding.iter().filter(is_up);
+    let is_unheard = |id: &&NodeId| observed.nodes.get(*id).is_none_or(|last| last.age > limits.fresh_within);
+    let unheard = up.clone().filter(is_unheard).count();
+    unheard > 0 && 2 * unheard >= up.count()
 }
 
 /// Updates the memory of a node and returns it.
@@ -187,6 +216,7 @@ fn change(
 ) -> Option<Condition> {
     let limit = if patient { limits.returning_after } else { limits.down_after };
     match node.condition {
+        condition if node.is_out() => (condition != Condition::Down).then_some(Condition::Down),
         Condition::Down => {
             reports.then_some(if node.drain_wanted { Condition::Draining } else { Condition::Ready })
         }

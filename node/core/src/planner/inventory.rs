@@ -21,8 +21,8 @@ pub(super) struct WantedInstance<'a> {
     pub in_flight: u32,
 }
 
-/// *Staying* instances have the current version and are on a node that is not draining. *Leaving* ones serve requests
-/// until they are replaced. Sleepers are among the ready ones.
+/// *Staying* instances have the current version and are on a node that is not draining and can run them. *Leaving* ones
+/// serve requests until they are replaced. Sleepers are among the ready ones.
 #[derive(Default)]
 pub(super) struct Inventory<'a> {
     pub staying_ready: Vec<WantedInstance<'a>>,
@@ -86,7 +86,9 @@ impl<'a> Inventory<'a> {
                 self.idle_slots += instance.concurrency.saturating_sub(in_flight);
             }
         }
-        let stays = instance.version == called.version.number && condition == Condition::Ready;
+        let stays = instance.version == called.version.number
+            && condition == Condition::Ready
+            && !must_move(context, instance, called);
         if stays && is_stuck {
             self.stuck.push(WantedInstance { id, instance, in_flight });
         }
@@ -177,6 +179,14 @@ impl<'a> Inventory<'a> {
 
 pub(super) fn count(members: &[WantedInstance<'_>]) -> u32 {
     u32::try_from(members.len()).expect("bounded by the maximum")
+}
+
+/// Whether its node is impaired in a way that affects it, and another node would do better.
+fn must_move(context: &Context<'_>, instance: &Instance, called: ResolvedCallee<'_>) -> bool {
+    context.state.nodes.get(instance.node).and_then(|node| node.impairment).is_some_and(|impairment| {
+        let is_spared = instance.phase == Phase::Ready && impairment.cause.spares(instance.engine);
+        !is_spared && context.hosts.has_sound_host_for(&called.version.spec)
+    })
 }
 
 fn overdue(

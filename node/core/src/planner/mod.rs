@@ -69,6 +69,7 @@ pub fn plan(
         elapsed,
         now,
         hosts,
+        has_zones: crate::zones::all(state).len() > 1,
         queues: &queues,
         idle: None,
         draining: BTreeSet::new(),

@@ -7,6 +7,7 @@ mod placement;
 mod sleep;
 mod versions;
 mod world;
+mod zones;
 
 use std::collections::BTreeSet;
 

@@ -73,6 +73,7 @@ impl ClusterState {
         let exclusive = spec.filter(|spec| attempt.order.is_some() || spec.background.concurrency.is_some());
         let Some(spec) = exclusive.filter(|_| now < attempt.until) else { return Some(SilentHost::GiveUp) };
         let survives = node.engine_for(&spec.source).is_none_or(|engine| engine.survives_node());
-        (!survives).then_some(SilentHost::GiveUpIfDead)
+        // A node that is out may refuse connections while its process runs.
+        (!survives && !node.is_out()).then_some(SilentHost::GiveUpIfDead)
     }
 }

@@ -43,6 +43,7 @@ impl ClusterState {
         let change = match command {
             Command::Functions(command) => return function(command),
             Command::Accounts(command) => return self.account(command),
+            Command::Rotation(command) => return self.describe_rotation(command),
             Command::Members(command) => return member(command),
             Command::Secrets(secrets::Command::Set { owner, name, .. }) => {
                 Change::new("secret.set", name, format_args!("of `{owner}`"))
@@ -97,7 +98,7 @@ impl ClusterState {
                 Change::new("cluster.recover", cluster, format_args!("by node {founder}"))
             }
             Command::Version(version::Command::Raise { to }) => Change::new("cluster.version", to, ""),
-            Command::SetAuthority { seed } if self.authority != Some(*seed) => {
+            Command::SetAuthority { seed } if !self.knows_authority(*seed) => {
                 Change::new("cluster.authority", "certificates", "")
             }
             Command::SetPaused { paused } if self.paused != *paused => {
@@ -110,7 +111,9 @@ impl ClusterState {
             | Command::Nodes(
                 nodes::Command::Register { .. }
                 | nodes::Command::SetCondition { .. }
-                | nodes::Command::Claim { .. }
+                | nodes::Command::SetImpairment { .. }
+| nodes::Command::Claim { .. }
+| nodes::Command::Stop { .. }
                 | nodes::Command::EndPreviousRun { .. },
             )
             | Command::Packages(packages::Command::Forget { .. })
@@ -234,6 +237,9 @@ fn member(command: &members::Command) -> Option<Change> {
         }
         C::Remove { node, force } => {
             Change::new("node.remove", node, if *force { "without draining it" } else { "" })
+        }
+        C::Rebuild { old, addresses, .. } => {
+            Change::new("node.rebuild", old, format_args!("at {}", addresses.peer))
         }
         C::Expel { node } => Change::new("node.removed", node, ""),
         C::Leave { .. } => return None,

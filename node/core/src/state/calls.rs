@@ -9,7 +9,6 @@ use crate::calls::{
 use crate::functions::Functions;
 use crate::ids::{AccountName, FunctionName, NodeId};
 use crate::instances;
-use crate::nodes::Condition;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::Timestamp;
 use crate::version::Version;
@@ -81,10 +80,9 @@ impl ClusterState {
         }
     }
 
-    /// A node that is drained or down gets no new calls.
+    /// A node that is drained, down or impaired gets no new calls.
     fn takes_calls(&self, node: NodeId) -> bool {
-        self.version < Version::THIRD
-            || self.nodes.get(node).is_some_and(|node| node.condition == Condition::Ready)
+        self.version < Version::THIRD || self.nodes.get(node).is_some_and(|node| self.nodes.takes_calls(node))
     }
 
     /// The number of calls that a node runs and for which no client waits.

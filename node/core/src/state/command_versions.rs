@@ -7,7 +7,7 @@ use crate::instances::DrainReason;
 use crate::version::{self, Version};
 use crate::{
     accounts, calls, certificates, functions, idle_histogram, instances, layout, ledger, members, nodes,
-    packages, plans, secrets, services,
+    packages, plans, rotation, secrets, services,
 };
 
 impl Command {
@@ -53,6 +53,7 @@ impl Command {
                 | nodes::Command::Claim { .. }
                 | nodes::Command::EndPreviousRun { .. },
             ) => Version(1),
+            Command::Nodes(nodes::Command::Stop { .. }) => crate::handover::HANDOVER_SINCE,
             Command::Instances(instances::Command::Drain { reason: DrainReason::Unsupervised, .. }) => {
                 Version(3)
             }
@@ -128,6 +129,18 @@ impl Command {
                 | instances::Command::MarkAwake { .. },
             ) => Version(6),
             Command::Calls(calls::Command::AcceptAfter { .. }) => Version(7),
+            Command::Members(members::Command::Rebuild { .. }) => crate::rebuild::REBUILDS_SINCE,
+            Command::Rotation(
+                rotation::Command::RotatePeerSecret { .. }
+                | rotation::Command::RotateSecretsKey
+                | rotation::Command::ReplacePeerSecret { .. }
+                | rotation::Command::OfferKey { .. }
+                | rotation::Command::Confirm { .. }
+                | rotation::Command::Advance { .. }
+                | rotation::Command::BeginValue { .. }
+                | rotation::Command::Reencrypt { .. },
+            ) => rotation::ROTATION_SINCE,
+            Command::Nodes(nodes::Command::SetImpairment { .. }) => crate::health::IMPAIRMENTS_SINCE,
             Command::By { command, .. } => command.variant_version(),
             // Members that support version `to` may still run the previous one when this command is written.
             Command::Version(version::Command::Raise { to }) => to.previous(),

@@ -21,7 +21,7 @@ impl ClusterState {
     ) -> Vec<Command> {
         let mut commands = Vec::new();
         let mut free = BTreeMap::new();
-        for (id, node) in self.nodes.iter().filter(|(_, node)| node.condition == Condition::Ready) {
+        for (id, node) in self.nodes.iter().filter(|(_, node)| self.nodes.takes_calls(node)) {
             // After an outage or a change of leader, the state may name a process that has ended. Each call that it got would
             // lose an attempt without having run.
             if !has_heard(id, node.incarnation) {

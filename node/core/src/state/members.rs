@@ -2,9 +2,10 @@
 
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::Caller;
-use crate::ids::NodeId;
-use crate::members::{Command, Token};
+use crate::ids::{NodeId, StoreId};
+use crate::members::{Addresses, Command, Token};
 use crate::nodes::Condition;
+use crate::rebuild;
 use crate::rejection::Rejection;
 
 impl ClusterState {
@@ -23,6 +24,10 @@ impl ClusterState {
                 self.nodes.claim_store(node, *store)?;
                 return Ok(Reply::Enrolled { node });
             }
+            Command::Rebuild { first, old, store, addresses, above } => {
+                let node = self.rebuild_node(*first, *old, *store, addresses, *above)?;
+                return Ok(Reply::Enrolled { node });
+            }
             Command::Remove { node, force } => self.remove_node(*node, *force)?,
             Command::Leave { node, incarnation } => {
                 let registered = self.nodes.get(*node).map(|node| node.incarnation);
@@ -39,6 +44,37 @@ impl ClusterState {
             }
         }
         Ok(Reply::Done)
+    }
+
+    fn rebuild_node(
+        &mut self,
+        first: NodeId,
+        old: NodeId,
+        store: StoreId,
+        addresses: &Addresses,
+        above: NodeId,
+    ) -> Result<NodeId, Rejection> {
+        if let Some(node) = rebuild::granted(self, first, store) {
+            return Ok(node);
+        }
+        let present = rebuild::check(self, first, &addresses.peer, self.clock)
+            .map_err(|denial| Rejection::Conflict(denial.to_string()))?;
+        if present != old {
+            return Err(Rejection::Stale(format!("node {old} was rebuilt as node {present}")));
+        }
+        let was_drained = self.inherits_drain(old) || self.nodes.get(old).is_some_and(|old| old.drain_wanted);
+        // The old member can never vote again, so keeping it until the new one has caught up would protect nothing.
+        self.remove_node(old, true)?;
+        let node =
+            self.members.rebuild(first, addresses, self.nodes.highest().max(above), was_drained, self.clock);
+        self.nodes.claim_store(node, store)?;
+        Ok(node)
+    }
+
+    /// Whether a node has not registered yet, and its host was drained before it rebuilt itself.
+    pub(super) fn inherits_drain(&self, node: NodeId) -> bool {
+        self.nodes.get(node).is_none()
+            && self.members.rebuilds().any(|(_, lineage)| lineage.node == node && lineage.was_drained)
     }
 
     /// Starts the removal of a node: it gets no new instances. With `force` its instances count as lost at once.

@@ -9,10 +9,15 @@ impl ClusterState {
         match command {
             Command::Register { node, incarnation, profile } => {
                 self.members.check_not_removed(*node)?;
+                let is_drained = self.inherits_drain(*node);
                 if self.nodes.register(*node, *incarnation, profile, self.clock)? {
                     // Processes end with their node. Containers keep running, and the restarted node adopts them.
                     self.lose(*node, "its node restarted", self.clock, |i| !i.engine.survives_node());
                     self.members.returned(*node);
+                }
+                if is_drained {
+                    let reason = "it was drained before its rebuild";
+                    self.nodes.set_condition(*node, *incarnation, Condition::Draining, reason, self.clock)?;
                 }
             }
             Command::EndPreviousRun { node, incarnation, run } => {
@@ -21,6 +26,10 @@ impl ClusterState {
                     let ended = |i: &Instance| run.host_restarted || !i.engine.survives_node();
                     self.lose(*node, "its node restarted", run.last_alive, ended);
                 }
+            }
+            Command::Stop { node, incarnation } => self.nodes.stop(*node, *incarnation, self.clock),
+            Command::SetImpairment { node, incarnation, impairment } => {
+                self.nodes.set_impairment(*node, *incarnation, *impairment, self.clock)?;
             }
             Command::Claim { node, store } => {
                 self.members.check_not_removed(*node)?;

@@ -124,7 +124,7 @@ impl ClusterState {
                 ledger::Command::Export(export::Command::SetReceiver { .. })
                 | ledger::Command::Correct { .. },
             ) => self.accounts.has(account, Right::ManageBilling),
-            Command::Members(_) | Command::Nodes(_) | Command::SetPaused { .. } => {
+            Command::Members(_) | Command::Nodes(_) | Command::Rotation(_) | Command::SetPaused { .. } => {
                 self.accounts.has(account, Right::ManageCluster)
             }
             Command::By { .. } => false,

@@ -59,29 +59,38 @@ impl ClusterState {
             .map(|(name, _)| name)
     }
 
-    /// Gives the functions that use a secret a new version with the same spec. So their instances are replaced like
-    /// after a deployment, and new ones get the new value. Instances of versions with an alias are stopped after their
-    /// requests, and launched again when they are needed.
+    /// Replaces the instances that have the old value of a secret.
     fn replace_users(&mut self, owner: &AccountName, secret: &SecretName, change: ChangeId) {
         let users: Vec<FunctionName> = self.functions_with_secret(owner, secret).cloned().collect();
-        let limits = self.limits_of(owner);
         for name in users {
-            let before = self.packages_of(&name);
-            let uses = |version: &Version| version.spec.secrets.contains(secret);
-            if self.functions.get(name.as_str()).is_some_and(|function| uses(function.current())) {
-                self.functions.renew(&name, change, &limits, self.clock);
-                self.after_new_version(&name, &before);
-            }
-            let function = self.functions.get(name.as_str());
-            let is_stale = |instance: &Instance| {
-                let version = function.and_then(|function| function.version(instance.version));
-                instance.by_version && version.is_some_and(uses)
-            };
-            let live = self.instances.of_function(name.as_str());
-            let stale: Vec<InstanceId> = live.filter(|(_, i)| is_stale(i)).map(|(id, _)| id).collect();
-            for id in stale {
-                self.drain(id, DrainReason::OldVersion).expect("a listed instance is live");
-            }
+            self.replace_instances(&name, change, |version| version.spec.secrets.contains(secret));
+        }
+    }
+
+    /// If the current version of a function is affected, repeats it as a new one, so that its instances are replaced like
+    /// after a deployment. Instances of affected versions with an alias are stopped after their requests, and launched again
+    /// when they are needed.
+    pub(super) fn replace_instances(
+        &mut self,
+        name: &FunctionName,
+        change: ChangeId,
+        is_affected: impl Fn(&Version) -> bool,
+    ) {
+        let Some(function) = self.functions.get(name.as_str()) else { return };
+        if is_affected(function.current()) {
+            let (limits, before) = (self.limits_of(&function.owner), self.packages_of(name));
+            self.functions.renew(name, change, &limits, self.clock);
+            self.after_new_version(name, &before);
+        }
+        let function = self.functions.get(name.as_str());
+        let is_stale = |instance: &Instance| {
+            let version = function.and_then(|function| function.version(instance.version));
+            instance.by_version && version.is_some_and(&is_affected)
+        };
+        let live = self.instances.of_function(name.as_str());
+        let stale: Vec<InstanceId> = live.filter(|(_, i)| is_stale(i)).map(|(id, _)| id).collect();
+        for id in stale {
+            self.drain(id, DrainReason::OldVersion).expect("a listed instance is live");
         }
     }
 

@@ -3,6 +3,7 @@
 
 use super::ClusterState;
 use crate::accounts::{Unauthenticated, parse_key};
+use crate::authority::AuthoritySeed;
 use crate::ids::AccountName;
 use crate::units::Timestamp;
 
@@ -23,9 +24,9 @@ impl ClusterState {
         };
         let expires_at = Timestamp(expires_at.parse().map_err(|_| Unauthenticated::Malformed)?);
         let (name, _) = self.accounts.entry(name).ok_or(Unauthenticated::Unknown)?;
-        let expected = self.session_code(name, expires_at).ok_or(Unauthenticated::Unknown)?;
+        let mut expected = self.trusted_seeds().filter_map(|seed| self.session_code(seed, name, expires_at));
         // The comparison of BLAKE3 hashes takes constant time.
-        if !blake3::Hash::from_hex(code).is_ok_and(|code| code == expected) {
+        if !blake3::Hash::from_hex(code).is_ok_and(|code| expected.any(|expected| code == expected)) {
             return Err(Unauthenticated::Unknown);
         }
         if expires_at <= now { Err(Unauthenticated::Expired { since: expires_at }) } else { Ok(name) }
@@ -42,15 +43,20 @@ impl ClusterState {
     /// A key for requests of an account until `expires_at`. `None` if there is no such account, or if the cluster has no
     /// secret yet.
     pub fn session_key(&self, account: &AccountName, expires_at: Timestamp) -> Option<String> {
-        let code = self.session_code(account, expires_at)?;
+        let code = self.session_code(self.authority?, account, expires_at)?;
         Some(format!("{PREFIX}{}_{}_{account}", expires_at.0, code.to_hex()))
     }
 
     /// The part of a session key that only the cluster can compute. It depends on when the account was created, so the key
     /// is not valid for a later account with the same name.
-    fn session_code(&self, account: &AccountName, expires_at: Timestamp) -> Option<blake3::Hash> {
+    fn session_code(
+        &self,
+        seed: AuthoritySeed,
+        account: &AccountName,
+        expires_at: Timestamp,
+    ) -> Option<blake3::Hash> {
         let created_at = self.accounts.get(account.as_str())?.created_at;
-        let key = blake3::derive_key(CONTEXT, &self.authority?.0);
+        let key = blake3::derive_key(CONTEXT, &seed.0);
         let mut hasher = blake3::Hasher::new_keyed(&key);
         hasher.update(&expires_at.0.to_le_bytes()).update(&created_at.0.to_le_bytes());
         Some(hasher.update(account.as_str().as_bytes()).finalize())
@@ -61,7 +67,6 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::accounts::{Command as Accounts, Role};
-    use crate::authority::AuthoritySeed;
     use crate::ids::{Incarnation, NodeId};
     use crate::{Command, Entry, ProposalId};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use axum::extract::Query;
 use futures_util::future::join3;
 use maud::{Markup, html};
-use muster_api::{Cluster, FunctionTotals, InstanceCounts, RecentTotals, Role};
+use muster_api::{ClusterStatus, FunctionTotals, InstanceCounts, RecentTotals, Role};
 use serde::Deserialize;
 
 use self::list::Filter;
@@ -53,7 +53,7 @@ struct Row<'a> {
 pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
     let range = Range::parse(&filter.range, "15m")?;
     let functions: Vec<Summary> = visitor.get_in_batches("/v1/functions", BATCH).await?;
-    let cluster: Option<Cluster> = visitor.get_if_allowed("/v1/cluster").await?;
+    let cluster: Option<ClusterStatus> = visitor.get_if_allowed("/v1/cluster").await?;
     // Together, because each of them waits for a node that does not respond.
     let (traffic, recent, in_range) = join3(
         charts::read(&visitor, None, range),
@@ -83,7 +83,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
         @if !sees_all { p.quiet { "Requests and failures are shown only for the functions that you manage." } }
         div.status {
             (live("problems", problems::show(problems)))
-            (live("topology", html! { @if let Some(cluster) = &cluster { (topology(cluster)) } }))
+            (live("topology", html! { @if let Some(status) = &cluster { (topology(&status.cluster)) } }))
         }
         (charts::section(&traffic, range, true))
         div.heading { h2 #list { "Functions" } (list::search_form(&filter)) }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use muster_api::{Cluster, Domain, InvocationStatus};
+use muster_api::{ClusterStatus, Domain, InvocationStatus};
 
 use super::Row;
 use crate::failure::Failure;
@@ -33,7 +33,7 @@ impl Problem {
 
 pub(super) async fn find(
     visitor: &Visitor,
-    cluster: Option<&Cluster>,
+    cluster: Option<&ClusterStatus>,
     rows: &[Row<'_>],
     has_traffic: bool,
 ) -> Result<Vec<Problem>, Failure> {
@@ -73,11 +73,18 @@ pub(super) async fn find(
     Ok(problems)
 }
 
-fn of_cluster(cluster: &Cluster) -> Vec<Problem> {
+fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
+    let cluster = &status.cluster;
     let mut problems = Vec::new();
     if !cluster.has_quorum() {
         let text = "This node does not reach a majority of the voters.";
         problems.push(Problem::new(Level::Failing, "Cluster", "/ui/nodes", "down", text));
+    }
+    for problem in status.further_problems() {
+        let (level, state) =
+            if problem.failing { (Level::Failing, "failing") } else { (Level::Warning, "degraded") };
+        let subject = problem.node.map_or("Cluster".to_owned(), |id| format!("Node {id}"));
+        problems.push(Problem::new(level, &subject, "/ui/nodes", state, &problem.message));
     }
     for node in &cluster.nodes {
         let (level, state, text) = match node.condition.as_str() {

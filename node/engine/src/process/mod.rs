@@ -5,6 +5,7 @@
 //! [`strays`] kills the processes that it leaves behind.
 
 mod reaper;
+mod repair;
 mod spawn;
 mod strays;
 
@@ -257,6 +258,24 @@ impl Engine for ProcessEngine {
             problem: "it panicked".into(),
         })?;
         unpacked.map_err(|source| EngineError::BadPackage { package, source })
+    }
+
+    fn can_repair_package(&self, package: PackageDigest) -> bool {
+        let is_dependency =
+            || self.table.unpacking.try_lock().is_some_and(|all| all.values().any(|it| *it == package));
+        self.table.package(package).is_dir() || is_dependency()
+    }
+
+    async fn repair_package(
+        &self,
+        package: PackageDigest,
+        stored: &StoredPackage,
+    ) -> Result<usize, EngineError> {
+        let (table, stored) = (Arc::clone(&self.table), stored.clone());
+        let repaired = tokio::task::spawn_blocking(move || table.repair(package, &stored)).await;
+        repaired
+            .unwrap_or_else(|panicked| Err(io::Error::other(panicked).into()))
+            .map_err(|source| EngineError::BadPackage { package, source })
     }
 
     async fn retain_packages(&self, packages: &BTreeSet<PackageDigest>) -> Result<(), EngineError> {

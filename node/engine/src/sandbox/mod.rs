@@ -383,6 +383,22 @@ impl Engine for SandboxEngine {
             .map_err(refused("unpack the package"))?
     }
 
+    fn can_repair_package(&self, package: PackageDigest) -> bool {
+        self.inner.store.get(&Key::Packaged { package, image: None }).is_some()
+    }
+
+    async fn repair_package(
+        &self,
+        package: PackageDigest,
+        stored: &StoredPackage,
+    ) -> Result<usize, EngineError> {
+        let (store, stored) = (Arc::clone(&self.inner.store), stored.clone());
+        let repaired = blocking(move || Ok(store.repair_package(package, &stored))).await;
+        repaired
+            .map_err(refused("repair the package"))?
+            .map_err(|source| EngineError::BadPackage { package, source })
+    }
+
     async fn retain_packages(&self, packages: &BTreeSet<PackageDigest>) -> Result<(), EngineError> {
         let kept = packages.clone();
         self.inner

@@ -26,7 +26,7 @@ use super::layer::Unpacker;
 use crate::disk::Disk;
 use crate::error::EngineError;
 use crate::instance::Launch;
-use crate::package::StoredPackage;
+use crate::package::{StoredPackage, repair};
 
 /// The file with the id of the host's boot and all [`Image`]s. The number is the version of its format.
 const INDEX: &str = "index-1.json";
@@ -154,6 +154,27 @@ impl ImageStore {
         let Some((package, key)) = wanted else { return Ok(()) };
         let _arriving = self.arriving.blocking_read();
         self.unpack(package, key, source.image(), stored).map(drop)
+    }
+
+    /// Repairs the layer of a package with a program. Returns how many files were restored.
+    pub(super) fn repair_package(
+        &self,
+        package: PackageDigest,
+        stored: &StoredPackage,
+    ) -> Result<usize, PackageError> {
+        let image = self.get(&Key::Packaged { package, image: None });
+        let Some(folder) = image.as_ref().and_then(|image| Some(self.path(*image.layers.last()?))) else {
+            return Ok(0);
+        };
+        if repair::is_intact(stored, &folder)? {
+            return Ok(0);
+        }
+        let _arriving = self.arriving.blocking_read();
+        let fresh = tempfile::tempdir_in(&self.folder)?;
+        let (total, time) = (&mut UnpackedSize::default(), Some(repair::dated_like(stored, &folder).time));
+        Unpacker { root: fresh.path(), disk: &self.disk, total, time, keeps_owners: self.keeps_owners }
+            .unpack(tarball::open(&stored.file, tarball::unpacked_max(&stored.file)?)?)?;
+        Ok(repair::restore(fresh.path(), &folder)?)
     }
 
     /// Returns the layers. The caller holds `arriving`.

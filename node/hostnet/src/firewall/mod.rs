@@ -34,7 +34,6 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use muster_sandbox::devices;
 use parking_lot::Mutex;
-use tokio::net::lookup_host;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -53,6 +52,8 @@ const LINK_LOCAL: &str = "169.254.0.0/16";
 /// firewall.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(10);
+/// For a name whose address is known.
+const LOOKUP_PATIENCE: Duration = Duration::from_secs(1);
 
 /// New connections of one instance per second, and the burst that is allowed before. A function that serves a hundred
 /// requests per second, with a name lookup and a connection for each, opens 300.
@@ -271,8 +272,13 @@ pub fn is_blind() -> bool {
 /// The addresses for `host:port` names.
 pub async fn resolve(names: BTreeSet<String>) -> BTreeSet<SocketAddr> {
     let mut ports = BTreeSet::new();
-    for name in names {
-        match timeout(LOOKUP_DEADLINE, lookup_host(&name)).await {
+    // A port stays closed at its last known address while the name server is down.
+    let known = muster_util::names::system();
+    let lookups: Vec<_> =
+        names.iter().map(|name| timeout(LOOKUP_DEADLINE, known.resolve(name, LOOKUP_PATIENCE))).collect();
+    let results = futures_util::future::join_all(lookups).await;
+    for (name, found) in names.iter().zip(results) {
+        match found {
             Ok(Ok(addresses)) => ports.extend(addresses),
             Ok(Err(error)) => tracing::debug!(name, %error, "the address of a node cannot be resolved"),
             Err(_elapsed) => tracing::debug!(name, "the lookup of a node's address timed out"),

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use muster_consensus::Consensus;
 use muster_core::accounts::{self, Caller, NO_KEY};
+use muster_core::authority::AuthoritySeed;
 use muster_core::ids::AccountName;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command};
@@ -63,7 +64,8 @@ pub struct Identities(Arc<Inner>);
 struct Inner {
     providers: Vec<Provider>,
     consensus: Consensus,
-    known: RwLock<TokenCache>,
+    /// With the seed of its session keys, which end when that is replaced.
+    known: RwLock<(Option<AuthoritySeed>, TokenCache)>,
     sign_ins: Semaphore,
 }
 
@@ -84,7 +86,11 @@ impl Identities {
         }
         let Some(token) = headers.get(AUTHORIZATION).and_then(bearer_token) else { return Ok(()) };
         let now = consensus.now();
-        let session = known.read().get(token, now);
+        let seed = consensus.with_state(|state| state.authority);
+        let session = match &*known.read() {
+            (of_cache, cache) if *of_cache == seed => cache.get(token, now),
+            _ => None,
+        };
         let session = match session {
             Some(session) => session,
             // Boxed, because few requests need its large future.
@@ -104,12 +110,17 @@ impl Identities {
         let Some(provider) = self.0.providers.iter().find(accepts) else { return Ok(None) };
         let (identity, expires_at) = provider.service(token).await?;
         let account = self.admit(&identity).await?;
-        let key = self.0.consensus.with_state(|state| state.session_key(&account, expires_at));
+        let (seed, key) =
+            self.0.consensus.with_state(|state| (state.authority, state.session_key(&account, expires_at)));
         let unavailable = || IdentityError::Unavailable("the cluster has no secret for sessions yet".into());
         let mut session = HeaderValue::try_from(format!("Bearer {}", key.ok_or_else(unavailable)?))
             .map_err(|_| IdentityError::Refused("the token names no valid account".into()))?;
         session.set_sensitive(true);
-        self.0.known.write().insert(token, session.clone(), expires_at, now);
+        let (of_cache, cache) = &mut *self.0.known.write();
+        if std::mem::replace(of_cache, seed) != seed {
+            *cache = TokenCache::default();
+        }
+        cache.insert(token, session.clone(), expires_at, now);
         Ok(Some(session))
     }
 

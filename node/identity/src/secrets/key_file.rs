@@ -1,7 +1,9 @@
 //! The file with the keys that encrypt secrets: one key a line, in hexadecimal. It is outside of the data directory, so
 //! that a copy of the data reveals no secret.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::Context;
@@ -27,6 +29,8 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<SealingKey>> {
 
 /// Adds keys to the file, unless it has them. Nodes on one host may share the file.
 pub(super) fn add(path: &Path, new: &[SealingKey]) -> anyhow::Result<()> {
+    // There may be no file yet, or a file system without locks.
+    let _alone = lock(path).ok();
     let mut keys = read(path)?;
     let before = keys.len();
     for key in new {
@@ -42,10 +46,20 @@ pub(super) fn add(path: &Path, new: &[SealingKey]) -> anyhow::Result<()> {
         .with_context(|| format!("cannot write `secrets.key_file` {}", path.display()))
 }
 
+/// Keeps another node from replacing the file by one that lacks a new key.
+fn lock(path: &Path) -> io::Result<File> {
+    loop {
+        let file = File::open(path)?;
+        file.lock()?;
+        if file.metadata()?.ino() == path.metadata()?.ino() {
+            return Ok(file);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::MetadataExt;
 
     use super::*;
 

@@ -2,10 +2,11 @@
 //!
 //! The founding nodes derive the key from the secret that they share. Each node keeps it in `secrets.key_file`, outside
 //! of its data directory. A node that joins gets it from another one. So every node has the key before the first secret
-//! is set, and the loss of some nodes loses no secret.
+//! is set, and the loss of some nodes loses no secret. A [rotation](crate::rotation) adds a random key.
 
 mod config;
 mod key_file;
+mod replacing;
 mod sealing;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use muster_consensus::Consensus;
 use muster_core::ids::{AccountName, KeyId, NodeId, SealingKeyId};
@@ -26,6 +28,8 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 pub use self::config::SecretsConfig;
+pub(crate) use self::replacing::NotStored;
+pub use self::replacing::derived_key_id;
 use self::sealing::SealingKey;
 
 /// Asks a node for the key with this id, or without an id for the one that encrypts new secrets.
@@ -46,6 +50,7 @@ const KEY_TEXT: Codec<SealingKey> = Codec {
 /// Bytes of a request or an answer: a key in hexadecimal.
 const MESSAGE_MAX: usize = 64;
 const ASK_LIMIT: Duration = Duration::from_secs(2);
+const ASKED_AT_ONCE: usize = 8;
 /// How often a node checks whether it has the cluster's key.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -65,7 +70,10 @@ struct Inner {
 
 /// No node that answers has a key for new secrets.
 #[derive(Debug, thiserror::Error)]
-#[error("this node has no key for secrets yet, and could not get one from another node: try again")]
+#[error(
+    "this node has no key for secrets yet, and could not get one from another node: try again. After a \
+     restore, add the old key to `secrets.key_file`, or create a new one with `muster cluster rotate secrets-key`"
+)]
 pub struct NoKey;
 
 /// Why a secret cannot be read.
@@ -149,13 +157,19 @@ impl Secrets {
     }
 
     async fn keep_key(self) {
-        let mut saved = None;
+        let (mut saved, mut warned) = (None, None);
         repeat(async move || {
             if self.current().await.is_some() {
                 // Keys are only added.
-                let count = self.0.keys.lock().len();
-                if saved.replace(count) != Some(count) {
-                    self.save().await;
+                let count = Some(self.0.keys.lock().len());
+                if saved != count {
+                    match self.write_file().await {
+                        Ok(()) => saved = count,
+                        Err(error) if std::mem::replace(&mut warned, count) != count => {
+                            warn_not_saved(&error)
+                        }
+                        Err(_as_before) => {}
+                    }
                 }
             }
             CHECK_EVERY
@@ -173,23 +187,21 @@ impl Secrets {
             }
         }
         self.current().await;
-        if self.0.keys.lock().len() > count {
-            self.save().await;
+        if self.0.keys.lock().len() > count
+            && let Err(error) = self.write_file().await
+        {
+            warn_not_saved(&error);
         }
         result
     }
 
-    async fn save(&self) {
+    async fn write_file(&self) -> anyhow::Result<()> {
         // Two writers would use the same temporary file.
         let _alone = self.0.saving.lock().await;
         let (file, keys) = (self.0.file.clone(), self.0.keys.lock().clone());
-        let Some(file) = file else { return };
+        let Some(file) = file else { return Ok(()) };
         let saving = tokio::task::spawn_blocking(move || key_file::add(&file, &keys)).await;
-        if let Err(error) = saving.expect("saving a key does not panic") {
-            tracing::warn!(
-                "the key for secrets is not saved, and if all nodes lose it, no secret can be read: {error:#}"
-            );
-        }
+        saving.expect("saving a key does not panic")
     }
 
     /// Encrypts a new value.
@@ -199,12 +211,12 @@ impl Secrets {
         name: &SecretName,
         value: &[u8],
     ) -> Result<(SealingKeyId, Vec<u8>), NoKey> {
-        let key = self.current().await.ok_or(NoKey)?;
+        let key = self.newest().await?;
         Ok((key.id(), key.seal(account, name, value)))
     }
 
     pub async fn encrypt(&self, purpose: Purpose<'_>, text: &str) -> Result<Encrypted, NoKey> {
-        let (key, (kind, name)) = (self.current().await.ok_or(NoKey)?, purpose.associated_data());
+        let (key, (kind, name)) = (self.newest().await?, purpose.associated_data());
         Ok(Encrypted { key: key.id(), value: Sealed(key.seal(&kind, &name, text.as_bytes()).into()) })
     }
 
@@ -246,8 +258,20 @@ impl Secrets {
         });
     }
 
-    /// The key for new secrets: that of the latest one, or else this node's first.
+    /// Like [`current`](Self::current), even if this node has not heard of a rotation yet.
+    async fn newest(&self) -> Result<SealingKey, NoKey> {
+        if self.0.consensus.has_quorum() {
+            let _then_the_write_fails_too = self.0.consensus.linearize().await;
+        }
+        self.current().await.ok_or(NoKey)
+    }
+
+    /// The key for new secrets: that of the last rotation, or of the latest secret, or else this node's first.
     async fn current(&self) -> Option<SealingKey> {
+        if let Some(rotated) = self.0.consensus.with_state(|state| state.rotation.key) {
+            // No other key will do, because it may be the one that has leaked.
+            return self.key(Some(rotated)).await;
+        }
         let latest = self.0.consensus.with_state(|state| state.secrets.key());
         match latest {
             Some(latest) => match self.key(Some(latest)).await {
@@ -272,8 +296,11 @@ impl Secrets {
         let others = self.0.consensus.with_state(|state| {
             state.nodes.iter().map(|(node, _)| node).filter(|node| *node != self.0.node).collect::<Vec<_>>()
         });
-        for node in others {
-            match timeout(ASK_LIMIT, self.ask(node, id)).await {
+        // Several at once, so that a hung node delays nothing.
+        let ask = |node| async move { (node, timeout(ASK_LIMIT, self.ask(node, id)).await) };
+        let mut responses = stream::iter(others).map(ask).buffer_unordered(ASKED_AT_ONCE);
+        while let Some((node, response)) = responses.next().await {
+            match response {
                 Ok(Ok(key)) if id.is_none_or(|id| id == key.id()) => {
                     self.0.keys.lock().push(key.clone());
                     return Some(key);
@@ -298,4 +325,10 @@ impl Secrets {
         }
         KEY.decode_response(text.into()).map_err(|error| with_causes(&error))
     }
+}
+
+fn warn_not_saved(error: &anyhow::Error) {
+    tracing::warn!(
+        "the key for secrets is not saved, and if all nodes lose it, no secret can be read: {error:#}"
+    );
 }

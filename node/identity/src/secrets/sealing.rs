@@ -27,6 +27,10 @@ impl SealingKey {
         SealingKey(blake3::derive_key(KEY_CONTEXT, secret.as_bytes()))
     }
 
+    pub(crate) fn random() -> Self {
+        SealingKey(random::bytes())
+    }
+
     /// Parses 64 hexadecimal digits.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let key = blake3::Hash::from_hex(text.trim()).ok()?;

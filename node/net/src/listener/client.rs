@@ -86,6 +86,11 @@ impl ClientConnection {
         &self.record
     }
 
+    /// Whether the authority of the client's certificate was replaced.
+    pub(crate) fn is_distrusted(&self) -> bool {
+        self.record.is_distrusted.load(Relaxed)
+    }
+
     /// Notes that the client has shown an API key of this account.
     ///
     /// # Errors

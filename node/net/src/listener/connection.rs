@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use hyper::rt::Write;
@@ -14,12 +15,12 @@ use muster_core::ids::NodeId;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::client::ClientConnection;
 use super::client_stream::{ClientStream, Stream};
 use super::client_watch::ClientWatch;
-use super::connection_table::TableEntry;
+use super::connection_table::{ConnectionRecord, TableEntry};
 use super::graceful_close::CloseState;
 use super::handler::Handler;
 use super::http2::{self, Streams};
@@ -67,6 +68,7 @@ impl Connection {
         if node.is_some() {
             record.set_authenticated();
         }
+        let _watching = close_when_distrusted(&tls, &stream, &record);
         let is_http2 = tokio::select! {
             is_http2 = speaks_http2(&tls, &stream) => is_http2,
             () = shutdown_delay(&shutdown) => false,
@@ -122,6 +124,21 @@ impl Connection {
             let _closed_or_too_slow = timeout(LAST_RESPONSE_LIMIT, closing).await;
         }
     }
+}
+
+/// Closes a peer's connection after its present request, once its authority is replaced. Watches until the guard is dropped.
+fn close_when_distrusted(
+    tls: &ListenerTls,
+    stream: &Stream,
+    record: &Arc<ConnectionRecord>,
+) -> Option<AbortOnDropHandle<()>> {
+    let (ListenerTls::Peers(tls, _), Stream::Right(stream)) = (tls, stream) else { return None };
+    let (distrusted, record) = (tls.distrusted(stream), Arc::clone(record));
+    Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        distrusted.await;
+        record.is_distrusted.store(true, Relaxed);
+        record.close.cancel();
+    })))
 }
 
 pub(super) fn http1(limits: &Limits, is_peer: bool) -> http1::Builder {

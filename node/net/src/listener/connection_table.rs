@@ -98,6 +98,8 @@ pub(super) struct ConnectionRecord {
     /// The requests that send a body, by their number.
     bodies: Mutex<Vec<(u64, BodyProgress)>>,
     was_evicted: AtomicBool,
+    /// Whether the authority of the client's certificate was replaced.
+    pub(super) is_distrusted: AtomicBool,
     /// When it was opened, or when its last request of an authenticated client ended. In microseconds since the table
     /// was created, like the next two.
     idle_since_us: AtomicU64,
@@ -205,6 +207,7 @@ impl ConnectionTable {
             account: Mutex::default(),
             bodies: Mutex::default(),
             was_evicted: AtomicBool::new(false),
+            is_distrusted: AtomicBool::new(false),
             idle_since_us: AtomicU64::new(now_us),
             quiet_since_us: AtomicU64::new(now_us),
             head_since_us: AtomicU64::new(0),

@@ -28,6 +28,7 @@ use crate::while_allowed::while_allowed;
 
 /// How long a caller may take to send a message. Nodes send theirs at once.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+const DISTRUSTED: &str = "its certificate is from a peer secret that was replaced";
 
 /// The handler of the peer listener. Clones share the same state.
 #[derive(Clone)]
@@ -60,6 +61,9 @@ impl Server {
         let Some(node) = caller.node else {
             return self.deny(&caller, path, StatusCode::UNAUTHORIZED, "it showed no node's certificate");
         };
+        if caller.connection.is_distrusted() {
+            return self.deny(&caller, path, StatusCode::UNAUTHORIZED, DISTRUSTED);
+        }
         // Before the next check, because a removed node may connect and ask whether it was removed.
         if method == Method::GET && path == GREETING_PATH {
             return Box::pin(ready(with_status(StatusCode::NO_CONTENT, Body::empty())));
@@ -72,7 +76,7 @@ impl Server {
         {
             return handler(request, caller);
         }
-        Box::pin(self.clone().answer_node(request, request_max_bytes(route), node, caller.address))
+        Box::pin(self.clone().answer_node(request, request_max_bytes(route), node, caller))
     }
 
     /// Handles a message of a simulated network, with the same checks as [`handle`](Self::handle).
@@ -99,16 +103,23 @@ impl Server {
         request: Request<Incoming>,
         max_bytes: usize,
         node: NodeId,
-        remote: SocketAddr,
+        caller: Caller,
     ) -> Response<Body> {
         let (head, body) = request.into_parts();
         let body = match read(body, max_bytes).await {
             Ok(body) => body,
             Err(refusal) => return refused(&refusal),
         };
+        // Again, because a caller can hold its body back during a rotation.
+        if caller.connection.is_distrusted() {
+            return self.deny(&caller, head.uri.path(), StatusCode::UNAUTHORIZED, DISTRUSTED).await;
+        }
+        let Caller { address: remote, connection, .. } = caller;
         match self.0.router.dispatch(node, head.uri.path(), body).await {
             Ok(Reply::Message(message)) => Response::new(message.into()),
-            Ok(Reply::Stream(body)) => Response::new(while_allowed(body, move || (self.0.is_member)(node))),
+            Ok(Reply::Stream(body)) => Response::new(while_allowed(body, move || {
+                (self.0.is_member)(node) && !connection.is_distrusted()
+            })),
             Err(refusal) => {
                 if refusal.status == StatusCode::BAD_REQUEST
                     && let Some(suppressed) =

@@ -9,7 +9,7 @@ use futures_util::future::{join_all, select_ok};
 use http::header::{DATE, HOST};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
-use muster_tls::{Authority, Credentials, JoinTls};
+use muster_tls::{Credentials, JoinTls};
 use rustls::CertificateError;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
@@ -67,7 +67,7 @@ pub(super) async fn check(subject: &Subject) -> Vec<Outcome> {
 
 /// Accepts the nodes of this node's cluster. `None` if this user can read no secret, certificate or token.
 fn cluster_tls(config: &Config) -> Option<JoinTls> {
-    let of_secret = || Some(Authority::from_secret(&config.peer_secret().ok()??).ok()?.fingerprint());
+    let of_secret = || crate::credentials::peer_keys(config).ok()?.authority();
     let saved = || Some(Credentials::load(&config.credentials_dir()).ok()??.authority());
     let of_token = || Some(join::read_token(config.join.as_ref()?.token_file.as_deref()).ok()?.authority);
     JoinTls::new(of_secret().or_else(saved).or_else(of_token)?).ok()

@@ -101,27 +101,9 @@ impl Missing {
 /// Lines about the keys for secrets that the state needs and a node with this configuration lacks. Empty if there are none.
 pub(super) fn describe_keys(state: &ClusterState, config: Option<&Config>) -> String {
     let mut needed: BTreeMap<SealingKeyId, Vec<String>> = BTreeMap::new();
-    let mut need = |key, what| needed.entry(key).or_default().push(what);
-    for (name, account) in state.accounts.iter() {
-        for (secret, value) in state.secrets.owned_by(name) {
-            need(value.key, format!("secret {secret} of {name}"));
-        }
-        for (id, key) in account.keys.iter() {
-            key.encrypted
-                .iter()
-                .for_each(|encrypted| need(encrypted.key, format!("signing key {id} of {name}")));
-        }
+    for (place, value) in state.encrypted_values() {
+        needed.entry(value.key).or_default().push(place.to_string());
     }
-    for (name, host) in &state.certificates.hosts {
-        host.certificate
-            .iter()
-            .for_each(|certificate| need(certificate.key.key, format!("certificate of {name}")));
-    }
-    state
-        .certificates
-        .account
-        .iter()
-        .for_each(|(_, encrypted)| need(encrypted.key, "ACME account".to_owned()));
     if needed.is_empty() {
         return String::new();
     }

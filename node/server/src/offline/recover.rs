@@ -9,6 +9,7 @@ use muster_storage::{Options, Store};
 use super::missing::{self, Missing};
 use super::owner::Owner;
 use super::{PAUSED, StoppedNode, close, counts, files_dir};
+use crate::rebuild::set_aside;
 
 /// Creates a cluster of one node. Without `accept_data_loss` it changes nothing, and the error describes what would be lost.
 ///
@@ -44,12 +45,13 @@ async fn recover_store(
     let dir = &stopped.data_dir;
     let node =
         store.identity().node.with_context(|| format!("{} does not belong to a node yet", dir.display()))?;
+    let data = SurvivingData::open(store, node).await.context("cannot recover")?;
+    let first = data.state().members.first_id(node);
     ensure!(
-        stopped.node.is_none_or(|wanted| wanted == node),
+        stopped.node.is_none_or(|wanted| wanted == node || wanted == first),
         "{} belongs to node {node}, not to the configured node",
         dir.display()
     );
-    let data = SurvivingData::open(store, node).await.context("cannot recover")?;
     ensure!(
         !data.is_only_voter(node),
         "nothing is lost: node {node} is the only voter of its cluster. Start it"
@@ -64,6 +66,7 @@ async fn recover_store(
     let founder = stopped.founder(node, paused)?;
     let cluster = founder.cluster;
     data.found_cluster(founder).await.context("cannot recover")?;
+    set_aside::finish(dir).context("cannot cancel the node's rebuild")?;
     Ok(format!(
         "{losses}\nnode {node} is now the only node of the new cluster {cluster}. Start it. If there are containers of the \
          old cluster, remove them: their names begin with muster-{old}-{}",

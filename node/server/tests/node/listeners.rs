@@ -322,6 +322,41 @@ async fn a_certificate_is_renewed_while_the_node_runs() {
     fixture.node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_peer_secret_admits_nobody() {
+    const KEY: &str = "/peer/secrets/1/key";
+    let fixture = Fixture::start(tempfile::tempdir().unwrap(), "", "").await;
+    let root = || async { Ok(std::fs::read_to_string(fixture.path("root.key"))?) };
+    let root = until("the cluster is created", root).await.unwrap();
+    let client = Client::new(
+        [format!("http://{}", fixture.node.public_address())],
+        Some(muster_client::Key::new(root.trim()).unwrap()),
+    )
+    .unwrap();
+    let (mut open, connection) =
+        http1::handshake(TokioIo::new(fixture.connect(&node(2)).await)).await.unwrap();
+    tokio::spawn(connection);
+    assert_eq!(post(&mut open, KEY, Vec::new()).await.unwrap().0, 200);
+
+    until("the rotation begins", || async { Ok(client.rotate_peer_secret().await?) }).await.unwrap();
+    let complete = || async {
+        let progress = client.key_rotation().await?;
+        ensure!(progress.rotating.is_none(), "{progress:?}");
+        Ok(())
+    };
+    until("the rotation is complete", complete).await.unwrap();
+    assert!(!post(&mut open, KEY, Vec::new()).await.is_ok_and(|(status, _)| status != 401));
+    assert!(node(2).connect(NodeId(1), fixture.tcp().await).await.is_err());
+
+    let old = Authority::from_secret(SECRET).unwrap();
+    let anonymous = JoinTls::new(old.fingerprint()).unwrap().connect(fixture.tcp().await).await.unwrap();
+    let id = muster_core::authority::AuthoritySeed(old.seed()).id().0;
+    let request = format!(r#"{{"authority":{id},"passes":["wrong"]}}"#);
+    let response = ask(anonymous, "/peer/keys/1/readmit", request.into()).await.unwrap();
+    assert_eq!(response, (200, r#""Refused""#.to_owned()));
+    fixture.node.stop().await;
+}
+
 #[tokio::test]
 async fn a_node_without_a_certificate_does_not_start() {
     let dir = tempfile::tempdir().unwrap();

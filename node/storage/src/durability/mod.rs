@@ -19,9 +19,10 @@
 //! runtime's clock. So a simulation that controls the clock can repeat every step.
 //!
 //! [`queue`] holds the waiting writes, [`round`] is the thread's loop, [`batch`] builds the batch of a round,
-//! [`sync_timer`] measures the rounds.
+//! [`sync_timer`] measures the rounds, [`file_watch`] notices that the files are gone.
 
 mod batch;
+mod file_watch;
 mod queue;
 mod round;
 mod sync_timer;
@@ -30,6 +31,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
+use muster_core::integrity::WrongData;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
@@ -39,6 +41,7 @@ use crate::keys::{Key, RecordKind};
 use crate::memory::Memory;
 use crate::records;
 use batch::BatchBuilder;
+pub(crate) use file_watch::FileWatch;
 use queue::{BackgroundWork, Shared, Write};
 pub(crate) use queue::{DurableCallback, DurablePosition};
 pub(crate) use round::{FatalHandler, Target};
@@ -77,6 +80,7 @@ impl Writer {
             wake_task: Notify::new(),
             room: Arc::new(Semaphore::new(QUEUE_BYTES as usize)),
             reached: watch::Sender::default(),
+            lost: watch::Sender::default(),
             barriers: AtomicU64::new(0),
             barrier_micros: AtomicU64::new(0),
             sync_timer: SyncTimer::default(),
@@ -172,7 +176,18 @@ impl Writer {
 
     /// Stores the only record of a kind in the next round that comes after the foreground write with number `after`.
     pub(crate) fn put_lazily(&self, kind: RecordKind, record: &[u8], after: u64) -> Result<(), StoreError> {
-        let mut changes = records::put(kind, 0, record);
+        self.put_lazily_at(kind, 0, record, after)
+    }
+
+    /// As [`put_lazily`](Self::put_lazily), for a kind with several records.
+    pub(crate) fn put_lazily_at(
+        &self,
+        kind: RecordKind,
+        id: u64,
+        record: &[u8],
+        after: u64,
+    ) -> Result<(), StoreError> {
+        let mut changes = records::put(kind, id, record);
         let (Some(Change::Put { key, value }), None) = (changes.next(), changes.next()) else {
             unreachable!("a lazy record is a few integers, so it has one part");
         };
@@ -188,6 +203,10 @@ impl Writer {
     /// For callers that wait for a write without a callback of their own.
     pub(crate) fn reached(&self) -> watch::Receiver<DurablePosition> {
         self.shared.reached.subscribe()
+    }
+
+    pub(crate) fn lost(&self) -> watch::Receiver<Option<WrongData>> {
+        self.shared.lost.subscribe()
     }
 
     pub(crate) fn sync_timer(&self) -> SyncTimer {

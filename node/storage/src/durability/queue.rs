@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use muster_core::integrity::WrongData;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
+use super::file_watch::IDLE_CHECK_EVERY;
 use super::sync_timer::SyncTimer;
 use crate::database::Change;
 use crate::error::StoreError;
@@ -28,6 +30,8 @@ pub(super) struct Shared {
     pub(super) wake_task: Notify,
     pub(super) room: Arc<Semaphore>,
     pub(super) reached: watch::Sender<DurablePosition>,
+    /// Set before the thread ends because its files are gone.
+    pub(super) lost: watch::Sender<Option<WrongData>>,
     pub(super) barriers: AtomicU64,
     pub(super) barrier_micros: AtomicU64,
     pub(super) sync_timer: SyncTimer,
@@ -109,12 +113,11 @@ impl Shared {
         self.wake_task.notify_one();
     }
 
-    pub(super) fn next_round(&self) -> Round {
+    /// `None` if there was nothing to write for a while.
+    pub(super) fn next_round(&self) -> Option<Round> {
         let mut queue = self.queue.lock();
-        while queue.is_idle() {
-            self.wake.wait(&mut queue);
-        }
-        queue.take_round()
+        self.wake.wait_while_for(&mut queue, |queue| queue.is_idle(), IDLE_CHECK_EVERY);
+        (!queue.is_idle()).then(|| queue.take_round())
     }
 
     pub(super) async fn next_round_of_task(&self) -> Round {

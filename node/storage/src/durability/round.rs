@@ -12,6 +12,7 @@ use muster_core::mutant;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::batch::BatchBuilder;
+use super::file_watch::FileWatch;
 use super::queue::{BackgroundWork, DurableCallback, Round, Shared};
 use crate::database::{Database, Failure};
 use crate::durability_marker::MarkerFile;
@@ -28,6 +29,7 @@ pub(crate) struct Target {
     pub(crate) fatal: FatalHandler,
     /// A store in memory has none.
     pub(crate) marker: Option<MarkerFile>,
+    pub(crate) files: FileWatch,
 }
 
 /// What to do when a write fails.
@@ -67,6 +69,11 @@ struct AppliedRound {
 pub(super) fn run(shared: &Shared, mut target: Target) {
     loop {
         let round = shared.next_round();
+        // Also before the write, which would hide that a file was cut or overwritten.
+        if has_lost_files(shared, &mut target) {
+            break shared.stop();
+        }
+        let Some(round) = round else { continue };
         shared.sync_timer.begin();
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             let applied = apply(&mut target, round)?;
@@ -95,7 +102,7 @@ pub(super) async fn run_as_task(shared: Arc<Shared>, mut target: Target, memory:
         shared.sync_timer.begin();
         let outcome = match apply(&mut target, round) {
             Ok(applied) => {
-                tokio::time::sleep(memory.barrier_time()).await;
+                memory.wait_for_barrier().await;
                 finish(&shared, &mut target, applied)
             }
             Err(failure) => Err(failure),
@@ -106,6 +113,15 @@ pub(super) async fn run_as_task(shared: Arc<Shared>, mut target: Target, memory:
             Err(failure) => break give_up(&shared, &target, &failure),
         }
     }
+}
+
+/// If so, the store closes. The process goes on, because the node may be able to rebuild itself.
+fn has_lost_files(shared: &Shared, target: &mut Target) -> bool {
+    let Target { db, dir, marker: Some(marker), files, .. } = target else { return false };
+    let Err(loss) = files.check(dir, db, marker) else { return false };
+    tracing::error!("the store in {} {loss}. It accepts no more writes", dir.display());
+    shared.lost.send_replace(Some(loss));
+    true
 }
 
 fn give_up(shared: &Shared, target: &Target, failure: &Failure) {
@@ -176,6 +192,9 @@ fn finish(shared: &Shared, target: &mut Target, applied: AppliedRound) -> Result
         barrier(shared, target)?;
     }
     shared.sync_timer.end(syncs);
+    if has_lost_files(shared, target) {
+        return Ok(true);
+    }
     if count > 0 {
         shared.reached.send_modify(|reached| reached.write += count);
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{Entry, LogId, RaftTypeConfig};
+use openraft::{Entry, LogId, RaftTypeConfig, Vote};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -69,6 +69,16 @@ where
             return Some(id.clone());
         }
         state.cache.last_durable(id.index, durable).map(|entry| entry.log_id.clone())
+    }
+
+    /// The last vote. Its term and its node are durable.
+    pub fn vote(&self) -> Option<Vote<C::NodeId>> {
+        self.state.lock().vote.clone()
+    }
+
+    /// The last entry, which may not be durable yet.
+    pub fn end(&self) -> Option<LogId<C::NodeId>> {
+        self.state.lock().last.clone()
     }
 
     async fn wait_for(&self, write: u64) -> Result<(), StoreError> {

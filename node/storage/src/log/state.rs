@@ -3,6 +3,7 @@
 use openraft::{Entry, LogId, RaftTypeConfig, Vote};
 
 use super::cache::Cache;
+use super::sizes::Sizes;
 use crate::database::Change;
 
 pub(super) struct State<C: RaftTypeConfig> {
@@ -15,6 +16,7 @@ pub(super) struct State<C: RaftTypeConfig> {
     /// The checksum of the last entry's record. `None` if the log is empty.
     pub(super) last_crc: Option<u32>,
     pub(super) cache: Cache<Entry<C>>,
+    pub(super) sizes: Sizes,
     /// The number of the last write that appended or truncated.
     pub(super) written: u64,
     /// Whether appends are called back before they are durable.

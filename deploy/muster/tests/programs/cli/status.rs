@@ -29,6 +29,23 @@ fn the_quorum_of_an_earlier_release_is_taken_from_its_readiness() {
 }
 
 #[test]
+fn only_a_failing_problem_changes_the_exit_code_unless_strict() {
+    for (failing, verdict) in [(false, "degraded"), (true, "unhealthy")] {
+        let node = FakeNode::new(move |seen, _| {
+            let mut status = reply(seen).into_json().ok().unwrap();
+            status["healthy"] = (!failing).into();
+            status["problems"] =
+                json!([{"code": "newer", "node": 2, "failing": failing, "message": "node 2 is odd"}]);
+            Reply::json(200, &status)
+        });
+        let ran = run(&node, "cluster status");
+        assert!(ran.stdout.contains("node 2 is odd") && ran.stdout.contains(verdict), "{}", ran.stdout);
+        assert_eq!((ran.status, run(&node, "cluster status --strict").status), (i32::from(failing), 1));
+        assert!(run(&node, "cluster status -o json").stdout.contains("newer"));
+    }
+}
+
+#[test]
 fn status_without_a_quorum_shows_the_local_state() {
     let node = FakeNode::new(|seen, _| match seen.target.split('?').next().unwrap_or_default() {
         "/v1/cluster" => {

@@ -123,3 +123,14 @@ async fn doctor_notices_a_data_directory_that_the_unit_may_not_write_to() {
     assert_says(&text, "FAIL", "the unit may not write to /srv/data");
     assert_says(&text, "ok", "the unit may write to /srv/data");
 }
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn the_zone_becomes_a_label() {
+    let root = tempfile::tempdir().unwrap();
+    for zone in ["a", "rack \"2\", Zürich\\"] {
+        let config = install(root.path(), &["--address=127.0.0.1", "--print", "--zone", zone]);
+        assert_eq!(config.parse::<toml::Table>().unwrap()["labels"]["zone"].as_str(), Some(zone));
+    }
+    assert_eq!(below(root.path(), &["install", "--address=127.0.0.1", "--zone="]).0, 2);
+}

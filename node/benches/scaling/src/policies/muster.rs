@@ -180,7 +180,7 @@ impl Muster {
         }
         let heard =
             reports.into_iter().map(|report| (report.node, ReceivedReport { age: Millis::ZERO, report }));
-        ReceivedReports { elapsed: Millis(fleet.now), nodes: heard.collect() }
+        ReceivedReports { elapsed: Millis(fleet.now), nodes: heard.collect(), ..ReceivedReports::default() }
     }
 }
 

@@ -207,7 +207,7 @@ impl World {
         let nodes = self.heard.iter().map(|(node, (then, report))| {
             (*node, ReceivedReport { age: Millis(self.elapsed.0 - then.0), report: report.clone() })
         });
-        let observed = ReceivedReports { elapsed: at, nodes: nodes.collect() };
+        let observed = ReceivedReports { elapsed: at, nodes: nodes.collect(), ..ReceivedReports::default() };
         let next = &mut self.next_id;
         let mut ids = || {
             *next += 1;

@@ -1,0 +1,50 @@
+//! The problems of nodes that are silent, down or impaired.
+
+use muster_api::ClusterProblem;
+use muster_controller::health;
+use muster_core::health::Cause;
+use muster_core::nodes::Condition;
+
+use crate::app::App;
+
+pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
+    let (state, silent) = (app.consensus.cluster_state(), app.silent.borrow().clone());
+    let mut problems = app.controller.health().own_problems();
+    for id in &silent {
+        problems.push(ClusterProblem::warning(
+            ClusterProblem::NODE_SILENT,
+            Some(id.0),
+            format!("node {id} does not respond"),
+        ));
+    }
+    for (id, node) in state.nodes.iter() {
+        if node.condition == Condition::Down && !node.is_out() {
+            let message = format!("node {id} is down: {}", node.reason);
+            problems.push(ClusterProblem::warning(ClusterProblem::NODE_DOWN, Some(id.0), message));
+        } else if let Some(impairment) = node.impairment {
+            // It is not out only if most nodes are as badly off.
+            let mut problem = health::problem(id, impairment.cause);
+            problem.failing = impairment.cause.is_disabling() && !impairment.is_out;
+            problems.push(problem);
+        }
+    }
+    if !app.consensus.has_quorum() {
+        return problems;
+    }
+    if !state.nodes.iter().any(|(id, node)| node.takes_work() && !silent.contains(&id)) {
+        let message =
+            "no node is fit for new instances: each is down, draining, impaired or without an engine";
+        problems.push(ClusterProblem::failure("no_healthy_host", None, message));
+    }
+    problems.extend(unready(app).map(|cause| super::not_ready(app, cause)));
+    problems
+}
+
+/// Why clients should use another node, although this one has a quorum. A full disk is no reason, because invocations work.
+pub(crate) fn unready(app: &App) -> Option<Cause> {
+    app.consensus.with_state(|state| {
+        let impairment = state.nodes.get(app.consensus.node())?.impairment?;
+        let is_unfit = impairment.is_out || impairment.cause == Cause::CutOff && state.nodes.any_takes_work();
+        is_unfit.then_some(impairment.cause)
+    })
+}

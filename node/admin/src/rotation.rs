@@ -1,0 +1,104 @@
+//! Begins a rotation of the peer secret or of the key for secrets, and shows its progress.
+
+use axum::Json;
+use axum::extract::State;
+use http::StatusCode;
+use muster_api as api;
+use muster_core::accounts::Right;
+use muster_core::authority::AuthoritySeed;
+use muster_core::rotation::{Command, Step};
+use muster_problem::ApiError;
+use muster_util::random;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, NoParams, Params, Read};
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new()
+        .routes(routes!(get_key_rotation))
+        .routes(routes!(rotate_peer_secret))
+        .routes(routes!(rotate_secrets_key))
+}
+
+/// A warning while a rotation is in progress.
+pub(super) fn problem(app: &App) -> Option<api::ClusterProblem> {
+    let state = app.consensus.cluster_state();
+    let mut message = format!("`muster cluster rotate {}` is not complete", rotating(state.rotation.step)?);
+    if let Some(node) = state.behind_in_rotation().first() {
+        message += &format!(": it waits for node {node}");
+    }
+    Some(api::ClusterProblem::warning("key_rotation", None, message))
+}
+
+/// The progress of the rotation of keys.
+///
+/// For admins, operators and auditors.
+#[utoipa::path(
+    get,
+    path = "/v1/cluster/rotation",
+    params(Read),
+    responses((status = 200, description = "The progress.", body = api::KeyRotation))
+)]
+async fn get_key_rotation(
+    State(app): State<App>,
+    caller: Caller,
+    Params(read): Params<Read>,
+) -> Result<Json<api::KeyRotation>, ApiError> {
+    caller.must_have(Right::ReadNodes)?;
+    read.consistency.wait_for_state(&app).await?;
+    let state = app.consensus.cluster_state();
+    let mut shown = api::KeyRotation::default();
+    shown.rotating = rotating(state.rotation.step).map(str::to_owned);
+    shown.nodes_behind = state.behind_in_rotation().into_iter().map(|node| node.0).collect();
+    shown.authority = app.peers.authority().map(|authority| authority.to_string());
+    shown.secrets_key = state.rotation.key.or(state.secrets.key()).map(|key| key.to_string());
+    shown.values_with_old_keys = state.values_with_old_keys().len() as u64;
+    shown.node = app.consensus.node().0;
+    shown.key_file = app.secrets.key_file().map(|file| file.display().to_string());
+    Ok(Json(shown))
+}
+
+/// Replaces the peer secret, and then the key for secrets.
+///
+/// For admins and operators. Unused join tokens become invalid. The cluster completes the rotation by itself.
+#[utoipa::path(
+    post,
+    path = "/v1/cluster/rotation/peer-secret",
+    responses((status = 202, description = "The rotation has begun, or was in progress."), (status = 409))
+)]
+async fn rotate_peer_secret(
+    State(app): State<App>,
+    caller: Caller,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    let seed = AuthoritySeed(random::bytes());
+    begin(&app, &caller, Command::RotatePeerSecret { seed, and_dependents: true }).await
+}
+
+/// Replaces the key for secrets, and encrypts all values with the new one.
+///
+/// For admins and operators. The cluster completes the rotation by itself. Later backups need the new key.
+#[utoipa::path(
+    post,
+    path = "/v1/cluster/rotation/secrets-key",
+    responses((status = 202, description = "The rotation has begun, or was in progress."), (status = 409))
+)]
+async fn rotate_secrets_key(
+    State(app): State<App>,
+    caller: Caller,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    begin(&app, &caller, Command::RotateSecretsKey).await
+}
+
+async fn begin(app: &App, caller: &Caller, command: Command) -> Result<StatusCode, ApiError> {
+    caller.must_have(Right::ManageCluster)?;
+    caller.change(app, muster_core::Command::Rotation(command)).await?;
+    Ok(StatusCode::ACCEPTED)
+}
+
+fn rotating(step: Step) -> Option<&'static str> {
+    (step != Step::Idle).then_some(if step.is_of_peer_secret() { "peer-secret" } else { "secrets-key" })
+}

@@ -1,0 +1,83 @@
+//! Has the engines compare unpacked packages with their archives, and repair them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_core::ids::PackageDigest;
+use muster_engine::package::StoredPackage;
+use tokio::time::{Instant, timeout};
+
+use super::Packages;
+
+/// A package up to this size is checked before every launch.
+const ALWAYS_CHECKED_MAX_BYTES: u64 = 256 << 10;
+/// A larger one is checked this often while its launches fail.
+const SUSPECT_CHECKED_EVERY: Duration = Duration::from_secs(60);
+/// A launch waits this long for a check, which then continues without it.
+const LAUNCH_WAITS: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    suspected_at: BTreeMap<PackageDigest, Instant>,
+    repaired_total: u64,
+}
+
+impl Packages {
+    /// Restores the files of a package that have changed since it was unpacked. That needs an intact archive on this node.
+    pub async fn repair_unpacked(&self, package: PackageDigest) {
+        let (Some(files), Some(engines)) = (&self.files, self.engines.get()) else { return };
+        let stored_at = self.consensus.with_state(|state| Some(state.packages.get(package)?.stored_at));
+        let Some(stored_at) = stored_at else { return };
+        for engine in engines.values().filter(|engine| engine.can_repair_package(package)) {
+            if files.with_integrity(|known| known.lost.contains(&package)) {
+                return;
+            }
+            let Ok(held) = self.obtain(package).await else { return };
+            let lock = self.lock_of(package);
+            let _alone = lock.lock().await;
+            match engine.repair_package(package, &StoredPackage::new(&held.path(), stored_at.0 / 1000)).await
+            {
+                Ok(0) => {}
+                Ok(files) => {
+                    tracing::warn!(%package, files, "an unpacked package was damaged, and was repaired");
+                    self.unpacked.lock().repaired_total += 1;
+                }
+                Err(error) => {
+                    tracing::warn!(%package, "an unpacked package cannot be checked: {}", error.reason())
+                }
+            }
+        }
+    }
+
+    /// How many times an unpacked package was repaired.
+    pub fn unpacked_repairs(&self) -> u64 {
+        self.unpacked.lock().repaired_total
+    }
+
+    /// Checks a package and its dependencies if that is cheap, or if damage may be why the previous launch `has_failed`.
+    pub(crate) async fn repair_before_launch(&self, package: PackageDigest, has_failed: bool) {
+        let state = self.consensus.cluster_state();
+        let is_small = |package| {
+            state.packages.get(package).is_some_and(|known| known.sizes.counted() <= ALWAYS_CHECKED_MAX_BYTES)
+        };
+        for needed in state.packages.with_dependencies(package) {
+            if is_small(needed) || (has_failed && self.suspect(needed)) {
+                let packages = self.clone();
+                let _may_continue = timeout(
+                    LAUNCH_WAITS,
+                    tokio::spawn(async move { packages.repair_unpacked(needed).await }),
+                )
+                .await;
+            }
+        }
+    }
+
+    /// Returns whether a check is due.
+    fn suspect(&self, package: PackageDigest) -> bool {
+        let suspected_at = &mut self.unpacked.lock().suspected_at;
+        suspected_at.retain(|_, at| at.elapsed() < SUSPECT_CHECKED_EVERY);
+        let is_due = !suspected_at.contains_key(&package);
+        suspected_at.entry(package).or_insert_with(Instant::now);
+        is_due
+    }
+}

@@ -1,0 +1,90 @@
+//! Whether the cluster works, and what is wrong with it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Cluster;
+
+/// The cluster's members and health. It succeeds `Cluster`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ClusterStatus {
+    #[serde(flatten)]
+    pub cluster: Cluster,
+    /// Whether writes and invocations work, and no problem is `failing`. Nodes of earlier releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub healthy: Option<bool>,
+    /// What is wrong, the failing problems first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<ClusterProblem>,
+    /// The ids of the nodes by their label `zone`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub zones: BTreeMap<String, Vec<u64>>,
+    /// Whether the quorum survives the loss of any one zone. Absent if no node has a zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone_loss_tolerated: Option<bool>,
+}
+
+impl ClusterStatus {
+    /// A status that is healthy unless one of the problems is failing.
+    pub fn new(cluster: Cluster, mut problems: Vec<ClusterProblem>) -> Self {
+        problems.sort_by_key(|problem| (!problem.failing, problem.node));
+        let healthy = Some(problems.iter().all(|problem| !problem.failing));
+        ClusterStatus { cluster, healthy, problems, zones: BTreeMap::new(), zone_loss_tolerated: None }
+    }
+
+    /// The problems that neither the quorum nor the members' conditions show.
+    pub fn further_problems(&self) -> impl Iterator<Item = &ClusterProblem> {
+        let shown = [ClusterProblem::NO_QUORUM, ClusterProblem::NODE_SILENT, ClusterProblem::NODE_DOWN];
+        self.problems.iter().filter(move |problem| !shown.contains(&problem.code.as_str()))
+    }
+
+    /// For people: "a, b, c; the loss of one zone is tolerated". `None` without zones.
+    pub fn zone_summary(&self) -> Option<String> {
+        let verdict = if self.zone_loss_tolerated? { "tolerated" } else { "not tolerated" };
+        let names: Vec<&str> = self.zones.keys().map(String::as_str).collect();
+        Some(format!("{}; the loss of one zone is {verdict}", names.join(", ")))
+    }
+
+    /// Whether the cluster works. A node that does not report it is judged by its quorum.
+    pub fn is_healthy(&self) -> bool {
+        self.healthy.unwrap_or_else(|| self.cluster.has_quorum())
+    }
+}
+
+/// Something that is wrong with the cluster or one of its nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ClusterProblem {
+    /// A stable name in snake case, such as `disk_full`. Later releases may add others.
+    pub code: String,
+    /// The node that has the problem. Absent if it concerns the whole cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<u64>,
+    /// Whether it makes the cluster unhealthy. Otherwise it is a warning, and the cluster works around it.
+    pub failing: bool,
+    /// For people. It names the node.
+    pub message: String,
+}
+
+impl ClusterProblem {
+    /// The code with which a node says that it cannot serve, although the other nodes may.
+    pub const NOT_READY: &str = "not_ready";
+    /// The codes of problems that the fields of [`Cluster`] show too.
+    pub const NO_QUORUM: &str = "no_quorum";
+    pub const NODE_SILENT: &str = "node_silent";
+    pub const NODE_DOWN: &str = "node_down";
+
+    /// A problem that makes the cluster unhealthy.
+    pub fn failure(code: &str, node: Option<u64>, message: impl Into<String>) -> Self {
+        ClusterProblem { code: code.to_owned(), node, failing: true, message: message.into() }
+    }
+
+    /// A problem that the cluster works around.
+    pub fn warning(code: &str, node: Option<u64>, message: impl Into<String>) -> Self {
+        ClusterProblem { failing: false, ..Self::failure(code, node, message) }
+    }
+}

@@ -1,0 +1,234 @@
+//! Finds out whether this node and its peers are able to work. `muster_core::health` has the rules.
+//!
+//! * This file checks the node itself, and tells the leader what is wrong. A healthy node sends nothing.
+//! * [`links`] probes the other nodes.
+//! * [`leader`] collects the reports, and commits impairments.
+//!
+//! All times are derived from `controller.down_after_ms`.
+
+mod leader;
+mod links;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_api::ClusterProblem;
+use muster_consensus::Consensus;
+use muster_core::health::{Cause, IMPAIRMENTS_SINCE, Symptoms};
+use muster_core::ids::NodeId;
+use muster_net::PeerClient;
+use muster_net::rpc::{Codec, Endpoint, Router};
+use muster_net::tasks::{Tasks, tick_within};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::config;
+
+/// Enough for the ids of all nodes and some messages.
+const REPORT_MAX_BYTES: usize = 64 << 10;
+const REPORT: Endpoint<Report, ()> =
+    Endpoint::new("/peer/health/report", REPORT_MAX_BYTES, Codec::json(), Codec::EMPTY);
+/// The problems that were reported to the leader.
+const PROBLEMS: Endpoint<(), Vec<ClusterProblem>> =
+    Endpoint::new("/peer/health/problems", 0, Codec::EMPTY, Codec::json());
+/// The longest pause between two rounds of checks.
+const ROUND_MAX: Duration = Duration::from_millis(500);
+
+/// Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Health(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    consensus: Consensus,
+    peers: PeerClient,
+    /// The members that do not respond to this node.
+    silent: watch::Receiver<BTreeSet<NodeId>>,
+    down_after: Duration,
+    own: Mutex<Findings>,
+    /// The latest report that each node has sent to this one.
+    reports: Mutex<BTreeMap<NodeId, (Instant, Report)>>,
+}
+
+#[derive(Debug, Default)]
+struct Findings {
+    disk: Option<Cause>,
+    is_stuck: bool,
+    unreached: BTreeSet<NodeId>,
+    /// By code.
+    raised: BTreeMap<String, ClusterProblem>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Report {
+    symptoms: Symptoms,
+    problems: Vec<ClusterProblem>,
+}
+
+/// How the status shows what is wrong with a node.
+pub fn problem(node: NodeId, cause: Cause) -> ClusterProblem {
+    ClusterProblem::warning(cause.code(), Some(node.0), format!("node {node} is impaired: {cause}"))
+}
+
+impl Health {
+    pub fn new(
+        settings: &config::Controller,
+        consensus: Consensus,
+        peers: PeerClient,
+        silent: watch::Receiver<BTreeSet<NodeId>>,
+    ) -> Self {
+        let down_after = Duration::from_millis(settings.down_after_ms);
+        Health(Arc::new(Inner {
+            consensus,
+            peers,
+            silent,
+            down_after,
+            own: Mutex::default(),
+            reports: Mutex::default(),
+        }))
+    }
+
+    /// Shows a problem of this node in the status of all nodes, until it is cleared or the process ends.
+    pub fn raise(&self, problem: ClusterProblem) {
+        self.0.own.lock().raised.insert(problem.code.clone(), problem);
+    }
+
+    pub fn clear(&self, code: &str) {
+        self.0.own.lock().raised.remove(code);
+    }
+
+    /// Records the result of a check of the data directory.
+    pub fn set_disk_fault(&self, fault: Option<Cause>) {
+        self.0.own.lock().disk = fault;
+    }
+
+    /// A write that takes this long is stalled, and not just slow.
+    pub fn stalled_after(&self) -> Duration {
+        2 * self.0.down_after
+    }
+
+    /// What is wrong with this node's disk.
+    pub fn fault(&self) -> Option<Cause> {
+        let is_frozen = self.0.consensus.syncing_for() >= self.stalled_after();
+        if is_frozen { Some(Cause::DiskFrozen) } else { self.0.own.lock().disk }
+    }
+
+    /// The problems that this node has found itself. They are current even if nothing can be committed.
+    pub fn own_problems(&self) -> Vec<ClusterProblem> {
+        let disk = self.fault().map(|cause| problem(self.0.consensus.node(), cause));
+        self.0.own.lock().raised.values().cloned().chain(disk).collect()
+    }
+
+    /// The [own problems](Self::own_problems) of all nodes. Empty if the leader does not respond.
+    pub async fn reported_problems(&self) -> Vec<ClusterProblem> {
+        match self.0.consensus.is_leader() {
+            true => self.received_problems(),
+            false => self.call_leader(&PROBLEMS, &()).await.unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn register(&self, router: &mut Router) {
+        router.add(&links::ECHO, self, async |_, _, payload| Ok(payload));
+        router.add(&PROBLEMS, self, async |health, _, ()| Ok(health.received_problems()));
+        router.add(&REPORT, self, async |health, caller, report| {
+            health.receive(caller, report);
+            Ok(())
+        });
+    }
+
+    pub(crate) fn spawn(&self, tasks: &Tasks) {
+        tasks.spawn("health reports", self.clone().check_and_report());
+        tasks.spawn("link probes", self.clone().probe_links());
+    }
+
+    async fn check_and_report(self) {
+        let consensus = &self.0.consensus;
+        let (mut progress, mut is_outdated) = (Progress::new(), false);
+        loop {
+            self.check_replica(&mut progress);
+            let report = self.report();
+            let is_impaired = consensus.with_state(|state| {
+                state.nodes.get(consensus.node()).is_some_and(|it| it.impairment.is_some())
+            });
+            let has_news = is_impaired || report != Report::default();
+            // One more report withdraws the last one.
+            if std::mem::replace(&mut is_outdated, has_news) || has_news {
+                match consensus.is_leader() {
+                    true => self.receive(consensus.node(), report),
+                    false => self.call_leader(&REPORT, &report).await.unwrap_or_default(),
+                }
+            }
+            sleep_until(self.next_round(has_news)).await;
+        }
+    }
+
+    fn report(&self) -> Report {
+        let (disk, problems) = (self.fault(), self.own_problems());
+        let own = self.0.own.lock();
+        let fault = disk.max(own.is_stuck.then_some(Cause::ReplicaStuck));
+        Report { symptoms: Symptoms { fault, unreached: own.unreached.clone() }, problems }
+    }
+
+    /// A replica that is behind is only slow as long as it applies entries.
+    fn check_replica(&self, progress: &mut Progress) {
+        const WRITES_STALLED: &str = "writes_stalled";
+        let consensus = &self.0.consensus;
+        let (published, now, node) = (consensus.state(), Instant::now(), consensus.node());
+        if progress.applied != published.applied_index() {
+            *progress = Progress { applied: published.applied_index(), ..Progress::new() };
+        }
+        let lacks_lease = !consensus.holds_lease() && published.state.members.may_serve(node);
+        self.0.own.lock().is_stuck = lacks_lease && now - progress.since >= self.0.down_after / 2;
+        let waits = consensus.is_leader() && consensus.last_index() > progress.applied;
+        progress.waiting_since = waits.then(|| progress.waiting_since.unwrap_or(now));
+        if progress.waiting_since.is_some_and(|since| now - since >= self.stalled_after()) {
+            let message = format!("writes are stalled: node {node} cannot commit them");
+            self.raise(ClusterProblem::failure(WRITES_STALLED, Some(node.0), message));
+        } else {
+            self.clear(WRITES_STALLED);
+        }
+    }
+
+    async fn call_leader<Q, R>(&self, endpoint: &Endpoint<Q, R>, request: &Q) -> Option<R> {
+        let (leader, member) = self.0.consensus.leader().filter(|_| self.is_enabled())?;
+        let peer = self.0.peers.peer(leader, &member.peer);
+        let call = endpoint.call(&peer, request, self.0.down_after / 2);
+        let response = self.0.consensus.while_leader(leader, call).await?;
+        response.inspect_err(|error| tracing::debug!(%error, %leader, "the leader did not respond")).ok()
+    }
+
+    fn is_enabled(&self) -> bool {
+        self.0.consensus.with_state(|state| state.version >= IMPAIRMENTS_SINCE)
+    }
+
+    fn voters(&self) -> BTreeSet<NodeId> {
+        self.0.consensus.role().borrow().membership_config.voter_ids().collect()
+    }
+
+    /// The voters that respond to this node, including itself.
+    pub(crate) fn responding_voters(&self) -> BTreeSet<NodeId> {
+        &self.voters() - &*self.0.silent.borrow()
+    }
+
+    fn next_round(&self, is_urgent: bool) -> Instant {
+        let pause = ROUND_MAX.min(self.0.down_after / 4);
+        tick_within(if is_urgent { pause / 2 } else { pause })
+    }
+}
+
+/// The last index that this node has applied.
+struct Progress {
+    applied: u64,
+    since: Instant,
+    /// Since when it has led with a later entry in its log.
+    waiting_since: Option<Instant>,
+}
+
+impl Progress {
+    fn new() -> Self {
+        Progress { applied: 0, since: Instant::now(), waiting_since: None }
+    }
+}

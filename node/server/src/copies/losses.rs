@@ -1,0 +1,57 @@
+//! Puts the files of which no working node has an intact copy into the cluster's status.
+
+use muster_api::ClusterProblem;
+use muster_controller::Controller;
+use muster_core::ClusterState;
+use muster_storage::blobs::Files;
+
+use super::Copies;
+
+const PACKAGE_LOST: &str = "package_lost";
+const BODY_LOST: &str = "body_lost";
+
+impl Copies {
+    /// Every voter finds the same losses, so only the leader reports them.
+    pub(super) fn report_losses(&self, controller: &Controller) {
+        let (Ok(packages), Ok(bodies)) = (self.packages.files(), self.contents.files()) else { return };
+        let state = self.consensus.cluster_state();
+        packages.retain_lost(|package| state.packages.get(package).is_some());
+        bodies.retain_lost(|body| state.calls.needs_file(body));
+        for (code, problem) in [(PACKAGE_LOST, of_packages(packages, &state)), (BODY_LOST, of_bodies(bodies))]
+        {
+            match problem.filter(|_| self.consensus.is_leader()) {
+                Some(problem) => controller.health().raise(problem),
+                None => controller.health().clear(code),
+            }
+        }
+    }
+}
+
+/// A failure if a version that gets requests needs one of them.
+fn of_packages(files: &Files, state: &ClusterState) -> Option<ClusterProblem> {
+    let lost = files.with_integrity(|known| known.lost.clone());
+    let first = *lost.first()?;
+    let served = state.functions.iter().flat_map(|(_, function)| function.served_versions());
+    let needed = served
+        .filter_map(|version| version.spec.source.package)
+        .flat_map(|package| state.packages.with_dependencies(package))
+        .find(|package| lost.contains(package));
+    let (named, count) = (needed.unwrap_or(first), lost.len());
+    let message = format!(
+        "no working node has an intact copy of the package {named} ({count} in all): upload it again"
+    );
+    Some(match needed {
+        Some(_) => ClusterProblem::failure(PACKAGE_LOST, None, message),
+        None => ClusterProblem::warning(PACKAGE_LOST, None, message),
+    })
+}
+
+fn of_bodies(files: &Files) -> Option<ClusterProblem> {
+    let count = files.with_integrity(|known| known.lost.len());
+    let message = || {
+        format!(
+            "no working node has an intact copy of a file with bodies of async invocations ({count} in all)"
+        )
+    };
+    (count > 0).then(|| ClusterProblem::warning(BODY_LOST, None, message()))
+}

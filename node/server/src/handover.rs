@@ -1,0 +1,80 @@
+//! The first steps of a node that stops: it goes on serving while its instances are replaced on other nodes (ADR 103).
+
+use std::time::Duration;
+
+use muster_core::handover::{Handover, Progress};
+use muster_core::ids::Incarnation;
+use muster_core::{Command, nodes};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::services::Services;
+
+/// How long replacements may take to start. The whole stop must fit into `TimeoutStopSec=` of the unit.
+const LIMIT: Duration = Duration::from_secs(20);
+/// How long the leader has to place the next replacement. A new leader first needs the reports of the hosts.
+const PLACED_WITHIN: Duration = Duration::from_millis(1_500);
+/// A slow disk adds this many syncs to that: two commits, each on the leader and on a follower.
+const PLACEMENT_SYNCS: u32 = 4;
+const CHECK_EVERY: Duration = Duration::from_millis(20);
+
+impl Services {
+    /// Gives the leadership and the instances to other nodes, as far as they can take them.
+    pub async fn hand_over(&self, incarnation: Incarnation) {
+        let consensus = &self.consensus;
+        self.stopping.cancel();
+        consensus.step_down().await;
+        let has_requests = self.gateway.instances().loads().iter().any(|load| load.in_flight > 0);
+        if !self.may_commit() || !self.view(|handover| handover.is_wanted(has_requests)) {
+            return;
+        }
+        // Detached, because the quorum may be about to end: perhaps all nodes are stopping.
+        let stop = Command::Nodes(nodes::Command::Stop { node: consensus.node(), incarnation });
+        if let Err(error) = consensus.propose_detached(stop) {
+            tracing::info!(%error, "the instances of this node are not replaced before it stops");
+        } else if timeout(LIMIT, self.replaced()).await.is_err() {
+            tracing::warn!("replacements for the instances of this node were still starting when it stopped");
+        }
+    }
+
+    /// Resolves once the outcomes of the async invocations that run here now are committed. Without a handover, they might wait
+    /// for an instance in vain, so it resolves at once.
+    pub(crate) async fn finish_jobs(&self) {
+        let (before, node) = (self.consensus.cluster_state(), self.consensus.node());
+        let jobs: Vec<_> = before.calls.running_on(node).map(|(id, _)| id).collect();
+        for job in jobs {
+            let runs =
+                || self.consensus.with_state(|state| state.calls.running_on(node).any(|(id, _)| id == job));
+            while runs() && self.may_commit() && self.view(|handover| handover.is_possible()) {
+                sleep(CHECK_EVERY).await;
+            }
+        }
+    }
+
+    async fn replaced(&self) {
+        let (mut last, mut since) = (Progress::Launching, Instant::now());
+        while self.may_commit() {
+            let patience = PLACED_WITHIN + self.consensus.sync_time() * PLACEMENT_SYNCS;
+            let progress = self.view(|handover| handover.progress());
+            if progress != last {
+                (last, since) = (progress, Instant::now());
+            }
+            match progress {
+                Progress::Over => return,
+                Progress::Unplaced(instances) if since.elapsed() >= patience => {
+                    tracing::info!(instances, "no other node takes over the remaining instances");
+                    return;
+                }
+                Progress::Unplaced(_) | Progress::Launching => sleep(CHECK_EVERY).await,
+            }
+        }
+    }
+
+    fn may_commit(&self) -> bool {
+        self.consensus.has_quorum() || self.consensus.expects_quorum()
+    }
+
+    fn view<T>(&self, read: impl FnOnce(&Handover<'_>) -> T) -> T {
+        let state = self.consensus.cluster_state();
+        read(&Handover { state: &state, node: self.consensus.node(), silent: &self.silent.borrow() })
+    }
+}

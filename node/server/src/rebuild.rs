@@ -1,0 +1,207 @@
+//! A node whose data is wrong sets it aside, and joins its cluster again under a new id. `muster_core::rebuild` has the rules.
+//!
+//! * `member_file` keeps the proof of membership outside of the data directory. `reminder` returns it to a founding node
+//!   that has lost even that.
+//! * `examine` finds wrong data at the start. Consensus finds it later.
+//! * `restart` replaces the process, so that nothing of the old node keeps running.
+//! * `admission` asks the members for a new id, while `standby` refuses clients.
+//! * `set_aside` moves the data.
+//!
+//! **Invariant.** No data is moved before a quorum of the other nodes has committed the new id.
+
+pub(crate) mod admission;
+pub(crate) mod examine;
+pub(crate) mod member_file;
+pub(crate) mod reminder;
+pub(crate) mod restart;
+pub(crate) mod set_aside;
+mod standby;
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use muster_agent::config::EngineChoice;
+use muster_controller::metering;
+use muster_core::ids::{ClusterId, NodeId};
+use muster_core::rebuild::Denial;
+use muster_storage::{Options, Store};
+use muster_tls::Credentials;
+use muster_util::names;
+use tokio::time::{Instant, sleep};
+
+use crate::config::Config;
+use crate::credentials::save_issued;
+use crate::decommission;
+use crate::install::uninstall::remove_sandboxes;
+use crate::node::blocking;
+use admission::Applicant;
+use member_file::MemberFile;
+
+const ASK_EVERY: Duration = Duration::from_millis(500);
+/// The same during a back-off, which may last an hour.
+const ASK_PAUSED_EVERY: Duration = Duration::from_secs(2);
+/// The members need a moment to notice that the old node is gone, which deserves no warning.
+const WARN_AFTER: Duration = Duration::from_secs(3);
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// The data directory is a new one, or the operator has put another in its place.
+    Start,
+    Removed,
+}
+
+/// Waits until the cluster gives this host a new id, and prepares the data directory for it. `reason` says what is wrong.
+///
+/// # Errors
+/// If only an operator can help.
+pub(crate) async fn run(config: &Config, reason: &str) -> anyhow::Result<Outcome> {
+    // An empty directory stays empty, so that the operator can restore into it.
+    if config.data_dir.join(names::FILE).exists() {
+        names::system().remember_in(&config.data_dir);
+    }
+    standby::serve_clients(config, Box::pin(rejoin(config, reason))).await?
+}
+
+async fn rejoin(config: &Config, reason: &str) -> anyhow::Result<Outcome> {
+    let known = match MemberFile::load(config).filter(|member| !member.peers.is_empty()) {
+        Some(member) => Some(member),
+        None => reminder::receive(config, reminder::LISTEN_AGAIN).await?,
+    };
+    let Some(member) = known else {
+        bail!("{reason}. This node knows no other member to rebuild itself from. {}", choices(config));
+    };
+    let mut applicant = Applicant::new(config, &member)?;
+    let (database, mut warn_at) = (database_id(config), Instant::now() + WARN_AFTER);
+    loop {
+        let offer = applicant.inquire().await;
+        if database_id(config).is_some_and(|present| Some(present) != database) {
+            tracing::info!("the data directory has another store now, so this node tries that one");
+            return Ok(Outcome::Start);
+        }
+        let denial = match offer {
+            Ok(address) => {
+                let (dir, reason) = (config.data_dir.clone(), reason.to_owned());
+                let store = blocking(move || set_aside::begin(&dir, &reason)).await?;
+                match applicant.enroll(&address, store).await {
+                    Ok((new, credentials)) => {
+                        replace_data(config, member.node, new, credentials)
+                            .await
+                            .context("cannot rebuild this node")?;
+                        return Ok(Outcome::Start);
+                    }
+                    Err(denial) => denial,
+                }
+            }
+            Err(denial) => denial,
+        };
+        match denial {
+            Denial::Removed(_) => {
+                remove_instances(config, member.cluster, member.node).await;
+                return Ok(Outcome::Removed);
+            }
+            _ if denial.is_final() => {
+                bail!("{reason}. This node cannot rebuild itself: {denial}. {}", choices(config))
+            }
+            _ if Instant::now() < warn_at => {}
+            _ => {
+                warn_at = Instant::now() + WARN_EVERY;
+                tracing::warn!(
+                    "{reason}. This node serves nothing, and waits to rebuild itself: {denial}. {}",
+                    choices(config)
+                );
+            }
+        }
+        sleep(if matches!(denial, Denial::TooSoon { .. }) { ASK_PAUSED_EVERY } else { ASK_EVERY }).await;
+    }
+}
+
+/// Whether this host is still a member although its id was removed: it was rolled back to before its own rebuild.
+pub(crate) async fn has_newer_id(config: &Config) -> bool {
+    let applicant = MemberFile::load(config).and_then(|member| Applicant::new(config, &member).ok());
+    let Some(mut applicant) = applicant else { return false };
+    matches!(applicant.inquire().await, Ok(_) | Err(Denial::Alive(_) | Denial::TooSoon { .. }))
+}
+
+/// What an operator can do for a node that does not rebuild itself.
+pub(crate) fn choices(config: &Config) -> String {
+    let (dir, file) = (config.data_dir.display(), member_file::path(config));
+    let node = MemberFile::load(config).map_or_else(|| "ID".to_owned(), |member| member.node.to_string());
+    format!(
+        "The choices: put its latest data back in {dir}; start the other nodes if they are down; move its data away and join \
+         with a token of `muster cluster replace {node}` (docs/operations/cluster.md); or, if the majority is lost, use `muster-node \
+         recover` on an intact node or `muster-node restore` (docs/operations/recovery.md). To give up the cluster and start \
+         afresh, remove {dir} and {}",
+        file.display()
+    )
+}
+
+/// Changes when a disk is mounted late, or a directory is moved back.
+fn database_id(config: &Config) -> Option<(u64, u64)> {
+    config.data_dir.join("db").metadata().ok().map(|file| (file.dev(), file.ino()))
+}
+
+/// After a crash at any point, the next start finds the mark of [`set_aside::begin`], and repeats all of this.
+async fn replace_data(
+    config: &Config,
+    old: NodeId,
+    new: MemberFile,
+    credentials: Credentials,
+) -> anyhow::Result<()> {
+    let (node, cluster) = (new.node, new.cluster);
+    if !set_aside::is_half_moved(&config.data_dir) {
+        remove_instances(config, cluster, old).await;
+    }
+    let dir = config.data_dir.clone();
+    let (aside, store) = blocking(move || {
+        let aside = set_aside::move_data(&dir, old).context("cannot set the data aside")?;
+        Ok((aside, Store::open(&dir, Options::default())?))
+    })
+    .await?;
+    if let Some(aside) = &aside {
+        tracing::warn!(dir = %aside.display(), "the old data was set aside: remove it when you no longer need it");
+        if let Err(error) = inherit_usage(aside, cluster, &store).await {
+            tracing::warn!("any usage that node {old} had not shipped is lost: {}", error.root_cause());
+        }
+    }
+    let config = config.clone();
+    blocking(move || {
+        store.claim_node(node, new.store)?;
+        store.close();
+        save_issued(&config, &credentials)?;
+        new.save(&config)?;
+        Ok(set_aside::finish(&config.data_dir)?)
+    })
+    .await?;
+    tracing::warn!(%old, %node, "this node has rebuilt itself, and joins under a new id");
+    Ok(())
+}
+
+async fn inherit_usage(aside: &Path, cluster: ClusterId, new: &Store) -> anyhow::Result<()> {
+    if !aside.join("format").exists() {
+        return Ok(());
+    }
+    let dir = aside.to_owned();
+    let old =
+        blocking(move || Store::open(&dir, Options::default()).ok().context("its store cannot be opened"))
+            .await?;
+    match old.identity() {
+        muster_storage::Identity { node: Some(node), cluster: Some(own), .. } if own == cluster => {
+            metering::inherit(node, &old.journal(), &new.journal()).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// No node would ever adopt the containers of the old id, or the sandboxes of a directory that was moved.
+async fn remove_instances(config: &Config, cluster: ClusterId, old: NodeId) {
+    if let Err(error) = remove_sandboxes(&config.data_dir).await {
+        tracing::warn!("some sandboxes of node {old} may still run: {error:#}");
+    }
+    if config.engine.kind != EngineChoice::Sandbox {
+        let engines = Config { node_id: Some(old.0), ..config.clone() }.host_engines();
+        decommission::clear_unhosted(&engines, cluster).await;
+    }
+}

@@ -1,0 +1,135 @@
+//! A founding node that has lost all but its configuration takes itself for a new one, and may know no other address. So the
+//! voters send a silent member its member file. The peer secret tells the node that the file is genuine.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_consensus::{Consensus, Identity};
+use muster_core::accounts::KeyHash;
+use muster_core::authority::AuthoritySeed;
+use muster_core::ids::NodeId;
+use muster_core::rebuild::REBUILDS_SINCE;
+use muster_net::rpc::{Endpoint, Router};
+use muster_net::socket::listen;
+use muster_tls::{Authority, JoinTls};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::member_file::MemberFile;
+use super::{admission, standby};
+use crate::config::Config;
+use crate::credentials::peer_keys;
+use crate::join::{MESSAGE_MAX, bincode};
+
+const REMIND: Endpoint<Reminder, ()> = Endpoint::new("/peer/remind", MESSAGE_MAX, bincode(), bincode());
+const SEND_EVERY: Duration = Duration::from_secs(1);
+const SEND_LIMIT: Duration = Duration::from_secs(2);
+/// Enough for the members to find this node silent, and for a round of reminders.
+const WAIT: Duration = Duration::from_secs(5);
+/// How long a node listens before it founds a cluster. Members try to connect to a missing one ten times a second.
+const LISTEN: Duration = Duration::from_millis(300);
+/// The same if something suggests that it has been in a cluster before, such as a root key.
+pub(super) const LISTEN_AGAIN: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Reminder {
+    file: MemberFile,
+    has_quorum: bool,
+}
+
+/// The last genuine reminder for this node. Clones share the same state.
+#[derive(Clone, Default)]
+pub(crate) struct Inbox(watch::Sender<Option<Reminder>>);
+
+impl std::fmt::Debug for Inbox {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Inbox").finish_non_exhaustive()
+    }
+}
+
+impl Inbox {
+    pub(crate) fn register(router: &mut Router, own: NodeId, seed: Option<AuthoritySeed>) -> Inbox {
+        let inbox = Inbox::default();
+        router.add_anonymous(&REMIND, &inbox, move |inbox, _, reminder: Reminder| async move {
+            let expected = seed.map(|seed| KeyHash::of(&seed.membership_proof(reminder.file.cluster, own)));
+            if expected.is_some_and(|expected| expected.matches(&reminder.file.proof)) {
+                inbox.0.send_replace(Some(reminder));
+            }
+            Ok(())
+        });
+        inbox
+    }
+
+    /// For a running node that started without a cluster: resolves when a cluster knows it with another store. If the node
+    /// has founded a second cluster meanwhile, it gives that up only while it is alone in it, and only for one with a quorum.
+    pub(crate) async fn claimed(&self, own: Identity, consensus: &Consensus) -> MemberFile {
+        self.wait_for(|Reminder { file, has_quorum }| {
+            let is_new = consensus.with_state(|state| state.cluster.is_none());
+            file.store != own.store && (is_new || *has_quorum && consensus.status().members.len() == 1)
+        })
+        .await
+    }
+
+    async fn wait_for(&self, applies: impl Fn(&Reminder) -> bool) -> MemberFile {
+        let mut reminders = self.0.subscribe();
+        let found = reminders.wait_for(|reminder| reminder.as_ref().is_some_and(&applies)).await;
+        found.ok().and_then(|reminder| reminder.clone()).expect("the inbox has the sender").file
+    }
+}
+
+/// Sends the reminders while this node votes. It sleeps while all members respond.
+pub(crate) async fn send(consensus: Consensus, mut silent: watch::Receiver<BTreeSet<NodeId>>) {
+    while silent.wait_for(|silent| !silent.is_empty()).await.is_ok() {
+        let (members, silent) = (consensus.status().members, silent.borrow().clone());
+        if consensus.version() >= REBUILDS_SINCE
+            && members.get(&consensus.node()).is_some_and(|own| own.voter)
+        {
+            let mut calls = Vec::new();
+            for (node, status) in &members {
+                if silent.contains(node) {
+                    calls.push(remind(&consensus, *node, &status.member.peer));
+                }
+            }
+            join_all(calls).await;
+        }
+        sleep(SEND_EVERY).await;
+    }
+}
+
+/// Checks that no cluster misses this node, before it founds one. Returns its member file otherwise.
+pub(super) async fn before_founding(config: &Config) -> anyhow::Result<Option<MemberFile>> {
+    let Some(bootstrap) = &config.bootstrap else { return Ok(None) };
+    let span = if bootstrap.root_key_file.exists() { LISTEN_AGAIN } else { LISTEN };
+    receive(config, span).await
+}
+
+/// For a node that does not run: if anybody connects within `span`, waits for a reminder, and saves it.
+pub(super) async fn receive(config: &Config, span: Duration) -> anyhow::Result<Option<MemberFile>> {
+    let (Some(own), Some(seed)) = (config.node_id, peer_keys(config)?.seed()) else { return Ok(None) };
+    if timeout(span, listen(config.peer.listen)?.accept()).await.is_err() {
+        return Ok(None);
+    }
+    let (authority, mut router) = (Authority::from_seed(seed.0)?, Router::default());
+    let inbox = Inbox::register(&mut router, NodeId(own), Some(seed));
+    admission::decline(&mut router);
+    let waiting = timeout(WAIT, inbox.wait_for(|_| true));
+    let file = standby::serve_peers(config, &authority, router, waiting).await?.ok();
+    if let Some(Err(error)) = file.clone().map(|file| file.save(config)) {
+        tracing::warn!("{error:#}");
+    }
+    Ok(file)
+}
+
+async fn remind(consensus: &Consensus, node: NodeId, address: &str) -> Option<()> {
+    let store = consensus.with_state(|state| {
+        let members = &state.members;
+        let has_token = members.first_id(node) == node && members.enrolled().any(|(id, _)| id == node);
+        state.nodes.store(node).filter(|_| !has_token && members.may_serve(node))
+    })?;
+    let file = MemberFile::of(consensus, node, store)?;
+    let tls = JoinTls::new(file.authority().ok()?).ok()?;
+    let reminder = Reminder { file, has_quorum: consensus.has_quorum() };
+    timeout(SEND_LIMIT, REMIND.call_anonymously(&tls, address, &reminder)).await.ok()?.ok()
+}

@@ -1,0 +1,82 @@
+//! The listeners of a node that has no usable data. Each serves while some work lasts, and has closed its port afterwards.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use axum::Json;
+use axum::response::IntoResponse;
+use http::{Request, Response, StatusCode, header};
+use hyper::body::Incoming;
+use muster_api::{ErrorCode, InvocationState, PROBLEM_JSON, Problem};
+use muster_core::ids::NodeId;
+use muster_net::rpc::{Router, Server};
+use muster_net::socket::listen;
+use muster_net::{Body, Limits, ListenerTls, LogLimiter};
+use muster_tls::{Authority, Credentials, PeerTls, Validity};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Config;
+use crate::listeners::public_tls;
+use crate::open_files::OpenFiles;
+
+/// No member has this id, so none takes this listener for a member's.
+const NOBODY: NodeId = NodeId(0);
+/// All responses are immediate, so open connections need not delay the node's start.
+const GRACE: Duration = Duration::from_millis(200);
+
+/// Tells a supervisor that the process is alive, and clients to try another node.
+pub(super) async fn serve_clients<T>(config: &Config, work: impl Future<Output = T>) -> anyhow::Result<T> {
+    let (listener, stop) = (listen(config.http.listen)?, CancellationToken::new());
+    let limits = Limits { grace: GRACE, ..config.http.limits(OpenFiles::of_process()) };
+    let handler = |request: Request<Incoming>, _| ready(respond(request.uri().path()));
+    Ok(during(work, muster_net::serve(listener, public_tls(config)?, handler, limits, stop.clone()), stop)
+        .await)
+}
+
+/// Serves the anonymous endpoints of `router`.
+pub(super) async fn serve_peers<T>(
+    config: &Config,
+    authority: &Authority,
+    router: Router,
+    work: impl Future<Output = T>,
+) -> anyhow::Result<T> {
+    let validity = Validity { now: SystemTime::now(), lasts: config.certificate_lasts() };
+    let tls = ListenerTls::Peers(
+        PeerTls::new(Credentials::issue(authority, NOBODY, validity)?)?,
+        LogLimiter::default(),
+    );
+    let server = Server::new(Arc::new(router), LogLimiter::default(), |_| false);
+    let (listener, stop) = (listen(config.peer.listen)?, CancellationToken::new());
+    let limits = Limits { grace: GRACE, ..Limits::for_peers(OpenFiles::of_process().peer_connections()) };
+    let handler = move |request, caller| server.handle(request, caller);
+    Ok(during(work, muster_net::serve(listener, tls, handler, limits, stop.clone()), stop).await)
+}
+
+async fn during<T>(
+    work: impl Future<Output = T>,
+    serving: impl Future<Output = ()>,
+    stop: CancellationToken,
+) -> T {
+    let working = async {
+        let _stops_the_listener = stop.drop_guard();
+        work.await
+    };
+    tokio::join!(working, serving).0
+}
+
+fn respond(path: &str) -> Response<Body> {
+    if path == "/livez" {
+        return "ok\n".into_response().map(Body::stream);
+    }
+    let (status, code) = (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable);
+    let problem = Problem {
+        status: status.as_u16(),
+        title: status.canonical_reason().unwrap_or_default().to_owned(),
+        detail: "this node's data is lost or wrong, and it waits to rebuild itself: see its log".to_owned(),
+        invocation_id: None,
+        invocation_state: Some(InvocationState::NotStarted),
+    };
+    let headers = [(header::CONTENT_TYPE, PROBLEM_JSON), (header::RETRY_AFTER, "1")];
+    (status, headers, [code.header()], Json(problem)).into_response().map(Body::stream)
+}
