@@ -269,12 +269,12 @@ fn the_public_certificate_is_reloaded_when_its_files_change() {
     assert!(PublicTls::load(&dir.path().join("none"), &key).is_err());
 }
 
-fn only(own: Credentials) -> crate::Certificates {
-    crate::Certificates { own, also: None, former: Vec::new() }
+fn only(own: Credentials) -> Certificates {
+    Certificates { own, also: None, former: Vec::new() }
 }
 
 /// The certificates of a node before a rotation, and in its three steps.
-fn at_step(step: u8, node: u64) -> crate::Certificates {
+fn at_step(step: u8, node: u64) -> Certificates {
     let [old, new] = [SECRET, "the next secret"].map(|secret| issued(secret, node, SystemTime::now()));
     let (own, also, former) = match step {
         0 => (old, None, vec![]),
@@ -282,7 +282,7 @@ fn at_step(step: u8, node: u64) -> crate::Certificates {
         2 => (new, Some(old.clone()), vec![old]),
         _ => (new, None, vec![old]),
     };
-    crate::Certificates { own, also, former }
+    Certificates { own, also, former }
 }
 
 #[tokio::test]
