@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use muster_testing::wait::until_blocking;
 use tempfile::TempDir;
 
-use super::Cluster;
+use super::{Cluster, settings};
 
 /// A copy of a data directory. Dropping it removes the copy.
 #[derive(Debug)]
@@ -55,6 +55,17 @@ impl Cluster {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
             _ => Ok(()),
         })
+    }
+
+    /// Removes the file outside of the data directory from which a node knows that it is a member.
+    pub fn remove_member_file(&self, n: u64) -> Result<()> {
+        let name = settings::data_dir(n, self.disks.contains_key(&n)).replace('/', "-");
+        match fs::remove_file(self.dir().join(format!("{name}.member"))) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(error).context("cannot remove the member file")
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Damages a node's store, and leaves its other files. The node must not run.

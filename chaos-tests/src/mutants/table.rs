@@ -43,8 +43,8 @@ pub const MUTANTS: &[Mutant] = &[
         name: "acknowledge-before-flush",
         wrong: "the store acknowledges what it has not flushed",
         proof: KILLS,
-        // The leader's openraft panics if a follower has lost acknowledged entries.
-        catchers: &["durability", "linearizability", "replicas", "usage", "panics", RUN],
+        // A node that has lost acknowledged entries rebuilds itself, which `liveness` allows only after a lost store.
+        catchers: &["durability", "linearizability", "replicas", "usage", "liveness", "panics", RUN],
     },
     Mutant {
         name: "flush-without-sync",
@@ -73,8 +73,9 @@ pub const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "node-id-reused",
         wrong: "a node that lost its data takes part with its old id",
-        proof: Proof::Chaos { faults: "wipe", seconds: 12, seeds: &[1, 2, 3] },
-        catchers: &[FAULT, RUN, "durability", "replicas", "panics"],
+        // In a real cluster, the member file or a reminder would stop the node too.
+        proof: tests("muster-consensus", "identities"),
+        catchers: &[],
     },
     Mutant {
         name: "snapshot-omits-the-ledger",

@@ -34,6 +34,10 @@ impl Fault for Wipe {
             tokio::task::block_in_place(|| cluster.kill(*node))?;
             logged.push((*node, cluster.log(*node).len()));
             cluster.set_data_aside(*node)?;
+            // Then only the other nodes can tell. The founder keeps its file, or it would found a cluster while they are down.
+            if *node != 1 && (target.choice >> 8).is_multiple_of(2) {
+                cluster.remove_member_file(*node)?;
+            }
             cluster.allow_rebuild(*node, false)?;
             cluster.begin(*node)?;
         }
