@@ -144,6 +144,11 @@ impl Nodes {
         self.by_id.get(&id)
     }
 
+    /// The instances of such a node do not count towards `scaling.max`, so that their replacements can start first.
+    pub fn is_stopping(&self, id: NodeId) -> bool {
+        self.get(id).is_some_and(Node::is_stopping)
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Node)> {
         self.by_id.iter().map(|(id, node)| (*id, node))
     }

@@ -39,8 +39,7 @@ fn single(cluster: &mut Cluster, name: &str, max: u32) -> u64 {
 #[test]
 fn a_single_instance_is_replaced_while_its_job_finishes() {
     scenario(3, |cluster| {
-        // At its maximum, a function's requests wait for the launch.
-        for (name, max, slowest_ms) in [("f", 4, 100), ("g", 1, 1_200)] {
+        for (name, max) in [("f", 4), ("g", 1)] {
             let host = single(cluster, name, max);
             let id = cluster.invoke(host, job(&format!("{name}?work_ms=5000"))).id;
             let load = cluster.load(&cluster.others(host), 50, request(name));
@@ -50,10 +49,7 @@ fn a_single_instance_is_replaced_while_its_job_finishes() {
             let outcome = cluster.outcome(&id);
             assert_eq!((outcome.state, outcome.attempts), (CallState::Succeeded, 1));
             assert_eq!(restart(cluster, host), Condition::Ready);
-            cluster
-                .stop_served(load)
-                .iter()
-                .for_each(|response| assert_within(response.took_ms(), 0..=slowest_ms));
+            cluster.stop_served(load).iter().for_each(|response| assert_within(response.took_ms(), 0..=100));
         }
     });
 }

@@ -92,7 +92,7 @@ impl ClusterState {
         let spec = Arc::clone(&launched.spec);
         let owner = function.owner.clone();
         let accountable = function.accountable(|name| self.accounts.is_admin(name)).clone();
-        let wanted = self.instances.serving(&callee);
+        let wanted = self.instances.serving(&callee).filter(|(_, i)| !self.nodes.is_stopping(i.node));
         let wanted = wanted.filter(|(_, i)| i.version == version && i.phase.is_wanted()).count();
         let named = function.called(callee.version).filter(|_| by_version);
         let max = named.map_or(spec.scaling.max, |called| called.instances_max());
