@@ -68,7 +68,7 @@ pub(crate) async fn run(config: &Config, reason: &str) -> anyhow::Result<Outcome
 async fn rejoin(config: &Config, reason: &str) -> anyhow::Result<Outcome> {
     let known = match MemberFile::load(config).filter(|member| !member.peers.is_empty()) {
         Some(member) => Some(member),
-        None => reminder::receive(config, reminder::LISTEN_AGAIN).await?,
+        None => reminder::receive(config).await?,
     };
     let Some(member) = known else {
         bail!("{reason}. This node knows no other member to rebuild itself from. {}", choices(config));

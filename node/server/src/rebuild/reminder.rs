@@ -14,6 +14,7 @@ use muster_net::rpc::{Endpoint, Router};
 use muster_net::socket::listen;
 use muster_tls::{Authority, JoinTls};
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -31,7 +32,9 @@ const WAIT: Duration = Duration::from_secs(5);
 /// How long a node listens before it founds a cluster. Members try to connect to a missing one ten times a second.
 const LISTEN: Duration = Duration::from_millis(300);
 /// The same if something suggests that it has been in a cluster before, such as a root key.
-pub(super) const LISTEN_AGAIN: Duration = Duration::from_secs(2);
+const LISTEN_AGAIN: Duration = Duration::from_secs(2);
+/// The first byte that a TLS client sends.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Reminder {
@@ -102,15 +105,47 @@ pub(crate) async fn send(consensus: Consensus, mut silent: watch::Receiver<BTree
 pub(super) async fn before_founding(config: &Config) -> anyhow::Result<Option<MemberFile>> {
     let Some(bootstrap) = &config.bootstrap else { return Ok(None) };
     let span = if bootstrap.root_key_file.exists() { LISTEN_AGAIN } else { LISTEN };
-    receive(config, span).await
+    let mut has_warned = false;
+    while is_sought(config, if has_warned { LISTEN_AGAIN } else { span }).await? {
+        let file = wait(config).await?;
+        // The other founders of a new cluster look for this node too.
+        if file.is_some() || bootstrap.members.len() > 1 {
+            return Ok(file);
+        }
+        if !std::mem::replace(&mut has_warned, true) {
+            tracing::warn!(
+                "this node creates no cluster while the nodes of another look for a member at {}. Put that member's data \
+                 back, or join with a token of `muster cluster replace`. For a new cluster, first remove that member from \
+                 the old one (docs/operations/cluster.md)",
+                config.peer_address()
+            );
+        }
+    }
+    Ok(None)
 }
 
-/// For a node that does not run: if anybody connects within `span`, waits for a reminder, and saves it.
-pub(super) async fn receive(config: &Config, span: Duration) -> anyhow::Result<Option<MemberFile>> {
+/// For a node that does not run: its member file, if the members send it.
+pub(super) async fn receive(config: &Config) -> anyhow::Result<Option<MemberFile>> {
+    if is_sought(config, LISTEN_AGAIN).await? { wait(config).await } else { Ok(None) }
+}
+
+/// Whether somebody begins a TLS handshake at the peer port. A check of the port sends nothing.
+async fn is_sought(config: &Config, span: Duration) -> anyhow::Result<bool> {
+    let listener = listen(config.peer.listen)?;
+    let listening = async {
+        loop {
+            let (mut stream, _) = listener.accept().await?;
+            if matches!(timeout(span / 2, stream.read_u8()).await, Ok(Ok(TLS_HANDSHAKE))) {
+                return Ok(true);
+            }
+        }
+    };
+    timeout(span, listening).await.unwrap_or(Ok(false))
+}
+
+/// Waits for a reminder, and saves it.
+async fn wait(config: &Config) -> anyhow::Result<Option<MemberFile>> {
     let (Some(own), Some(seed)) = (config.node_id, peer_keys(config)?.seed()) else { return Ok(None) };
-    if timeout(span, listen(config.peer.listen)?.accept()).await.is_err() {
-        return Ok(None);
-    }
     let (authority, mut router) = (Authority::from_seed(seed.0)?, Router::default());
     let inbox = Inbox::register(&mut router, NodeId(own), Some(seed));
     admission::decline(&mut router);
