@@ -38,7 +38,7 @@ groups:
           summary: "The next failure of a voter ends the quorum. Run `muster cluster status`."
 
       - alert: MusterReplicaDiverged
-        expr: max by (member) (max_over_time(muster_problem{code="replica_diverged"}[10m]))
+        expr: max by (member) (max_over_time(muster_problem{code=~"replica_diverged|wrong_data"}[10m]))
         for: 0m
         labels: { severity: critical }
         annotations:
@@ -52,14 +52,14 @@ groups:
           summary: "Member {{ $labels.member }} has lost its data too often to be rebuilt again. Replace its disk."
 
       - alert: MusterClusterUnhealthy
-        expr: max by (code, member) (muster_problem{level="failing",code!~"no_quorum|not_ready|replica_diverged|rebuilds_exhausted"})
+        expr: max by (code, member) (muster_problem{level="failing",code!~"no_quorum|not_ready|replica_diverged|wrong_data|rebuilds_exhausted"})
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "The cluster has the problem {{ $labels.code }}. Run `muster cluster status`."
 
       - alert: MusterClusterDegraded
-        expr: max by (code, member) (muster_problem{level="warning",code!~"node_silent|node_down"})
+        expr: max by (code, member) (muster_problem{level="warning",code!~"node_silent|node_down|replica_diverged"})
         for: 2m
         labels: { severity: warning }
         annotations:
