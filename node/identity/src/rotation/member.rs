@@ -117,6 +117,13 @@ impl Member {
     }
 
     async fn ask_for_newer_authority(&mut self) -> Result<(), Error> {
+        // The node may have lost its files, and started with a replaced secret. Its replica still knows better.
+        let replicated = self.consensus.with_state(ClusterState::trust);
+        if let Some(trust) =
+            replicated.filter(|trust| self.keys.trust().is_some_and(|own| trust.succeeds(own)))
+        {
+            return self.adopt(trust).await;
+        }
         let (at, count) = self.asked;
         // Nodes of earlier releases would log each request as an intrusion.
         let may_have_rotated = self.keys.pass().is_some() || self.consensus.version() >= ROTATION_SINCE;
