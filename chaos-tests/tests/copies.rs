@@ -32,7 +32,7 @@ fn deploy(cluster: &Cluster, settings: &str) {
     let function = format!("name = 'price'\ncommand = ['sh', 'price.sh']\nprotocol = 'stdio'\n{settings}");
     fs::write(dir.join("price.toml"), function).unwrap();
     let mut muster = Command::new(programs::built().join("muster"));
-    muster.args(["deploy", "price.toml", "--package", "price.tar"]).current_dir(dir);
+    muster.args(["deploy", "price.toml", "--wait", "--package", "price.tar"]).current_dir(dir);
     let output =
         muster.env("MUSTER_URL", cluster.url(1)).env("MUSTER_KEY", cluster.root_key()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -134,6 +134,7 @@ async fn a_learner_has_the_bodies_before_it_votes() {
     let mut cluster = Cluster::start(Settings::shipped().set("raft.voters_max", 3)).await.unwrap();
     store_a_body(&cluster).await;
     let learner = cluster.join().await.unwrap();
+    cluster.await_ready(learner).await.unwrap();
     // With a file in place of the directory, it cannot store any.
     let bodies = cluster.data_dir(learner).join("calls");
     fs::remove_dir_all(&bodies).and_then(|()| fs::write(&bodies, "")).unwrap();
