@@ -91,9 +91,9 @@ fn a_node_whose_disk_is_frozen() {
 }
 
 #[test]
-fn a_node_whose_disk_becomes_noexec() {
-    check_replaced("disk_noexec", 200, |cluster, [host, ..]| {
-        set_disk_fault(cluster, host, Some(Cause::Noexec))
+fn a_node_whose_disk_becomes_read_only() {
+    check_replaced("disk_read_only", 200, |cluster, [host, ..]| {
+        set_disk_fault(cluster, host, Some(Cause::DiskReadOnly))
     });
 }
 
@@ -131,7 +131,7 @@ fn a_node_with_a_full_disk_keeps_its_instances_and_gets_no_more_work() {
 fn if_all_nodes_are_impaired_they_do_what_they_can() {
     scenario(3, |cluster| {
         let nodes = begin(cluster);
-        nodes.iter().for_each(|node| set_disk_fault(cluster, *node, Some(Cause::Noexec)));
+        nodes.iter().for_each(|node| set_disk_fault(cluster, *node, Some(Cause::DiskReadOnly)));
         cluster.until("all are impaired", |cluster| !cluster.state().nodes.any_takes_work());
         cluster.deploy("g", json!({ "scaling": { "min": 1 } }));
         let id = cluster.invoke(1, job("g")).id;

@@ -51,6 +51,12 @@ fn a_majority_with_the_same_trouble_is_not_out() {
     check(evidence(3, "1>2 1>3 2>3 3>2", &[]), &[(2, Unreachable, false), (3, Unreachable, false)]);
 }
 
+#[test]
+fn noexec_spares_only_the_instances_of_docker() {
+    let engines = [EngineKind::Docker, EngineKind::Process, EngineKind::Sandbox];
+    assert_eq!(engines.map(|engine| Cause::Noexec.spares(engine)), [true, false, false]);
+}
+
 /// Runs a round every 250 ms during each phase, given by its end and its evidence. Returns the times of the commands.
 fn changes(phases: &[(u64, Option<&Evidence>)]) -> Vec<u64> {
     let (mut nodes, mut judge) = (Nodes::default(), Judge::new(Millis(2_000)));
