@@ -101,8 +101,8 @@ async fn every_node_is_rebuilt_in_turn_and_the_founder_can_still_recover() {
     assert!(recovered.status.success(), "{recovered:?}");
     cluster.restart(1).await.unwrap();
     restart_after(&cluster, 2, || cluster.wipe(2));
-    assert!(!cluster.ended(2).await.unwrap().success());
     logs(&cluster, 2, "restored or recovered as a new one").await;
+    assert_eq!(cluster.members_at(1).await.unwrap().len(), 1);
 }
 
 #[test]

@@ -2,14 +2,14 @@
 
 use std::time::SystemTime;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use muster_consensus::{RecoveryError, SurvivingData};
 use muster_core::ids::NodeId;
 use muster_storage::Store;
 use muster_tls::{Authority, Credentials, Validity};
 
 use crate::config::Config;
-use crate::rebuild::examine::UnusableData;
+use crate::rebuild::examine::{UnusableData, diagnose};
 
 pub(crate) fn is_lost(config: &Config, node: NodeId) -> bool {
     let saved = Credentials::load(&config.credentials_dir()).ok().flatten();
@@ -18,22 +18,19 @@ pub(crate) fn is_lost(config: &Config, node: NodeId) -> bool {
 
 /// Closes the store, because its log can be opened only once.
 pub(crate) async fn reissue(config: &Config, store: Store, node: NodeId) -> anyhow::Result<()> {
-    let seed = SurvivingData::open(store.clone(), node).await.map(|data| data.state().authority);
+    let seed = match SurvivingData::open(store.clone(), node).await {
+        Ok(data) => data.state().authority,
+        Err(RecoveryError::Empty { .. }) => None,
+        Err(error) => return Err(diagnose(error.into(), &store)),
+    };
     tokio::task::spawn_blocking(move || store.close()).await.context("closing the store panicked")?;
-    let seed = match seed {
-        Ok(Some(seed)) => seed,
-        Ok(None) | Err(RecoveryError::Empty { .. })
-            if config.peer.secret_file.is_some() || config.join.is_none() =>
-        {
-            return Ok(());
-        }
-        Ok(None) | Err(RecoveryError::Empty { .. }) => {
-            return Err(UnusableData(format!(
-                "node {node} lost its certificate before it had copied the log"
-            ))
-            .into());
-        }
-        Err(error) => return Err(error).context("cannot read the certificate authority from the store"),
+    let Some(seed) = seed else {
+        // A founding node has the peer secret.
+        ensure!(
+            config.join.is_none() || config.peer.secret_file.is_some(),
+            UnusableData(format!("node {node} lost its certificate before it had copied the log"))
+        );
+        return Ok(());
     };
     let validity = Validity { now: SystemTime::now(), lasts: config.certificate_lasts() };
     let credentials = Credentials::issue(&Authority::from_seed(seed.0)?, node, validity)?;

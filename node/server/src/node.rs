@@ -104,7 +104,9 @@ impl Node {
             packages_dir: Some(config.data_dir.join(muster_agent::packages::FOLDER)),
         };
         let disk_probe = DiskProbe::new(&config);
-        let services = Services::start(config.clone(), dependencies).await?;
+        let services = Services::start(config.clone(), dependencies)
+            .await
+            .map_err(|error| examine::diagnose(error, &store))?;
         let Services { consensus, secrets, tasks, .. } = &services;
         rotation::spawn(keys, certificates, hints.clone(), consensus, secrets, tasks);
         let searching = consensus.clone();

@@ -8,9 +8,6 @@ use openraft::{AnyError, StorageError, StorageIOError};
 
 use crate::codec::CodecError;
 
-/// In the text of each [`StoreError::Corrupt`].
-const LOST: &str = "this replica is lost";
-
 /// The store cannot be opened or read, or it refuses to store something.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -33,7 +30,7 @@ pub enum StoreError {
     )]
     Legacy { dir: PathBuf },
     #[error(
-        "the store in {} is corrupt ({what}): {LOST}. It must not serve or vote. Unless the node rebuilds \
+        "the store in {} is corrupt ({what}): this replica is lost. It must not serve or vote. Unless the node rebuilds \
          itself, move the directory away, and add another node in its place (`muster cluster replace`)",
         dir.display()
     )]
@@ -101,12 +98,6 @@ pub(crate) fn means_corruption(error: &sled::Error) -> bool {
         sled::Error::Io(error) => error.kind() == io::ErrorKind::UnexpectedEof,
         _ => false,
     }
-}
-
-/// Whether an error's text says that the store is corrupt, and not just written by a newer release. openraft passes on only the
-/// text of a [`StoreError`].
-pub fn is_damage(text: &str) -> bool {
-    text.contains(LOST) && !text.contains("docs/operations/upgrade.md") && !is_disk_full(text)
 }
 
 /// Whether an error's text says that the disk, or the user's quota of it, is full. sled passes on only the text of the

@@ -53,7 +53,7 @@ pub mod store;
 mod tests;
 
 pub use background::spawn_low_priority;
-pub use error::{StoreError, is_damage, is_disk_full};
+pub use error::{StoreError, is_disk_full};
 pub use identity::Identity;
 pub use journal::Journal;
 pub use log::{DurabilityWatch, LogStore};

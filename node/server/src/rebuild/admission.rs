@@ -148,35 +148,44 @@ impl<'a> Applicant<'a> {
 
     /// Asks all members at once, and returns the address of one that would agree. Changes no data.
     pub(super) async fn inquire(&mut self) -> Result<String, Denial> {
-        let offer = self.ask_all().await;
+        let mut obstacles = Vec::new();
+        let mut offer = self.ask_all(&mut obstacles).await;
         // The member file may be from before a rotation of the peer secret.
-        if matches!(offer, Err(Denial::Unproven))
+        if matches!(offer, Some(Err(Denial::Unproven)))
             && let Some(seed) = newest_seed(self.config, Vec::from_iter(self.peers.clone())).await
         {
             self.request.proof = seed.membership_proof(self.cluster, self.request.first);
-            return self.ask_all().await;
+            obstacles.clear();
+            offer = self.ask_all(&mut obstacles).await;
         }
-        offer
+        let waiting = format!("it reaches no member that has a quorum ({})", obstacles.join("; "));
+        match offer {
+            // One address may belong to another cluster by now, while the real members are down.
+            Some(Err(denial @ Denial::Unproven)) if !obstacles.is_empty() => {
+                Err(Denial::NotNow(format!("{waiting}, and according to another node, {denial}")))
+            }
+            offer => offer.unwrap_or(Err(Denial::NotNow(waiting))),
+        }
     }
 
-    async fn ask_all(&self) -> Result<String, Denial> {
+    /// `None` if no node has decided. `obstacles` gets the reasons of those that have not.
+    async fn ask_all(&self, obstacles: &mut Vec<String>) -> Option<Result<String, Denial>> {
         let store = set_aside::begun(&self.config.data_dir).map(|mark| mark.store);
         let (request, limit_ms) =
             (&Request { store, ..self.request.clone() }, self.config.raft.read_timeout_ms);
         let ask = |peer: String| async move { (self.call(&peer, request, limit_ms).await, peer) };
         let mut responses: FuturesUnordered<_> = self.peers.iter().cloned().map(ask).collect();
-        let (mut refusal, mut obstacles) = (None, Vec::new());
+        let mut refusal = None;
         while let Some((response, peer)) = responses.next().await {
             match response {
-                Ok(_) => return Ok(peer),
+                Ok(_) => return Some(Ok(peer)),
                 Err(Denial::NotNow(why)) => obstacles.push(format!("{peer}: {why}")),
-                // That address may belong to another cluster by now.
+                // Another node may still agree.
                 Err(denial @ (Denial::Unproven | Denial::Unsupported(_))) => refusal = Some(denial),
-                Err(denial) => return Err(denial),
+                Err(denial) => return Some(Err(denial)),
             }
         }
-        let waiting = || format!("it reaches no member that has a quorum ({})", obstacles.join("; "));
-        Err(refusal.unwrap_or_else(|| Denial::NotNow(waiting())))
+        refusal.map(Err)
     }
 
     /// Gets the new id and its certificate. Can be repeated with the same store.

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use muster_core::ids::NodeId;
-use muster_storage::Identity;
+use muster_storage::{Identity, Store, StoreError};
 
 use super::member_file::MemberFile;
 use super::{reminder, set_aside};
@@ -24,8 +24,9 @@ impl std::error::Error for UnusableData {}
 impl UnusableData {
     /// What an error of the node says about its data. `None` for a store that is locked, full, forbidden or too new.
     pub(crate) fn behind(error: &anyhow::Error) -> Option<UnusableData> {
-        let text = format!("{error:#}");
-        (error.is::<UnusableData>() || muster_storage::is_damage(&text)).then_some(UnusableData(text))
+        let is_corrupt =
+            error.chain().any(|cause| matches!(cause.downcast_ref(), Some(StoreError::Corrupt { .. })));
+        (is_corrupt || error.is::<UnusableData>()).then(|| UnusableData(format!("{error:#}")))
     }
 
     pub(crate) fn old_copy() -> Self {
@@ -67,6 +68,12 @@ pub(crate) fn store(config: &Config, stored: Identity) -> Result<(), UnusableDat
         // A restored store, or one that the operator has brought from another host. Its cluster judges it.
         Some(_) => Ok(()),
     }
+}
+
+/// The cause of a failed start. openraft keeps only the text of an error, so this checks the snapshot again. The log is
+/// checked before openraft reads it.
+pub(crate) fn diagnose(error: anyhow::Error, store: &Store) -> anyhow::Error {
+    store.snapshots().load().map_or_else(Into::into, |_intact| error)
 }
 
 /// The first id of a store's host. `node_id` still names it after a rebuild.

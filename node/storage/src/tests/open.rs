@@ -126,8 +126,6 @@ fn damage_is_reported() {
         damage(dir.path());
         let error = Store::open(dir.path(), Options::default()).unwrap_err().to_string();
         assert!(error.contains(want) && error.contains(dir.path().to_str().unwrap()), "{name}: {error}");
-        let is_of_another_release = ["an unknown format", "the format of 36a0362"].contains(&name);
-        assert_eq!(crate::is_damage(&error), !is_of_another_release, "{name}");
     }
 }
 
