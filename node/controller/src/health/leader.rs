@@ -59,10 +59,10 @@ impl Health {
         self.recent_reports().into_values().flat_map(|report| report.problems).collect()
     }
 
-    /// A report expires sooner than the judge acts on a suspicion, so a single one has no effect.
+    /// A report expires before the judge acts on a suspicion, so a single one has no effect.
     fn recent_reports(&self) -> BTreeMap<NodeId, Report> {
         let mut reports = self.0.reports.lock();
-        reports.retain(|_, (at, _)| at.elapsed() <= self.0.down_after / 2);
+        reports.retain(|_, (at, _)| at.elapsed() < self.0.down_after / 2);
         reports.iter().map(|(node, (_, report))| (*node, report.clone())).collect()
     }
 }

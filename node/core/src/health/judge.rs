@@ -86,6 +86,8 @@ impl Judge {
             Some(Cause::DiskFull | Cause::NoInodes | Cause::Noexec | Cause::DiskReadOnly) => Millis::ZERO,
             // Every node is without a lease for a moment after an outage.
             Some(Cause::ReplicaStuck) => self.down_after,
+            // The node has waited already. If it leads, its successor has to wait this long again.
+            Some(Cause::DiskFrozen) => Millis(self.down_after.0 / 2),
             // Time for one more probe.
             _ => Millis(self.down_after.0 * 3 / 4),
         }
