@@ -78,6 +78,11 @@ impl Containers {
         })))
     }
 
+    /// The host's node has a new id.
+    pub(crate) fn set_node(&self, node: u64) {
+        self.lock().node = node;
+    }
+
     /// Sets the percentage of failing calls and the time of launches.
     pub fn set_trouble(&self, failing_percent: u64, launch_ms: (u64, u64)) {
         let mut host = self.lock();

@@ -43,6 +43,7 @@ use crate::replica::Replica;
 use crate::replication::NetworkFactory;
 use crate::replication::commit_notices::CommitNotices;
 use crate::replication::lost_entries::LostEntriesDetector;
+use crate::replication::newest_vote::NewestVote;
 use crate::replication::pacing::Pacing;
 use crate::snapshot::receive::SnapshotReceiver;
 use crate::transport::Transport;
@@ -131,7 +132,9 @@ impl Consensus {
                 Peers::new(links.measuring(transport), identities.clone()).checked_by(Arc::clone(&integrity));
             let pacing = Pacing::new(config.keep_entries);
             let commit_notices = CommitNotices::default();
+            let newest_vote = NewestVote::default();
             let network = NetworkFactory {
+                newest_vote: newest_vote.clone(),
                 pacing: pacing.clone(),
                 commit_notices: commit_notices.clone(),
                 peers: peers.clone(),
@@ -173,7 +176,7 @@ impl Consensus {
             tasks.spawn_detached("heartbeats", replica.clone().send_heartbeats(heartbeat));
             tasks.spawn_detached("compaction", compaction);
             tasks.spawn_detached("link probes", replica.clone().probe_links());
-            tasks.spawn_detached("giving way", replica.clone().give_way_when_unfit());
+            tasks.spawn_detached("giving way", replica.clone().give_way_when_unfit(newest_vote));
             tasks.spawn_detached("pacing", replica.clone().pace_learners());
             let propose_timeout = Duration::from_millis(config.propose_timeout_ms);
             let read_timeout = Duration::from_millis(config.read_timeout_ms);

@@ -17,6 +17,7 @@ use tokio::time::{sleep, sleep_until};
 use crate::links::PROBE_EVERY;
 use crate::membership::leadership_transfer::LAG_MAX;
 use crate::replica::Replica;
+use crate::replication::newest_vote::NewestVote;
 use crate::types::{LogId, Vote};
 
 /// How long a leader is unable to commit before it resigns. All reports are renewed in this time.
@@ -32,12 +33,17 @@ const NOBODY: NodeId = NodeId(0);
 
 impl Replica {
     /// Gives up the leadership whenever that is due. Returns when the log has stopped.
-    pub(crate) async fn give_way_when_unfit(self) {
+    pub(crate) async fn give_way_when_unfit(self, newest_vote: NewestVote) {
         let mut server = self.raft.server_metrics();
+        let follow_votes = async {
+            while server.changed().await.is_ok() {
+                newest_vote.raise(server.borrow().vote);
+            }
+        };
         tokio::select! {
             biased;
-            () = async { while server.changed().await.is_ok() {} } => {}
-            () = self.judge_leadership(), if !mutant!("leader-never-gives-way") => {}
+            () = follow_votes => {}
+            () = self.judge_leadership(&newest_vote), if !mutant!("leader-never-gives-way") => {}
         }
     }
 
@@ -51,7 +57,7 @@ impl Replica {
         steps > 0
     }
 
-    async fn judge_leadership(&self) {
+    async fn judge_leadership(&self, newest_vote: &NewestVote) {
         let (mut unable, mut outranked, mut pause) = (0_u32, 0_u32, 0_u32);
         loop {
             self.links.set_ailing(is_ailing(&self.state.load().state, self.node()));
@@ -61,7 +67,9 @@ impl Replica {
             outranked = if matches!(verdict, Verdict::HandOver(_)) { outranked.saturating_add(1) } else { 0 };
             pause = if term.is_some() { pause.saturating_sub(1) } else { 0 };
             match (&verdict, term) {
-                (Verdict::Resign, Some(term)) if unable > RESIGN_AFTER_STEPS => self.resign(term).await,
+                (Verdict::Resign, Some(term)) if unable > RESIGN_AFTER_STEPS => {
+                    self.resign(term, newest_vote).await
+                }
                 (Verdict::HandOver(better), Some(_)) if outranked > HAND_OVER_AFTER_STEPS && pause == 0 => {
                     if let Some(successor) = self.first_able(better) {
                         self.hand_over(successor).await;
@@ -79,12 +87,14 @@ impl Replica {
     }
 
     /// Votes for [`NOBODY`] in the next term, which ends this node's leadership and hinders no election. openraft does not
-    /// renew the leader's own lease, so it grants the vote. If the disk hangs, so does openraft, and the heartbeats end too.
-    async fn resign(&self, term: u64) {
+    /// renew the leader's own lease, so it grants the vote.
+    async fn resign(&self, term: u64, newest_vote: &NewestVote) {
         let report = self.links.survey().report();
         tracing::warn!(unlinked = ?report.unlinked, disk_stalled = report.is_stalled, "this leader cannot commit, and resigns");
         let after_own_log = LogId::new(CommittedLeaderId::new(term + 1, NOBODY), 0);
         let request = VoteRequest::new(Vote::new(term + 1, NOBODY), Some(after_own_log));
+        // First, because the vote waits for the disk.
+        newest_vote.raise(request.vote);
         let _granted_or_replaced = self.raft.vote(request).await;
     }
 

@@ -72,6 +72,7 @@ impl Host {
 
     fn rebuild_as(&mut self, node: NodeId, now_ms: u64) {
         (self.node, self.fresh_store, self.disk) = (node.0, self.next_store(), self.disk.blank());
+        self.containers.set_node(node.0);
         self.is_tampered = false;
         self.start(now_ms);
     }

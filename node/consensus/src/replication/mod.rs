@@ -5,6 +5,7 @@
 //! * [`lost_entries`] detects followers that have lost acknowledged entries.
 //! * [`pacing`] holds back requests to learners, except to the [`audience`] of an entry.
 //! * [`commit_notices`] lets the next entry announce the commit of the last one.
+//! * [`newest_vote`] ends the requests of a former leader.
 //! * [`heartbeats`] times the heartbeats.
 
 pub(crate) mod append;
@@ -13,6 +14,7 @@ pub(crate) mod commit_notices;
 mod heartbeats;
 pub(crate) mod leader_durability;
 pub(crate) mod lost_entries;
+pub(crate) mod newest_vote;
 pub(crate) mod pacing;
 
 use std::time::Duration;
@@ -37,6 +39,7 @@ use append::Appender;
 use commit_notices::CommitNotices;
 use leader_durability::LeaderDurability;
 use lost_entries::LostEntriesDetector;
+use newest_vote::NewestVote;
 use pacing::Pacing;
 
 /// The pause before openraft tries to reach an unreachable peer again.
@@ -54,6 +57,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) peers: Peers,
     pub(crate) durable: DurabilityWatch<TypeConfig>,
     pub(crate) links: Links,
+    pub(crate) newest_vote: NewestVote,
     pub(crate) lost_entries: LostEntriesDetector,
     pub(crate) pacing: Pacing,
     pub(crate) commit_notices: CommitNotices,
@@ -70,6 +74,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             lost_entries: self.lost_entries.clone(),
             pacing: self.pacing.clone(),
             was_held: false,
+            newest_vote: self.newest_vote.clone(),
             commit_notices: self.commit_notices.clone(),
         }
     }
@@ -83,6 +88,7 @@ pub(crate) struct MemberNetwork {
     appender: Appender,
     pacing: Pacing,
     was_held: bool,
+    newest_vote: NewestVote,
     commit_notices: CommitNotices,
     lost_entries: LostEntriesDetector,
 }
@@ -98,6 +104,9 @@ impl RaftNetwork<TypeConfig> for MemberNetwork {
             || self.commit_notices.is_superseded(node, &rpc, self.appender.informed).await
         {
             return Err(RPCError::Network(NetworkError::new(&Superseded)));
+        }
+        if let Some(higher) = self.newest_vote.above(rpc.vote) {
+            return Ok(AppendEntriesResponse::HigherVote(higher));
         }
         // The limit is openraft's heartbeat interval. Waiting for disks must not delay a heartbeat by more.
         let wait = option.hard_ttl() / 2;
