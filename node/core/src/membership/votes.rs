@@ -144,8 +144,13 @@ impl Choice<'_> {
         voters.iter().filter(|voter| zones::domain(self.state, **voter) == domain).count()
     }
 
+    /// A host that is being rebuilt has no labels until it registers again, and may be the only one in its zone.
     fn has_enough_zones(&self) -> bool {
-        self.state.version >= VOTES_MOVE_SINCE && zones::all(self.state).len() >= SPREAD_MIN
+        let state = self.state;
+        let is_rebuilding =
+            state.members.enrolled().any(|(id, new)| new.replaces.is_some() && state.nodes.get(id).is_none());
+        state.version >= VOTES_MOVE_SINCE
+            && zones::all(state).len() + usize::from(is_rebuilding) >= SPREAD_MIN
     }
 
     fn is_spread(&self, voters: &Nodes) -> bool {

@@ -21,14 +21,17 @@ impl World {
     /// One letter for the zone of each node, or `.` for none. The first nodes vote.
     fn new(zones: &str, voters: usize) -> World {
         let ids: Vec<String> = (1..=zones.len()).map(|id| id.to_string()).collect();
-        let mut world =
-            World::of(&ids.join(" "), &format!("{} | {}", ids[..voters].join(" "), ids[voters..].join(" ")));
+        let members = format!("{} | {}", ids[..voters].join(" "), ids[voters..].join(" "));
+        World::of(&ids.join(" "), &members).labelled(zones)
+    }
+
+    fn labelled(mut self, zones: &str) -> World {
         for (id, zone) in (1..).map(NodeId).zip(zones.chars()).filter(|(_, zone)| *zone != '.') {
-            let mut profile = world.state.nodes.get(id).unwrap().profile.clone();
+            let mut profile = self.state.nodes.get(id).unwrap().profile.clone();
             profile.labels.insert(zones::LABEL.into(), zone.into());
-            world.state.nodes.register(id, Incarnation(1), &profile, Timestamp(1)).unwrap();
+            self.state.nodes.register(id, Incarnation(1), &profile, Timestamp(1)).unwrap();
         }
-        world
+        self
     }
 
     fn of(nodes: &str, members: &str) -> World {
@@ -183,6 +186,13 @@ fn a_voter_stays_until_its_replacement_has_the_copies() {
         world.step(Millis(200)),
         Some(Step::Propose(Members::Remove { node: NodeId(3), force: true }))
     );
+}
+
+#[test]
+fn the_voters_do_not_grow_while_the_only_host_of_a_zone_is_rebuilt() {
+    let mut world = World::of("1 2 3! 4 5 6 7>3", "1 2 3 | 4 5 6 7?").labelled("ab.aaa");
+    world.state.nodes.forget(NodeId(7));
+    assert_eq!(world.pass(20), "124");
 }
 
 #[test]
