@@ -81,7 +81,7 @@ impl Peers {
                     .map_err(|error| CallError::Broken(error.into()))?;
                 Ok(response)
             }
-            // So that openraft backs off, and the refusal does not pass for that of a release without pre-votes.
+            // The refusal must not pass for that of a release without pre-votes.
             (Err(CallError::Refused(_)), Some(integrity)) if integrity.differs_from(target) => {
                 Err(CallError::Unreachable(RpcError::Diverged(target).into()))
             }
@@ -141,7 +141,10 @@ impl Peer {
 
 pub(crate) fn to_raft_error<E: std::error::Error>(error: CallError) -> RaftRpcError<E> {
     match error {
-        error @ CallError::Unreachable(_) => RPCError::Unreachable(Unreachable::new(&error)),
+        // openraft backs off only from an unreachable node, and a refusal comes back at once.
+        error @ (CallError::Unreachable(_) | CallError::Refused(_)) => {
+            RPCError::Unreachable(Unreachable::new(&error))
+        }
         error => RPCError::Network(NetworkError::new(&error)),
     }
 }

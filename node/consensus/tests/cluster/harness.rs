@@ -161,7 +161,7 @@ impl Cluster {
         let store = self.open(id).await;
         let own = store.claim_node(NodeId(id), fresh_store()).unwrap();
         let incarnation = store.begin_incarnation().unwrap();
-        let transport = Arc::new(NodeTransport { node: NodeId(id), network: self.network.clone() });
+        let transport = Arc::new(self.network.connect(NodeId(id)));
         let identity = Identity { node: NodeId(id), store: own, incarnation };
         let versions = self.releases.get(&id).copied().unwrap_or(self.config.versions);
         let config = Config { versions, ..self.config.clone() };
@@ -211,7 +211,7 @@ impl Cluster {
         let (node, store) = (NodeId(id), Store::in_memory(disk).unwrap());
         let incarnation = store.begin_incarnation().unwrap();
         let identity = Identity { node, store: store.identity().store.unwrap(), incarnation };
-        let transport = Arc::new(NodeTransport { node, network: self.network.clone() });
+        let transport = Arc::new(self.network.connect(node));
         Consensus::start(identity, &self.config, &store, transport).await.unwrap()
     }
 
@@ -257,6 +257,7 @@ impl Cluster {
     pub(crate) async fn take_down(&mut self, id: u64) {
         let RunningMember { consensus, store } = self.running.remove(&id).unwrap();
         self.network.nodes().remove(&self.members[&NodeId(id)].peer);
+        *self.network.stops.lock().entry(NodeId(id)).or_default() += 1;
         consensus.shutdown().await;
         drop(consensus);
         tokio::task::spawn_blocking(move || store.close()).await.unwrap();
@@ -298,7 +299,9 @@ impl Cluster {
         let write = || async {
             match node.propose(create(name)).await {
                 Ok(Ok(_) | Err(Rejection::Exists { .. })) => Ok(()),
-                Err(error @ (ProposeError::NoLeader | ProposeError::Unknown)) => Err(error.into()),
+                Err(error @ (ProposeError::NoLeader | ProposeError::Unknown)) => {
+                    anyhow::bail!("{error} ({:?}, {:?})", node.wrong_data(), node.suspicions())
+                }
                 other => panic!("{name}: {other:?}"),
             }
         };
@@ -345,12 +348,22 @@ struct Network {
     running: Arc<Mutex<BTreeMap<String, Consensus>>>,
     /// The node whose task panics when it asks for a read index; 0 for none.
     panicking: Arc<AtomicU64>,
+    /// How often each node was stopped. Tasks outlive their node here, and must not be heard any more.
+    stops: Arc<Mutex<BTreeMap<NodeId, u64>>>,
     /// Limits in bytes per millisecond, by address.
     rates: Arc<Mutex<BTreeMap<String, u64>>>,
     requests: Arc<Mutex<BTreeMap<NodeId, Vec<String>>>>,
 }
 
 impl Network {
+    fn connect(&self, node: NodeId) -> NodeTransport {
+        NodeTransport { node, stops: self.stops(node), network: self.clone() }
+    }
+
+    fn stops(&self, node: NodeId) -> u64 {
+        self.stops.lock().get(&node).copied().unwrap_or(0)
+    }
+
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Consensus>> {
         self.running.lock()
     }
@@ -366,6 +379,7 @@ impl std::fmt::Debug for Network {
 #[derive(Debug)]
 struct NodeTransport {
     node: NodeId,
+    stops: u64,
     network: Network,
 }
 
@@ -382,7 +396,9 @@ impl Transport for NodeTransport {
             let called = self.network.nodes().get(address).cloned();
             let refused =
                 || CallError::Unreachable(std::io::Error::from(ErrorKind::ConnectionRefused).into());
-            let called = called.ok_or_else(refused)?;
+            let called =
+                called.filter(|_| self.network.stops(self.node) == self.stops).ok_or_else(refused)?;
+            let target_stops = self.network.stops(target);
             if called.node() != target {
                 // The real transport finds out by the certificate.
                 return Err(CallError::Unreachable(format!("node {} is there", called.node()).into()));
@@ -400,6 +416,9 @@ impl Transport for NodeTransport {
             // In a separate task, because the called node continues when the caller gives up.
             let handling = tokio::spawn(async move { called.handle_rpc(caller, &method, &body).await });
             let handled = timeout_at(until, handling).await;
+            if self.network.stops(target) != target_stops {
+                return Err(CallError::Broken("the node has stopped".into()));
+            }
             match handled.map_err(|late| CallError::Broken(late.into()))? {
                 Ok(response) => response.map(Bytes::from).map_err(|_| CallError::Refused(400)),
                 Err(panicked) => Err(CallError::Broken(panicked.into())),

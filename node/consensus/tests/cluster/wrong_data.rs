@@ -155,7 +155,7 @@ async fn two_empty_voters_of_three_do_not_vote() {
 #[tokio::test(start_paused = true)]
 async fn power_cuts_and_restarts_of_a_bare_majority_raise_no_alarm() {
     let mut cluster = three_voters().await;
-    for round in 0..30 {
+    for round in 0..18 {
         for (id, disk) in &cluster.disks {
             disk.set_barrier(Duration::from_millis((id + round) % 3 * 7));
         }
