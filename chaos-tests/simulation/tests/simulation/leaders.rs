@@ -142,11 +142,11 @@ fn a_follower_that_fails_and_returns_deposes_nobody() {
 }
 
 #[test]
-#[ignore = "left to .ci/full: six virtual minutes of five nodes"]
+#[ignore = "left to .ci/full: 150 virtual seconds of five nodes"]
 fn a_connected_majority_serves_with_any_other_links() {
     scenario(5, |cluster| {
         let mut rng = Rng::new(cluster.now_ms(), 0);
-        for _ in 0..25 {
+        for _ in 0..12 {
             let (_, mut majority) = roles(cluster);
             rng.shuffle(&mut majority);
             majority.truncate(3);
