@@ -126,8 +126,7 @@ impl Integrity {
 
     /// Whether all members understand evidence.
     fn is_active(&self) -> bool {
-        self.state.load().state.version >= EVIDENCE_SINCE
-            && ![mutant!("wrong-data-serves"), mutant!("node-id-reused")].contains(&true)
+        self.state.load().state.version >= EVIDENCE_SINCE && !mutant!("wrong-data-serves")
     }
 
     fn ask_limit(&self) -> Duration {
