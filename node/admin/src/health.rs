@@ -39,6 +39,8 @@ async fn readyz(State(app): State<App>) -> Response {
         (ErrorCode::ShuttingDown, "the node is stopping\n")
     } else if !app.is_cluster_created.load(Ordering::Relaxed) {
         (ErrorCode::Unavailable, "the cluster was not created yet: see the node's log\n")
+    } else if app.controller.awaits_vote() {
+        (ErrorCode::Unavailable, "this node has rebuilt itself, and waits for its vote\n")
     } else if super::problems::unready(&app).is_some() {
         (ErrorCode::Unavailable, "this node is impaired: see `muster cluster status`\n")
     } else {

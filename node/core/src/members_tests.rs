@@ -261,3 +261,22 @@ fn a_drain_outlasts_rebuilds_until_it_is_undone() {
     world.register(MINUTE, 5, 2).unwrap();
     assert_eq!(world.state.nodes.get(NodeId(5)).unwrap().condition, Condition::Ready);
 }
+
+#[test]
+fn a_rebuilt_node_waits_until_its_old_vote_has_a_successor() {
+    let mut world = World::default();
+    rebuild(&mut world, 0, 1, 70).unwrap();
+    for (node, sets, now, waits) in [
+        (4, vec![vec![1, 2, 3]], 0, true),
+        (4, vec![vec![2, 3]], 0, true),
+        (4, vec![vec![1, 2, 3], vec![2, 3, 4]], 0, true),
+        (4, vec![vec![2, 3, 4]], 0, false),
+        (4, vec![vec![2, 3, 9]], 0, false),
+        (4, vec![vec![2, 3]], 2 * MINUTE, false),
+        (9, vec![vec![2, 3]], 0, false),
+    ] {
+        let sets: Vec<_> = sets.into_iter().map(|set| set.into_iter().map(NodeId).collect()).collect();
+        let found = crate::rebuild::awaits_vote(&world.state, NodeId(node), &sets, 3, Timestamp(now));
+        assert_eq!(found, waits, "{node} {sets:?} {now}");
+    }
+}

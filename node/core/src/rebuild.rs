@@ -3,6 +3,8 @@
 //! A host is known by its *first* id, the one with which it founded or joined the cluster. Its [`Lineage`] is replicated, so
 //! the present id and the number of rebuilds survive whatever happens to the host's disk.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, StoreId};
@@ -18,6 +20,8 @@ const PAUSES_S: [u64; 4] = [10, 30, 90, 270];
 const ROW_ENDS_AFTER: Millis = Millis::from_secs(3600);
 /// This many rebuilds in a row point to a fault that a rebuild does not cure.
 const REPEATED_FROM: usize = 3;
+/// A rebuilt node that gets no vote, for example because its engine does not start, is ready after this time anyway.
+const VOTE_WAIT: Millis = Millis::from_secs(120);
 
 /// The history of a host that has rebuilt itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,4 +110,22 @@ pub fn check(state: &ClusterState, first: NodeId, peer: &str, now: Timestamp) ->
         }
         _ => Ok(node),
     }
+}
+
+/// Whether a node has just rebuilt itself, and the vote of its old id has no successor yet. It is not ready until then, so
+/// whoever waits for it before touching the next host keeps the quorum. There are two `voter_sets` during a change.
+pub fn awaits_vote(
+    state: &ClusterState,
+    node: NodeId,
+    voter_sets: &[BTreeSet<NodeId>],
+    voters_max: usize,
+    now: Timestamp,
+) -> bool {
+    let members = &state.members;
+    let is_complete = |voters: &BTreeSet<NodeId>| {
+        voters.contains(&node)
+            || voters.iter().filter(|voter| members.may_serve(**voter)).count() >= voters_max
+    };
+    members.rebuilds().any(|(_, lineage)| lineage.node == node && now.since(lineage.at) < VOTE_WAIT)
+        && !voter_sets.iter().all(is_complete)
 }

@@ -96,6 +96,15 @@ impl Controller {
         &self.0.health
     }
 
+    /// Whether this node has rebuilt itself, and [waits for its vote](muster_core::rebuild::awaits_vote).
+    pub fn awaits_vote(&self) -> bool {
+        let Inner { consensus, voters_max, .. } = &*self.0;
+        let (state, members) =
+            (consensus.cluster_state(), consensus.role().borrow().membership_config.clone());
+        let voter_sets = members.membership().get_joint_config();
+        muster_core::rebuild::awaits_vote(&state, consensus.node(), voter_sets, *voters_max, consensus.now())
+    }
+
     /// Sends a host's report to the leader. A lost report is not repeated; the next one replaces it.
     pub async fn report(&self, report: NodeReport) {
         let Some((leader, member)) = self.0.consensus.leader() else { return };

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use axum::Json;
 use axum::response::IntoResponse;
-use http::{Request, Response, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use muster_api::{ErrorCode, InvocationState, PROBLEM_JSON, Problem};
 use muster_core::ids::NodeId;
@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_millis(200);
 pub(super) async fn serve_clients<T>(config: &Config, work: impl Future<Output = T>) -> anyhow::Result<T> {
     let (listener, stop) = (listen(config.http.listen)?, CancellationToken::new());
     let limits = Limits { grace: GRACE, ..config.http.limits(OpenFiles::of_process()) };
-    let handler = |request: Request<Incoming>, _| ready(respond(request.uri().path()));
+    let handler = |request: Request<Incoming>, _| ready(respond(request.method(), request.uri().path()));
     Ok(during(work, muster_net::serve(listener, public_tls(config)?, handler, limits, stop.clone()), stop)
         .await)
 }
@@ -65,17 +65,19 @@ async fn during<T>(
     tokio::join!(working, serving).0
 }
 
-fn respond(path: &str) -> Response<Body> {
+fn respond(method: &Method, path: &str) -> Response<Body> {
     if path == "/livez" {
         return "ok\n".into_response().map(Body::stream);
     }
     let (status, code) = (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable);
+    // Clients retry a read anyway, and anything else only if it has not started.
+    let is_read = method == Method::GET && path.starts_with("/v1/");
     let problem = Problem {
         status: status.as_u16(),
         title: status.canonical_reason().unwrap_or_default().to_owned(),
         detail: "this node's data is lost or wrong, and it waits to rebuild itself: see its log".to_owned(),
         invocation_id: None,
-        invocation_state: Some(InvocationState::NotStarted),
+        invocation_state: (!is_read).then_some(InvocationState::NotStarted),
     };
     let headers = [(header::CONTENT_TYPE, PROBLEM_JSON), (header::RETRY_AFTER, "1")];
     (status, headers, [code.header()], Json(problem)).into_response().map(Body::stream)
