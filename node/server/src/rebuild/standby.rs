@@ -72,13 +72,15 @@ fn respond(method: &Method, path: &str) -> Response<Body> {
     let (status, code) = (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable);
     // Clients retry a read anyway, and anything else only if it has not started.
     let is_read = method == Method::GET && path.starts_with("/v1/");
+    let id = (!is_read).then(|| format!("{:032x}", u128::from_le_bytes(muster_util::random::bytes())));
     let problem = Problem {
         status: status.as_u16(),
         title: status.canonical_reason().unwrap_or_default().to_owned(),
         detail: "this node's data is lost or wrong, and it waits to rebuild itself: see its log".to_owned(),
-        invocation_id: None,
+        invocation_id: id.clone(),
         invocation_state: (!is_read).then_some(InvocationState::NotStarted),
     };
     let headers = [(header::CONTENT_TYPE, PROBLEM_JSON), (header::RETRY_AFTER, "1")];
-    (status, headers, [code.header()], Json(problem)).into_response().map(Body::stream)
+    let id = id.map(|id| [(muster_api::headers::INVOCATION_ID, id)]);
+    (status, headers, [code.header()], id, Json(problem)).into_response().map(Body::stream)
 }
