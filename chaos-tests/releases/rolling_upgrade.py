@@ -23,7 +23,7 @@ from nodes import ROOT, TARGET, Failure, Node, build, check, until
 # The newest cluster version of each release.
 RELEASES = {"d51ae4f": 1, "3cc5843": 7}
 LAST_RELEASE = list(RELEASES)[-1]
-NEW_VERSION = 7
+NEW_VERSION = 8
 # Frequent snapshots and a short log, so that each release has to read snapshots of the other.
 SETTINGS = ["raft.snapshot_after_entries = 100", "raft.keep_entries = 20"]
 HOLD = "raft.hold_version = true"
@@ -31,7 +31,11 @@ SPEC = {"command": ["faulty"], "memory_mb": 16, "cpu_millis": 20, "concurrency":
 NEW_SPEC = SPEC | {"serve_without_quorum": True}
 PUBLISH = {"if_revision": 1, "settings": {"1": {"description": "before the upgrade"}}}
 # Requests that the cluster refuses before a cluster version.
-GATED = [(2, "PUT", "/v1/functions/resilient", NEW_SPEC), (7, "PATCH", "/v1/functions/echo/settings", PUBLISH)]
+GATED = [
+    (2, "PUT", "/v1/functions/resilient", NEW_SPEC),
+    (7, "PATCH", "/v1/functions/echo/settings", PUBLISH),
+    (8, "POST", "/v1/cluster/rotation/peer-secret", None),
+]
 
 
 class Upgrade:

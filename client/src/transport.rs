@@ -372,11 +372,13 @@ impl Response {
     }
 
     fn refusal(&self, error: Error, not_started: bool) -> Failure {
-        if matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::INSUFFICIENT_STORAGE) {
-            Failure::Busy { error, retry_after: muster_outbound::retry_after(&self.headers), not_started }
-        } else {
-            Failure::Final(error)
-        }
+        let retry_after = match self.status {
+            StatusCode::SERVICE_UNAVAILABLE => muster_outbound::retry_after(&self.headers),
+            // Another node may have room, but waiting makes none.
+            StatusCode::INSUFFICIENT_STORAGE => None,
+            _ => return Failure::Final(error),
+        };
+        Failure::Busy { error, retry_after, not_started }
     }
 
     fn proxy_failure(&self) -> Failure {

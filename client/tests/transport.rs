@@ -211,6 +211,13 @@ async fn an_upload_starts_again_after_a_full_disk() {
     }
 }
 
+#[tokio::test]
+async fn full_disks_are_not_waited_for() {
+    let full = FakeNode::new(|_, _| Reply::problem(507, "Disk nearly full", "").with("retry-after", "0"));
+    let created = client(&[&full.url]).create_account("bob", Role::User).await;
+    assert_eq!((created.unwrap_err().status(), full.lines().len()), (Some(507), 1));
+}
+
 /// Which invocations are retried after a 503.
 #[tokio::test]
 async fn invocations_are_retried_only_if_they_did_not_start() {
