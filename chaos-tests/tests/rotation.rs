@@ -79,10 +79,15 @@ async fn nodes_that_miss_a_rotation_return_by_themselves() {
     cluster.begin(wiped).unwrap();
     cluster.await_rebuilt(wiped, wiped).await.unwrap();
     reads(&cluster, wiped, "value").await;
+
+    cluster.kill(absent).unwrap();
+    remove_peer_keys(&cluster);
+    fs::remove_dir_all(cluster.data_dir(absent).join("tls")).unwrap();
+    cluster.restart(absent).await.unwrap();
 }
 
 #[test]
-#[ignore = "left to .ci/full: starts a node five times"]
+#[ignore = "left to .ci/full: starts a node four times"]
 async fn a_backup_opens_only_with_the_key_of_its_time() {
     let cluster = start(Settings::default().patient().nodes(1), "before").await;
     let leaked = complete(&cluster).await.authority;
@@ -174,16 +179,26 @@ async fn progress_if(cluster: &Cluster, holds: fn(&KeyRotation) -> bool) -> Resu
 async fn restore(cluster: &Cluster, backup: &str, keys: &str) -> String {
     cluster.kill(1).unwrap();
     cluster.wipe(1).unwrap();
+    remove_peer_keys(cluster);
+    fs::write(cluster.dir().join("secrets.key"), keys).unwrap();
+    let report =
+        run(cluster, "muster-node", &format!("restore --config node1.toml --archive {backup}")).await;
+    cluster.begin(1).unwrap();
+    // Not `await_ready`, which expects a higher incarnation than the previous restore had.
+    let ready = || async {
+        Ok(cluster.request(1, Method::GET, "/readyz/engine", None).send().await?.error_for_status()?)
+    };
+    until("the restored node has registered", ready).await.unwrap();
+    report
+}
+
+/// Removes the copies outside of the data directories.
+fn remove_peer_keys(cluster: &Cluster) {
     for file in fs::read_dir(cluster.dir()).unwrap().flatten() {
         if file.file_name().to_string_lossy().starts_with("peer-") {
             fs::remove_file(file.path()).unwrap();
         }
     }
-    fs::write(cluster.dir().join("secrets.key"), keys).unwrap();
-    let report =
-        run(cluster, "muster-node", &format!("restore --config node1.toml --archive {backup}")).await;
-    cluster.restart(1).await.unwrap();
-    report
 }
 
 /// Runs a command that must succeed, in the cluster's directory, and returns its output.

@@ -1,5 +1,7 @@
 //! Begins a rotation of the peer secret or of the key for secrets, and shows its progress.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
@@ -9,11 +11,14 @@ use muster_core::authority::AuthoritySeed;
 use muster_core::rotation::{Command, Step};
 use muster_problem::ApiError;
 use muster_util::random;
+use tokio::time::{Instant, sleep};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, NoParams, Params, Read};
+
+const REMOVAL_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
@@ -66,7 +71,7 @@ async fn get_key_rotation(
 #[utoipa::path(
     post,
     path = "/v1/cluster/rotation/peer-secret",
-    responses((status = 202, description = "The rotation has begun, or was in progress."), (status = 409))
+    responses((status = 202, description = "The rotation has begun, or follows the one in progress."), (status = 409))
 )]
 async fn rotate_peer_secret(
     State(app): State<App>,
@@ -83,7 +88,7 @@ async fn rotate_peer_secret(
 #[utoipa::path(
     post,
     path = "/v1/cluster/rotation/secrets-key",
-    responses((status = 202, description = "The rotation has begun, or was in progress."), (status = 409))
+    responses((status = 202, description = "The rotation has begun, or follows the one in progress."), (status = 409))
 )]
 async fn rotate_secrets_key(
     State(app): State<App>,
@@ -95,8 +100,27 @@ async fn rotate_secrets_key(
 
 async fn begin(app: &App, caller: &Caller, command: Command) -> Result<StatusCode, ApiError> {
     caller.must_have(Right::ManageCluster)?;
+    wait_for_removals(app).await?;
     caller.change(app, muster_core::Command::Rotation(command)).await?;
     Ok(StatusCode::ACCEPTED)
+}
+
+/// A node that the operator has removed must not learn the new keys. A forced removal waits for its permission lease.
+async fn wait_for_removals(app: &App) -> Result<(), ApiError> {
+    let consensus = &app.consensus;
+    let deadline = Instant::now() + consensus.lease_and_margin() * 2;
+    consensus.linearize().await?;
+    loop {
+        let replicas = consensus.status().members.into_keys();
+        let Some(node) = consensus.with_state(|state| state.leaving_replica(replicas)) else { return Ok(()) };
+        if Instant::now() >= deadline {
+            return Err(ApiError::Conflict(format!(
+                "node {node} is still being removed, and would learn the new keys: wait until it is gone, or use \
+                 `muster cluster remove {node} --force`"
+            )));
+        }
+        sleep(REMOVAL_CHECK_EVERY).await;
+    }
 }
 
 fn rotating(step: Step) -> Option<&'static str> {

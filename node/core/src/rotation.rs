@@ -26,13 +26,13 @@ const REPLACED_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Begins to replace the certificate authority, unless that is in progress. With `and_dependents`, the key for secrets
-    /// follows, and unused join tokens become invalid.
+    /// Begins to replace the certificate authority, after any such rotation in progress. With `and_dependents`, the key for
+    /// secrets follows, and unused join tokens become invalid.
     RotatePeerSecret {
         seed: AuthoritySeed,
         and_dependents: bool,
     },
-    /// Begins to replace the key for secrets, unless that is in progress.
+    /// Begins to replace the key for secrets by one that does not exist yet.
     RotateSecretsKey,
     /// The nodes were restarted with another peer secret, from which both of these are derived.
     ReplacePeerSecret {
@@ -117,6 +117,8 @@ pub struct Rotation {
     pub key: Option<SealingKeyId>,
     /// Whether the key for secrets is replaced after the authority.
     pub(crate) key_follows: bool,
+    /// Requested during the present rotation, whose seed may be known to a node that was removed since.
+    pub(crate) queued: Option<AuthoritySeed>,
     /// The oldest first.
     pub(crate) former: Vec<Former>,
     replaced: Vec<SeedId>,

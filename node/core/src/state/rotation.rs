@@ -29,6 +29,12 @@ impl ClusterState {
             && (is_overdue || self.behind_in_rotation().into_iter().all(is_down))
     }
 
+    /// A node that is leaving or removed, and would still learn a new key. `replicas` are the nodes that get the log.
+    pub fn leaving_replica(&self, mut replicas: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        let leaving = self.members.removing().next().map(|(id, _)| id);
+        leaving.or_else(|| replicas.find(|id| self.members.is_removed(*id)))
+    }
+
     /// The member that has this pass.
     pub fn holder_of_pass(&self, pass: &str) -> Option<NodeId> {
         let mut known = self.rotation.confirmations.iter();
@@ -41,9 +47,9 @@ impl ClusterState {
                 self.rotate_peer_secret(*seed, *and_dependents)?
             }
             Command::RotateSecretsKey => match self.rotation.step {
-                Step::Idle | Step::Reencrypt => self.rotation.enter(Step::CreateKey),
+                Step::Idle | Step::StoreKey(_) | Step::Reencrypt => self.rotation.enter(Step::CreateKey),
                 Step::TrustNew(_) | Step::UseNew | Step::RefuseOld => self.rotation.key_follows = true,
-                Step::CreateKey | Step::StoreKey(_) => {}
+                Step::CreateKey => {}
             },
             Command::ReplacePeerSecret { seed, key } => {
                 // A restored state has no authority, and keeps its key for secrets.
@@ -125,7 +131,7 @@ impl ClusterState {
             self.rotation.retire(old, Generation(0));
             self.rotation.former.iter_mut().for_each(|former| former.last_instance = Generation(0));
             self.rotation.confirmations.clear();
-            self.rotation.key_follows = false;
+            (self.rotation.key_follows, self.rotation.queued) = (false, None);
             self.rotation.enter(Step::Idle);
             self.members.revoke_unused_tokens();
             self.replace_instances_with_keys(seed);
@@ -143,7 +149,9 @@ impl ClusterState {
             self.rotation.key_follows = true;
             self.members.revoke_unused_tokens();
         }
-        if !self.rotation.step.is_of_peer_secret() {
+        if self.rotation.step.is_of_peer_secret() {
+            self.rotation.queued = Some(seed);
+        } else {
             // A rotation of the key for secrets begins again afterwards.
             self.rotation.key_follows |= self.rotation.step != Step::Idle;
             self.rotation.mark_replaced(old);
@@ -169,6 +177,9 @@ impl ClusterState {
             Step::RefuseOld => {
                 let key_follows = std::mem::take(&mut self.rotation.key_follows);
                 self.rotation.enter(if key_follows { Step::CreateKey } else { Step::Idle });
+                if let Some(seed) = self.rotation.queued.take() {
+                    self.rotate_peer_secret(seed, false)?;
+                }
             }
             Step::StoreKey(key) => self.use_key(key),
             // With the same epoch, so the confirmations show who has missed the rotation.

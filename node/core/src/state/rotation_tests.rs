@@ -90,6 +90,34 @@ fn both_authorities_count_until_the_old_one_is_refused() {
 }
 
 #[test]
+fn a_request_during_a_rotation_gets_keys_of_its_own() {
+    let newer = AuthoritySeed([3; 32]);
+    for steps_before in 0..=3 {
+        let mut state = cluster(&[1, 2, 3]);
+        run(&mut state, BEGIN);
+        (0..steps_before).for_each(|_| advance(&mut state));
+        run(&mut state, Command::RotatePeerSecret { seed: newer, and_dependents: true });
+        (steps_before..6).for_each(|_| advance(&mut state));
+        assert_eq!((state.trusted_seeds().collect(), state.rotation.step), (vec![newer], Step::CreateKey));
+        let epoch = state.rotation.epoch;
+        run(&mut state, Command::OfferKey { epoch, key: SealingKeyId(1) });
+        run(&mut state, Command::RotateSecretsKey);
+        assert_eq!(state.rotation.step, Step::CreateKey);
+    }
+}
+
+#[test]
+fn a_leaving_node_holds_a_rotation_back_until_it_gets_no_log() {
+    let mut state = cluster(&[]);
+    let leaving = |state: &ClusterState, last| state.leaving_replica((1..=last).map(NodeId));
+    assert_eq!(leaving(&state, 3), None);
+    state.members.remove(NodeId(3), true, Timestamp(0)).unwrap();
+    assert_eq!(leaving(&state, 3), Some(NodeId(3)));
+    state.members.expel(NodeId(3)).unwrap();
+    assert_eq!((leaving(&state, 3), leaving(&state, 2)), (Some(NodeId(3)), None));
+}
+
+#[test]
 fn when_a_step_is_complete() {
     for (with_pass, confirmed, is_overdue, want) in [
         (&[1, 2, 3][..], &[1, 2, 3][..], false, true),
