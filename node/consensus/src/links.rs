@@ -69,7 +69,7 @@ struct Known {
 impl Links {
     pub(crate) fn new(own: NodeId, config: &Config, durable: DurabilityWatch<TypeConfig>) -> Self {
         let step =
-            Duration::from_millis((config.quorum_fresh_ms / 8).max(config.election_max_ms)).max(STEP_MIN);
+            Duration::from_millis((config.quorum_fresh_ms / 8).max(config.election_max_ms / 4)).max(STEP_MIN);
         let sync_limit = Millis(config.election_max_ms).max(millis(STALLED_LIMIT_MIN));
         let known = Known { survey: Survey { own, sync_limit, ..Survey::default() }, ..Known::default() };
         Links { step, durable, known: Arc::new(Mutex::new(known)) }
