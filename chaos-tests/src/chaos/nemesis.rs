@@ -20,6 +20,8 @@ use super::workload::RunContext;
 const LEADER_WITHIN: Duration = Duration::from_secs(1);
 /// How long to wait for a node without a fault of the same layer. Most faults of a short run end earlier.
 const FREE_WITHIN: Duration = Duration::from_secs(30);
+/// How long the workload continues after a last fault that was alone, which may have stopped it for most of the run.
+const AFTERMATH: Duration = Duration::from_secs(8);
 
 /// The faults of a run.
 #[derive(Debug, Default)]
@@ -61,6 +63,9 @@ pub async fn run(context: RunContext, plan: &Plan) -> Result<InjectedFaults> {
         }
         planned_ms =
             group.last().map_or(0, |last| last.at_ms + if is_alone(last) { last.span_ms } else { 0 });
+    }
+    if plan.schedule.last().is_some_and(is_alone) {
+        tokio::time::sleep(AFTERMATH).await;
     }
     let mut injected = std::mem::take(&mut *nemesis.injected());
     injected.windows.sort_by_key(|window| window.begin_us);
