@@ -21,6 +21,7 @@ pub struct AppliedState {
     pub(crate) applied: Option<LogId>,
     /// The voters and learners of the last applied membership.
     pub(crate) members: Arc<BTreeSet<NodeId>>,
+    pub(crate) voters: Arc<BTreeSet<NodeId>>,
     /// Covers every applied entry. `None` after a snapshot without a digest.
     pub digest: Option<Digest>,
     /// When this node applied the present value of `state.clock`. `None` if the value was read from the local disk

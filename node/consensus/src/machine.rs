@@ -86,6 +86,7 @@ pub struct Machine {
     membership: StoredMembership,
     /// The voters and learners in `membership`.
     members: Arc<BTreeSet<NodeId>>,
+    voters: Arc<BTreeSet<NodeId>>,
     /// Whether the applied history has made this node a member.
     has_joined: bool,
     snapshots: Arc<StateSnapshots>,
@@ -115,6 +116,7 @@ impl Machine {
             recent_digests: RecentDigests::default(),
             membership: StoredMembership::default(),
             members: Arc::default(),
+            voters: Arc::default(),
             has_joined: false,
             snapshots: Arc::new(StateSnapshots::new(store)),
             published: SharedState::default(),
@@ -179,6 +181,7 @@ impl Machine {
 
     fn set_membership(&mut self, membership: StoredMembership) {
         self.members = Arc::new(membership.membership().nodes().map(|(id, _)| *id).collect());
+        self.voters = Arc::new(membership.voter_ids().collect());
         self.membership = membership;
         let (node, _) = self.origin;
         // A snapshot may cover both the node's joining and its removal.
@@ -194,6 +197,7 @@ impl Machine {
             state,
             applied: self.applied,
             members: Arc::clone(&self.members),
+            voters: Arc::clone(&self.voters),
             digest: self.digest,
             clock_seen,
         }));

@@ -73,6 +73,12 @@ impl Notes {
         self.0.writer.put_lazily_at(RecordKind::PeerMark, peer.0, &encode(mark)?, 0)
     }
 
+    /// Removes the mark of a node that has left the cluster, in the background.
+    pub fn forget(&self, peer: NodeId) -> Result<(), StoreError> {
+        let [from, to] = [peer.0, peer.0.saturating_add(1)].map(|id| Key::first(RecordKind::PeerMark, id));
+        self.0.writer.remove_in_background(from, to)
+    }
+
     pub fn verdict(&self) -> Result<Option<WrongData>, StoreError> {
         self.get(RecordKind::Verdict)
     }

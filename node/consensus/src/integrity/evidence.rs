@@ -93,10 +93,23 @@ impl Integrity {
     }
 
     fn remember(&self, peer: NodeId, mark: Mark) {
-        let mut known = self.known.lock();
-        if known.marks.get(&peer).is_none_or(|known| mark.replaces(known)) {
-            known.marks.insert(peer, mark);
+        let (applied, mut known) = (self.state.load(), self.known.lock());
+        let previous = known.marks.get(&peer).copied();
+        if previous.is_some_and(|previous| !mark.replaces(&previous))
+            || applied.state.members.is_removed(peer)
+        {
+            return;
+        }
+        known.marks.insert(peer, mark);
+        // No commit rests on a learner, and there may be hundreds, so only their new runs are stored.
+        if applied.voters.contains(&peer) || previous.is_none_or(|previous| previous.run != mark.run) {
             let _fails_while_the_node_stops = self.notes.remember(peer, &mark);
+        }
+        if previous.is_none() {
+            for (removed, _) in known.marks.extract_if(.., |node, _| applied.state.members.is_removed(*node))
+            {
+                let _fails_while_the_node_stops = self.notes.forget(removed);
+            }
         }
     }
 }

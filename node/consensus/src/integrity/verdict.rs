@@ -108,7 +108,11 @@ impl Consensus {
 impl Integrity {
     pub(crate) fn note_withdrawal(&self, peer: NodeId, wrong: WrongData) {
         tracing::error!("{}", Suspicion::Wrong(wrong).describe(peer));
-        self.known.lock().withdrawn.insert(peer, (wrong, Instant::now()));
+        let (applied, mut known) = (self.state.load(), self.known.lock());
+        known
+            .withdrawn
+            .retain(|node, (_, at)| !applied.state.members.is_removed(*node) || at.elapsed() < REPORTED_FOR);
+        known.withdrawn.insert(peer, (wrong, Instant::now()));
     }
 
     /// A node with wrong data does not respond, so the right data is back, unless the response was on its way already.
