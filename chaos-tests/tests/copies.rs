@@ -4,12 +4,13 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use muster_chaos::cluster::programs;
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_client::Request;
-use muster_testing::wait::until;
+use muster_testing::wait::{until, until_within};
 
 use crate::needs::SANDBOX;
 
@@ -76,6 +77,7 @@ async fn problems_are(cluster: &Cluster, codes: &[&str]) -> Result<()> {
     for n in cluster.numbers() {
         let status = cluster.client_at(n).cluster_status().await?;
         let found: Vec<_> = status.problems.iter().map(|problem| problem.code.as_str()).collect();
+        assert!(status.problems.iter().all(|problem| !problem.message.contains("sha256")), "{status:?}");
         ensure!(found == codes && status.is_healthy() != codes.contains(&"package_lost"), "{status:?}");
     }
     Ok(())
@@ -154,8 +156,17 @@ async fn a_launch_repairs_its_package(engine: Engine) {
     assert_eq!(price().await, "price=100\n");
     let script = file(&cluster, 1, "", "price.sh").await;
     flip(&script);
-    deploy(&cluster, "env = { VERSION = '2' }");
-    assert_eq!(fs::read_to_string(script).unwrap(), SCRIPT);
+    let mut version = 1;
+    let launch = || {
+        version += 1;
+        deploy(&cluster, &format!("env = {{ VERSION = '{version}' }}"));
+        async {
+            ensure!(fs::read_to_string(&script)? == SCRIPT);
+            Ok(())
+        }
+    };
+    // Launches check it every 10 s, and the background check every 30 s.
+    until_within("a launch has repaired it", Duration::from_secs(20), launch).await.unwrap();
     assert_eq!(price().await, "price=100\n");
 }
 

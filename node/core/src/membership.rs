@@ -242,7 +242,11 @@ fn add(state: &ClusterState, view: &View) -> Option<Step> {
 }
 
 fn vote(state: &ClusterState, view: &View, standings: &Standings, limits: &Limits) -> Option<Step> {
-    let (voters_max, passed_over) = (limits.voters_max, standings.unable_to_prepare());
+    let (voters_max, mut passed_over) = (limits.voters_max, standings.unable_to_prepare());
+    // A node that is removed with force may not be trusted any more, so its removal waits for no learner.
+    if view.voters.iter().any(|voter| state.members.removal(*voter).is_some_and(|removal| removal.force)) {
+        passed_over.extend(view.members.keys().filter(|node| !has_copies(state, view, standings, **node)));
+    }
     let target = Choice { state, view, standings, voters_max, passed_over }.voters();
     if target.is_empty() {
         return None;
@@ -284,7 +288,7 @@ fn is_due_to_go(state: &ClusterState, node: NodeId) -> bool {
 }
 
 /// Whether a node is registered and not down.
-fn is_up(state: &ClusterState, node: NodeId) -> bool {
+pub fn is_up(state: &ClusterState, node: NodeId) -> bool {
     state.nodes.get(node).is_some_and(|node| node.condition != Condition::Down)
 }
 

@@ -13,8 +13,8 @@ use http::StatusCode;
 use muster_consensus::Consensus;
 use muster_core::calls::Content;
 use muster_core::ids::{NodeId, PackageDigest};
-use muster_core::nodes::{Condition, Node};
-use muster_core::with_causes;
+use muster_core::nodes::Condition;
+use muster_core::{membership, with_causes};
 use muster_net::rpc::{Codec, Endpoint, Refusal, Router};
 use muster_net::tasks::every;
 use muster_net::{CallError, MESSAGE_MAX_BYTES, PeerClient};
@@ -216,7 +216,7 @@ impl Contents {
                 Ok(_) | Err(CallError::Refused(404)) => continue,
                 Err(why) => with_causes(&why),
             };
-            if self.consensus.with_state(|state| state.nodes.get(node).is_some_and(Node::is_working)) {
+            if self.consensus.with_state(|state| membership::is_up(state, node)) {
                 failure = ContentError::NoCopy { last_problem: format!("node {node}: {why}") };
             }
         }

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_core::nodes::{Condition, Node};
-use muster_core::{with_causes, zones};
+use muster_core::{membership, with_causes, zones};
 use muster_net::rpc::{Codec, Endpoint, Refusal, Router, Streamed};
 use muster_net::{Body, CallError};
 use muster_storage::blobs::{QUICK_CHECK_MAX_BYTES, ReceiveError};
@@ -133,7 +133,8 @@ impl Packages {
                     Err(why) => {
                         tracing::debug!(%package, %node, why, "a package could not be fetched from a node");
                         problem = format!("node {node}: {why}");
-                        nodes.extend((partial.bytes() > 0 || self.is_working(node)).then_some(node));
+                        let is_up = self.consensus.with_state(|state| membership::is_up(state, node));
+                        nodes.extend((partial.bytes() > 0 || is_up).then_some(node));
                     }
                 }
                 if partial.bytes() < bytes {

@@ -9,8 +9,9 @@ use tokio::time::{Instant, timeout};
 
 use super::Packages;
 
-/// A package up to this size is checked before every launch.
-const ALWAYS_CHECKED_MAX_BYTES: u64 = 256 << 10;
+/// A package up to this size is checked before a launch, at most this often.
+const SMALL_MAX_BYTES: u64 = 256 << 10;
+const SMALL_CHECKED_EVERY: Duration = Duration::from_secs(10);
 /// A larger one is checked this often while its launches fail.
 const SUSPECT_CHECKED_EVERY: Duration = Duration::from_secs(60);
 /// A launch waits this long for a check, which then continues without it.
@@ -18,7 +19,7 @@ const LAUNCH_WAITS: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Checks {
-    suspected_at: BTreeMap<PackageDigest, Instant>,
+    next_at: BTreeMap<PackageDigest, Instant>,
     repaired_total: u64,
 }
 
@@ -58,10 +59,14 @@ impl Packages {
     pub(crate) async fn repair_before_launch(&self, package: PackageDigest, has_failed: bool) {
         let state = self.consensus.cluster_state();
         let is_small = |package| {
-            state.packages.get(package).is_some_and(|known| known.sizes.counted() <= ALWAYS_CHECKED_MAX_BYTES)
+            state.packages.get(package).is_some_and(|known| known.sizes.counted() <= SMALL_MAX_BYTES)
         };
         for needed in state.packages.with_dependencies(package) {
-            if is_small(needed) || (has_failed && self.suspect(needed)) {
+            let is_due = match is_small(needed) {
+                true => self.unpacked.lock().begin(needed, SMALL_CHECKED_EVERY) || has_failed,
+                false => has_failed && self.unpacked.lock().begin(needed, SUSPECT_CHECKED_EVERY),
+            };
+            if is_due {
                 let packages = self.clone();
                 let _may_continue = timeout(
                     LAUNCH_WAITS,
@@ -71,13 +76,28 @@ impl Packages {
             }
         }
     }
+}
 
-    /// Returns whether a check is due.
-    fn suspect(&self, package: PackageDigest) -> bool {
-        let suspected_at = &mut self.unpacked.lock().suspected_at;
-        suspected_at.retain(|_, at| at.elapsed() < SUSPECT_CHECKED_EVERY);
-        let is_due = !suspected_at.contains_key(&package);
-        suspected_at.entry(package).or_insert_with(Instant::now);
+impl Checks {
+    /// Returns whether a check is due. If so, the next one is due after `pause`.
+    fn begin(&mut self, package: PackageDigest, pause: Duration) -> bool {
+        let now = Instant::now();
+        self.next_at.retain(|_, at| now < *at);
+        let is_due = !self.next_at.contains_key(&package);
+        self.next_at.entry(package).or_insert(now + pause);
         is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_package_is_checked_again_only_after_its_pause() {
+        let mut checks = Checks::default();
+        for (package, pause_s, is_due) in [(1, 0, true), (1, 3_600, true), (1, 0, false), (2, 0, true)] {
+            assert_eq!(checks.begin(PackageDigest([package; 32]), Duration::from_secs(pause_s)), is_due);
+        }
     }
 }

@@ -196,6 +196,25 @@ fn the_voters_do_not_grow_while_the_only_host_of_a_zone_is_rebuilt() {
 }
 
 #[test]
+fn only_a_removal_without_force_waits_for_the_learner() {
+    for (nodes, meanwhile) in [("1 2 3! 4", "12"), ("1 2 3x 4", "123")] {
+        let mut world = World::of(nodes, "1 2 3 | 4");
+        world.responses.insert(NodeId(4), Preparation::Fetching);
+        assert_eq!(world.pass(1), meanwhile);
+        world.responses.clear();
+        assert_eq!(world.pass(1), "124");
+    }
+}
+
+#[test]
+fn an_impaired_node_is_up() {
+    let mut state = state("1 2 3-");
+    let full = Some(Impairment { is_out: false, cause: Cause::DiskFull });
+    state.nodes.set_impairment(NodeId(2), Incarnation(1), full, Timestamp(1)).unwrap();
+    assert_eq!([1, 2, 3, 4].map(|node| is_up(&state, NodeId(node))), [true, true, false, false]);
+}
+
+#[test]
 fn whether_the_loss_of_a_zone_is_tolerated() {
     for (labels, down, want) in [
         ("abc", 0, true),

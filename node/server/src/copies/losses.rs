@@ -27,18 +27,18 @@ impl Copies {
     }
 }
 
-/// A failure if a version that gets requests needs one of them.
+/// A failure if a version that gets requests needs one of them. Every account reads the status, so it names none.
 fn of_packages(files: &Files, state: &ClusterState) -> Option<ClusterProblem> {
     let lost = files.with_integrity(|known| known.lost.clone());
-    let first = *lost.first()?;
+    lost.first()?;
     let served = state.functions.iter().flat_map(|(_, function)| function.served_versions());
     let needed = served
         .filter_map(|version| version.spec.source.package)
         .flat_map(|package| state.packages.with_dependencies(package))
         .find(|package| lost.contains(package));
-    let (named, count) = (needed.unwrap_or(first), lost.len());
     let message = format!(
-        "no working node has an intact copy of the package {named} ({count} in all): upload it again"
+        "no working node has an intact copy of a package ({} in all): upload it again; the leader's log names it",
+        lost.len()
     );
     Some(match needed {
         Some(_) => ClusterProblem::failure(PACKAGE_LOST, None, message),
