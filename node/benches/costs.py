@@ -111,6 +111,7 @@ def fill(muster: Muster, size: dict[str, int]) -> int:
     """Replaces the data of a cluster with one node, and returns the size of its snapshot in bytes."""
     muster.start().stop()
     shutil.rmtree(muster.dir / "node1")
+    (muster.dir / "node1.member").unlink(missing_ok=True)
     command = [binary("fill"), "--dir", muster.dir, "--member", f"{muster.http[1]},{muster.peer[1]}"]
     command += [f"--{option}={value}" for option, value in size.items()]
     return int(json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)["snapshot_bytes"])

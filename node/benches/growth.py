@@ -69,6 +69,7 @@ def fill(program, muster, functions, rows):
     muster.start().stop()
     for n in muster.ids:
         shutil.rmtree(muster.dir / f"node{n}")
+        (muster.dir / f"node{n}.member").unlink(missing_ok=True)
     command = [program, "--dir", muster.dir, "--functions", functions, "--rows", rows]
     for n in muster.ids:
         command += ["--member", f"{muster.http[n]},{muster.peer[n]}"]

@@ -343,7 +343,8 @@ impl Cluster {
                 return Ok(());
             }
             let problem = match condition {
-                Condition::Dead => "has exited".to_owned(),
+                // A node that rebuilds itself has no command line for a moment, during its `exec`.
+                Condition::Dead if self.last_process(n).is_none() => "has exited".to_owned(),
                 Condition::Failed => format!("cannot run functions; remove the cause and use `restart {n}`"),
                 _ if began.elapsed() >= READY_WITHIN => {
                     format!("is {condition}, not {wanted}, after {} s", READY_WITHIN.as_secs())

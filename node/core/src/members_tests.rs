@@ -232,6 +232,7 @@ fn removed_hosts_and_copies_get_no_rebuild() {
     for (commands, peer, want) in [
         (vec![], "h:2", Ok(NodeId(4))),
         (vec![], "copy:2", Err(Denial::Elsewhere { node: NodeId(4), address: "h:2".into() })),
+        (vec![create(1, 3, Some(4)), enroll(1, "secret 1", 9)], "h:2", Err(Denial::Removed(NodeId(4)))),
         (vec![remove(false)], "h:2", Err(Denial::Removed(NodeId(4)))),
         (vec![remove(true), Command::Expel { node: NodeId(4) }], "h:2", Err(Denial::Removed(NodeId(1)))),
     ] {

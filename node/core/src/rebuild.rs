@@ -96,7 +96,8 @@ pub fn granted(state: &ClusterState, first: NodeId, store: StoreId) -> Option<No
 /// If the replicated state rules that out.
 pub fn check(state: &ClusterState, first: NodeId, peer: &str, now: Timestamp) -> Result<NodeId, Denial> {
     let (members, node) = (&state.members, state.members.present_id(first));
-    if members.is_removed(node) || members.removal(node).is_some() {
+    let is_replaced = members.enrolled().any(|(id, new)| new.replaces == Some(node) && members.may_serve(id));
+    if is_replaced || members.is_removed(node) || members.removal(node).is_some() {
         return Err(Denial::Removed(node));
     }
     let registered = state.nodes.get(node).map(|node| &node.profile.peer);

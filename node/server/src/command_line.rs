@@ -1,7 +1,7 @@
 //! The binary `muster-node`: `--config FILE` runs a node, and commands work on the data of a node that is stopped.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -200,11 +200,11 @@ fn execute(arguments: Arguments, log: &LogOutput) -> anyhow::Result<()> {
             writeln!(std::io::stdout(), "{report}")
                 .context("the command succeeded, but its report cannot be written to stdout")
         }),
-        (None, Some(config)) => {
-            let config = Config::load(&config)?;
+        (None, Some(file)) => {
+            let config = Config::load(&file)?;
             #[cfg(debug_assertions)]
             let config = claim_versions(config)?;
-            runtime.block_on(run_node(config, log))
+            runtime.block_on(run_node(config, &file, log))
         }
         (None, None) => unreachable!("without a command, --config is required"),
     };
@@ -294,7 +294,7 @@ fn claim_versions(mut config: Config) -> anyhow::Result<Config> {
     Ok(config)
 }
 
-async fn run_node(config: Config, log: &LogOutput) -> anyhow::Result<()> {
+async fn run_node(config: Config, file: &Path, log: &LogOutput) -> anyhow::Result<()> {
     let stop = signals::listen().context("cannot listen for signals")?;
     let watchdog = Watchdog::start();
     for fault in muster_outbound::faults().iter().chain(&config.telemetry.warnings) {
@@ -302,7 +302,7 @@ async fn run_node(config: Config, log: &LogOutput) -> anyhow::Result<()> {
     }
     let starting = async {
         if let Some(reason) = restart::resume()
-            && rebuild::run(&config, &reason).await? == Outcome::Removed
+            && rebuild::run(&config, file, &reason).await? == Outcome::Removed
         {
             return Ok(None);
         }

@@ -270,9 +270,25 @@ impl Config {
 
     /// Makes paths absolute, because a service manager and a shell start the node in different folders.
     fn resolve_paths(&mut self, folder: &Path) {
+        self.secrets.key_file.get_or_insert_with(|| "secrets.key".into());
+        for path in self.paths_mut() {
+            *path = folder.join(&*path);
+        }
+    }
+
+    /// All files and directories that the configuration names.
+    pub(crate) fn paths(&self) -> Vec<PathBuf> {
+        self.clone()
+            .paths_mut()
+            .into_iter()
+            .map(std::mem::take)
+            .chain(self.engine.host_paths.clone())
+            .collect()
+    }
+
+    fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let Config { data_dir, http, peer, engine, bootstrap, join, secrets, oidc, acme, telemetry, .. } =
             self;
-        secrets.key_file.get_or_insert_with(|| "secrets.key".into());
         let tls = http.tls.iter_mut().flat_map(|tls| [&mut tls.certificate_file, &mut tls.key_file]);
         let paths = [
             peer.secret_file.as_mut(),
@@ -294,9 +310,7 @@ impl Config {
             .map(|endpoint| &mut endpoint.ca_file);
         let acme = acme.iter_mut().flat_map(|acme| [&mut acme.ca_file, &mut acme.eab_hmac_key_file]);
         let others = registries.chain(providers.chain(receivers).chain(acme).flatten());
-        for path in tls.chain(paths.into_iter().flatten()).chain(others).chain([data_dir]) {
-            *path = folder.join(&*path);
-        }
+        tls.chain(paths.into_iter().flatten()).chain(others).chain([data_dir]).collect()
     }
 
     pub(crate) fn validate(&self) -> anyhow::Result<()> {

@@ -57,15 +57,15 @@ pub(crate) enum Outcome {
 ///
 /// # Errors
 /// If only an operator can help.
-pub(crate) async fn run(config: &Config, reason: &str) -> anyhow::Result<Outcome> {
+pub(crate) async fn run(config: &Config, config_file: &Path, reason: &str) -> anyhow::Result<Outcome> {
     // An empty directory stays empty, so that the operator can restore into it.
     if config.data_dir.join(names::FILE).exists() {
         names::system().remember_in(&config.data_dir);
     }
-    standby::serve_clients(config, Box::pin(rejoin(config, reason))).await?
+    standby::serve_clients(config, Box::pin(rejoin(config, config_file, reason))).await?
 }
 
-async fn rejoin(config: &Config, reason: &str) -> anyhow::Result<Outcome> {
+async fn rejoin(config: &Config, config_file: &Path, reason: &str) -> anyhow::Result<Outcome> {
     let known = match MemberFile::load(config).filter(|member| !member.peers.is_empty()) {
         Some(member) => Some(member),
         None => reminder::receive(config).await?,
@@ -79,6 +79,7 @@ async fn rejoin(config: &Config, reason: &str) -> anyhow::Result<Outcome> {
         let offer = applicant.inquire().await;
         if database_id(config).is_some_and(|present| Some(present) != database) {
             tracing::info!("the data directory has another store now, so this node tries that one");
+            set_aside::finish(&config.data_dir).context("cannot cancel the rebuild")?;
             return Ok(Outcome::Start);
         }
         let denial = match offer {
@@ -87,7 +88,7 @@ async fn rejoin(config: &Config, reason: &str) -> anyhow::Result<Outcome> {
                 let store = blocking(move || set_aside::begin(&dir, &reason)).await?;
                 match applicant.enroll(&address, store).await {
                     Ok((new, credentials)) => {
-                        replace_data(config, member.node, new, credentials)
+                        replace_data(config, config_file, member.node, new, credentials)
                             .await
                             .context("cannot rebuild this node")?;
                         return Ok(Outcome::Start);
@@ -130,10 +131,11 @@ pub(crate) fn choices(config: &Config) -> String {
     let (dir, file) = (config.data_dir.display(), member_file::path(config));
     let node = MemberFile::load(config).map_or_else(|| "ID".to_owned(), |member| member.node.to_string());
     format!(
-        "The choices: put its latest data back in {dir}; start the other nodes if they are down; move its data away and join \
+        "The choices: put its latest data back in {dir}, without a file `rebuilding`; \
+         start the other nodes if they are down; move its data away and join \
          with a token of `muster cluster replace {node}` (docs/operations/cluster.md); or, if the majority is lost, use `muster-node \
          recover` on an intact node or `muster-node restore` (docs/operations/recovery.md). To give up the cluster and start \
-         afresh, remove {dir} and {}",
+         afresh, remove {dir}, {} and this node's `peer-*.key` beside it",
         file.display()
     )
 }
@@ -146,6 +148,7 @@ fn database_id(config: &Config) -> Option<(u64, u64)> {
 /// After a crash at any point, the next start finds the mark of [`set_aside::begin`], and repeats all of this.
 async fn replace_data(
     config: &Config,
+    config_file: &Path,
     old: NodeId,
     new: MemberFile,
     credentials: Credentials,
@@ -155,8 +158,9 @@ async fn replace_data(
         remove_instances(config, cluster, old).await;
     }
     let dir = config.data_dir.clone();
+    let kept = [config.paths(), vec![config_file.to_owned()]].concat();
     let (aside, store) = blocking(move || {
-        let aside = set_aside::move_data(&dir, old).context("cannot set the data aside")?;
+        let aside = set_aside::move_data(&dir, old, &kept).context("cannot set the data aside")?;
         Ok((aside, Store::open(&dir, Options::default())?))
     })
     .await?;

@@ -10,12 +10,13 @@ use muster_consensus::Consensus;
 use muster_core::accounts::KeyHash;
 use muster_core::ids::{ClusterId, NodeId, StoreId};
 use muster_core::members::{Addresses, Command as Members};
+use muster_core::nodes::Condition;
 use muster_core::rebuild::{self, Denial, REBUILDS_SINCE};
 use muster_core::version::Range;
 use muster_core::{Command, Reply, with_causes};
 use muster_net::CallError;
 use muster_net::rpc::{Endpoint, Router};
-use muster_tls::{Chain, Credentials, JoinTls, NodeKey};
+use muster_tls::{Authority, Chain, Credentials, JoinTls, NodeKey};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -116,7 +117,9 @@ impl Admission {
         if state.version < REBUILDS_SINCE {
             return Err(too_old());
         }
-        if self.silent.borrow().contains(&old) { Ok(old) } else { Err(Denial::Alive(old)) }
+        // Both this node and the leader must miss it, because one broken link proves nothing.
+        let is_down = state.nodes.get(old).is_none_or(|old| old.condition == Condition::Down);
+        if is_down && self.silent.borrow().contains(&old) { Ok(old) } else { Err(Denial::Alive(old)) }
     }
 }
 
@@ -154,6 +157,10 @@ impl<'a> Applicant<'a> {
         if matches!(offer, Some(Err(Denial::Unproven)))
             && let Some(seed) = newest_seed(self.config, Vec::from_iter(self.peers.clone())).await
         {
+            // Whoever has the replaced secret must not get the new proof.
+            self.tls = Authority::from_seed(seed.0)
+                .and_then(|new| JoinTls::new(new.fingerprint()))
+                .map_err(not_now)?;
             self.request.proof = seed.membership_proof(self.cluster, self.request.first);
             obstacles.clear();
             offer = self.ask_all(&mut obstacles).await;

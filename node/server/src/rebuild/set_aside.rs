@@ -49,17 +49,23 @@ pub(super) fn is_half_moved(dir: &Path) -> bool {
 }
 
 /// Moves the data, or the rest of it after a crash. Returns its new place, or `None` if there was none.
-pub(super) fn move_data(dir: &Path, old: NodeId) -> anyhow::Result<Option<PathBuf>> {
+/// The operator's files, `kept`, stay with the directories that contain them.
+pub(super) fn move_data(dir: &Path, old: NodeId, kept: &[PathBuf]) -> anyhow::Result<Option<PathBuf>> {
     ensure!(!muster_storage::is_in_use(dir), "another process uses {}", dir.display());
     let mut names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
     names.retain(|name| !STAYS.iter().any(|stays| name == stays));
+    names.retain(|name| !kept.iter().any(|file| is_within(file, &dir.join(name))));
     if !is_half_moved(dir) && names.iter().all(|name| has_no_files(&dir.join(name))) {
         return Ok(None);
     }
     let partial = dir.join(DIR).join(PARTIAL);
     create(&partial)?;
     for name in names {
-        let (from, to) = (dir.join(&name), partial.join(&name));
+        let (from, mut to) = (dir.join(&name), partial.join(&name));
+        // A rebuild that was cancelled may have left a file of this name.
+        while to.exists() {
+            to.as_mut_os_string().push(".next");
+        }
         // A directory that the operator has put on another disk, such as `packages`, stays in use.
         if from.is_symlink() && from.is_dir() {
             continue;
@@ -88,6 +94,11 @@ pub(crate) fn finish(dir: &Path) -> io::Result<()> {
     }
 }
 
+fn is_within(file: &Path, entry: &Path) -> bool {
+    file.starts_with(entry)
+        || matches!((file.canonicalize(), entry.canonicalize()), (Ok(file), Ok(entry)) if file.starts_with(&entry))
+}
+
 fn has_no_files(path: &Path) -> bool {
     let all_empty =
         |mut entries: fs::ReadDir| entries.all(|entry| entry.is_ok_and(|entry| has_no_files(&entry.path())));
@@ -106,19 +117,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_files_of_the_operator_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        create(&dir.path().join("keys")).unwrap();
+        let files = ["node.toml", "keys/peer.secret", "db"].map(|name| dir.path().join(name));
+        files.iter().for_each(|file| fs::write(file, "x").unwrap());
+        move_data(dir.path(), NodeId(2), &files[..2]).unwrap();
+        assert_eq!(files.map(|file| file.exists()), [true, true, false]);
+    }
+
+    #[test]
     fn an_interrupted_move_is_completed_and_earlier_data_is_kept() {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("data");
         let names = ["db", "format", "conf"];
         begin(&dir, "lost").unwrap();
-        assert_eq!(move_data(&dir, NodeId(2)).unwrap(), None);
+        assert_eq!(move_data(&dir, NodeId(2), &[]).unwrap(), None);
         for moved in 0..=names.len() {
             let (store, partial) = (begin(&dir, "damaged").unwrap(), dir.join(DIR).join(PARTIAL));
             create(&partial).unwrap();
             for (index, name) in names.iter().enumerate() {
                 fs::write(if index < moved { &partial } else { &dir }.join(name), moved.to_string()).unwrap();
             }
-            move_data(&dir, NodeId(2)).unwrap();
+            move_data(&dir, NodeId(2), &[]).unwrap();
             assert_eq!(begin(&dir, "again").unwrap(), store);
             finish(&dir).unwrap();
             assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
