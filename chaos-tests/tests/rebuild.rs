@@ -151,3 +151,20 @@ async fn a_wiped_majority_waits_and_a_removed_node_stays_out() {
     assert!(cluster.ended(3).await.unwrap().success());
     assert_eq!(cluster.members_at(2).await.unwrap().len(), 2);
 }
+
+#[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
+async fn a_founder_without_proof_founds_no_cluster_when_the_others_stop_looking() {
+    let cluster = grown(Settings::shipped()).await;
+    restart_after(&cluster, 1, || {
+        fs::remove_file(member_file(&cluster, 1))?;
+        fs::write(cluster.dir().join("peer.secret"), "another-secret".repeat(3))?;
+        cluster.wipe(1)
+    });
+    logs(&cluster, 1, "creates no cluster").await;
+    [2, 3].into_iter().for_each(|n| cluster.kill(n).unwrap());
+    assert!(!cluster.ended(1).await.unwrap().success());
+    restart_after(&cluster, 1, || Ok(()));
+    assert!(!cluster.ended(1).await.unwrap().success());
+    assert!(!cluster.data_dir(1).join("db").exists());
+}

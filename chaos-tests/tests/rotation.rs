@@ -104,6 +104,9 @@ async fn a_backup_opens_only_with_the_key_of_its_time() {
     ] {
         let report = restore(&cluster, backup, keys).await;
         assert_eq!(report.contains("cannot be decrypted"), value.is_none(), "{report}");
+        let status = cluster.request(1, Method::GET, "/v1/cluster", Some(cluster.root_key()));
+        let status = status.send().await.unwrap().text().await.unwrap();
+        assert_eq!(status.contains("secrets_key_missing"), value.is_none(), "{status}");
         if let Some(value) = value {
             reads(&cluster, 1, value).await;
         }

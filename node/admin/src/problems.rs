@@ -21,6 +21,7 @@ pub(super) fn known(app: &App) -> Vec<ClusterProblem> {
     problems.extend(links::problems(app));
     problems.extend(rebuilds::problems(app));
     problems.extend(super::rotation::problem(app));
+    problems.extend(missing_key(app));
     problems
 }
 
@@ -43,4 +44,16 @@ pub(super) fn not_ready(app: &App, reason: impl Display) -> ClusterProblem {
 fn quorum(app: &App) -> Option<ClusterProblem> {
     let message = "no quorum: start the missing nodes or repair the network between them";
     (!app.consensus.has_quorum()).then(|| ClusterProblem::failure(ClusterProblem::NO_QUORUM, None, message))
+}
+
+/// A learner fetches older keys only when it needs them.
+fn missing_key(app: &App) -> Option<ClusterProblem> {
+    let node = app.consensus.node();
+    let is_voter = || app.consensus.status().members.get(&node).is_some_and(|own| own.voter);
+    (app.secrets.lacks_key() && is_voter()).then(|| {
+        let message = format!(
+            "node {node} cannot decrypt some secrets: add their key to its `secrets.key_file` and restart it, or set them again"
+        );
+        ClusterProblem::warning("secrets_key_missing", Some(node.0), message)
+    })
 }

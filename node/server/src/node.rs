@@ -71,7 +71,7 @@ impl Node {
         engines: impl FnOnce(&Config) -> Box<dyn EngineConnector>,
     ) -> anyhow::Result<Self> {
         muster_net::tasks::start_ticks();
-        muster_util::names::system().remember_in(&config.data_dir);
+        crate::rebuild::remember_addresses(&config);
         let public_tls = public_tls(&config)?;
         let limits = config.http.limits(OpenFiles::raise()?);
         examine::directory(&config).await?;

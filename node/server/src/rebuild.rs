@@ -58,11 +58,13 @@ pub(crate) enum Outcome {
 /// # Errors
 /// If only an operator can help.
 pub(crate) async fn run(config: &Config, config_file: &Path, reason: &str) -> anyhow::Result<Outcome> {
-    // An empty directory stays empty, so that the operator can restore into it.
-    if config.data_dir.join(names::FILE).exists() {
-        names::system().remember_in(&config.data_dir);
-    }
+    remember_addresses(config);
     standby::serve_clients(config, Box::pin(rejoin(config, config_file, reason))).await?
+}
+
+/// Keeps the addresses of the peers' names beside the member file, so that a rebuild needs no name server either.
+pub(crate) fn remember_addresses(config: &Config) {
+    names::system().remember_in(member_file::path(config).with_extension("addresses"));
 }
 
 async fn rejoin(config: &Config, config_file: &Path, reason: &str) -> anyhow::Result<Outcome> {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// In the data directory. Only a cache: a file that cannot be read is ignored.
-pub const FILE: &str = "node-addresses.json";
 /// The least time between two lookups of one name. A dead node is dialled many times a second.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Two names for each node of a large cluster. Beyond this, the one that was looked up longest ago is forgotten.
@@ -55,8 +53,8 @@ impl Names {
     }
 
     /// Reads the addresses that an earlier run found, and saves new ones, so that a node can start without a name server.
-    pub fn remember_in(&self, data_dir: &Path) {
-        let path = data_dir.join(FILE);
+    /// The file is only a cache, and is ignored if it cannot be read.
+    pub fn remember_in(&self, path: PathBuf) {
         let saved: Saved =
             text::read(&path).ok().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
         for (name, addresses) in &saved {

@@ -195,6 +195,13 @@ impl Secrets {
         result
     }
 
+    /// Whether some secret is encrypted with a key that this node does not have.
+    pub fn lacks_key(&self) -> bool {
+        let used = self.0.consensus.cluster_state().secrets.keys();
+        let keys = self.0.keys.lock();
+        used.iter().any(|id| keys.iter().all(|key| key.id() != *id))
+    }
+
     async fn write_file(&self) -> anyhow::Result<()> {
         // Two writers would use the same temporary file.
         let _alone = self.0.saving.lock().await;

@@ -112,6 +112,22 @@ pub(crate) fn path(config: &Config) -> PathBuf {
     path_in(beside.parent().unwrap_or(beside), &config.data_dir)
 }
 
+/// Records that this host was a member, though it has no proof of that.
+pub(super) fn leave_placeholder(config: &Config) -> anyhow::Result<()> {
+    let (file, text) = (
+        path(config),
+        "A cluster has looked for a member on this host. Delete this file to found a new one.\n",
+    );
+    atomic::write(&file, text.as_bytes(), atomic::PRIVATE)
+        .with_context(|| format!("cannot write {}", file.display()))
+}
+
+/// Whether the file is a placeholder, or damaged.
+pub(super) fn is_unreadable(config: &Config) -> bool {
+    let file = path(config);
+    file.exists() && read(&file).is_none()
+}
+
 /// Keeps the file up to date. Returns when consensus has stopped.
 pub(crate) async fn keep(config: Config, identity: Identity, consensus: Consensus) {
     // Now, because a token that the operator supplies later is meant for the next start.

@@ -18,7 +18,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::member_file::MemberFile;
+use super::member_file::{self, MemberFile};
 use super::{admission, standby};
 use crate::config::Config;
 use crate::credentials::peer_keys;
@@ -105,23 +105,35 @@ pub(crate) async fn send(consensus: Consensus, mut silent: watch::Receiver<BTree
 pub(super) async fn before_founding(config: &Config) -> anyhow::Result<Option<MemberFile>> {
     let Some(bootstrap) = &config.bootstrap else { return Ok(None) };
     let span = if bootstrap.root_key_file.exists() { LISTEN_AGAIN } else { LISTEN };
-    let mut has_warned = false;
-    while is_sought(config, if has_warned { LISTEN_AGAIN } else { span }).await? {
+    let mut rounds = 0_u64;
+    while is_sought(config, if rounds > 0 { LISTEN_AGAIN } else { span }).await? {
         let file = wait(config).await?;
         // The other founders of a new cluster look for this node too.
         if file.is_some() || bootstrap.members.len() > 1 {
             return Ok(file);
         }
-        if !std::mem::replace(&mut has_warned, true) {
-            tracing::warn!(
-                "this node creates no cluster while the nodes of another look for a member at {}. Put that member's data \
-                 back, or join with a token of `muster cluster replace`. For a new cluster, first remove that member from \
-                 the old one (docs/operations/cluster.md)",
-                config.peer_address()
-            );
+        rounds += 1;
+        // One handshake may come from a port scanner.
+        if rounds == 2 {
+            member_file::leave_placeholder(config)?;
+            tracing::warn!("{}", refusal_to_found(config));
         }
     }
+    // The members stop looking once this node is removed, or while they are down.
+    anyhow::ensure!(
+        bootstrap.members.len() > 1 || !member_file::is_unreadable(config),
+        refusal_to_found(config)
+    );
     Ok(None)
+}
+
+fn refusal_to_found(config: &Config) -> String {
+    format!(
+        "this node creates no cluster, because another one has had a member at {}. Put that member's data back, or join \
+         with a token (docs/operations/cluster.md). For a new cluster, remove that member from the old one, and delete {}",
+        config.peer_address(),
+        member_file::path(config).display()
+    )
 }
 
 /// For a node that does not run: its member file, if the members send it.

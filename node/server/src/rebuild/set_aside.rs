@@ -18,7 +18,7 @@ const MARK: &str = "rebuilding";
 /// The target until everything is moved.
 const PARTIAL: &str = "partial";
 /// The member file may be the only proof of membership, and `spare` only reserves space.
-const STAYS: [&str; 7] = [DIR, MARK, muster_util::names::FILE, "lock", "lost+found", "member", "spare"];
+const STAYS: [&str; 6] = [DIR, MARK, "lock", "lost+found", "member", "spare"];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Mark {

@@ -48,14 +48,14 @@ async fn an_address_is_used_until_another_is_found() {
 #[tokio::test]
 async fn the_next_run_needs_no_name_server() {
     let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join(FILE);
+    let file = dir.path().join("addresses");
     std::fs::write(&file, "{damaged").unwrap();
     let (first, server) = names(PAUSE);
-    first.remember_in(dir.path());
+    first.remember_in(file.clone());
     server.send(at(1)).unwrap();
     first.resolve(NAME, DEADLINE).await.unwrap();
     holds(|| text::read(&file).unwrap().contains(NAME)).await;
     let (second, _silent) = names(PAUSE);
-    second.remember_in(dir.path());
+    second.remember_in(file);
     assert_eq!(done(second.resolve(NAME, Duration::ZERO)).await.unwrap(), at(1));
 }
