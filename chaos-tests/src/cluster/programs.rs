@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 
 /// The programs of a cluster and the functions that tests deploy.
 pub(crate) const PROGRAMS: [&str; 6] = ["muster-node", "muster", "muster-adapter", "alpha", "beta", "faulty"];
-const FAULTDISK: &str = "muster-faultdisk";
+pub(crate) const FAULTDISK: &str = "muster-faultdisk";
 /// Where their sources are, in the repository.
 const SOURCES: [&str; 6] = ["Cargo.lock", "Cargo.toml", "client", "deploy", "node", "runtime"];
 /// The image of `faulty` for Docker tests. Its tag differs from that of a user's image.

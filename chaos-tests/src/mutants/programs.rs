@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
 use super::table::Proof;
-use crate::cluster::programs::{PROGRAMS, repository};
+use crate::cluster::programs::{FAULTDISK, PROGRAMS, repository};
 
 /// Selecting these packages enables all features of dependencies that the whole workspace enables, so no dependency is
 /// compiled again.
@@ -63,7 +63,9 @@ pub fn build(proofs: &BTreeSet<Proof>) -> Result<Vec<TestProgram>> {
     let (mut binaries, mut packages) = (BTreeSet::new(), BTreeSet::new());
     for proof in proofs {
         match proof {
-            Proof::Chaos { .. } | Proof::Cluster { .. } => binaries.extend(PROGRAMS),
+            Proof::Chaos { .. } | Proof::Cluster { .. } => {
+                binaries.extend(PROGRAMS.into_iter().chain([FAULTDISK]))
+            }
             Proof::Simulation { .. } => binaries.extend(["muster-simulation"]),
             Proof::Tests { package, .. } => packages.extend([*package]),
         }

@@ -1,12 +1,16 @@
 //! Runs seeds, each in its own process. `MUSTER_SIMULATION_SEEDS` and `MUSTER_SIMULATION_FIRST` select other seeds.
 
+use std::path::Path;
 use std::process::{Command, Output};
 
 /// Virtual seconds of faults in each run.
 const SECONDS: &str = "10";
 
 fn simulate(arguments: &[&str]) -> Output {
-    let program = env!("CARGO_BIN_EXE_muster-simulation");
+    // `.ci/full` has an optimized one.
+    let given = std::env::var_os("MUSTER_BIN_DIR").map(|dir| Path::new(&dir).join("muster-simulation"));
+    let program =
+        given.filter(|path| path.exists()).unwrap_or_else(|| env!("CARGO_BIN_EXE_muster-simulation").into());
     Command::new(program).args(arguments).output().expect("the simulation can be started")
 }
 
