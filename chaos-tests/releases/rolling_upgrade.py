@@ -184,7 +184,8 @@ class Upgrade:
             self.start(node, self.old)
             check(node.wait() != 0, f"{self.release} ran at version {NEW_VERSION}")
         reason = node.log.read_bytes()[logged:].decode()
-        check("Rolling upgrade" in reason, f"{self.release} does not say why it cannot start: {reason}")
+        advice = "Rolling upgrade" if self.release == "d51ae4f" else "docs/operations/upgrade.md"
+        check(advice in reason, f"{self.release} does not say why it cannot start: {reason}")
         self.start(node, self.new)
         node.await_ready(incarnation + 1)
         self.restarts += 1
