@@ -130,7 +130,7 @@ pub const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "silent-members-agree",
         wrong: "the cluster version is raised while a member that may be old is offline",
-        proof: Proof::Simulation { seconds: 10, seeds: 40 },
+        proof: tests("muster-core", "version::"),
         catchers: &[],
     },
     Mutant {
