@@ -148,6 +148,8 @@ mod tests {
 
     /// In the replicated state nodes 1 and 2 have the stores 10 and 20, and node 2 has incarnation 5.
     fn identities(own: Identity) -> Identities {
+        #[cfg(feature = "mutants")]
+        muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
         let mut applied = AppliedState::default();
         let state = Arc::make_mut(&mut applied.state);
         let profile = nodes::Profile {
