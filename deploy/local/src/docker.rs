@@ -123,9 +123,12 @@ fn remove_firewall(cluster: &str) {
         let ran = Command::new("iptables").args(["-w", "5"]).args(words).stderr(Stdio::null()).status();
         ran.is_ok_and(|status| status.success())
     };
-    for (parent, chain) in [("DOCKER-USER", format!("{device}-out")), ("INPUT", format!("{device}-in"))] {
+    for (parent, suffix) in
+        [("DOCKER-USER", "new"), ("DOCKER-USER", "out"), ("FORWARD", "out"), ("INPUT", "in")]
+    {
+        let chain = format!("{device}-{suffix}");
         while iptables(&["-D", parent, "-i", &device, "-j", &chain]) {}
-        // The chain may be gone already.
+        // The chain may be gone already, or have another parent.
         let _removed = iptables(&["-F", &chain]) && iptables(&["-X", &chain]);
     }
 }

@@ -66,6 +66,12 @@ async fn assert_link_local_is_blocked(instance: SocketAddr, device: &str) {
     let stand_in = StandIn::link_local();
     let connect = format!("/connect/{}", stand_in.address);
     assert_ne!(get(instance, &connect).await, "connected");
+    // Packets bypass this chain for a moment whenever Docker creates a network.
+    let bypass = format!("DOCKER-USER -d {} -j RETURN", stand_in.address.ip());
+    change(&format!("-I {bypass}"));
+    let reached = get(instance, &connect).await;
+    change(&format!("-D {bypass}"));
+    assert_ne!(reached, "connected");
     // Repeated, because the engine may replace its chain at any time.
     until("the instance connects without the rule", async || {
         change(&format!("-I {device}-out -d {} -j RETURN", stand_in.address.ip()));

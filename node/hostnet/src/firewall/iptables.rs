@@ -1,10 +1,10 @@
-//! The rules for `iptables`: two chains for each engine, and the rules that lead to them.
+//! The rules for `iptables`: three chains for each engine, and the rules that lead to them.
 
 use std::collections::BTreeSet;
 
 use muster_sandbox::devices;
 
-use super::rules::{FORWARD, FORWARDED, Jump, RECEIVED, Rules, chain};
+use super::rules::{FORWARD, FORWARDED, Jump, RECEIVED, Rules, chain, limits};
 use super::{CONNECTIONS_MAX, LINK_LOCAL, OPENED_AT_ONCE, OPENED_PER_SEC, Policy, needs_rule};
 use crate::names::{LOOKUPS_AT_ONCE, LOOKUPS_PER_SEC, RESOLVER};
 use crate::tools::run;
@@ -23,12 +23,12 @@ pub(super) async fn update(
 ) -> Result<BTreeSet<String>, String> {
     let table = iptables("-S").await?;
     match is_complete(policy, &table, &installed) && has_masquerading(policy).await {
-        true => Ok(installed),
+        true => place_jumps(policy, &Rules(&table)).await.map(|()| installed),
         false => set(policy, &table, keep).await,
     }
 }
 
-/// Whether the table `filter` has all rules.
+/// Whether the table `filter` has all rules. Jumps may be out of place.
 fn is_complete(policy: &Policy, table: &str, installed: &BTreeSet<String>) -> bool {
     let rules = Rules(table);
     // `installed` lacks a port if another node has replaced the chains before this one listed them.
@@ -36,7 +36,7 @@ fn is_complete(policy: &Policy, table: &str, installed: &BTreeSet<String>) -> bo
         && rules.has(installed)
         && rules.has(&port_rules(policy))
         && rules.has(&name_server_rules(policy))
-        && jumps(policy).iter().all(|jump| rules.is_first(jump))
+        && rules.has(&jumps(policy).iter().map(Jump::listed).collect())
         && routing(policy).iter().all(|rule| rules.is_last(FORWARD, rule))
 }
 
@@ -68,16 +68,7 @@ async fn set(policy: &Policy, table: &str, keep: bool) -> Result<BTreeSet<String
         tracing::warn!("the number of connections of instances is not limited: {why}");
     }
     let _exists = iptables(&format!("-N {FORWARDED}")).await;
-    for jump in jumps(policy) {
-        if !rules.is_first(&jump) {
-            let Jump { parent, rule } = &jump;
-            // An existing rule is moved in one step, so that no packet passes without it.
-            let move_up = format!("*filter\n-D {parent} {rule}\n-I {parent} 1 {rule}\nCOMMIT\n");
-            if restore(&move_up).await.is_err() {
-                iptables(&format!("-I {parent} 1 {rule}")).await?;
-            }
-        }
-    }
+    place_jumps(policy, &rules).await?;
     admit(IPTABLES, policy).await?;
     if let Some(rule) = masquerading(policy)
         && !has_masquerading(policy).await
@@ -85,6 +76,17 @@ async fn set(policy: &Policy, table: &str, keep: bool) -> Result<BTreeSet<String
         iptables(&format!("-t nat -A {rule}")).await?;
     }
     Ok(listed(policy, &iptables("-S").await?, &text))
+}
+
+async fn place_jumps(policy: &Policy, rules: &Rules<'_>) -> Result<(), String> {
+    for Jump { parent, rule } in jumps(policy).into_iter().filter(|jump| !rules.is_first(jump)) {
+        // An existing rule is moved in one step, so that no packet passes without it.
+        let move_up = format!("*filter\n-D {parent} {rule}\n-I {parent} 1 {rule}\nCOMMIT\n");
+        if restore(&move_up).await.is_err() {
+            iptables(&format!("-I {parent} 1 {rule}")).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Lets sandboxes reach other networks. The rules come after the operator's own, but before one that refuses everything.
@@ -116,29 +118,37 @@ pub(super) async fn admit(program: &str, policy: &Policy) -> Result<(), String> 
 /// has set them, so they are only counted. If one is missing, the result is empty: another program has removed it since,
 /// and later checks must not take the rest for complete.
 fn listed(policy: &Policy, table: &str, script: &str) -> BTreeSet<String> {
-    let chains = [FORWARDED, RECEIVED].map(|parent| format!("-A {} ", chain(&policy.device, parent)));
+    let chains = format!("-A {}-", policy.device);
     let (forward, devices) = (format!("-A {FORWARD} "), format!(" {}+ ", policy.device));
     let is_own = |rule: &&str| {
-        chains.iter().any(|chain| rule.starts_with(chain))
-            || (rule.starts_with(&forward) && rule.contains(&devices))
+        rule.starts_with(&chains)
+            || (rule.starts_with(&forward) && rule.contains(&devices) && rule.ends_with("-j ACCEPT"))
     };
     let listed: BTreeSet<String> = table.lines().filter(is_own).map(str::to_owned).collect();
     let expected = script.lines().filter(is_own).count() + routing(policy).len();
     if listed.len() < expected { BTreeSet::new() } else { listed }
 }
 
-/// The rules that send packets to the two chains, and the one that blocks connections to sandboxes from elsewhere.
+/// The rules that send packets to the chains, and those that block connections to sandboxes from elsewhere.
+///
+/// What blocks forwarded packets is in two places. Whenever Docker creates a network, it puts rules that accept at the top of
+/// FORWARD, deletes its jump to DOCKER-USER, and inserts that again (`EnsureJumpRule` in its libnetwork).
 fn jumps(policy: &Policy) -> Vec<Jump> {
     let devices = policy.devices('+');
-    let own = |parent| Jump { parent, rule: format!("-i {devices} -j {}", chain(&policy.device, parent)) };
-    let mut jumps =
-        vec![own(FORWARDED), own(RECEIVED), Jump { parent: FORWARD, rule: format!("-j {FORWARDED}") }];
+    let jump = |(parent, chain)| Jump { parent, rule: format!("-i {devices} -j {chain}") };
+    let mut jumps = Vec::from(entrances(&policy.device).map(jump));
     if policy.routed.is_some() {
-        // Not in FORWARD, where Docker puts rules that accept at the top for each new network.
         let rule = format!("-o {devices} -m conntrack ! --ctstate RELATED,ESTABLISHED {REJECT}");
-        jumps.push(Jump { parent: FORWARDED, rule });
+        jumps.extend([FORWARDED, FORWARD].map(|parent| Jump { parent, rule: rule.clone() }));
     }
+    jumps.push(Jump { parent: FORWARD, rule: format!("-j {FORWARDED}") });
     jumps
+}
+
+/// The chains of the host, each with a chain of the engine to which it jumps.
+fn entrances(device: &str) -> [(&'static str, String); 4] {
+    let own = |parent| (parent, chain(device, parent));
+    [(FORWARDED, limits(device)), own(FORWARDED), own(FORWARD), own(RECEIVED)]
 }
 
 /// The rules for the ports that this node has blocked or opened, as `iptables` lists them.
@@ -156,23 +166,24 @@ fn port_rules(policy: &Policy) -> BTreeSet<String> {
 
 /// In the same form. Other servers than these are not blocked.
 fn name_server_rules(policy: &Policy) -> BTreeSet<String> {
-    let mut rules = BTreeSet::new();
+    let (device, mut rules) = (&policy.device, BTreeSet::new());
     for (server, protocol) in policy.name_servers.iter().flat_map(|server| [(server, "tcp"), (server, "udp")])
     {
-        let rule = |parent, target| {
-            let chain = chain(&policy.device, parent);
+        let rule = |chain: String, target| {
             format!("-A {chain} -d {server}/32 -p {protocol} -m {protocol} --dport 53 -j {target}")
         };
-        rules.insert(rule(RECEIVED, "ACCEPT"));
-        rules.extend(server.is_link_local().then(|| rule(FORWARDED, "RETURN")));
+        rules.insert(rule(chain(device, RECEIVED), "ACCEPT"));
+        if server.is_link_local() {
+            rules.extend([chain(device, FORWARDED), limits(device)].map(|chain| rule(chain, "RETURN")));
+        }
     }
     rules
 }
 
-/// Input for `iptables-restore` that replaces both chains atomically.
+/// Input for `iptables-restore` that replaces the chains atomically.
 fn script(policy: &Policy, kept: &BTreeSet<&str>, limited: bool) -> String {
     let device = &policy.device;
-    let (forwarded, received) = (chain(device, FORWARDED), chain(device, RECEIVED));
+    let (forwarded, received, limits) = (chain(device, FORWARDED), chain(device, RECEIVED), limits(device));
     let mut rules = Vec::from_iter(name_server_rules(policy));
     rules.push(format!("-A {forwarded} -d {LINK_LOCAL} -j REJECT"));
     if policy.routed.is_some() {
@@ -186,7 +197,7 @@ fn script(policy: &Policy, kept: &BTreeSet<&str>, limited: bool) -> String {
     rules.extend(kept.iter().filter(|rule| !own.contains(**rule)).map(|rule| (*rule).to_owned()));
     rules.extend(own);
     if limited {
-        let new = format!("-A {forwarded} -m conntrack --ctstate NEW");
+        let new = format!("-A {limits} -m conntrack --ctstate NEW");
         rules.push(format!(
             "{new} -m hashlimit --hashlimit-above {OPENED_PER_SEC}/sec --hashlimit-burst {OPENED_AT_ONCE} \
              --hashlimit-mode srcip --hashlimit-name {device} -j REJECT"
@@ -198,7 +209,7 @@ fn script(policy: &Policy, kept: &BTreeSet<&str>, limited: bool) -> String {
     // Only answers to connections of the host pass.
     rules.push(format!("-A {received} -m conntrack --ctdir ORIGINAL -j REJECT"));
     let rules = rules.join("\n");
-    format!("*filter\n:{forwarded} - [0:0]\n:{received} - [0:0]\n{rules}\nCOMMIT\n")
+    format!("*filter\n:{forwarded} - [0:0]\n:{received} - [0:0]\n:{limits} - [0:0]\n{rules}\nCOMMIT\n")
 }
 
 /// The rules in FORWARD that let sandboxes reach other networks, as `iptables` lists them.
@@ -243,8 +254,7 @@ pub(super) async fn remove(device: &str) {
     for table in ["filter", "nat"] {
         remove_matching(IPTABLES, table, |rule| rule.contains(&format!(" {device}+ "))).await;
     }
-    for parent in [FORWARDED, RECEIVED] {
-        let chain = chain(device, parent);
+    for (parent, chain) in entrances(device) {
         // Nodes on one host may have added the rule several times.
         while iptables(&format!("-D {parent} -i {device} -j {chain}")).await.is_ok() {}
         let _gone = iptables(&format!("-F {chain}")).await;
@@ -311,12 +321,13 @@ mod tests {
             *filter\n\
             :mu0123456789abc-out - [0:0]\n\
             :mu0123456789abc-in - [0:0]\n\
+            :mu0123456789abc-new - [0:0]\n\
             -A mu0123456789abc-out -d 169.254.0.0/16 -j REJECT\n\
             -A mu0123456789abc-out -o mu+ -j DROP\n\
             -A mu0123456789abc-out -d 10.0.0.2/32 -p tcp -m tcp --dport 9081 -j REJECT --reject-with icmp-port-unreachable\n\
-            -A mu0123456789abc-out -m conntrack --ctstate NEW -m hashlimit --hashlimit-above 500/sec \
+            -A mu0123456789abc-new -m conntrack --ctstate NEW -m hashlimit --hashlimit-above 500/sec \
              --hashlimit-burst 5000 --hashlimit-mode srcip --hashlimit-name mu0123456789abc -j REJECT\n\
-            -A mu0123456789abc-out -m conntrack --ctstate NEW -m connlimit --connlimit-above 8192 \
+            -A mu0123456789abc-new -m conntrack --ctstate NEW -m connlimit --connlimit-above 8192 \
              --connlimit-mask 32 -j REJECT\n\
             -A mu0123456789abc-in -m conntrack --ctdir ORIGINAL -j REJECT\n\
             COMMIT\n";

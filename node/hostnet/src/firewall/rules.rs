@@ -16,6 +16,12 @@ pub(super) struct Jump {
     pub(super) rule: String,
 }
 
+impl Jump {
+    pub(super) fn listed(&self) -> String {
+        format!("-A {} {}", self.parent, self.rule)
+    }
+}
+
 pub(super) struct Rules<'a>(pub(super) &'a str);
 
 impl<'a> Rules<'a> {
@@ -35,13 +41,15 @@ impl<'a> Rules<'a> {
 
     /// Whether a jump exists and no earlier rule can accept its packets. Jumps of other clusters may come first, since
     /// they affect other packets. Otherwise the clusters would reorder the rules forever.
-    pub(super) fn is_first(&self, Jump { parent, rule }: &Jump) -> bool {
-        let (own, all) = (format!("-A {parent} {rule}"), format!("-A {parent} "));
+    pub(super) fn is_first(&self, jump @ Jump { parent, .. }: &Jump) -> bool {
+        let (own, all) = (jump.listed(), format!("-A {parent} "));
+        // That chain begins with the same jumps.
+        let shared = format!("-A {FORWARD} -j {FORWARDED}");
         let refuses = |rule: &str| rule.ends_with("-j DROP") || rule.contains("-j REJECT");
         let mut before =
             self.0.lines().filter(|rule| rule.starts_with(&all)).take_while(|rule| **rule != own);
         self.0.lines().any(|rule| rule == own)
-            && before.all(|rule| device_of(rule, parent).is_some() || refuses(rule))
+            && before.all(|rule| device_of(rule, parent).is_some() || refuses(rule) || rule == shared)
     }
 
     /// The index of the chain's first rule that refuses every packet, itself or through other chains.
@@ -100,12 +108,18 @@ pub(super) fn chain(device: &str, parent: &str) -> String {
     format!("{device}-{}", if parent == RECEIVED { "in" } else { "out" })
 }
 
+/// The chain that counts new connections. Unlike the others, a packet must pass it only once.
+pub(super) fn limits(device: &str) -> String {
+    format!("{device}-new")
+}
+
 /// The device, if the rule is a jump of Muster: `-A INPUT -i mu… -j mu…-in`.
 fn device_of<'a>(rule: &'a str, parent: &str) -> Option<&'a str> {
     let words: Vec<&str> = rule.split(' ').collect();
     let &["-A", of, "-i", device, "-j", target] = words.as_slice() else { return None };
     let device = device.trim_end_matches('+');
-    (of == parent && device.starts_with("mu") && target == chain(device, parent)).then_some(device)
+    let is_own = target == chain(device, parent) || target == limits(device);
+    (of == parent && device.starts_with("mu") && is_own).then_some(device)
 }
 
 #[cfg(test)]
