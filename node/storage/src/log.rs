@@ -47,8 +47,8 @@ const NESTED: u32 = 3;
 /// Format of the vote and of log ids (committed, purged).
 pub(crate) const MARK_FORMAT: u8 = 1;
 
-/// The most bytes of durable entries in the cache, encoded size.
-pub(crate) const CACHE_BYTES: usize = 8 << 20;
+/// The most bytes of durable entries in the cache, encoded size. Decoded, small commands take over 20 times as much.
+pub(crate) const CACHE_BYTES: usize = 4 * READ_BYTES;
 
 /// The most durable entries in the cache.
 pub(crate) const CACHE_ENTRIES: usize = 4096;

@@ -169,7 +169,7 @@ fn evicted_entries_are_read_from_the_database() {
             found.len() as u64 == count && found.iter().all(|e| *e == entry(e.log_id.index, big.clone()))
         );
         // A message from the cache is filled up to the limit. One that begins in the database may end there.
-        for (start, least) in [(end, 1), (end + count - 30, READ_BYTES / 60_016)] {
+        for (start, least) in [(end, 1), (end + count - 10, READ_BYTES / 60_016)] {
             let found = log.limited_get_log_entries(start, end + count).await.unwrap();
             assert!((least..=READ_BYTES / 60_000).contains(&found.len()), "{} from {start}", found.len());
         }
