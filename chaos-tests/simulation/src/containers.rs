@@ -1,6 +1,8 @@
 //! A simulated container engine. Calls take virtual time and fail as configured. Containers survive the end of the node's
 //! process, as with Docker.
 
+mod daemon;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
@@ -11,10 +13,11 @@ use async_trait::async_trait;
 use muster_chaos::chaos::rng::Rng;
 use muster_core::functions::EngineKind;
 use muster_core::ids::{ClusterId, Generation, InstanceId};
+use muster_core::load::cpu::CpuTimes;
 use muster_core::units::Millis;
 use muster_engine::paging::{Pages, SwapRule};
 use muster_engine::readiness::{NotReady, ReadinessError};
-use muster_engine::{Engine, EngineError, Exit, Launch, LocalInstance, RunState};
+use muster_engine::{CpuSource, Engine, EngineError, Exit, Launch, LocalInstance, RunState};
 use muster_node::engines::EngineConnector;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{DuplexStream, duplex};
@@ -22,7 +25,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::function;
+pub use self::daemon::Daemon;
+use crate::function::{self, Programs};
 use crate::host::wall_ms;
 
 /// The containers of one host. Clones share them.
@@ -36,6 +40,8 @@ struct ContainerHost {
     running: BTreeMap<InstanceId, LocalInstance>,
     /// Of all instances that were ever launched here.
     servers: BTreeMap<InstanceId, Server>,
+    programs: Programs,
+    daemon: Daemon,
     executions: Vec<Execution>,
     /// Stopped instances with their generations. They must not be launched again.
     stopped: BTreeSet<(InstanceId, Generation)>,
@@ -69,6 +75,8 @@ impl Containers {
             rng: Rng::new(seed, 1_000 + node),
             running: BTreeMap::new(),
             servers: BTreeMap::new(),
+            programs: Programs::default(),
+            daemon: Daemon::default(),
             executions: Vec::new(),
             stopped: BTreeSet::new(),
             failing_percent: 0,
@@ -98,9 +106,16 @@ impl Containers {
             return;
         }
         let id = *host.rng.pick(&alive);
+        drop(host);
+        self.kill(id, Exit { code: Some(1), ..Exit::default() });
+    }
+
+    /// Ends the program of an instance of this host.
+    pub fn kill(&self, id: InstanceId, exit: Exit) {
+        let mut host = self.lock();
         host.servers[&id].closed.cancel();
         if let Some(running) = host.running.get_mut(&id) {
-            running.state = RunState::Exited(Exit { code: Some(1), ..Exit::default() });
+            running.state = RunState::Exited(exit);
         }
         host.changes.notify_one();
     }
@@ -122,6 +137,14 @@ impl Containers {
     /// All requests that instances here have received.
     pub fn executions(&self) -> Vec<Execution> {
         self.lock().executions.clone()
+    }
+
+    pub fn daemon(&self) -> Daemon {
+        self.lock().daemon.clone()
+    }
+
+    pub(crate) fn programs(&self) -> Programs {
+        self.lock().programs.clone()
     }
 
     /// Connects to the server at this address.
@@ -303,6 +326,7 @@ impl Engine for Containers {
     }
 
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
+        self.daemon().create().await;
         self.delay("create a container", |host| host.rng.between(host.launch_ms.0, host.launch_ms.1)).await?;
         let launched = self.lock().launch(launch);
         // The response may be lost although the container was created.
@@ -313,7 +337,7 @@ impl Engine for Containers {
     async fn wait_ready(&self, _: SocketAddr, _: Option<&str>, _: Instant) -> Result<(), NotReady> {
         let millis = {
             let mut host = self.lock();
-            host.rng.between(1, 200)
+            host.programs.startup_ms().unwrap_or_else(|| host.rng.between(1, 200))
         };
         sleep(Duration::from_millis(millis)).await;
         Ok(())
@@ -354,6 +378,11 @@ impl Engine for Containers {
         self.set_paused(instance, true);
         // It is paused, but the response may be lost.
         self.delay("pause a container", |host| host.rng.below(5)).await
+    }
+
+    async fn cpu_times(&self, instance: InstanceId, _: &mut CpuSource) -> Option<CpuTimes> {
+        let used_us = u64::try_from(self.programs().cpu(instance).as_micros()).ok()?;
+        Some(CpuTimes { used_us, ..CpuTimes::default() })
     }
 
     async fn page_out(&self, _: InstanceId, _: &Arc<Pages>, _: SwapRule) -> Option<u64> {

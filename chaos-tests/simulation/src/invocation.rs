@@ -4,12 +4,14 @@ use std::net::SocketAddr;
 
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
-use http::Request;
 use http::header::AUTHORIZATION;
+use http::{HeaderMap, Request};
 use muster_api::{InvocationState, Problem, headers};
+use muster_core::ids::InstanceId;
 use muster_node::services::Services;
 
 use crate::admin::root_key;
+use crate::function::BEGAN_MS;
 use crate::host::wall_ms;
 
 /// A request that can be sent any number of times.
@@ -23,12 +25,16 @@ pub struct Response {
     pub id: String,
     /// The node whose instance has responded.
     pub host: Option<u64>,
+    pub instance: Option<InstanceId>,
     pub version: Option<u64>,
     pub is_cold_start: bool,
     pub problem: Option<Problem>,
     /// By the entry node's wall clock since the start of the simulation, like `ended_ms`.
     pub sent_ms: u64,
     pub ended_ms: u64,
+    /// The time until the request reached the instance that has responded.
+    pub wait_ms: Option<u64>,
+    pub headers: HeaderMap,
 }
 
 /// An invocation by `root`. The target is a function's name with an optional query, such as `f?work_ms=20`.
@@ -65,11 +71,14 @@ impl Invocation {
             status: if body.is_some() { head.status.as_u16() } else { 0 },
             id: header(headers::INVOCATION_ID).unwrap_or_default().to_owned(),
             host: header(headers::INSTANCE).and(number(headers::NODE)),
+            instance: header(headers::INSTANCE).and_then(|id| id.parse().ok()),
             version: number(headers::VERSION),
             is_cold_start: header(headers::COLD_START) == Some("true"),
             problem: body.and_then(|body| serde_json::from_slice(&body).ok()),
             sent_ms,
             ended_ms: wall_ms(),
+            wait_ms: number(BEGAN_MS).map(|began_ms: u64| began_ms.saturating_sub(sent_ms)),
+            headers: head.headers.clone(),
         }
     }
 }

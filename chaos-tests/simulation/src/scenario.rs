@@ -14,11 +14,13 @@
 //! a sync 1 ms, and a launch up to 500 ms. `MUSTER_SCENARIO_SEED` draws other times, and a scenario should pass with any.
 //! The [`Checks`] apply throughout.
 //!
-//! This file has time, `setup` the start, `faults` the faults, `operator` what an admin does and sees, and `callers` the
-//! invocations. A node is named by the number of its host, also after a rebuild has given it a new id.
+//! This file has time, `setup` the start, `faults` the faults, `operator` what an admin does and sees, `callers` the
+//! invocations, and `instances` the programs. A node is named by the number of its host, also after
+//! a rebuild has given it a new id.
 
 mod callers;
 mod faults;
+mod instances;
 mod operator;
 mod setup;
 
@@ -32,12 +34,14 @@ use muster_core::ClusterState;
 use muster_node::services::Services;
 use tokio::sync::oneshot;
 
-pub use self::callers::{Load, statuses};
+pub use self::callers::{Load, percentile, statuses};
+pub use self::instances::like_up;
 pub use self::setup::Setup;
 use crate::checks::Checks;
+pub use crate::function::Condition;
 use crate::host::Host;
 use crate::hosts::{self, index};
-pub use crate::invocation::{Response, job, request};
+pub use crate::invocation::{Invocation, Response, job, request};
 use crate::network::Network;
 
 /// Set in the process that runs a scenario.

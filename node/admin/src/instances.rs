@@ -113,7 +113,7 @@ fn instance(id: InstanceId, instance: &Instance, load: Option<&Load>) -> api::In
             Trigger::Minimum => "minimum",
             Trigger::Queued => "queued",
             Trigger::Utilization => "utilization",
-            Trigger::Rollout => "rollout",
+            Trigger::Rollout | Trigger::Move { .. } => "rollout",
             Trigger::Prewarm => "prewarm",
             Trigger::Deployment => "deployment",
         }

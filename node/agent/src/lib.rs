@@ -21,4 +21,4 @@ pub mod sleep_storage;
 
 pub use environment::Environment;
 pub use host_engines::{HostEngines, SANDBOX_DIR};
-pub use instances::{Agent, Context, Sleepers};
+pub use instances::{Agent, Context, Launches, Sleepers};

@@ -62,6 +62,7 @@ pub struct FunctionSpec {
     #[cfg_attr(feature = "openapi", schema(default = defaults::timeout_ms))]
     pub timeout_ms: u64,
     /// How long an instance may take from launch to ready, in milliseconds: 1 to 3,600,000 (one hour).
+    /// Time in its host's launch queue does not count.
     #[serde(default = "defaults::startup_timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::startup_timeout_ms))]
     pub startup_timeout_ms: u64,
@@ -322,8 +323,8 @@ pub struct Scaling {
     /// How many instances may be starting at the same time: 1 to 1,000. If absent, as many as are ready, and at least
     /// 10.
     pub step: Option<u32>,
-    /// The utilization that the autoscaler aims for, as the fraction of request slots that are busy: 0.001 to 1. A
-    /// lower value gives fewer cold starts for more instance time.
+    /// The utilization that the autoscaler aims for, as the fraction of request slots or CPU in use, whichever is higher:
+    /// 0.001 to 1. A lower value gives fewer cold starts for more instance time.
     pub target_utilization: f64,
     /// The window over which utilization is averaged, in milliseconds: 500 to 3,600,000. Demand must stay lower for
     /// this long before the function is scaled down.
@@ -332,8 +333,9 @@ pub struct Scaling {
     /// when instances sleep; otherwise they stop when no request is expected soon, and are prewarmed before the next one.
     pub keep_alive_ms: KeepAlive,
     /// How long an instance may be idle before it sleeps: it is frozen and paged out until the next request, or until
-    /// `keep_alive_ms` stops it. Instances within `min` sleep too. If absent, instances never sleep. If adaptive, they
-    /// stay awake through the short pauses that are usual, for at least 2 s, and for 10 s until enough idle times are known.
+    /// `keep_alive_ms` stops it. Instances within `min` sleep too. If absent, instances never sleep. If adaptive, the last one
+    /// stays awake through the short pauses that are usual, for at least 2 s, and for 10 s until enough idle times are known.
+    /// The others sleep after 2 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sleep_after_ms: Option<KeepAlive>,
 }

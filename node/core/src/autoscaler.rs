@@ -1,55 +1,93 @@
 //! Computes how many instances a function should have. It scales up at once and scales down slowly.
 //!
-//! * Scale up for utilization: as many instances as keep it at the target.
+//! * Scale up for utilization: as many instances as keep both slots and CPU at the target.
 //! * Scale up for waiting requests that no free slot will serve, minus the instances that are starting for them
-//!   already.
+//!   already. See [`queue`].
 //! * At most double the number of instances in one step, or add [`STEP_MIN`] if there are few. The policy can set
 //!   another step.
 //! * Scale down only if demand was low for a whole window, no request waits, and the leader has had reports for a
 //!   whole window. Keep enough instances that utilization stays well below the target.
-//! * With an adaptive keep-alive, also keep the instances that are often needed at the same time.
+//! * Also keep the instances that recent [`peaks`] needed, and with an adaptive keep-alive those that are often needed
+//!   at the same time.
 //! * Scale down to the minimum only if the function had no requests for its keep-alive time, or if previous idle
 //!   times suggest that the next request is not expected soon. Launch an instance again shortly before a request is
 //!   expected.
+
+pub mod peaks;
+pub mod queue;
 
 use std::fmt;
 
 use crate::functions::{KEEP_ALIVE_UNKNOWN, KeepAlive, ScalingPolicy};
 use crate::idle_histogram::Prediction;
-use crate::mutant;
 use crate::units::Millis;
+use crate::window::Load;
 
 /// The instances that may always be starting at the same time: enough for a burst from zero, and few enough for a
 /// container engine.
 pub const STEP_MIN: u32 = 10;
 /// How far utilization must stay below the target after a scale-down, in thousandths of the target.
 const SLACK_PERMILLE: u64 = 100;
-/// Waiting requests should get a slot within this time.
-pub const DRAIN_TARGET: Millis = Millis::from_secs(1);
+/// Requests that take this long get no spare instances, because they raise utilization without any new arrival.
+const LONG_REQUEST: Millis = Millis::from_secs(3);
+/// One busy slot, and a tenth for reports that arrive unevenly.
+const ONE_REQUEST_MILLI_SLOTS: u64 = 1_100;
+/// Utilization adds instances only this long after a request. Otherwise the work that is still in the window would
+/// launch for a load that has ended, or wake instances that have made room for others.
+const ACTIVE_FOR: Millis = Millis::from_secs(1);
 
 /// The demand for a function.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
-    /// The average number of busy slots, in thousandths of a slot. See
-    /// [`Window::busy_milli_slots`](crate::window::Window::busy_milli_slots).
-    pub busy_milli_slots: u64,
+    /// See [`Window::load`](crate::window::Window::load).
+    pub load: Load,
+    /// See [`Window::current_load`](crate::window::Window::current_load).
+    pub current_load: Load,
     /// Requests that are served now.
     pub in_flight: u32,
     /// Requests that wait for a slot, on all nodes together.
     pub waiting: u32,
+    /// Requests on instances that became ready after the queues were reported. `waiting` still counts them.
+    pub dequeued: u32,
     /// How long the oldest request has waited.
     pub oldest_wait: Millis,
-    /// The mean time for which a request occupies a slot, if known.
-    pub mean_duration: Option<Millis>,
+    /// Whether it has waited since before any serving instance was ready.
+    pub is_cold: bool,
+    /// Whether requests ran within the window, and none had to wait for another.
+    pub is_uncontended: bool,
+    /// The expected time for which a request occupies a slot, if known.
+    pub duration: Option<Millis>,
+    /// The last known time from a placement until the instance was ready; zero if there is none.
+    pub startup: Millis,
     /// How long the function has had no requests; `None` while it has some.
     pub idle_for: Option<Millis>,
     /// The prediction from previous idle times, if the keep-alive is adaptive and there are no requests now.
     pub prediction: Prediction,
-    /// The number of instances worth keeping because that many were often needed at the same time. 0 unless the
-    /// keep-alive is adaptive.
+    /// The number of instances worth keeping because that many were needed at the same time.
     pub kept: u32,
     /// Whether the leader has had reports from every live node for a whole window.
     pub informed: bool,
+}
+
+impl Demand {
+    pub fn still_waiting(&self) -> u32 {
+        self.waiting.saturating_sub(self.dequeued)
+    }
+
+    /// Whether the function has requests, or had one a moment ago.
+    pub fn is_active(&self) -> bool {
+        self.idle_for.is_none_or(|idle_for| idle_for < ACTIVE_FOR)
+    }
+
+    /// The most instances that utilization may ask for. Spare ones are for new arrivals, so they are of no use to one
+    /// sequential client, or to long requests that have their slots.
+    fn useful_instances(&self) -> u32 {
+        match () {
+            () if self.is_uncontended && self.load.milli_slots <= ONE_REQUEST_MILLI_SLOTS => 1,
+            () if self.duration >= Some(LONG_REQUEST) => self.in_flight.max(1),
+            () => u32::MAX,
+        }
+    }
 }
 
 /// The instances that can serve the demand.
@@ -119,6 +157,36 @@ impl fmt::Display for ScalingReason {
     }
 }
 
+impl ScalingReason {
+    /// The reason for a launch or a wake, with the figures that led to it.
+    pub fn explain(self, policy: &ScalingPolicy, demand: &Demand, supply: Supply) -> String {
+        let decimal = |milli: u64| format!("{}.{:02}", milli / 1000, milli % 1000 / 10);
+        let (Load { milli_slots, milli_cpu }, slots) = (demand.load, supply.concurrency);
+        match self {
+            ScalingReason::Queued => {
+                let known = |span: Option<Millis>| span.map_or("unknown".to_owned(), |span| span.to_string());
+                format!(
+                    "{self}: {} for up to {}, with {} of {} slots free; duration {}, start-up {}",
+                    demand.still_waiting(),
+                    demand.oldest_wait,
+                    supply.idle_slots,
+                    supply.serving.saturating_mul(slots),
+                    known(demand.duration),
+                    known(Some(demand.startup).filter(|startup| *startup > Millis::ZERO)),
+                )
+            }
+            ScalingReason::Utilization => {
+                let used = match milli_cpu * u64::from(slots) > milli_slots {
+                    true => format!("the CPU of {} instances is busy", decimal(milli_cpu)),
+                    false => format!("{} slots are busy, an instance has {slots}", decimal(milli_slots)),
+                };
+                format!("{self}: {used}, and the target is {}", decimal(policy.target_permille.into()))
+            }
+            _ => self.to_string(),
+        }
+    }
+}
+
 /// The number of instances that the function should have now. `calm_for`: how long [`is_calm`] has been true without
 /// interruption.
 pub fn desired(policy: &ScalingPolicy, demand: &Demand, supply: Supply, calm_for: Millis) -> Decision {
@@ -129,7 +197,8 @@ pub fn desired(policy: &ScalingPolicy, demand: &Demand, supply: Supply, calm_for
     let idle = idle(policy, demand);
     // After the keep-alive time, the work that is still in the window does not count.
     let needed = if idle.is_some() { 0 } else { needed(policy, demand, supply) };
-    let queued = supply.ready + launches_for_queue(demand, supply);
+    let needed = if demand.is_active() { needed } else { needed.min(running.max(1)) };
+    let queued = supply.ready.saturating_add(queue::launches(demand, supply));
     let expected = demand.idle_for.is_some() && demand.prediction == Prediction::Expected;
     if queued.max(needed).max(policy.min).max(u32::from(expected)) > running {
         return up(policy, needed, queued, expected, supply);
@@ -166,6 +235,12 @@ fn idle(policy: &ScalingPolicy, demand: &Demand) -> Option<ScalingReason> {
     }
 }
 
+/// How long a request is expected to take: the mean, or the age of those in flight if that is more. A low age alone says
+/// nothing.
+pub fn expected_duration(mean: Option<Millis>, running_for: Millis) -> Option<Millis> {
+    mean.max(Some(running_for).filter(|age| mean.is_some() || *age >= LONG_REQUEST))
+}
+
 /// The number of instances that may be starting at the same time.
 pub fn step(policy: &ScalingPolicy, ready: u32) -> u32 {
     policy.step.unwrap_or(ready.max(STEP_MIN))
@@ -176,8 +251,7 @@ pub fn is_calm(policy: &ScalingPolicy, demand: &Demand, supply: Supply) -> bool 
     demand.waiting == 0 && needed_with_slack(policy, demand, supply) < supply.running()
 }
 
-/// The number of instances that keeps utilization at or below the target. It does not depend on the requests that
-/// wait or run at this moment, so that two simultaneous requests do not interrupt a calm period.
+/// The number of instances that keeps the utilization of the scarcer resource, slots or CPU, at or below the target.
 pub fn needed(policy: &ScalingPolicy, demand: &Demand, supply: Supply) -> u32 {
     needed_at(policy.target_permille, demand, supply)
 }
@@ -191,8 +265,10 @@ fn needed_with_slack(policy: &ScalingPolicy, demand: &Demand, supply: Supply) ->
 }
 
 fn needed_at(target_permille: u32, demand: &Demand, supply: Supply) -> u32 {
-    let per_instance = u64::from(supply.concurrency.max(1)) * u64::from(target_permille.max(1));
-    u32::try_from(demand.busy_milli_slots.div_ceil(per_instance)).unwrap_or(u32::MAX)
+    let Load { milli_slots, milli_cpu } = demand.load;
+    let milli_instances = milli_slots.div_ceil(u64::from(supply.concurrency.max(1))).max(milli_cpu);
+    let needed = milli_instances.div_ceil(u64::from(target_permille.max(1)));
+    u32::try_from(needed).unwrap_or(u32::MAX).min(demand.useful_instances())
 }
 
 /// The decision to scale up: for utilization, for waiting requests, for the minimum or for an expected request.
@@ -210,33 +286,6 @@ fn up(policy: &ScalingPolicy, needed: u32, queued: u32, expected: bool, supply: 
     // Launching instances count towards the step, so several plans in a row do not launch more than one plan.
     let desired = want.max(policy.min).min(step).max(running).min(policy.max);
     Decision { desired, reason }
-}
-
-/// The number of instances that should be starting for requests that no free slot will serve.
-///
-/// If the duration of a request is known, the amount of waiting work counts, not the number of requests. Work that
-/// the present instances will finish within [`DRAIN_TARGET`] needs no launch. The rest needs as many instances as can
-/// finish it within that time. (OpenWhisk's scheduler uses the same idea.) A request that has waited for that long
-/// always gets an instance.
-fn launches_for_queue(demand: &Demand, supply: Supply) -> u32 {
-    let unrouted = u64::from(demand.waiting.saturating_sub(supply.idle_slots));
-    if unrouted == 0 {
-        return 0;
-    }
-    let slots = u64::from(supply.concurrency.max(1));
-    let by_count = if mutant!("launch-per-request") { unrouted } else { unrouted.div_ceil(slots) };
-    let launches = match demand.mean_duration {
-        None => by_count,
-        Some(mean) => {
-            let mean_ms = mean.0.max(1);
-            let cleared = u64::from(supply.serving) * slots * (DRAIN_TARGET.0 / mean_ms);
-            let left = unrouted.saturating_sub(cleared);
-            let by_work = left.saturating_mul(mean_ms).div_ceil(DRAIN_TARGET.0 * slots);
-            let at_least = u64::from(supply.serving == 0 || demand.oldest_wait >= DRAIN_TARGET);
-            by_work.min(by_count).max(at_least)
-        }
-    };
-    u32::try_from(launches).expect("at most one launch per waiting request")
 }
 
 #[cfg(test)]

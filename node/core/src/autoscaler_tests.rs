@@ -18,8 +18,8 @@ fn policy() -> ScalingPolicy {
 /// A number of ready instances at a utilization, without other demand.
 fn steady(utilization_pct: u64, ready: u32, concurrency: u32) -> (Demand, Supply) {
     let slots = u64::from(ready) * u64::from(concurrency);
-    let demand =
-        Demand { busy_milli_slots: slots * utilization_pct * 10, informed: true, ..Demand::default() };
+    let load = Load { milli_slots: slots * utilization_pct * 10, milli_cpu: 0 };
+    let demand = Demand { load, informed: true, ..Demand::default() };
     (demand, Supply { ready, serving: ready, concurrency, ..Supply::default() })
 }
 
@@ -83,19 +83,23 @@ fn desired_within_minimum_and_maximum() {
 
 #[test]
 fn launches_for_waiting_requests_by_duration() {
-    // (waiting, oldest wait, mean duration, ready, idle slots, concurrency) → launches
-    for (waiting, oldest_ms, mean_ms, ready, idle, concurrency, want) in [
+    // A start-up takes 1 s.
+    for (waiting, oldest_ms, duration_ms, ready, idle, concurrency, want) in [
         (20, 0, None, 0, 0, 1, 20),
         (20, 0, None, 2, 0, 1, 20),
         (20, 0, None, 0, 0, 8, 3),
         (20, 0, Some(10), 0, 0, 1, 1),
-        (20, 0, Some(750), 0, 0, 1, 15),
-        (20, 0, Some(750), 0, 0, 4, 4),
+        (20, 0, Some(750), 0, 0, 1, 12),
+        (20, 0, Some(750), 0, 0, 4, 3),
         (20, 0, Some(60_000), 0, 0, 1, 20),
-        (20, 0, Some(10), 1, 0, 1, 0),
-        (20, 999, Some(10), 1, 0, 1, 0),
-        (20, 1000, Some(10), 1, 0, 1, 1),
-        (20, 0, Some(300), 2, 0, 1, 5),
+        (20, 0, Some(1), 1, 0, 1, 0),
+        (31, 0, Some(1), 1, 0, 1, 1),
+        (500, 0, Some(1), 1, 0, 32, 0),
+        (20, 2249, Some(1), 1, 0, 1, 0),
+        (20, 2250, Some(1), 1, 0, 1, 1),
+        (1, 0, Some(300), 2, 0, 1, 1),
+        (1, 0, Some(300), 2, 0, 8, 0),
+        (20, 0, Some(300), 2, 0, 1, 19),
         (20, 0, None, 5, 20, 1, 0),
         (20, 5000, Some(9000), 5, 20, 1, 0),
         (20, 0, None, 5, 18, 1, 2),
@@ -104,11 +108,67 @@ fn launches_for_waiting_requests_by_duration() {
         let demand = Demand {
             waiting,
             oldest_wait: Millis(oldest_ms),
-            mean_duration: mean_ms.map(Millis),
+            duration: duration_ms.map(Millis),
+            startup: Millis(1000),
+            is_cold: ready == 0,
             ..Demand::default()
         };
         let supply = Supply { ready, serving: ready, launching: 0, idle_slots: idle, concurrency };
-        assert_eq!(launches_for_queue(&demand, supply), want, "{demand:?} {supply:?}");
+        assert_eq!(queue::launches(&demand, supply), want, "{demand:?} {supply:?}");
+        assert_eq!(queue::launches(&Demand { dequeued: waiting, ..demand }, supply), 0);
+    }
+}
+
+#[test]
+fn launches_are_the_fewest_that_keep_the_wait_within_20_ms() {
+    for (ready, concurrency) in [(1, 1), (7, 1), (1, 8), (3, 32)] {
+        for duration_ms in [1, 7, 20, 300, 60_000] {
+            for waiting in 1..200 {
+                let demand = Demand { waiting, duration: Some(Millis(duration_ms)), ..Demand::default() };
+                let suffices = |launches: &u32| {
+                    let left = u64::from(waiting.saturating_sub(launches * concurrency));
+                    left * duration_ms <= 20 * u64::from((ready + launches) * concurrency)
+                };
+                let launches = queue::launches(&demand, steady(0, ready, concurrency).1);
+                assert_eq!(Some(launches), (0..=waiting).find(suffices), "{demand:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn instances_for_the_scarcest_resource() {
+    for (case, concurrency, milli_slots, milli_cpu, in_flight, duration_ms, is_uncontended, want) in [
+        ("slots", 32, 30_000, 100, 30, 50, true, 2),
+        ("CPU", 32, 4_000, 1_000, 4, 50, true, 2),
+        ("neither", 32, 4_000, 700, 4, 50, true, 1),
+        ("one sequential client", 1, 990, 500, 1, 50, true, 1),
+        ("two clients that share a slot", 1, 1_000, 500, 1, 1, false, 2),
+        ("one long request", 1, 1_000, 1_000, 1, 9_000, false, 1),
+        ("three long requests", 1, 3_000, 0, 3, 9_000, false, 3),
+        ("three short requests at a time", 1, 3_000, 0, 3, 50, true, 5),
+        ("many streams", 32, 30_000, 0, 30, 9_000, true, 2),
+    ] {
+        let (load, duration) = (Load { milli_slots, milli_cpu }, Some(Millis(duration_ms)));
+        let demand = Demand { load, in_flight, duration, is_uncontended, ..Demand::default() };
+        let (_, supply) = steady(0, 1, concurrency);
+        assert_eq!(desired(&policy(), &demand, supply, Millis::ZERO).desired, want, "{case}");
+        let ended = Demand { in_flight: 0, idle_for: Some(Millis(1000)), ..demand };
+        assert_eq!(desired(&policy(), &ended, supply, Millis::ZERO).desired, 1, "{case}");
+    }
+}
+
+#[test]
+fn reasons_have_the_figures() {
+    let (demand, supply) = steady(75, 1, 4);
+    let queued = Demand { waiting: 3, oldest_wait: Millis(7), startup: Millis(90), ..demand };
+    let saturated = Demand { load: Load { milli_cpu: 980, ..demand.load }, ..demand };
+    for (reason, demand, figures) in [
+        (Queued, queued, "3 for up to 7 ms, with 0 of 4 slots free; duration unknown, start-up 90 ms"),
+        (Utilization, demand, "3.00 slots are busy, an instance has 4, and the target is 0.70"),
+        (Utilization, saturated, "the CPU of 0.98 instances is busy, and the target is 0.70"),
+    ] {
+        assert_eq!(reason.explain(&policy(), &demand, supply), format!("{reason}: {figures}"));
     }
 }
 
@@ -209,7 +269,7 @@ mod known_defects {
                     let down = desired(&policy(), &demand, supply, MINUTE).desired;
                     if down < ready {
                         let slots = u64::from(down) * u64::from(concurrency);
-                        let predicted = demand.busy_milli_slots / slots;
+                        let predicted = demand.load.milli_slots / slots;
                         assert!(
                             predicted <= 700,
                             "{ready} at {utilization_pct} % became {down} at {predicted}"
@@ -231,9 +291,13 @@ mod known_defects {
             supply.launching = desired(&policy(), &demand, supply, Millis::ZERO).desired;
         }
         assert_eq!(supply.launching, STEP_MIN);
-        let short = Demand { mean_duration: Some(Millis(20)), ..demand };
+        let short = Demand { duration: Some(Millis(10)), is_cold: true, startup: Millis(1000), ..demand };
         let none = Supply { launching: 0, ..supply };
-        assert_eq!(desired(&policy(), &short, none, Millis::ZERO).desired, 1, "50 × 20 ms is 1 s of work");
+        assert_eq!(
+            desired(&policy(), &short, none, Millis::ZERO).desired,
+            1,
+            "50 × 10 ms is half a start-up"
+        );
         let wide = Supply { concurrency: 50, ..none };
         assert_eq!(desired(&policy(), &demand, wide, Millis::ZERO).desired, 1, "50 slots take 50 requests");
     }

@@ -8,7 +8,7 @@
 
 use crate::functions::Payer;
 use crate::ids::AccountName;
-use crate::instances::{Instance, Phase, Trigger};
+use crate::instances::{DrainReason, Instance, Phase, Trigger};
 use crate::ledger::{Charge, InstanceTime};
 use crate::mutant;
 use crate::units::{Hour, Millis, Timestamp};
@@ -48,8 +48,9 @@ pub fn charges(instance: &Instance, until: Timestamp) -> Vec<Charge> {
 pub fn burst_charges(instance: &Instance, ended_at: Timestamp) -> Vec<Charge> {
     let caused = matches!(instance.cause.trigger, Trigger::Queued | Trigger::Utilization);
     let Some(ready_at) = instance.ready_at else { return Vec::new() };
-    // An instance that failed or was lost did not end because the burst was over.
-    let scaled_back = instance.phase == Phase::Stopped;
+    // An instance that failed, was lost, sick or moved did not end because the burst was over.
+    let scaled_back = instance.phase == Phase::Stopped
+        && !matches!(instance.drain_reason, Some(DrainReason::Sick | DrainReason::Spread));
     if !caused || !scaled_back || ended_at.since(ready_at) >= SHORT_LIVED {
         return Vec::new();
     }

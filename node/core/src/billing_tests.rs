@@ -95,6 +95,8 @@ fn only_short_lived_burst_instances_charge_startup_to_callers() {
         .collect();
     assert_eq!(rows, [(account("alice"), 300), (account("bob"), 100)]);
     assert_eq!(burst_charges(&burst, Timestamp(400) + SHORT_LIVED), []);
+    let moved = Instance { drain_reason: Some(DrainReason::Spread), ..burst.clone() };
+    assert_eq!(burst_charges(&moved, Timestamp(1000)), []);
     let mut minimum = burst;
     minimum.cause.trigger = Trigger::Minimum;
     assert_eq!(burst_charges(&minimum, Timestamp(1000)), []);

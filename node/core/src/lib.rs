@@ -7,7 +7,7 @@
 //!   [`ledger`], [`calls`], [`certificates`], [`idle_histogram`] and [`audit`];
 //! * scaling: [`planner`] computes the leader's next commands, with [`autoscaler`] (how many instances), [`scheduler`] (on
 //!   which node) and [`window`] (utilization) from the [`observation`]s that nodes report; [`sleep`] has the rules for idle
-//!   instances that are frozen;
+//!   instances that are frozen, and [`load`] those for admission, balancing and sick instances;
 //! * the cluster: [`membership`] computes the leader's next change to the Raft membership, and [`version`] decides when the
 //!   cluster can use a new version; [`layout`] adds fields to stored types; [`zones`] groups the nodes that fail together;
 //! * [`leadership`] decides whether a voter is fit to lead;
@@ -38,6 +38,7 @@ pub mod integrity;
 pub mod layout;
 pub mod leadership;
 pub mod ledger;
+pub mod load;
 mod maps;
 pub mod members;
 pub mod membership;

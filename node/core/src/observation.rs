@@ -6,6 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::functions::{Callee, Calls};
 use crate::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId};
+use crate::layout::Since;
+use crate::load::cpu::CpuUse;
+use crate::load::launches::LaunchLoad;
+use crate::load::outliers::Outcomes;
+use crate::load::running::Running;
 use crate::units::Millis;
 
 /// The report of one node. It is sent every 250 ms, and at once when requests begin to wait.
@@ -21,6 +26,18 @@ pub struct NodeReport {
     pub images: BTreeSet<String>,
     /// The calls that entered at the node and named a version, by themselves or through an alias.
     pub calls: Vec<VersionCalls>,
+    #[serde(with = "Since::<8>")]
+    pub launches: LaunchLoad,
+}
+
+impl NodeReport {
+    /// Removes what a leader cannot read before [`SIGNALS_SINCE`](crate::load::SIGNALS_SINCE).
+    pub fn drop_signals(&mut self) {
+        self.launches = LaunchLoad::default();
+        for load in &mut self.instances {
+            load.signals = Signals::default();
+        }
+    }
 }
 
 /// The counters of one instance. They are cumulative, so a lost report does no harm. They start from zero when the
@@ -36,6 +53,16 @@ pub struct InstanceLoad {
     pub ready_ms: u64,
     /// The number of finished requests.
     pub completed: u64,
+    #[serde(with = "Since::<8>")]
+    pub signals: Signals,
+}
+
+/// What the slots of an instance do not show. The default of each part means "unknown".
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signals {
+    pub cpu: CpuUse,
+    pub running: Running,
+    pub outcomes: Outcomes,
 }
 
 /// Calls of one version of a function. Cumulative, from zero when its node starts.

@@ -1,11 +1,14 @@
 //! Chooses the node for an instance. The result does not depend on the order of the candidates.
 
+pub mod moves;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::functions::EngineKind;
 use crate::ids::NodeId;
 use crate::nodes::{Condition, Resources};
+use crate::units::Millis;
 
 /// A node that may get the instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,13 +26,18 @@ pub struct Candidate {
     pub free: Resources,
     /// Whether it has the image already. Also true if no image is needed.
     pub has_image: bool,
+    /// Whether it does no harm if it has not: no request waits, and it is a package, which every node can get. An image may be
+    /// huge, or exist only on some hosts.
+    pub may_fetch: bool,
+    /// How long a launch would wait for the node's engine.
+    pub backlog: Millis,
     /// Whether requests for this function wait on this node.
     pub has_demand: bool,
     /// The instances of this function that it has or should have.
     pub instances: u32,
     /// The same for its zone. 0 in a cluster without zones.
     pub zone_instances: usize,
-    /// How many of the latest consecutive failed launches of this function were on this node.
+    /// How many of the latest consecutive failed launches of this function, and of its sick instances, were on this node.
     pub failures: u32,
 }
 
@@ -111,12 +119,12 @@ impl fmt::Display for NoSuitableNode {
 ///
 /// 1. the fewest failed launches of this function in the latest series of failures: the cause may be the node's disk
 ///    or engine, and such a node would always have free room;
-/// 2. the fewest instances of the function in its zone; then it has the image, because pulling it takes longer than anything else;
-/// 3. the fewest instances of the function, so that the loss of one node does not end the function. A node on which
-///    requests wait may have one instance more than the others;
-/// 4. requests wait there;
-/// 5. the most free memory;
-/// 6. the lowest id.
+/// 2. the shortest backlog of launches, in whole seconds;
+/// 3. the fewest instances of the function in its zone;
+/// 4. it has the image or [may fetch](Candidate::may_fetch) it;
+/// 5. the fewest instances of the function, so that the loss of one node does not end the function;
+/// 6. it has the image; then requests wait there;
+/// 7. the most free memory; then the lowest id.
 pub fn choose(candidates: &[Candidate], need: Requirements) -> Result<NodeId, NoSuitableNode> {
     let mut nodes = BTreeMap::new();
     let mut fitting = Vec::new();
@@ -127,13 +135,14 @@ pub fn choose(candidates: &[Candidate], need: Requirements) -> Result<NodeId, No
         }
     }
     let rank = |c: &&Candidate| {
-        let crowding = (2 * u64::from(c.instances)).saturating_sub(2 * u64::from(c.has_demand));
         (
             c.fitness,
             c.failures,
+            c.backlog.0 / 1000,
             c.zone_instances,
+            !(c.has_image || c.may_fetch),
+            c.instances,
             !c.has_image,
-            crowding,
             !c.has_demand,
             u64::MAX - c.free.memory_mb,
             c.node,
@@ -195,6 +204,8 @@ mod tests {
             capacity: Resources { memory_mb: 10_000, cpu_millis: 10_000 },
             free: Resources { memory_mb: 1024, cpu_millis: 2000 },
             has_image: true,
+            may_fetch: false,
+            backlog: Millis::ZERO,
             has_demand: false,
             instances: 0,
             zone_instances: 0,
@@ -206,7 +217,7 @@ mod tests {
 
     #[test]
     fn choice_between_two_nodes() {
-        let rows: [(&str, Edit, Edit, u64); 19] = [
+        let rows: [(&str, Edit, Edit, u64); 22] = [
             ("a tie goes to the lowest id", |_| {}, |_| {}, 1),
             ("no failed launch", |c| c.failures = 1, |c| (c.has_image, c.instances) = (false, 5), 2),
             ("fewer failed launches", |c| c.failures = 2, |c| c.failures = 1, 2),
@@ -215,8 +226,11 @@ mod tests {
             ("fewest instances", |c| c.instances = 1, |_| {}, 2),
             ("fewest instances beats memory", |c| c.instances = 1, |c| c.free.memory_mb = 512, 2),
             ("demand", |_| {}, |c| c.has_demand = true, 2),
-            ("demand outweighs one instance", |_| {}, |c| (c.has_demand, c.instances) = (true, 1), 2),
-            ("but not for two", |_| {}, |c| (c.has_demand, c.instances) = (true, 2), 1),
+            ("spreading beats demand", |_| {}, |c| (c.has_demand, c.instances) = (true, 1), 1),
+            ("and a package", |c| c.instances = 1, |c| (c.has_image, c.may_fetch) = (false, true), 2),
+            ("a package breaks a tie", |c| (c.has_image, c.may_fetch) = (false, true), |_| {}, 2),
+            ("a backlog", |c| c.backlog = Millis(1000), |c| c.instances = 5, 2),
+            ("a short backlog", |c| c.backlog = Millis(999), |c| c.instances = 1, 1),
             ("demand beats memory", |c| c.has_demand = true, |c| c.free.memory_mb = 9999, 1),
             ("most free memory", |_| {}, |c| c.free.memory_mb = 1025, 2),
             ("an exact fit is a fit", |c| c.free = NEED.resources, |c| c.free.memory_mb = 511, 1),

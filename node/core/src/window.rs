@@ -48,12 +48,23 @@ impl Counters {
     }
 }
 
+/// Averages over some time, of all instances of a function together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// Busy slots, in thousandths.
+    pub milli_slots: u64,
+    /// In thousandths of the CPU that one instance can get.
+    pub milli_cpu: u64,
+}
+
 /// The recent load of one function. Times are on the leader's monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Window {
     span: Millis,
     /// Oldest first, at most [`BUCKETS`] + 1. There is no bucket for a time without ready instances.
     buckets: VecDeque<Bucket>,
+    /// The busy time since a request last finished.
+    unfinished_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -61,6 +72,8 @@ struct Bucket {
     /// Its start time divided by the length of a bucket.
     index: u64,
     busy_ms: u64,
+    /// Ready time multiplied by the CPU utilization in thousandths.
+    cpu_us: u64,
     /// Ready time multiplied by the concurrency.
     ready_slot_ms: u64,
     completed: u64,
@@ -71,6 +84,7 @@ struct Bucket {
 
 #[derive(Default)]
 struct Totals {
+    cpu_us: u64,
     busy_ms: u64,
     ready_slot_ms: u64,
     completed: u64,
@@ -79,7 +93,7 @@ struct Totals {
 
 impl Window {
     pub fn new(span: Millis) -> Self {
-        Window { span, buckets: VecDeque::new() }
+        Window { span, buckets: VecDeque::new(), unfinished_ms: 0 }
     }
 
     pub fn span(&self) -> Millis {
@@ -88,9 +102,10 @@ impl Window {
 
     /// Adds the work of one instance, spread evenly over the `delta.ready_ms` before `at`. The busy time is limited
     /// to that of all its slots.
-    pub fn add(&mut self, at: Millis, delta: Counters, concurrency: u32) {
+    pub fn add(&mut self, at: Millis, delta: Counters, concurrency: u32, cpu_permille: u32) {
         let slots = u64::from(concurrency.max(1));
         let busy_ms = delta.busy_ms.min(delta.ready_ms.saturating_mul(slots));
+        self.unfinished_ms = if delta.completed > 0 { 0 } else { self.unfinished_ms.saturating_add(busy_ms) };
         let start = at.0.saturating_sub(delta.ready_ms);
         let mut from = start.max(at.0.saturating_sub(self.span.0));
         while from < at.0 {
@@ -98,6 +113,7 @@ impl Window {
             let busy_until = |moment: u64| share(busy_ms, moment - start, at.0 - start);
             let bucket = self.bucket(from, to);
             bucket.busy_ms += busy_until(to) - busy_until(from);
+            bucket.cpu_us += (to - from) * u64::from(cpu_permille.min(1000));
             bucket.ready_slot_ms += (to - from) * slots;
             if to == at.0 {
                 bucket.completed += delta.completed;
@@ -114,22 +130,44 @@ impl Window {
         u32::try_from(ratio.min(1000)).expect("at most 1000")
     }
 
-    /// The average number of busy slots, in thousandths of a slot. This is the larger of the averages over the whole
-    /// window and over its recent part, so a rise takes effect soon and a fall late. If instances were ready for less
-    /// than the recent part, the average is still taken over its full length, because one busy second says little.
-    pub fn busy_milli_slots(&self, at: Millis) -> u64 {
-        let recent = Millis((self.span.0 / 10).max(RECENT_MIN.0).min(self.span.0));
-        let average = |span: Millis| {
-            let totals = self.totals(at, span);
-            totals.busy_ms * 1000 / totals.covered_ms.max(recent.0)
-        };
-        average(self.span).max(average(recent))
+    /// The larger of the averages over the whole window and over its recent part, so a rise takes effect soon and a fall
+    /// late. For slots that part is a tenth. For CPU it is [`RECENT_MIN`], because no queue shows that CPU is short.
+    pub fn load(&self, at: Millis) -> Load {
+        let tenth = Millis(self.span.0 / 10).max(RECENT_MIN).min(self.span);
+        let whole = self.average(at, self.span, tenth);
+        Load {
+            milli_slots: whole.milli_slots.max(self.average(at, tenth, tenth).milli_slots),
+            milli_cpu: whole.milli_cpu.max(self.current_load(at).milli_cpu),
+        }
     }
 
-    /// The mean time for which a request occupied a slot; `None` if no request has finished within the window.
+    /// The average over the last [`RECENT_MIN`].
+    pub fn current_load(&self, at: Millis) -> Load {
+        let span = RECENT_MIN.min(self.span);
+        self.average(at, span, span)
+    }
+
+    /// The mean time for which a request occupied a slot, within the window or lately, whichever is longer. `None` if no
+    /// request has finished within the window.
     pub fn mean_duration(&self, at: Millis) -> Option<Millis> {
-        let totals = self.totals(at, self.span);
-        (totals.completed > 0).then(|| Millis((totals.busy_ms / totals.completed).max(1)))
+        let mean = |span: Millis| {
+            let totals = self.totals(at, span);
+            totals.busy_ms.checked_div(totals.completed).map(|mean| Millis(mean.max(1)))
+        };
+        mean(self.span).max(mean(RECENT_MIN.min(self.span)))
+    }
+
+    /// A lower bound for the mean age of the requests in flight.
+    pub fn running_for(&self, in_flight: u32) -> Millis {
+        Millis(self.unfinished_ms.checked_div(u64::from(in_flight)).unwrap_or(0))
+    }
+
+    /// If instances were ready for less than `at_least`, the average is still taken over that time, because one busy
+    /// moment says little.
+    fn average(&self, at: Millis, span: Millis, at_least: Millis) -> Load {
+        let totals = self.totals(at, span);
+        let covered_ms = totals.covered_ms.max(at_least.0);
+        Load { milli_slots: totals.busy_ms * 1000 / covered_ms, milli_cpu: totals.cpu_us / covered_ms }
     }
 
     fn bucket_ms(&self) -> u64 {
@@ -142,7 +180,7 @@ impl Window {
         let place = match self.buckets.binary_search_by_key(&index, |b| b.index) {
             Ok(place) => place,
             Err(place) => {
-                let new = Bucket { index, busy_ms: 0, ready_slot_ms: 0, completed: 0, from, to };
+                let new = Bucket { index, busy_ms: 0, cpu_us: 0, ready_slot_ms: 0, completed: 0, from, to };
                 self.buckets.insert(place, new);
                 place
             }
@@ -166,6 +204,7 @@ impl Window {
         for bucket in self.buckets.iter().filter(|b| b.index >= first) {
             totals.busy_ms += bucket.busy_ms;
             totals.ready_slot_ms += bucket.ready_slot_ms;
+            totals.cpu_us += bucket.cpu_us;
             totals.completed += bucket.completed;
             totals.covered_ms += bucket.to - bucket.from;
         }

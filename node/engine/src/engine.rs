@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
+use muster_core::load::cpu::CpuTimes;
 use muster_core::units::{Millis, Timestamp};
 use muster_hostnet::Reach;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::cpu::CpuSource;
 use crate::error::EngineError;
 use crate::images::WantedImage;
 use crate::instance::{Launch, LocalInstance, Progress};
@@ -41,7 +43,7 @@ pub trait Engine: Send + Sync + Debug {
 
     /// Creates and starts an instance, and returns the address where it will listen. If the instance exists already,
     /// returns its address, so a launch can be repeated after a lost reply. Returns [`EngineError::Exited`] if the
-    /// instance has ended.
+    /// instance has ended. The caller limits how many launches run at once.
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError>;
 
     /// Waits until an instance can serve requests; see [`readiness::wait_ready`].
@@ -99,6 +101,11 @@ pub trait Engine: Send + Sync + Debug {
     /// The processes of an instance. `None` if the engine cannot find them.
     async fn processes(&self, _instance: InstanceId) -> Option<Processes> {
         None
+    }
+
+    /// How long an instance has run and waited for a core. `None` if that is unknown.
+    async fn cpu_times(&self, instance: InstanceId, source: &mut CpuSource) -> Option<CpuTimes> {
+        source.read(self.processes(instance)).await
     }
 
     /// Moves the memory of a frozen instance to swap, as far as this host and `rule` allow. Returns what it still occupies, in

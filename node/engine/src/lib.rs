@@ -17,6 +17,7 @@
 
 mod adapter;
 mod cgroup;
+mod cpu;
 mod docker;
 mod engine;
 pub mod error;
@@ -35,6 +36,7 @@ mod secrets;
 pub mod watchdog;
 
 pub use cgroup::{CgroupLimits, cgroup_limits};
+pub use cpu::CpuSource;
 pub use docker::{DockerEngine, PREPARED_MAX, docker_answers};
 pub use engine::{Engine, OUTPUT_MAX};
 pub use error::{Cause, EngineError};

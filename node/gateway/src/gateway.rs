@@ -189,11 +189,6 @@ impl InvocationIds {
         data_encoding::HEXLOWER.encode_mut(&hash.as_bytes()[..ID_DIGITS / 2], &mut digits);
         InvocationId(digits)
     }
-
-    /// The number of ids so far.
-    pub(crate) fn count(&self) -> u64 {
-        self.next.load(Relaxed)
-    }
 }
 
 #[cfg(test)]

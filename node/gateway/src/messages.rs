@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use muster_core::functions::{Callee, UsageDurability};
 use muster_core::ids::{AccountName, FunctionName};
+use muster_core::load::admission::ServiceTime;
 use muster_net::rpc::{Codec, Endpoint};
 use serde::{Deserialize, Serialize};
 
 use crate::instance::jobs::TimedJob;
 
 /// A long poll for slots. The response has no tokens if no slot became free in time.
-pub(crate) const REQUEST_SLOTS: Endpoint<SlotRequest, SlotTokens> =
+pub(crate) const REQUEST_SLOTS: Endpoint<SlotRequest, SlotResponse> =
     Endpoint::new("/peer/gateway/slots", MESSAGE_MAX_BYTES, Codec::json(), Codec::json());
 /// Returns unused slots.
 pub(crate) const RELEASE_SLOTS: Endpoint<SlotTokens, ()> =
@@ -25,7 +26,7 @@ pub(crate) const ANY_SLOT: &str = "any";
 
 /// The largest message, except for bodies of invocations.
 pub(crate) const MESSAGE_MAX_BYTES: usize = 64 * 1024;
-/// Slots that can be requested at a time.
+/// Slots that are granted at a time.
 pub(crate) const SLOTS_MAX: u32 = 64;
 
 /// Asks a node for slots of its instances.
@@ -34,6 +35,7 @@ pub(crate) struct SlotRequest {
     pub(crate) callee: Callee,
     /// The account whose requests wait. Slots are granted to accounts in turn.
     pub(crate) account: AccountName,
+    /// How many they are.
     #[serde(rename = "want")]
     pub(crate) slots: u32,
     /// How long to wait for a free slot.
@@ -45,6 +47,22 @@ pub(crate) struct SlotRequest {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SlotTokens {
     pub(crate) tokens: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SlotResponse {
+    pub(crate) tokens: Vec<String>,
+    /// Nodes of earlier releases neither send nor read it.
+    #[serde(default)]
+    pub(crate) queue: HostQueue,
+}
+
+/// What a host knows about the queue of the whole cluster.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct HostQueue {
+    /// The account's requests that wait on other nodes than the one that polled.
+    pub(crate) waiting: u32,
+    pub(crate) service: Option<ServiceTime>,
 }
 
 /// Describes an attempt to the node that runs it, as JSON in the header

@@ -122,6 +122,8 @@ fn recheck(gateway: &Arc<Gateway>, pool: &Arc<Pool>, state: &ClusterState, can_l
     if pool.queued() == 0 {
         return;
     }
+    // An instance may no longer be ejected.
+    pool.offer_slots();
     match unservable(gateway, pool, state, can_launch) {
         Some(error) => pool.fail_queued(&error),
         None => start_polling(gateway, pool, state),

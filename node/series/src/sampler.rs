@@ -166,7 +166,8 @@ mod tests {
             (210, 6, 99_000, 1_000, (true, 2_000, 0)),
         ] {
             let (now, instance) = (Timestamp(now_s * 1000), InstanceId(1));
-            let load = InstanceLoad { instance, in_flight: 0, busy_ms, ready_ms: now.0, completed };
+            let signals = muster_core::observation::Signals::default();
+            let load = InstanceLoad { instance, in_flight: 0, busy_ms, ready_ms: now.0, completed, signals };
             known.count_requests(&load, 10_000);
             let is_due = known.is_due(now);
             if is_due {

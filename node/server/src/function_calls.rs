@@ -28,28 +28,29 @@ pub(crate) struct FunctionCalls(Arc<Inner>);
 struct Inner {
     calls: Calls,
     /// The port for containers. They keep it while the node restarts, and the firewall names it.
-    port: u16,
+    port: Option<u16>,
     tasks: Tasks,
     /// The listeners by their address.
     listening: Mutex<BTreeMap<IpAddr, SocketAddr>>,
 }
 
 impl FunctionCalls {
-    pub(crate) fn new(calls: Calls, port: u16, tasks: Tasks) -> Self {
+    pub(crate) fn new(calls: Calls, port: Option<u16>, tasks: Tasks) -> Self {
         FunctionCalls(Arc::new(Inner { calls, port, tasks, listening: Mutex::default() }))
     }
 
-    /// The URL for the instances of an engine. The first call begins to listen there.
+    /// The URL for the instances of an engine. The first call begins to listen there. Empty if this node has no port for them.
     ///
     /// # Errors
     /// Says why this node cannot listen, for people.
     pub(crate) async fn url(&self, engine: &dyn Engine) -> Result<String, String> {
+        let Some(port) = self.0.port else { return Ok(String::new()) };
         let ip = engine.host_address().await.map_err(|error| error.reason())?;
         let mut listening = self.0.listening.lock().await;
         let address = match listening.get(&ip) {
             Some(address) => *address,
             None => {
-                let port = if ip.is_loopback() { 0 } else { self.0.port };
+                let port = if ip.is_loopback() { 0 } else { port };
                 let address = self.listen(SocketAddr::new(ip, port)).map_err(|error| format!("{error:#}"))?;
                 *listening.entry(ip).or_insert(address)
             }

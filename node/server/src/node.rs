@@ -100,6 +100,7 @@ impl Node {
             authority: keys.seed(),
             engines: engines(&config),
             calls_dir: Some(config.data_dir.join("calls")),
+            calls_port: Some(config.calls_port()),
             previous_run: last_alive::previous_run(&config.data_dir),
             packages_dir: Some(config.data_dir.join(muster_agent::packages::FOLDER)),
         };

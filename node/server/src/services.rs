@@ -20,7 +20,7 @@ use muster_agent::engines::EngineConnector;
 use muster_agent::images::Images;
 use muster_agent::logs::Logs;
 use muster_agent::packages::Packages;
-use muster_agent::{Agent, Sleepers, host, last_alive, sleep_storage};
+use muster_agent::{Agent, Launches, Sleepers, host, last_alive, sleep_storage};
 use muster_consensus::{Consensus, Identity, Member, Transport};
 use muster_controller::health::Health;
 use muster_controller::metering::Meter;
@@ -80,6 +80,8 @@ pub struct Dependencies {
     pub packages_dir: Option<PathBuf>,
     /// Where large requests and answers of calls in the background are kept. Without it, this node keeps none.
     pub calls_dir: Option<PathBuf>,
+    /// The port at which containers invoke functions. Without it, this node opens no listener for instances.
+    pub calls_port: Option<u16>,
     /// How the previous run of this node ended, if that is known.
     pub previous_run: Option<PreviousRun>,
 }
@@ -145,6 +147,7 @@ impl Services {
             engines,
             packages_dir,
             calls_dir,
+            calls_port,
             previous_run,
         } = dependencies;
         let Identity { node, incarnation, .. } = identity;
@@ -195,7 +198,7 @@ impl Services {
             .context("cannot store async invocations")?;
         let (keeping, calling) = (consensus.clone(), peers.clone());
         let calls = Calls::new(&config.callbacks, incarnation, keeping, Arc::clone(&gateway), calling, files);
-        let function_calls = FunctionCalls::new(calls.clone(), config.calls_port(), tasks.clone());
+        let function_calls = FunctionCalls::new(calls.clone(), calls_port, tasks.clone());
 
         let (mut router, peer_warnings) = (Router::default(), LogLimiter::default());
         consensus.register(&mut router);
@@ -425,6 +428,7 @@ async fn host_instances(
         }),
         stopping: services.stopping.clone(),
         sleepers: Sleepers::new(config.sleep),
+        launches: Launches::default(),
         settings: config.agent.clone(),
     };
     Agent::new(context).run(tasks).await;

@@ -37,10 +37,12 @@ impl Host {
                 engines: containers.connection(),
                 packages_dir: None,
                 calls_dir: None,
+                calls_port: None,
                 previous_run: None,
             };
             let services = Services::start(config, dependencies).await?;
             tokio::spawn(accept(services.peer_server.clone(), network, id));
+            tokio::spawn(containers.programs().forward_calls(services.clone()));
             Ok(services)
         }
     }

@@ -3,18 +3,26 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{Cluster, Pending};
 use crate::containers::Execution;
 use crate::invocation::{Invocation, Response};
 
-/// Callers that repeat an invocation until [`Cluster::stop`].
+/// Callers that send requests until [`Cluster::stop`].
 #[derive(Debug)]
 pub struct Load {
     stop: CancellationToken,
     callers: Vec<Pending<Vec<Response>>>,
+}
+
+impl Load {
+    /// Sends no more requests. Unlike [`Cluster::stop`], it lets no time pass.
+    pub fn end(&self) {
+        self.stop.cancel();
+    }
 }
 
 /// How many responses have each status.
@@ -22,6 +30,15 @@ pub fn statuses(responses: &[Response]) -> BTreeMap<u16, u64> {
     let mut counts = BTreeMap::new();
     responses.iter().for_each(|response| *counts.entry(response.status).or_default() += 1);
     counts
+}
+
+/// The smallest value that `percent` of the values do not exceed.
+#[track_caller]
+pub fn percentile(values: impl IntoIterator<Item = u64>, percent: usize) -> u64 {
+    let mut values: Vec<u64> = values.into_iter().collect();
+    assert!(!values.is_empty(), "there are no values");
+    values.sort_unstable();
+    values[(values.len() * percent).div_ceil(100).saturating_sub(1)]
 }
 
 impl Cluster {
@@ -59,9 +76,40 @@ impl Cluster {
         Load { callers: nodes.iter().map(start).collect(), stop }
     }
 
+    /// Open-loop load: sends `per_second` requests in total, round-robin through these nodes, without waiting for responses.
+    pub fn offer(&self, nodes: &[u64], per_second: u64, invocation: Invocation) -> Load {
+        self.arrivals(nodes, (0_u64..).map(move |sent| (sent * 1_000 / per_second, invocation.clone())))
+    }
+
+    /// Like [`offer`](Self::offer), and sends each invocation at its time, in ascending milliseconds from now.
+    pub fn arrivals(
+        &self,
+        nodes: &[u64],
+        arrivals: impl IntoIterator<Item = (u64, Invocation), IntoIter: Clone + Send + 'static>,
+    ) -> Load {
+        let (stop, arrivals) = (CancellationToken::new(), arrivals.into_iter());
+        let start = |(turn, node): (usize, &u64)| {
+            let (services, stop) = (self.services(*node).clone(), stop.clone());
+            let own = arrivals.clone().skip(turn).step_by(nodes.len());
+            self.spawn(*node, async move {
+                let (began, mut sent) = (Instant::now(), JoinSet::new());
+                for (at_ms, invocation) in own {
+                    let due = sleep_until(began + Duration::from_millis(at_ms));
+                    if stop.run_until_cancelled(due).await.is_none() {
+                        break;
+                    }
+                    let services = services.clone();
+                    sent.spawn(async move { invocation.send(&services).await });
+                }
+                sent.join_all().await
+            })
+        };
+        Load { callers: nodes.iter().enumerate().map(start).collect(), stop }
+    }
+
     /// Waits for the requests in flight, and returns all responses.
     pub fn stop(&mut self, load: Load) -> Vec<Response> {
-        load.stop.cancel();
+        load.end();
         load.callers.into_iter().flat_map(|caller| self.wait(caller)).collect()
     }
 

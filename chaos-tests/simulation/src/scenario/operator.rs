@@ -21,8 +21,20 @@ impl Cluster {
     /// Sends a request of `root` to a node's admin API.
     #[track_caller]
     pub fn ask(&mut self, node: u64, method: Method, path: &str, body: Value) -> (StatusCode, Value) {
-        let (services, target) = (self.services(node).clone(), path.to_owned());
-        self.wait(self.spawn(node, async move { ask(&services, &root_key().1, method, &target, body).await }))
+        self.ask_as(&root_key().1, node, method, path, body)
+    }
+
+    #[track_caller]
+    fn ask_as(
+        &mut self,
+        key: &str,
+        node: u64,
+        method: Method,
+        path: &str,
+        body: Value,
+    ) -> (StatusCode, Value) {
+        let (services, key, target) = (self.services(node).clone(), key.to_owned(), path.to_owned());
+        self.wait(self.spawn(node, async move { ask(&services, &key, method, &target, body).await }))
     }
 
     /// The cluster's status, as this node gives it.
@@ -51,10 +63,18 @@ impl Cluster {
     /// Deploys a new version with this spec, which needs no image. Waits until all running nodes know that `scaling.min`
     /// instances of it are ready.
     #[track_caller]
-    pub fn deploy(&mut self, function: &str, mut spec: Value) {
+    pub fn deploy(&mut self, function: &str, spec: Value) {
+        self.deploy_as(&root_key().1, function, spec);
+    }
+
+    /// Like [`deploy`](Self::deploy), with the key of a [`tenant`](Self::tenant), who then owns the function.
+    #[track_caller]
+    pub fn deploy_as(&mut self, key: &str, function: &str, mut spec: Value) {
         let min = spec["scaling"]["min"].as_u64().unwrap_or(0);
         spec["image"] = json!("simulated");
-        let deployed = self.put(&format!("/v1/functions/{function}?restart=true"), spec);
+        let (leader, path) = (self.leader(), format!("/v1/functions/{function}?restart=true"));
+        let (status, deployed) = self.ask_as(key, leader, Method::PUT, &path, spec);
+        assert!(status.is_success(), "{path} returned {status}: {deployed}");
         self.until("the version is ready", |cluster| {
             cluster.hosts.iter().filter_map(|host| host.services()).all(|services| {
                 let state = services.consensus.cluster_state();
@@ -74,6 +94,14 @@ impl Cluster {
         created["key"].as_str().expect("a new key is shown").to_owned()
     }
 
+    /// Creates an account with these limits that may also deploy functions, and returns its key.
+    pub fn tenant(&mut self, name: &str, limits: Value) -> String {
+        let key = self.account(name);
+        self.put(&format!("/v1/accounts/{name}/grants/*"), json!({ "actions": ["invoke", "manage"] }));
+        self.put(&format!("/v1/accounts/{name}/limits"), limits);
+        key
+    }
+
     /// The node of each ready instance.
     pub fn ready(&self, function: &str) -> Vec<u64> {
         let state = self.state();
@@ -88,15 +116,22 @@ impl Cluster {
 
     /// The reasons of the leader's decisions with this action, such as `launch` or `drain`. The oldest is first.
     pub fn reasons(&mut self, function: &str, action: &str) -> Vec<String> {
+        let decisions = self.decisions(function).into_iter();
+        decisions.filter(|decision| decision.action == action).map(|decision| decision.reason).collect()
+    }
+
+    /// The leader's latest decisions. The oldest is first.
+    pub fn decisions(&mut self, function: &str) -> Vec<muster_api::Decision> {
         let listed = self.get(&format!("/v1/decisions?function={function}"));
-        let decisions: Vec<muster_api::Decision> =
-            serde_json::from_value(listed).expect("a list of decisions");
-        decisions
-            .into_iter()
-            .rev()
-            .filter(|decision| decision.action == action)
-            .map(|decision| decision.reason)
-            .collect()
+        let decisions: Vec<_> = serde_json::from_value(listed).expect("a list of decisions");
+        decisions.into_iter().rev().collect()
+    }
+
+    /// The sum of a field of `GET /v1/usage`, such as `instance_ms`.
+    pub fn usage(&mut self, function: &str, field: &str) -> u64 {
+        let rows = self.get(&format!("/v1/usage?function={function}"));
+        let rows = rows.as_array().expect("a list of usage");
+        rows.iter().map(|row| row[field].as_u64().expect("a numeric field")).sum()
     }
 
     /// The invocations in the ledger.

@@ -39,6 +39,11 @@ impl Setup {
         self.configure(move |host, config| config.labels.extend(labels.get(index(host)).cloned()))
     }
 
+    /// Sets each host's memory for instances.
+    pub fn memory_mb(self, memory_mb: u64) -> Setup {
+        self.configure(move |_, config| config.capacity.memory_mb = Some(memory_mb))
+    }
+
     /// Changes the settings of each host.
     pub fn configure(mut self, change: impl Fn(u64, &mut Config) + Send + 'static) -> Setup {
         self.changes.push(Box::new(change));

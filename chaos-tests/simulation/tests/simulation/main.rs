@@ -1,14 +1,22 @@
 //! Random `seeds`, and scripted scenarios by topic.
 
+mod balance;
+mod cpu;
 mod drains;
+mod engines;
+mod fairness;
 mod handover;
 mod impairments;
 mod jobs;
+mod launches;
 mod leaders;
+mod overload;
 mod permissions;
 mod rates;
 mod scaling;
 mod seeds;
+mod sickness;
 mod slots;
 mod slowness;
+mod spreading;
 mod votes;

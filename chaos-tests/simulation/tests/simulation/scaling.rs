@@ -14,7 +14,8 @@ fn a_burst_launches_up_to_the_maximum() {
         cluster.deploy("f", json!({ "concurrency": 2, "scaling": { "max": 4 } }));
         let responses = cluster.burst(&[1, 2, 3].repeat(16), request("f?work_ms=200"));
         assert_eq!(statuses(&responses), [(200, 48)].into());
-        assert_eq!(cluster.reasons("f", "launch"), [QUEUED; 4]);
+        let reasons = cluster.reasons("f", "launch");
+        assert!(reasons.len() == 4 && reasons.iter().all(|why| why.starts_with(QUEUED)), "{reasons:?}");
     });
 }
 
@@ -31,7 +32,8 @@ fn an_instance_is_added_when_the_utilization_passes_the_target() {
         let took_ms = cluster.until("4 busy slots need two", |cluster| cluster.live("f") == 2);
         assert_within(took_ms, 2_400..=3_500);
         cluster.stays("two are enough", 6_000, |cluster| cluster.live("f") == 2);
-        assert_eq!(cluster.reasons("f", "launch")[1..], [UTILIZATION]);
+        let reasons = cluster.reasons("f", "launch");
+        assert!(reasons.len() == 2 && reasons[1].starts_with(UTILIZATION), "{reasons:?}");
         cluster.stop_served(busy);
         cluster.stop_served(calm);
     });
@@ -98,7 +100,8 @@ fn the_utilization_of_an_instance_is_its_busy_share_of_slot_time() {
 #[test]
 fn repeated_scale_downs_under_load_lose_no_request() {
     scenario(3, |cluster| {
-        cluster.deploy("f", json!({ "scaling": { "max": 3, "window_ms": 1_000 } }));
+        // With a longer keep-alive, the instances would be kept for the next burst.
+        cluster.deploy("f", json!({ "scaling": { "max": 3, "window_ms": 1_000, "keep_alive_ms": 1_000 } }));
         let steady = cluster.load(&[1, 2, 3], 100, request("f?work_ms=5"));
         for _ in 0..3 {
             let burst = cluster.load(&[1, 2, 3, 1, 2], 1, request("f?work_ms=100"));

@@ -9,6 +9,7 @@ use muster_core::authority::ConnectionToken;
 use muster_core::functions::{EngineKind, Protocol, Source, Spec};
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::instances::{self, Instance};
+use muster_core::load::SIGNALS_SINCE;
 use muster_core::reconcile::AgentAction;
 use muster_core::units::{Millis, Timestamp};
 use muster_core::{ClusterState, Command, mutant, with_causes};
@@ -32,9 +33,6 @@ const RETRY: Retry = Retry::every(Duration::from_millis(500));
 /// and the function's back-off applies. Docker also reports permanent problems as internal errors, such as an image
 /// whose user does not exist, and each attempt delays the launches of other functions.
 const REFUSED_PAUSES: [Duration; 3] = [RETRY.pause(), Duration::from_secs(1), Duration::from_secs(2)];
-
-/// The engine gets this much longer than the start-up timeout to say why an instance is not ready.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -147,8 +145,6 @@ async fn start(
     // The instance and the gateway must have the same token.
     let token = context.consensus.with_state(|state| state.instance_seed(instance.generation));
     let token = token.map(|seed| seed.connection_token(id, instance.generation));
-    let limit = spec.as_ref().map_or(Millis::from_secs(60), |spec| spec.startup_timeout);
-    let deadline = Instant::now() + limit.to_duration();
     let sleeps = running.is_some_and(|found| found.sleeps);
     let startup = Startup::new(context, id, instance, spec.clone());
     let starting = async {
@@ -172,6 +168,7 @@ async fn start(
         if sleeps {
             return Ok(addr);
         }
+        let deadline = startup.deadline();
         let path = spec.as_ref().and_then(|spec| spec.readiness_path.clone());
         let engine = engine(context, instance.engine)
             .ok_or("this host does not have the engine that the function needs")?;
@@ -182,19 +179,15 @@ async fn start(
         }
         match ready {
             Ok(()) => probe::run(context, engine.as_ref(), instance, addr, deadline).await.map(|()| addr),
-            Err(why) => Err(startup.too_late(limit, Some(why)).await),
+            Err(why) => Err(startup.too_late(Some(why)).await),
         }
     };
     let starting = async {
         if let (Some(spec), None) = (&spec, running) {
-            provide(context, id, &spec.source, deadline).await?;
+            provide(context, id, &spec.source, startup.deadline()).await?;
         }
-        // The engine gives up at the deadline, too, and then says why.
-        match timeout_at(deadline + GIVE_UP_AFTER, starting).await {
-            Ok(Ok(addr)) => Ok((addr, reuse::decide(context, instance, addr).await)),
-            Ok(Err(failure)) => Err(failure),
-            Err(_elapsed) => Err(startup.too_late(limit, None).await),
-        }
+        let addr = startup.in_time(starting).await?;
+        Ok::<_, Failure>((addr, reuse::decide(context, instance, addr).await))
     };
     let started: Result<_, Failure> = tokio::select! {
         started = starting => started,
@@ -339,7 +332,7 @@ async fn launch(
                 }
             }
         }
-        match engine.launch(&launch).await {
+        match context.launches.in_turn(id, instance, engine.launch(&launch)).await {
             Ok(addr) => return Ok(addr),
             // The image was removed since. The caller's deadline limits the retries.
             Err(EngineError::NoSuchImage { .. }) => tokio::time::sleep(RETRY.pause()).await,
@@ -418,6 +411,8 @@ pub(super) async fn fail(
 ) -> Outcome {
     let Failure { reason, observed } = failure;
     tracing::warn!(instance = %id, reason, "an instance failed");
+    let has_crashed =
+        context.gateway.instances().ended_during_request(id) && context.consensus.version() >= SIGNALS_SINCE;
     context.gateway.instances().remove(id);
     context.meter.settle(SETTLE_LIMIT).await;
     if context.stopping.is_cancelled() {
@@ -425,7 +420,11 @@ pub(super) async fn fail(
         // is lost when the node is down or has restarted.
         return std::future::pending().await;
     }
-    propose(context, instances::Command::MarkFailed { instance: id, generation, reason, observed }).await;
+    let report = match has_crashed {
+        true => instances::Command::MarkCrashed { instance: id, generation, reason, observed },
+        false => instances::Command::MarkFailed { instance: id, generation, reason, observed },
+    };
+    propose(context, report).await;
     remove(context, id, Some(engine), Millis::ZERO).await;
     Outcome::Removed
 }

@@ -10,6 +10,7 @@ use muster_gateway::Gateway;
 use muster_identity::secrets::Secrets;
 use tokio_util::sync::CancellationToken;
 
+use super::launches::Launches;
 use super::sleepers::Sleepers;
 use crate::engines::Engines;
 use crate::environment::Environment;
@@ -33,5 +34,6 @@ pub struct Context {
     /// Cancelled when the node begins to stop.
     pub stopping: CancellationToken,
     pub sleepers: Sleepers,
+    pub launches: Launches,
     pub settings: crate::config::Agent,
 }

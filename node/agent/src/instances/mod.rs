@@ -8,9 +8,11 @@
 mod abandoned;
 mod actions;
 mod context;
+mod cpu;
 mod firewall;
 mod idle_pause;
 mod lambda;
+mod launches;
 mod listing;
 mod liveness;
 mod log_gc;
@@ -31,6 +33,7 @@ use muster_core::functions::EngineKind;
 use muster_core::ids::InstanceId;
 use muster_core::instances;
 use muster_core::reconcile::{self, AgentAction, FoundInstance, FoundPhase};
+use muster_core::units::Millis;
 use muster_engine::{LocalInstance, RunState};
 use muster_net::tasks::{Retry, Tasks, tick_within};
 use tokio::sync::Notify;
@@ -40,6 +43,7 @@ use tokio_util::sync::CancellationToken;
 
 use abandoned::AbandonedWork;
 pub use context::Context;
+pub use launches::Launches;
 use listing::{LIST_LIMIT, Listing, Listings};
 pub use sleepers::Sleepers;
 
@@ -112,6 +116,7 @@ impl Agent {
             let loops = async {
                 tokio::join!(
                     report::run(Arc::clone(&context)),
+                    launches::run(Arc::clone(&context)),
                     log_gc::run(Arc::clone(&context)),
                     firewall::run(Arc::clone(&context)),
                     reach::run(Arc::clone(&context)),
@@ -290,6 +295,10 @@ async fn forward(from: Arc<Notify>, to: Arc<Notify>) {
         from.notified().await;
         to.notify_one();
     }
+}
+
+fn millis_since(origin: Instant) -> Millis {
+    Millis(u64::try_from(origin.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
 fn found(running: &LocalInstance) -> FoundInstance {

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use muster_core::functions::Source;
 use muster_core::ids::FunctionName;
+use muster_core::load::SIGNALS_SINCE;
 use muster_core::observation::NodeReport;
 use muster_net::tasks::{repeat, tick_within};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::context::Context;
+use super::cpu::CpuSampler;
 
 /// The shortest time between two reports.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -37,14 +39,16 @@ async fn send_reports(context: Arc<Context>, images: watch::Receiver<BTreeSet<St
     let pressure = context.gateway.queue_grew();
     let idle_every = every.max(context.controller.idle_report_interval());
     let mut completed = 0;
+    let mut cpu = CpuSampler::new();
     loop {
-        let report = report(&context, &images.borrow());
+        let report = report(&context, &images.borrow(), &mut cpu);
         let before = std::mem::replace(
             &mut completed,
             report.instances.iter().map(|load| load.completed).sum::<u64>(),
         );
         let is_idle = completed == before
             && report.queues.is_empty()
+            && report.launches.backlogs.is_empty()
             && report.instances.iter().all(|load| load.in_flight == 0);
         let next = tick_within(if is_idle { idle_every } else { every });
         context.controller.report(report).await;
@@ -57,15 +61,21 @@ async fn send_reports(context: Arc<Context>, images: watch::Receiver<BTreeSet<St
     }
 }
 
-fn report(context: &Context, images: &BTreeSet<String>) -> NodeReport {
-    NodeReport {
+fn report(context: &Context, images: &BTreeSet<String>, cpu: &mut CpuSampler) -> NodeReport {
+    let mut report = NodeReport {
         node: context.node,
         incarnation: context.incarnation,
         instances: context.gateway.instances().loads(),
         queues: context.gateway.queues(),
         images: images.clone(),
         calls: context.gateway.version_calls(),
+        launches: context.launches.load(&context.consensus.cluster_state()),
+    };
+    match context.consensus.version() >= SIGNALS_SINCE {
+        true => cpu.fill(context, &mut report.instances),
+        false => report.drop_signals(),
     }
+    report
 }
 
 /// The images and packages of functions that this host already has.

@@ -9,6 +9,7 @@ use muster_core::functions::Spec;
 use muster_core::ids::InstanceId;
 use muster_core::instances::{self, Instance};
 use muster_core::units::Millis;
+use tokio::time::{Instant, sleep_until};
 
 use super::actions::{engine, mark};
 use super::context::Context;
@@ -17,6 +18,8 @@ use super::context::Context;
 const FIRST_AFTER: Duration = Duration::from_secs(1);
 /// The pause between observations doubles up to this. Only changes are reported.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// The engine gets this much longer than the start-up timeout to say why an instance is not ready.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(1);
 
 /// Why an instance failed.
 #[derive(Debug)]
@@ -39,6 +42,8 @@ pub(super) struct Startup<'c> {
     id: InstanceId,
     instance: &'c Instance,
     spec: Option<Arc<Spec>>,
+    began: Instant,
+    limit: Millis,
     /// Where it should listen, once it was launched.
     addr: OnceLock<SocketAddr>,
 }
@@ -50,7 +55,32 @@ impl<'c> Startup<'c> {
         instance: &'c Instance,
         spec: Option<Arc<Spec>>,
     ) -> Self {
-        Startup { context, id, instance, spec, addr: OnceLock::new() }
+        let limit = spec.as_ref().map_or(Millis::from_secs(60), |spec| spec.startup_timeout);
+        Startup { context, id, instance, spec, began: Instant::now(), limit, addr: OnceLock::new() }
+    }
+
+    /// The end of the start-up timeout. It moves while the launch waits for its turn.
+    pub(super) fn deadline(&self) -> Instant {
+        self.began + (self.limit + self.context.launches.delay(self.id)).to_duration()
+    }
+
+    /// Gives up on `starting` shortly after the deadline.
+    pub(super) async fn in_time<T>(
+        &self,
+        starting: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let expired = async {
+            while Instant::now() < self.deadline() + GIVE_UP_AFTER {
+                sleep_until(self.deadline() + GIVE_UP_AFTER).await;
+            }
+        };
+        // It keeps its place in the launch queue until the cause was observed.
+        let mut starting = Box::pin(starting);
+        tokio::select! {
+            biased;
+            started = &mut starting => started,
+            () = expired => Err(self.too_late(None).await),
+        }
     }
 
     pub(super) fn launched_at(&self, addr: SocketAddr) {
@@ -74,9 +104,9 @@ impl<'c> Startup<'c> {
         }
     }
 
-    /// The failure of an instance that was not ready within `limit`. `error`: of the last attempt to reach it.
-    pub(super) async fn too_late(&self, limit: Millis, error: Option<String>) -> Failure {
-        let observed = self.observe().await;
+    /// The failure of an instance that was not ready in time. `error`: of the last attempt to reach it.
+    pub(super) async fn too_late(&self, error: Option<String>) -> Failure {
+        let (limit, observed) = (self.limit, self.observe().await);
         let cause = observed.clone().or(error).map(|why| format!(": {why}")).unwrap_or_default();
         Failure { reason: format!("the instance was not ready within {limit}{cause}"), observed }
     }
@@ -84,6 +114,9 @@ impl<'c> Startup<'c> {
     async fn observe(&self) -> Option<String> {
         let spec = self.spec.as_ref()?;
         let Some(addr) = self.addr.get() else {
+            if self.context.launches.is_waiting(self.id) {
+                return Some("it was queued behind other launches on its node".to_owned());
+            }
             if let Some(progress) = self.context.images.progress(&spec.source) {
                 return Some(format!("its image is still being pulled, {progress} so far"));
             }

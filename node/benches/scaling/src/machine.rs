@@ -1,7 +1,8 @@
 //! The simulated cluster: requests, queues and instances, in virtual time in milliseconds.
 //!
-//! The model is the same for all policies. A request takes a free slot of a ready instance: first on the node where it arrived, then
-//! on the least loaded instance, then on the oldest. Without a free slot it is queued, and the policy is called. An instance becomes
+//! The model is the same for all policies. A request takes a free slot of a ready instance: of the least loaded one, then
+//! on the node where it arrived, then of the oldest. If instances can sleep, only the age counts.
+//! Without a free slot it is queued, and the policy is called. An instance becomes
 //! ready after its start-up time. A draining instance finishes its requests. A sleeper gets a request only if no other
 //! instance has a free slot, and always has room to wake. Nothing fails.
 
@@ -107,7 +108,7 @@ pub struct Fleet<'t> {
     pub instances: BTreeMap<u64, Instance>,
     pub waiting: usize,
     pub nodes: u64,
-    changes: Vec<Change>,
+    changes: Vec<(u64, Change)>,
     measures: ReplayMetrics,
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     sequence: u64,
@@ -168,7 +169,8 @@ impl<'t> Fleet<'t> {
         if instance.in_flight == 0 {
             instance.asleep_since_ms = Some(self.now);
         }
-        self.changes.push(if instance.in_flight == 0 { Change::Asleep(id) } else { Change::Awake(id) });
+        self.changes
+            .push((self.now, if instance.in_flight == 0 { Change::Asleep(id) } else { Change::Awake(id) }));
     }
 
     /// Returns whether the instance was asleep.
@@ -177,11 +179,12 @@ impl<'t> Fleet<'t> {
             return false;
         };
         (instance.slept_ms, instance.asleep_since_ms) = (instance.slept_ms(self.now), None);
-        self.changes.push(Change::Awake(id));
+        self.changes.push((self.now, Change::Awake(id)));
         true
     }
 
-    pub fn take_changes(&mut self) -> Vec<Change> {
+    /// Each with its time.
+    pub fn take_changes(&mut self) -> Vec<(u64, Change)> {
         std::mem::take(&mut self.changes)
     }
 
@@ -212,11 +215,11 @@ impl<'t> Fleet<'t> {
         let instance = self.instances.remove(&id).expect("it is live");
         self.demand[instance.function].instances.retain(|known| *known != id);
         self.measures.ended(self.now, &instance);
-        self.changes.push(Change::Ended(id));
+        self.changes.push((self.now, Change::Ended(id)));
     }
 
     /// Starts or queues an invocation. Returns whether it was queued.
-    fn arrive(&mut self, invocation: usize) -> bool {
+    fn arrive(&mut self, invocation: usize, packs: bool) -> bool {
         let function = self.trace.invocations[invocation].function;
         let entry = self.entry(invocation);
         let slots = self.trace.functions[function].concurrency;
@@ -226,7 +229,8 @@ impl<'t> Fleet<'t> {
         });
         let rank = |id: &&u64| {
             let instance = &self.instances[*id];
-            (instance.asleep_since_ms.is_some(), instance.node != entry, instance.in_flight, **id)
+            let load = (!packs).then_some((instance.in_flight, instance.node != entry));
+            (instance.asleep_since_ms.is_some(), load, **id)
         };
         match free.min_by_key(rank).copied() {
             Some(id) => {
@@ -276,7 +280,7 @@ impl<'t> Fleet<'t> {
         let Some(instance) = self.instances.get_mut(&id) else { return };
         instance.ready_ms = Some(now);
         instance.used_ms = now;
-        self.changes.push(Change::Ready(id));
+        self.changes.push((self.now, Change::Ready(id)));
         self.offer(id);
     }
 
@@ -318,7 +322,7 @@ pub fn replay(trace: &Trace, policy: &mut dyn Policy, nodes: u64) -> ReplayMetri
         // Completed requests are processed first, so that their slots are free for arrivals at the same time.
         if arrival < event {
             fleet.now = arrival;
-            let waits = fleet.arrive(next);
+            let waits = fleet.arrive(next, policy.packs());
             if waits && !deciding && policy.reacts(&fleet, trace.invocations[next].function) {
                 deciding = true;
                 fleet.at(arrival + REACTION_MS, Event::Decide);

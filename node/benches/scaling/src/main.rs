@@ -1,7 +1,7 @@
 //! The scaling simulator's command line.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -44,7 +44,17 @@ enum SimulatorCommand {
     },
     /// A trace from a CSV file: function,at_ms,duration_ms[,memory_mb[,startup_ms[,concurrency]]]
     Trace { file: PathBuf },
-    /// Write the results of all workloads into the documentation: the table in scaling.md, and the pictures
+    /// Predict what a live cluster does with a trace under the default policy, as JSON
+    Predict {
+        file: PathBuf,
+        /// With adaptive sleep and keep-alive
+        #[arg(long)]
+        sleep: bool,
+        /// Instance time counts until then
+        #[arg(long)]
+        end_ms: u64,
+    },
+    /// Write the results of all workloads into the documentation: the table in scaling-policies.md, and the pictures
     Docs {
         #[arg(default_value = "docs/internals")]
         folder: PathBuf,
@@ -69,15 +79,27 @@ fn main() -> Result<()> {
             })?;
             print!("{}", compare(&trace, cluster, only).markdown());
         }
-        SimulatorCommand::Trace { file } => {
-            let text =
-                fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-            let trace = Trace::parse(&file.display().to_string(), &text)?;
-            print!("{}", compare(&trace, cluster, only).markdown());
+        SimulatorCommand::Trace { file } => print!("{}", compare(&read(&file)?, cluster, only).markdown()),
+        SimulatorCommand::Predict { file, sleep, end_ms } => {
+            let trace = read(&file)?;
+            ensure!(
+                trace.invocations.iter().all(|i| i.at_ms <= end_ms),
+                "--end-ms is before the last invocation"
+            );
+            let trace = Trace { end_ms, ..trace };
+            let ReplayMetrics { served, awake_ms, launches, .. } =
+                replay(&trace, &mut Muster::like_live(&trace, sleep, cluster), cluster.nodes);
+            let waits: Vec<u64> = served.iter().flatten().map(|(waited_ms, _)| *waited_ms).collect();
+            println!(r#"{{"launches": {launches}, "awake_ms": {awake_ms}, "waits_ms": {waits:?}}}"#);
         }
         SimulatorCommand::Docs { folder, seed } => document(&folder, seed, cluster)?,
     }
     Ok(())
+}
+
+fn read(file: &Path) -> Result<Trace> {
+    let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    Trace::parse(&file.display().to_string(), &text)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "shown with few digits")]
@@ -103,8 +125,8 @@ fn compare(trace: &Trace, cluster: Cluster, only: Option<&str>) -> Results {
 const BEGIN: &str = "<!-- begin: written by muster-scaling -->";
 const END: &str = "<!-- end: written by muster-scaling -->";
 
-fn document(folder: &std::path::Path, seed: u64, cluster: Cluster) -> Result<()> {
-    let page = folder.join("scaling.md");
+fn document(folder: &Path, seed: u64, cluster: Cluster) -> Result<()> {
+    let page = folder.join("scaling-policies.md");
     let text = fs::read_to_string(&page).with_context(|| format!("cannot read {}", page.display()))?;
     let (before, rest) =
         text.split_once(BEGIN).with_context(|| format!("{}: no `{BEGIN}`", page.display()))?;

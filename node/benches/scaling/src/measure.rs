@@ -17,6 +17,7 @@ pub struct ReplayMetrics {
     pub launches: u64,
     /// Invocations that woke an instance.
     pub wakes: u64,
+    pub awake_ms: u64,
     pub sleep_ms: u64,
     /// The time from launch to end, within the trace. Of `sleep_ms`, a twentieth counts.
     pub instance_ms: u64,
@@ -33,6 +34,7 @@ impl ReplayMetrics {
             left: trace.invocations.len(),
             launches: 0,
             wakes: 0,
+            awake_ms: 0,
             sleep_ms: 0,
             instance_ms: 0,
             memory_mb_ms: 0,
@@ -50,6 +52,7 @@ impl ReplayMetrics {
     pub(crate) fn ended(&mut self, now: u64, instance: &Instance) {
         let span = now.min(self.end_ms).saturating_sub(instance.launched_ms);
         let slept = instance.slept_ms(now.min(self.end_ms)).min(span);
+        self.awake_ms += span - slept;
         let span = span - slept + slept / SLEEPERS_PER_INSTANCE;
         self.sleep_ms += slept;
         self.instance_ms += span;

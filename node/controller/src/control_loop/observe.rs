@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_core::ClusterState;
+use muster_core::functions::Callee;
 use muster_core::ids::{Incarnation, InstanceId, NodeId};
+use muster_core::load::SIGNALS_SINCE;
 use muster_core::observation::{InstanceLoad, NodeReport, ReceivedReport, ReceivedReports};
 use muster_core::units::Millis;
 use parking_lot::Mutex;
@@ -12,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Controller;
+use super::rpc::AWAITED;
 
 /// One instance's load, as it is shown to users.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -52,6 +55,23 @@ impl Controller {
     pub fn has_heard(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let reports = self.0.observations.0.lock();
         reports.by_node.get(&node).is_some_and(|(_, report)| report.incarnation == incarnation)
+    }
+
+    /// The callees for which requests wait on any node. `None` if the leader does not tell.
+    pub async fn awaited(&self) -> Option<BTreeSet<Callee>> {
+        let consensus = &self.0.consensus;
+        let (leader, member) = consensus.leader().filter(|_| consensus.version() >= SIGNALS_SINCE)?;
+        match leader == consensus.node() {
+            true => Some(self.reported_as_awaited()),
+            false => self.call_leader(&AWAITED, leader, &member.peer, &()).await.ok(),
+        }
+    }
+
+    pub(super) fn reported_as_awaited(&self) -> BTreeSet<Callee> {
+        let reports = self.0.observations.0.lock();
+        let fresh = reports.by_node.values().filter(|(at, _)| elapsed(*at) <= self.0.limits.fresh_within);
+        let queues = fresh.flat_map(|(_, report)| &report.queues);
+        queues.filter(|queue| queue.waiting > 0).map(|queue| queue.callee.clone()).collect()
     }
 }
 

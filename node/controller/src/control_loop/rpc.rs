@@ -1,8 +1,10 @@
 //! Messages between nodes and the leader's controller: reports, and requests for what the leader knows.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_consensus::{CallError, RPC_BODY_MAX, bincode};
+use muster_core::functions::Callee;
 use muster_core::ids::NodeId;
 use muster_core::observation::NodeReport;
 use muster_core::quota::{Grant, Request};
@@ -16,6 +18,9 @@ pub(super) const REPORT: Endpoint<NodeReport, ()> =
 /// Asks for invocations that a quota limits.
 pub(super) const GRANT: Endpoint<Vec<Request>, Vec<Grant>> =
     Endpoint::new("/peer/controller/calls", RPC_BODY_MAX, bincode(), bincode());
+/// Asks for which callees requests wait.
+pub(super) const AWAITED: Endpoint<(), BTreeSet<Callee>> =
+    Endpoint::new("/peer/controller/awaited", RPC_BODY_MAX, bincode(), bincode());
 pub(super) const VIEW: Endpoint<(), LeaderView> =
     Endpoint::new("/peer/controller/view", RPC_BODY_MAX, bincode(), bincode());
 
@@ -52,6 +57,7 @@ impl Controller {
             }
             controller.grant_calls(caller, &requests).map_err(Refusal::bad_request)
         });
+        router.add(&AWAITED, self, async |controller, _, ()| Ok(controller.reported_as_awaited()));
         router.add(&VIEW, self, async |controller, _, ()| Ok(controller.own_view()));
     }
 

@@ -97,6 +97,14 @@ pub enum Command {
         instance: InstanceId,
         round: u64,
     },
+    /// Like `MarkFailed`, for an instance that ended during a request. That is no failed launch: otherwise one caller
+    /// could put a function into a crash loop.
+    MarkCrashed {
+        instance: InstanceId,
+        generation: Generation,
+        reason: String,
+        observed: Option<String>,
+    },
 }
 
 /// The calls of an account on one instance.
@@ -197,6 +205,28 @@ pub struct InstanceTotals {
 }
 
 impl InstanceTotals {
+    pub(crate) fn one(resources: Resources) -> InstanceTotals {
+        InstanceTotals { instances: 1, resources }
+    }
+
+    pub(crate) fn allowed_by(limits: crate::accounts::Limits) -> InstanceTotals {
+        let [instances, memory_mb, cpu_millis] =
+            [limits.instances, limits.memory_mb, limits.cpu_millis].map(|max| max.unwrap_or(u64::MAX));
+        InstanceTotals { instances, resources: Resources { memory_mb, cpu_millis } }
+    }
+
+    pub(crate) fn fits(self, room: InstanceTotals) -> bool {
+        self.instances <= room.instances && self.resources.fits(&room.resources)
+    }
+
+    /// The difference, at least zero.
+    pub(crate) fn minus(self, other: InstanceTotals) -> InstanceTotals {
+        InstanceTotals {
+            instances: self.instances.saturating_sub(other.instances),
+            resources: self.resources.minus(other.resources),
+        }
+    }
+
     #[must_use]
     pub fn plus(self, other: InstanceTotals) -> InstanceTotals {
         InstanceTotals {

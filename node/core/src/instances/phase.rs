@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::AccountName;
+use crate::ids::{AccountName, InstanceId};
 
 /// placed → starting → ready → draining → stopped. Every live phase can also end as failed or lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -67,6 +67,8 @@ pub enum Trigger {
     Prewarm,
     /// To see whether a new version starts.
     Deployment,
+    /// To spread the instances. It replaces one on another node.
+    Move { replaces: InstanceId },
 }
 
 /// Accounts in one cause: enough to charge for a burst, and few enough for a log record.
@@ -94,13 +96,16 @@ pub enum DrainReason {
     AboveMaximum,
     /// According to previous idle times the next request is not expected soon.
     NotExpected,
-    /// Another instance needs its room: one of a newer version, or one of another function that has requests while
-    /// this instance has none.
+    /// Another instance needs its room: one of a newer version, or one of another function.
     Preempted,
     /// It still worked on a request long after the request's deadline.
     Overrun,
     /// It may still run an abandoned attempt from before its node restarted.
     Unsupervised,
+    /// It fails, hangs or is far slower than the other instances of its version.
+    Sick,
+    /// An instance on a node or in a zone with fewer of them replaces it.
+    Spread,
 }
 
 impl fmt::Display for DrainReason {
@@ -115,6 +120,8 @@ impl fmt::Display for DrainReason {
             DrainReason::NotExpected => "no request is expected soon",
             DrainReason::Preempted => "stopped to make room for another instance",
             DrainReason::Overrun => "it still worked on a request long after the request's deadline",
+            DrainReason::Sick => "it serves far worse than the other instances",
+            DrainReason::Spread => "moved to spread the instances",
             DrainReason::Unsupervised => {
                 "it may still run an async invocation from before its node restarted"
             }

@@ -1,10 +1,11 @@
 //! The data that the plans of all functions of one run share.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use super::demand::Queue;
 use super::hosts::Hosts;
-use super::preemption::Victim;
+use super::preemption::holders::Holders;
 use crate::functions::{Callee, Function, Payer};
 use crate::ids::{AccountName, FunctionName, InstanceId};
 use crate::instances::{Instance, InstanceTotals, Phase};
@@ -15,7 +16,7 @@ use crate::window::Counters;
 
 /// An instance is idle after this time without requests. If it were shorter, a function that is called once a second
 /// would lose its instance between two calls.
-const IDLE_AFTER: Millis = Millis::from_secs(2);
+pub(super) const IDLE_AFTER: Millis = Millis::from_secs(2);
 /// An instance without requests falls asleep within this time, unless its host has a problem.
 const FALLS_ASLEEP_WITHIN: Millis = Millis::from_secs(5);
 
@@ -30,14 +31,16 @@ pub(super) struct Context<'a> {
     /// Whether the nodes are in more than one zone.
     pub has_zones: bool,
     pub queues: &'a BTreeMap<Callee, Queue>,
-    /// Instances that are not in use. Computed when the first function needs room.
-    pub idle: Option<Vec<Victim>>,
+    /// Listed when the first function needs room.
+    pub holders: Option<Rc<Holders<'a>>>,
     /// The instances that this plan drains.
     pub draining: BTreeSet<InstanceId>,
     /// The instances that this plan puts to sleep or wakes.
     pub switched: BTreeSet<InstanceId>,
     /// The instances that this plan places, by the account whose limits they count towards.
     pub placed: BTreeMap<AccountName, InstanceTotals>,
+    /// How many of them invoke other functions.
+    pub placed_callers: u32,
     /// Accounts whose budget was looked up by this plan.
     pub out_of_budget: BTreeMap<AccountName, bool>,
     pub ids: &'a mut dyn FnMut() -> u64,
@@ -85,27 +88,17 @@ impl<'a> Context<'a> {
             && self.hosts.load(id, instance).is_none_or(|load| load.in_flight == 0)
     }
 
-    /// The instances that are not in use, in the order in which they give up their room: those that can sleep instead of
-    /// stopping, sleepers that are cheapest to lose, and those that have been idle for longest. Those whose callee has waiting
-    /// requests are left out, except for sleepers that cannot wake, which come last.
-    pub(super) fn idle_instances(&self, counters: &BTreeMap<InstanceId, InstanceActivity>) -> Vec<Victim> {
-        // A new leader does not know yet which instances are in use, so it stops none.
-        if !self.hosts.informed(self.elapsed, IDLE_AFTER) {
-            return Vec::new();
+    /// `None` if the instance is in use, or may be. That includes all whose callee has waiting requests, except for sleepers
+    /// that cannot wake.
+    pub(super) fn idle_rank(
+        &self,
+        id: InstanceId,
+        instance: &Instance,
+        known: Option<&InstanceActivity>,
+    ) -> Option<IdleRank> {
+        if instance.phase != Phase::Ready {
+            return None;
         }
-        let mut idle = Vec::new();
-        for (id, instance) in self.state.instances.live().filter(|(_, i)| i.phase == Phase::Ready) {
-            if let Some(rank) = self.rank(id, instance, counters.get(&id)) {
-                let may_sleep = matches!(rank, Rank::FallingAsleep | Rank::CanSleep { .. });
-                idle.push((rank, Victim { may_sleep, ..Victim::of(id, instance, false) }));
-            }
-        }
-        idle.sort_by_key(|(rank, victim)| (*rank, victim.id));
-        idle.into_iter().map(|(_, victim)| victim).collect()
-    }
-
-    /// `None` if the instance is in use.
-    fn rank(&self, id: InstanceId, instance: &Instance, known: Option<&InstanceActivity>) -> Option<Rank> {
         let (callee, load) = (instance.callee(), self.hosts.load(id, instance));
         let is_wanted = self.queues.contains_key(&callee);
         // Its host reports a sleeper only after it has woken it.
@@ -114,8 +107,8 @@ impl<'a> Context<'a> {
             let (startup, asleep_for) = (instance.startup()?, self.now.since(instance.sleep.since));
             return match is_wanted {
                 _ if load.is_some() => None,
-                true => is_stuck().then_some(Rank::Stuck),
-                false => Some(Rank::Asleep {
+                true => is_stuck().then_some(IdleRank::Stuck),
+                false => Some(IdleRank::Asleep {
                     loss: steps::loss(startup, asleep_for, instance.reserved().memory_mb),
                 }),
             };
@@ -124,9 +117,9 @@ impl<'a> Context<'a> {
             return None;
         }
         if self.is_falling_asleep(id, instance) {
-            return Some(Rank::FallingAsleep);
+            return Some(IdleRank::FallingAsleep);
         }
-        let used_at = known?.used_at.unwrap_or_default();
+        let used_at = known?.used_at.unwrap_or(known?.known_since);
         let settled = instance.ready_at.is_some_and(|at| self.now.since(at) >= IDLE_AFTER);
         if used_at + IDLE_AFTER > self.elapsed || !settled || load?.in_flight > 0 {
             return None;
@@ -135,19 +128,25 @@ impl<'a> Context<'a> {
             called.version.number == instance.version && called.version.spec.scaling.sleep_after.is_some()
         });
         Some(if sleeps && instance.sleep.is_awake() {
-            Rank::CanSleep { used_at }
+            IdleRank::CanSleep { used_at }
         } else {
-            Rank::Idle { used_at }
+            IdleRank::Idle { used_at }
         })
     }
 }
 
-/// The order in which instances give up their room.
+/// The order in which instances that are not in use give up their room.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
+pub(crate) enum IdleRank {
     FallingAsleep,
     CanSleep { used_at: Millis },
     Asleep { loss: u128 },
     Idle { used_at: Millis },
     Stuck,
+}
+
+impl IdleRank {
+    pub(super) fn may_sleep(self) -> bool {
+        matches!(self, IdleRank::FallingAsleep | IdleRank::CanSleep { .. })
+    }
 }

@@ -7,12 +7,15 @@ use crate::functions::Callee;
 use crate::ids::{AccountName, NodeId};
 use crate::instances::CAUSE_ACCOUNTS_MAX;
 use crate::state::ClusterState;
+use crate::units::Millis;
 
 /// The requests that wait for one callee, on all nodes together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Queue {
     pub waiting: u32,
     pub oldest_ms: u64,
+    /// The age of the oldest report that is included.
+    pub reported_ago: Millis,
     pub by_account: BTreeMap<AccountName, u32>,
     pub by_node: BTreeMap<NodeId, u32>,
 }
@@ -31,13 +34,15 @@ impl Queue {
 pub(super) fn queues(state: &ClusterState, hosts: &Hosts<'_>) -> BTreeMap<Callee, Queue> {
     let mut queues: BTreeMap<Callee, Queue> = BTreeMap::new();
     for (id, host) in &hosts.by_id {
-        for load in host.latest.iter().flat_map(|latest| &latest.report.queues) {
+        let Some(latest) = host.latest else { continue };
+        for load in &latest.report.queues {
             if load.waiting == 0 || state.functions.called(&load.callee).is_none() {
                 continue;
             }
             let queue = queues.entry(load.callee.clone()).or_default();
             queue.waiting = queue.waiting.saturating_add(load.waiting);
             queue.oldest_ms = queue.oldest_ms.max(load.oldest_ms);
+            queue.reported_ago = queue.reported_ago.max(latest.age);
             let here = queue.by_node.entry(*id).or_default();
             *here = here.saturating_add(load.waiting);
             for (account, count) in &load.accounts {

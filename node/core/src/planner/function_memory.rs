@@ -6,8 +6,9 @@ use super::concurrency_histogram::{ConcurrencyHistogram, RecentWork};
 use super::context::Context;
 use super::demand::Queue;
 use super::idle_recorder::{IdleRecorder, PredictionCache};
-use super::inventory::Inventory;
-use crate::autoscaler::Demand;
+use super::inventory::{Inventory, WantedInstance};
+use crate::autoscaler::peaks::Peaks;
+use crate::autoscaler::{self, Demand};
 use crate::functions::{Callee, KeepAlive, ResolvedCallee, ScalingPolicy};
 use crate::idle_histogram::IdleHistory;
 use crate::sleep::times::Times;
@@ -18,6 +19,8 @@ use crate::window::Window;
 const HELD_FOR: Millis = Millis::from_secs(60);
 /// Different reasons in a row are recorded at most this often.
 const HOLD_EVERY: Millis = Millis::from_secs(1);
+/// About how long other nodes need to learn that an instance is ready, and to send it their waiting requests.
+const DEQUEUE_TIME: Millis = Millis(50);
 
 #[derive(Clone, Debug)]
 pub(super) struct FunctionMemory {
@@ -34,6 +37,12 @@ pub(super) struct FunctionMemory {
     pub last_active: Millis,
     /// The last known mean duration of a request.
     mean_duration: Option<Millis>,
+    /// The last known start-up time.
+    startup: Millis,
+    /// When a request was last in flight, and when another one last waited meanwhile.
+    running_at: Option<Millis>,
+    contended_at: Option<Millis>,
+    peaks: Peaks,
     held: Option<HoldRecord>,
     pub idle_recorder: IdleRecorder,
     pub recent_work: RecentWork,
@@ -67,6 +76,10 @@ impl FunctionMemory {
             last_request: elapsed,
             last_active: elapsed,
             mean_duration: None,
+            startup: Millis::ZERO,
+            running_at: None,
+            contended_at: None,
+            peaks: Peaks::default(),
             held: None,
             idle_recorder: IdleRecorder::default(),
             recent_work: RecentWork::default(),
@@ -114,18 +127,53 @@ impl FunctionMemory {
         let idle_for = (!has_requests && !request_pending).then(idle_for);
         let prediction =
             idle_for.filter(|_| predicts).map(|idle_for| predictions.prediction(name, history, idle_for));
-        let kept = if predicts { self.kept(context, called, queue, inventory, used) } else { 0 };
+        let prediction = prediction.unwrap_or_default();
+        let mut demand = Demand { idle_for, prediction, ..self.measured(context, queue, inventory) };
+        // Sleepers are kept anyway.
+        if policy.sleep_after.is_none() {
+            let requests = demand.in_flight.saturating_add(demand.still_waiting());
+            let needed = autoscaler::queue::instances_for(requests, &demand, called.version.spec.concurrency);
+            self.peaks.record(&policy, needed, used, at);
+            demand.kept = self.peaks.kept(&policy, self.startup, at);
+        }
+        if predicts {
+            demand.kept = demand.kept.max(self.kept(context, called, queue, inventory, used));
+        }
+        demand
+    }
+
+    /// The part of the demand that does not depend on the keep-alive.
+    fn measured(&mut self, context: &Context<'_>, queue: &Queue, inventory: &Inventory<'_>) -> Demand {
+        let (at, in_flight) = (context.elapsed, inventory.in_flight);
+        let ready = || inventory.staying_ready.iter().chain(&inventory.leaving_ready);
+        // Whether it became ready at most this long before the queues were reported.
+        let is_newer = |m: &WantedInstance<'_>, span: Millis| {
+            m.instance.ready_at.is_some_and(|at| context.now.since(at) < queue.reported_ago + span)
+        };
+        let dequeued = ready().filter(|m| is_newer(m, DEQUEUE_TIME)).map(|m| m.in_flight).sum();
+        if in_flight > 0 {
+            self.running_at = Some(at);
+            self.contended_at = (queue.waiting > dequeued).then_some(at).or(self.contended_at);
+        }
+        if ready().next().is_some() {
+            self.startup = inventory.startup();
+        }
         self.mean_duration = self.window.mean_duration(at).or(self.mean_duration);
+        let is_in_window = |moment: Option<Millis>| moment.is_some_and(|then| at < then + self.window.span());
+        let oldest_wait = Millis(queue.oldest_ms);
         Demand {
-            busy_milli_slots: self.window.busy_milli_slots(at),
-            in_flight: inventory.in_flight,
+            load: self.window.load(at),
+            current_load: self.window.current_load(at),
+            in_flight,
             waiting: queue.waiting,
-            oldest_wait: Millis(queue.oldest_ms),
-            mean_duration: self.mean_duration,
-            idle_for,
-            prediction: prediction.unwrap_or_default(),
-            kept,
+            dequeued,
+            oldest_wait,
+            is_cold: inventory.serving == 0 || ready().all(|m| is_newer(m, oldest_wait)),
+            is_uncontended: is_in_window(self.running_at) && !is_in_window(self.contended_at),
+            duration: autoscaler::expected_duration(self.mean_duration, self.window.running_for(in_flight)),
+            startup: self.startup,
             informed: context.hosts.informed(at, self.window.span()),
+            ..Demand::default()
         }
     }
 

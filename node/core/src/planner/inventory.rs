@@ -1,12 +1,12 @@
 //! The instances of one callee, grouped by what a plan may do with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
 use crate::autoscaler::Supply;
 use crate::functions::{Callee, ResolvedCallee};
 use crate::ids::{InstanceId, NodeId};
-use crate::instances::{Command, Instance, Phase, Trigger};
+use crate::instances::{Command, DrainReason, Instance, Phase, Trigger};
 use crate::nodes::{Condition, Resources};
 use crate::units::Millis;
 
@@ -19,10 +19,26 @@ pub(super) struct WantedInstance<'a> {
     pub id: InstanceId,
     pub instance: &'a Instance,
     pub in_flight: u32,
+    /// Why it is drained once it has been replaced. `None` if it stays.
+    pub leaving: Option<DrainReason>,
 }
 
-/// *Staying* instances have the current version and are on a node that is not draining and can run them. *Leaving* ones
-/// serve requests until they are replaced. Sleepers are among the ready ones.
+impl WantedInstance<'_> {
+    /// The instance whose place it takes, if it was launched for a move.
+    pub(super) fn predecessor(&self) -> Option<InstanceId> {
+        match self.instance.cause.trigger {
+            Trigger::Move { replaces } => Some(replaces),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_moving(&self) -> bool {
+        self.leaving == Some(DrainReason::Spread)
+    }
+}
+
+/// *Leaving* instances have an old version, are on a draining or impaired node, or are being moved. They serve requests until
+/// they are replaced. The others are *staying*. Sleepers are among the ready ones.
 #[derive(Default)]
 pub(super) struct Inventory<'a> {
     pub staying_ready: Vec<WantedInstance<'a>>,
@@ -37,6 +53,8 @@ pub(super) struct Inventory<'a> {
     pub in_flight: u32,
     /// Staying sleepers whose nodes have no room to wake them. They do not count as serving.
     pub stuck: Vec<WantedInstance<'a>>,
+    /// Instances of a move whose predecessor still serves.
+    successors: BTreeSet<InstanceId>,
     /// What is left on each node after the other sleepers have woken.
     room: BTreeMap<NodeId, Resources>,
     /// Commands for instances that did not become ready in time and whose agent has not reported it.
@@ -47,6 +65,7 @@ impl<'a> Inventory<'a> {
     /// Instances on nodes that this plan marks as down are left out.
     pub(super) fn take(context: &Context<'a>, callee: &Callee, called: ResolvedCallee<'_>) -> Self {
         let mut inventory = Inventory::default();
+        let mut members = Vec::new();
         for (id, instance) in context.state.instances.serving(callee) {
             let condition = context.hosts.condition(instance.node);
             if condition == Condition::Down {
@@ -60,21 +79,33 @@ impl<'a> Inventory<'a> {
                 inventory.overdue.push(command);
                 continue;
             }
-            inventory.add(context, id, instance, called, condition);
+            let in_flight = context.hosts.load(id, instance).map_or(0, |load| load.in_flight);
+            let leaving = reason_to_leave(context, instance, called);
+            members.push(WantedInstance { id, instance, in_flight, leaving });
+        }
+        inventory.pair_moves(&mut members);
+        for member in members {
+            inventory.add(context, member);
         }
         inventory
     }
 
-    fn add(
-        &mut self,
-        context: &Context<'a>,
-        id: InstanceId,
-        instance: &'a Instance,
-        called: ResolvedCallee<'_>,
-        condition: Condition,
-    ) {
+    /// An instance leaves if it has a successor that stays.
+    fn pair_moves(&mut self, members: &mut [WantedInstance<'a>]) {
+        let successors: BTreeMap<_, _> =
+            members.iter().filter_map(|m| Some((m.predecessor()?, *m))).collect();
+        for member in members {
+            let Some(successor) = successors.get(&member.id) else { continue };
+            self.successors.insert(successor.id);
+            if successor.leaving.is_none() {
+                member.leaving.get_or_insert(DrainReason::Spread);
+            }
+        }
+    }
+
+    fn add(&mut self, context: &Context<'a>, member: WantedInstance<'a>) {
+        let WantedInstance { id, instance, in_flight, leaving } = member;
         let load = context.hosts.load(id, instance);
-        let in_flight = load.map_or(0, |load| load.in_flight);
         let ready = instance.phase == Phase::Ready;
         // If a sleeper is in its host's report, the host has woken it.
         let is_stuck =
@@ -86,11 +117,9 @@ impl<'a> Inventory<'a> {
                 self.idle_slots += instance.concurrency.saturating_sub(in_flight);
             }
         }
-        let stays = instance.version == called.version.number
-            && condition == Condition::Ready
-            && !must_move(context, instance, called);
+        let stays = leaving.is_none();
         if stays && is_stuck {
-            self.stuck.push(WantedInstance { id, instance, in_flight });
+            self.stuck.push(member);
         }
         let group = match (stays, ready) {
             (true, true) => &mut self.staying_ready,
@@ -98,7 +127,7 @@ impl<'a> Inventory<'a> {
             (false, true) => &mut self.leaving_ready,
             (false, false) => &mut self.leaving_launching,
         };
-        group.push(WantedInstance { id, instance, in_flight });
+        group.push(member);
     }
 
     fn take_room(&mut self, context: &Context<'_>, sleeper: &Instance) -> bool {
@@ -133,11 +162,19 @@ impl<'a> Inventory<'a> {
         count(&self.staying_launching) + count(&self.leaving_launching)
     }
 
+    /// The leaving sleepers that have no requests and no successor.
+    pub(super) fn leaving_asleep(&self) -> u32 {
+        let is_idle = |m: &&WantedInstance<'_>| !m.instance.sleep.is_awake() && m.in_flight == 0;
+        let sleepers = self.leaving_ready.iter().filter(is_idle).filter(|m| !m.is_moving());
+        u32::try_from(sleepers.count()).expect("bounded by the maximum")
+    }
+
     /// How many instances the leaving ones stand for. If versions follow each other quickly, some of them were launched to
     /// replace others that have not left yet.
     fn replaced(&self) -> u32 {
         let mut by_version: BTreeMap<u64, (u32, u32)> = BTreeMap::new();
-        for member in self.leaving_ready.iter().chain(&self.leaving_launching) {
+        let leaving = self.leaving_ready.iter().chain(&self.leaving_launching);
+        for member in leaving.filter(|m| !self.successors.contains(&m.id)) {
             let (replacements, others) = by_version.entry(member.instance.version).or_default();
             let is_replacement = member.instance.cause.trigger == Trigger::Rollout;
             *if is_replacement { replacements } else { others } += 1;
@@ -149,14 +186,16 @@ impl<'a> Inventory<'a> {
     pub(super) fn supply(&self, context: &Context<'_>, called: ResolvedCallee<'_>) -> Supply {
         let leaving = self.leaving_ready.iter().chain(&self.leaving_launching);
         let since = leaving
+            .filter(|m| !m.is_moving())
             .map(|m| match m.instance.version == called.version.number {
                 true => context.hosts.by_id[&m.instance.node].node.changed_at,
                 false => called.version.created_at,
             })
             .min();
         let replaces = |m: &&WantedInstance<'_>| {
-            m.instance.cause.trigger == Trigger::Rollout
-                && since.is_some_and(|since| m.instance.placed_at >= since)
+            self.successors.contains(&m.id)
+                || m.instance.cause.trigger == Trigger::Rollout
+                    && since.is_some_and(|since| m.instance.placed_at >= since)
         };
         let replacing = |members: &[WantedInstance<'_>]| {
             u32::try_from(members.iter().filter(replaces).count()).expect("bounded by the maximum")
@@ -181,6 +220,18 @@ pub(super) fn count(members: &[WantedInstance<'_>]) -> u32 {
     u32::try_from(members.len()).expect("bounded by the maximum")
 }
 
+fn reason_to_leave(
+    context: &Context<'_>,
+    instance: &Instance,
+    called: ResolvedCallee<'_>,
+) -> Option<DrainReason> {
+    if instance.version != called.version.number {
+        return Some(DrainReason::OldVersion);
+    }
+    let is_draining = context.hosts.condition(instance.node) == Condition::Draining;
+    (is_draining || must_move(context, instance, called)).then_some(DrainReason::NodeDraining)
+}
+
 /// Whether its node is impaired in a way that affects it, and another node would do better.
 fn must_move(context: &Context<'_>, instance: &Instance, called: ResolvedCallee<'_>) -> bool {
     context.state.nodes.get(instance.node).and_then(|node| node.impairment).is_some_and(|impairment| {
@@ -198,9 +249,11 @@ fn overdue(
     let version = called.function.version(instance.version);
     let allowed = version.unwrap_or(called.version).spec.startup_timeout;
     // The time in which its node was away is not the function's fault.
-    let host = context.hosts.by_id.get(&instance.node).filter(|host| host.latest.is_some())?;
+    let host = context.hosts.by_id.get(&instance.node)?;
+    let queued_for = host.latest?.report.launches.delay(id);
     let since = instance.placed_at.max(host.node.changed_at);
-    let late = instance.phase.is_launching() && context.now.since(since) > allowed + OVERDUE_AFTER;
+    let late =
+        instance.phase.is_launching() && context.now.since(since) > allowed + queued_for + OVERDUE_AFTER;
     late.then(|| Command::MarkFailed {
         instance: id,
         generation: instance.generation,

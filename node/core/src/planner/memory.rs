@@ -9,6 +9,7 @@ use super::function_memory::FunctionMemory;
 use super::hosts::{Limits, NodeMemory};
 use super::idle_recorder::{CHECK_EVERY, PredictionCache};
 use super::preemption::Preemptions;
+use super::sickness::Sickness;
 use crate::functions::{Callee, KeepAlive};
 use crate::idle_histogram::{self, IDLE_MAX, ROWS_MAX};
 use crate::ids::{FunctionName, InstanceId, NodeId};
@@ -44,7 +45,10 @@ pub struct Memory {
     pub(super) resume_at: Option<Callee>,
     /// Whether the last plan has reached its limit.
     pub(super) full: bool,
+    /// When the last move of an instance began.
+    pub(super) moved_at: Millis,
     pub(super) canaries: Canaries,
+    pub(super) sickness: BTreeMap<Callee, Sickness>,
     pub(super) dormant: Dormant,
 }
 
@@ -99,7 +103,7 @@ impl Memory {
         if has_slept && delta.ready_ms > REPORT_GAP_MAX.0 {
             delta.ready_ms = delta.busy_ms.clamp(WOKEN_FOR.0, delta.ready_ms);
         }
-        known.window.add(at, delta, instance.concurrency);
+        known.window.add(at, delta, instance.concurrency, load.signals.cpu.permille);
         // A new leader first hears of a sleeper when it has woken.
         let served = delta.busy_ms > 0 || delta.completed > 0 || has_slept && before.is_none();
         let used_at = (load.in_flight > 0 || served).then_some(at);
@@ -159,6 +163,7 @@ impl Memory {
     pub(super) fn drop_unused(&mut self, state: &ClusterState, active: &[Callee], elapsed: Millis) {
         self.counters.retain(|id, _| state.instances.get(*id).is_some_and(|i| !i.phase.is_ended()));
         let active: BTreeSet<&Callee> = active.iter().collect();
+        self.sickness.retain(|callee, _| active.contains(callee));
         self.callees.retain(|callee, f| {
             let limit = if f.concurrency_histogram.is_empty() { DROP_AFTER } else { DROP_HISTOGRAM_AFTER };
             active.contains(callee) || elapsed.0 - f.last_active.0 <= limit.0

@@ -14,6 +14,7 @@
 //!   adaptive keep-alive this includes its idle times ([`idle_recorder`]) and how many instances were in use at the
 //!   same time ([`concurrency_histogram`]).
 //! * [`dormant`] lets most plans skip the callees whose instances all sleep.
+//! * [`sickness`] finds instances that serve far worse than their siblings.
 //! * [`canaries`] takes versions out of aliases that fail too often.
 //! * [`context`] is the data that the plans of all callees of one run share.
 
@@ -29,6 +30,7 @@ mod idle_recorder;
 mod inventory;
 mod memory;
 mod preemption;
+mod sickness;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +65,7 @@ pub fn plan(
         hosts::check(state, observed, &mut memory.nodes, memory.limits, memory.last_plan, now);
     memory.last_plan = Some(elapsed);
     let queues = demand::queues(state, &hosts);
-    memory.preemptions.drop_finished(state, elapsed);
+    memory.preemptions.begin_plan(state, &hosts, elapsed);
     let mut context = Context {
         state,
         elapsed,
@@ -71,10 +73,11 @@ pub fn plan(
         hosts,
         has_zones: crate::zones::all(state).len() > 1,
         queues: &queues,
-        idle: None,
+        holders: None,
         draining: BTreeSet::new(),
         switched: BTreeSet::new(),
         placed: BTreeMap::new(),
+        placed_callers: 0,
         out_of_budget: BTreeMap::new(),
         ids,
     };
@@ -87,11 +90,14 @@ pub fn plan(
     commands.extend(memory.canaries.judge(state, observed, now, context.ids));
     let expected = memory.predictions.expected(state, elapsed, now);
     let mut callees = active(state, not_dormant, &queues, &expected, now);
-    // Callees whose requests have waited longest come first. Among equal ones, begin where the last plan stopped.
+    // Callees whose requests have no instance come first, and then those whose requests have waited longest. Among equal
+    // ones, begin where the last plan stopped.
     let resume_at = memory.resume_at.take();
-    callees.sort_by_key(|callee| {
-        let waited = queues.get(callee).map_or(0, |queue| queue.oldest_ms);
-        (Reverse(waited), resume_at.as_ref().is_some_and(|first| callee < first))
+    callees.sort_by_cached_key(|callee| {
+        let is_served =
+            || state.instances.serving(callee).any(|(_, i)| i.phase.is_wanted() && !i.sleep.is_asleep());
+        let urgency = queues.get(callee).map_or((false, 0), |queue| (!is_served(), queue.oldest_ms));
+        (Reverse(urgency), resume_at.as_ref().is_some_and(|first| callee < first))
     });
     if plans_all {
         memory.drop_unused(state, &callees, elapsed);

@@ -1,14 +1,22 @@
-//! Makes room on a full cluster: chooses instances to stop ("victims") so that another instance can be placed.
+//! Preemption: on a full cluster, or at an account's limit, instances ("victims") are drained so that another one can be
+//! placed. The room that they free is reserved for it.
 //!
-//! There are two kinds of victims: instances above their function's minimum that are not in use, and old versions of
-//! the same function, which the new version replaces. As few as possible are stopped, all on one node. The freed
-//! resources are reserved until the new instance is placed.
+//! [`shares`] is the rule. Its inputs are the [`holders`] of the room, the [`needs`] of their callees and the
+//! [`turnover`] of their requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(super) mod holders;
+mod needs;
+pub(super) mod shares;
+mod turnover;
 
+use std::collections::BTreeMap;
+
+use self::needs::Needs;
+use self::turnover::Turnover;
+use super::hosts::Hosts;
 use crate::functions::Callee;
-use crate::ids::{InstanceId, NodeId};
-use crate::instances::{Instance, Phase};
+use crate::ids::{AccountName, InstanceId, NodeId};
+use crate::instances::{Instance, InstanceTotals, Phase};
 use crate::nodes::Resources;
 use crate::state::ClusterState;
 use crate::units::Millis;
@@ -16,129 +24,98 @@ use crate::units::Millis;
 /// How long freed resources stay reserved. The function needs one plan to use them.
 const RESERVED_FOR: Millis = Millis::from_secs(5);
 
-/// An instance that may be stopped.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Victim {
-    pub id: InstanceId,
-    pub callee: Callee,
-    pub node: NodeId,
-    pub version: u64,
-    /// What it reserves.
-    pub resources: Resources,
-    /// Whether it is put to sleep first. If that does not free enough, a later plan stops it.
-    pub may_sleep: bool,
-    /// Whether it is an old version of the callee that needs the room. It still serves requests, so it is stopped
-    /// only if idle instances are not enough.
-    pub serves: bool,
-}
-
-impl Victim {
-    pub(super) fn of(id: InstanceId, instance: &Instance, serves: bool) -> Self {
-        let (Instance { node, version, .. }, resources) = (instance, instance.reserved());
-        Victim {
-            id,
-            callee: instance.callee(),
-            node: *node,
-            version: *version,
-            resources,
-            may_sleep: false,
-            serves,
-        }
-    }
-}
-
-/// Resources on a node that are being freed or reserved for one callee.
+/// Resources on a node that are being freed or reserved for one instance.
 #[derive(Clone, Debug)]
 pub(super) struct Preemption {
-    node: NodeId,
-    need: Resources,
-    /// The instances that are stopped for it.
-    victims: Vec<InstanceId>,
-    /// Whether they belong to the same callee, so that the new instance replaces them.
-    replaces: bool,
-    /// The new instance. If its launch fails, the room is needed again.
-    placed: Option<InstanceId>,
-    /// The sleeper that gets the room, in place of a new instance.
-    wakes: Option<InstanceId>,
-    free_since: Option<Millis>,
+    pub callee: Callee,
+    pub account: AccountName,
+    pub node: NodeId,
+    pub need: Resources,
+    /// The instances that are stopped for it. They may be on other nodes.
+    pub victims: Vec<InstanceId>,
+    pub purpose: Purpose,
+    /// Who gave the room, for the reason of the launch.
+    pub origin: Option<String>,
+    pub began: Millis,
+    /// How long the requests of the victims should take at most.
+    pub patience: Millis,
+    pub stage: Stage,
 }
 
-/// The preemptions in progress, by the callee that gets the room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Launch,
+    /// The new instance replaces a victim of the same callee.
+    Replace,
+    Wake(InstanceId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Draining,
+    /// A victim takes longer than expected, so others may be chosen.
+    Stalled,
+    Free {
+        since: Millis,
+    },
+    /// If the launch of this replacement fails, the room is needed again for the old version.
+    Placed(InstanceId),
+}
+
+/// The preemptions in progress, and what the leader remembers to choose victims.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Preemptions(BTreeMap<Callee, Preemption>);
+pub(super) struct Preemptions {
+    all: Vec<Preemption>,
+    pub needs: Needs,
+    turnovers: BTreeMap<InstanceId, Turnover>,
+}
 
 impl Preemptions {
-    /// Ends preemptions whose new instance is ready, whose reservation has expired or whose function was deleted.
-    pub(super) fn drop_finished(&mut self, state: &ClusterState, elapsed: Millis) {
-        self.0.retain(|callee, preemption| {
-            let exists = state.functions.called(callee).is_some();
-            let is_asleep =
-                |id| is_live(state, id) && state.instances.get(id).is_some_and(|i| i.sleep.is_asleep());
-            if preemption.wakes.is_some_and(|id| !is_asleep(id)) {
-                return false;
-            }
-            match preemption.placed.and_then(|id| state.instances.get(id)).map(|placed| placed.phase) {
-                Some(phase) if phase.is_launching() => return exists,
-                Some(Phase::Ready | Phase::Draining | Phase::Stopped) => return false,
-                _ => {}
-            }
-            if preemption.victims.iter().any(|id| is_live(state, *id)) {
-                return exists;
-            }
-            let since = *preemption.free_since.get_or_insert(elapsed);
-            exists && elapsed.0 - since.0 < RESERVED_FOR.0
+    /// Advances the preemptions, and ends those that have served their purpose or have expired.
+    pub(super) fn begin_plan(&mut self, state: &ClusterState, hosts: &Hosts<'_>, elapsed: Millis) {
+        self.needs.begin_plan(elapsed);
+        self.all.retain_mut(|preemption| {
+            preemption.next_stage(state, hosts, elapsed).map(|stage| preemption.stage = stage).is_some()
         });
     }
 
-    /// Reserves resources on `node` while the victims are stopping. They may be on another node.
-    pub(super) fn begin(
-        &mut self,
-        callee: &Callee,
-        node: NodeId,
-        need: Resources,
-        victims: Vec<InstanceId>,
-        replaces: bool,
-    ) {
-        self.0.insert(
-            callee.clone(),
-            Preemption { node, need, victims, replaces, placed: None, wakes: None, free_since: None },
-        );
+    /// It supersedes the callee's preemptions that have not led to enough room.
+    pub(super) fn begin(&mut self, new: Preemption) {
+        self.all.retain(|old| old.callee != new.callee || old.stage == Stage::Draining);
+        self.all.push(new);
     }
 
-    /// The room that is being made for a callee is for this sleeper.
-    pub(super) fn give_to_sleeper(&mut self, callee: &Callee, sleeper: InstanceId) {
-        if let Some(preemption) = self.0.get_mut(callee) {
-            preemption.wakes = Some(sleeper);
+    /// Records the placement of a new instance. Returns the preemption that was meant for it.
+    pub(super) fn take(&mut self, callee: &Callee, node: NodeId, placed: InstanceId) -> Option<Preemption> {
+        let open = self.all.iter().enumerate().filter(|(_, p)| p.callee == *callee && !p.is_placed());
+        let (index, _) = open.min_by_key(|(_, p)| (!p.is_free(), p.node != node))?;
+        let taken = self.all.remove(index);
+        if taken.purpose == Purpose::Replace {
+            self.all.push(Preemption { stage: Stage::Placed(placed), ..taken.clone() });
         }
-    }
-
-    /// Records the placement of the new instance. Returns whether it replaces instances of the same callee.
-    pub(super) fn take(&mut self, callee: &Callee, placed: InstanceId) -> bool {
-        match self.0.get_mut(callee) {
-            Some(preemption) if preemption.replaces && preemption.placed.is_none() => {
-                preemption.placed = Some(placed);
-                true
-            }
-            Some(preemption) if preemption.replaces => false,
-            _ => {
-                self.0.remove(callee);
-                false
-            }
-        }
+        Some(taken)
     }
 
     pub(super) fn forget(&mut self, callee: &Callee) {
-        self.0.remove(callee);
+        self.all.retain(|preemption| preemption.callee != *callee);
     }
 
-    /// Whether there is a preemption whose new instance is not placed yet.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Preemption> {
+        self.all.iter()
+    }
+
+    pub(super) fn of(&self, callee: &Callee) -> impl Iterator<Item = &Preemption> {
+        self.all.iter().filter(move |preemption| preemption.callee == *callee)
+    }
+
+    /// Whether room is about to become free, or to be used.
     pub(super) fn any_pending(&self) -> bool {
-        self.0.values().any(|preemption| preemption.placed.is_none())
+        self.all.iter().any(|preemption| preemption.stage == Stage::Draining || preemption.is_free())
     }
 
-    /// Whether victims for this callee are still stopping.
-    pub(super) fn is_under_way(&self, state: &ClusterState, callee: &Callee) -> bool {
-        self.0.get(callee).is_some_and(|preemption| preemption.victims.iter().any(|id| is_live(state, *id)))
+    /// Whether victims for this callee are expected to end soon.
+    pub(super) fn is_under_way(&self, callee: &Callee) -> bool {
+        self.of(callee).any(|preemption| preemption.stage == Stage::Draining)
     }
 
     /// The free resources on a node that are reserved for callees other than `callee`: what these need, minus what
@@ -149,106 +126,71 @@ impl Preemptions {
         node: NodeId,
         callee: &Callee,
     ) -> Resources {
-        let others = self.0.iter().filter(|(other, preemption)| *other != callee && preemption.node == node);
-        others.fold(Resources::default(), |sum, (_, preemption)| {
-            let live = preemption.victims.iter().chain(&preemption.placed).filter(|id| is_live(state, **id));
-            let live =
-                live.filter_map(|id| state.instances.get(*id)).filter(|instance| instance.node == node);
-            sum.plus(live.fold(preemption.need, |left, instance| left.minus(instance.reserved())))
+        let others = self.all.iter().filter(|p| p.node == node && p.callee != *callee);
+        others.fold(Resources::default(), |sum, preemption| {
+            let here = preemption.occupants(state).filter(|instance| instance.node == node);
+            sum.plus(here.fold(preemption.need, |left, instance| left.minus(instance.reserved())))
+        })
+    }
+
+    /// The same for the room within the limits of an account. A sleeper has that already.
+    pub(super) fn reserved_in_account(
+        &self,
+        state: &ClusterState,
+        account: &AccountName,
+        callee: &Callee,
+    ) -> InstanceTotals {
+        let others = self.all.iter().filter(|p| p.account == *account && p.callee != *callee);
+        others.filter(|p| !matches!(p.purpose, Purpose::Wake(_))).fold(InstanceTotals::default(), |sum, p| {
+            let own = p.occupants(state).filter(|instance| instance.accountable == *account);
+            let sizes = own.map(|instance| InstanceTotals::one(instance.resources));
+            sum.plus(sizes.fold(InstanceTotals::one(p.need), InstanceTotals::minus))
         })
     }
 }
 
-fn is_live(state: &ClusterState, id: InstanceId) -> bool {
-    state.instances.get(id).is_some_and(|instance| !instance.phase.is_ended())
-}
+impl Preemption {
+    pub(super) fn is_free(&self) -> bool {
+        matches!(self.stage, Stage::Free { .. })
+    }
 
-/// The instances in `idle` that run on `node` and that exceed the minimum of their callees. `draining`: instances that
-/// are being stopped already.
-pub(super) fn beyond_minimum(
-    state: &ClusterState,
-    idle: &[Victim],
-    node: NodeId,
-    draining: &BTreeSet<InstanceId>,
-) -> Vec<Victim> {
-    let mut left: BTreeMap<Callee, u32> = BTreeMap::new();
-    let may_go = |victim: &&Victim| {
-        if victim.node != node || draining.contains(&victim.id) {
-            return false;
-        }
-        // Sleepers count towards the minimum.
-        if victim.may_sleep {
-            return true;
-        }
-        let left = left.entry(victim.callee.clone()).or_insert_with(|| {
-            let all = state.instances.serving(&victim.callee);
-            let stay = all.filter(|(id, instance)| instance.phase == Phase::Ready && !draining.contains(id));
-            let minimum = state.functions.called(&victim.callee).map_or(0, |called| called.scaling().min);
-            u32::try_from(stay.count()).unwrap_or(u32::MAX).saturating_sub(minimum)
-        });
-        let goes = *left > 0;
-        *left = left.saturating_sub(1);
-        goes
-    };
-    idle.iter().filter(may_go).cloned().collect()
-}
+    fn is_placed(&self) -> bool {
+        matches!(self.stage, Stage::Placed(_))
+    }
 
-/// The smallest selection of candidates on one node that, together with the free resources, gives the room that is
-/// needed. `candidates` is ordered by preference.
-pub(super) fn select(free: Resources, need: Resources, candidates: &[Victim]) -> Option<Vec<Victim>> {
-    let fits =
-        |victims: &[Victim]| need.fits(&victims.iter().fold(free, |sum, victim| sum.plus(victim.resources)));
-    let sums = candidates.iter().scan(free, |sum, victim| {
-        *sum = sum.plus(victim.resources);
-        Some(*sum)
-    });
-    let count = std::iter::once(free).chain(sums).position(|sum| need.fits(&sum))?;
-    let mut victims = candidates[..count].to_vec();
-    let mut at = 0;
-    while at < victims.len() {
-        let victim = victims.remove(at);
-        if !fits(&victims) {
-            victims.insert(at, victim);
-            at += 1;
+    /// The instances that are in its room now.
+    fn occupants<'s>(&self, state: &'s ClusterState) -> impl Iterator<Item = &'s Instance> {
+        let placed = if let Stage::Placed(id) = self.stage { Some(id) } else { None };
+        self.victims.iter().copied().chain(placed).filter_map(move |id| live(state, id))
+    }
+
+    /// `None` if it is over.
+    fn next_stage(&self, state: &ClusterState, hosts: &Hosts<'_>, elapsed: Millis) -> Option<Stage> {
+        state.functions.called(&self.callee)?;
+        if let Purpose::Wake(id) = self.purpose {
+            live(state, id).filter(|sleeper| sleeper.sleep.is_asleep())?;
+        }
+        let victims = || self.victims.iter().filter_map(|id| Some((*id, live(state, *id)?)));
+        // One that is only slow to exit does not count, because another victim would be no faster.
+        let holds_on = |(id, victim): (InstanceId, &Instance)| {
+            victim.phase != Phase::Draining
+                || !hosts.is_reporting(victim.node)
+                || hosts.load(id, victim).is_some_and(|load| load.in_flight > 0)
+        };
+        match self.stage {
+            Stage::Placed(id) => match state.instances.get(id).map(|placed| placed.phase) {
+                Some(Phase::Placed | Phase::Starting) => Some(self.stage),
+                Some(Phase::Ready | Phase::Draining | Phase::Stopped) => None,
+                Some(Phase::Failed | Phase::Lost) | None => Some(Stage::Free { since: elapsed }),
+            },
+            Stage::Free { since } => (elapsed < since + RESERVED_FOR).then_some(self.stage),
+            _ if victims().next().is_none() => Some(Stage::Free { since: elapsed }),
+            _ if elapsed >= self.began + self.patience && victims().any(holds_on) => Some(Stage::Stalled),
+            _ => Some(Stage::Draining),
         }
     }
-    Some(victims)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ids::FunctionName;
-
-    #[test]
-    fn as_few_victims_as_possible_are_selected() {
-        let callee: Callee = FunctionName::new("f").unwrap().into();
-        // Free memory, needed memory, the memory of each candidate, and the selected ones.
-        for (free, need, candidates, victims) in [
-            (100, 100, &[50][..], Some(&[][..])),
-            (0, 100, &[], None),
-            (0, 100, &[50], None),
-            (50, 100, &[50, 50], Some(&[0])),
-            (0, 100, &[60, 60, 60], Some(&[0, 1])),
-            (0, 100, &[50, 100], Some(&[1])),
-            (0, 100, &[50, 20, 70], Some(&[0, 2])),
-        ] {
-            let memory = |memory_mb| Resources { memory_mb, cpu_millis: 0 };
-            let candidates: Vec<Victim> = (0..)
-                .zip(candidates)
-                .map(|(id, mb)| Victim {
-                    id: InstanceId(id),
-                    callee: callee.clone(),
-                    node: NodeId(1),
-                    version: 1,
-                    resources: memory(*mb),
-                    may_sleep: false,
-                    serves: false,
-                })
-                .collect();
-            let found = select(memory(free), memory(need), &candidates);
-            let found = found.map(|all| all.iter().map(|victim| victim.id.0).collect::<Vec<u64>>());
-            assert_eq!(found.as_deref(), victims, "{free} {need} {candidates:?}");
-        }
-    }
+fn live(state: &ClusterState, id: InstanceId) -> Option<&Instance> {
+    state.instances.get(id).map(AsRef::as_ref).filter(|instance| !instance.phase.is_ended())
 }

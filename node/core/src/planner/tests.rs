@@ -5,6 +5,7 @@ mod health;
 mod known_defects;
 mod placement;
 mod sleep;
+mod spread;
 mod versions;
 mod world;
 mod zones;
@@ -74,7 +75,7 @@ fn one_plan_does_not_use_the_same_resources_twice() {
     world.waiting("g", &[(1, 9, 100)]);
     let plan = world.tick();
     let nodes: Vec<u64> = placements(&plan).iter().map(|(_, node)| node.0).collect();
-    assert_eq!(nodes, [1, 1, 2], "as many as fit, for the function whose requests have waited longest");
+    assert_eq!(nodes, [1, 2, 1], "as many as fit, for the function whose requests have waited longest");
     assert_eq!(holds(&plan), ["2 nodes lack memory: need 100 MB"; 2]);
     assert_eq!(holds(&world.ticks(SECOND)), [""; 0], "a reason is recorded once");
 }

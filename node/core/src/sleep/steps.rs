@@ -7,9 +7,6 @@ use crate::autoscaler::{self, Demand, ScalingReason, Supply};
 use crate::functions::{KEEP_ALIVE_MAX, KeepAlive, ScalingPolicy};
 use crate::units::Millis;
 
-/// Utilization wakes sleepers only this long after a request. Otherwise the work that is still in the window would wake those
-/// that have made room for others.
-const ACTIVE_FOR: Millis = Millis::from_secs(1);
 /// What a launch costs besides the start-up.
 const LAUNCH_OVERHEAD: Millis = Millis(100);
 /// Added to the time asleep, so that a few seconds do not outweigh the start-up time.
@@ -21,7 +18,7 @@ pub enum Step {
     Stay,
     /// Utilization is above the target.
     Wake(u32),
-    /// Instances that were idle for `sleep_after`.
+    /// Instances that were idle for long enough.
     SleepIdle(u32),
     /// Utilization was low for a whole window.
     SleepSurplus(u32),
@@ -31,19 +28,20 @@ pub enum Step {
 #[derive(Clone, Copy, Debug)]
 pub struct Awake {
     pub supply: Supply,
-    /// How many were idle for `sleep_after`.
+    /// How many were idle for long enough to sleep.
     pub idle: u32,
     /// How long [`autoscaler::is_calm`] has been true for this supply.
     pub calm_for: Millis,
 }
 
-/// Waiting requests are no reason to wake, because each host wakes its sleepers for them.
+/// Waiting requests are no reason to wake, because each host wakes its sleepers for them. A wake is quick, so only the
+/// current load keeps idle instances awake, and not that of the whole window.
 pub fn next(policy: &ScalingPolicy, sleep_after: Millis, demand: &Demand, awake: Awake) -> Step {
     let Awake { supply, idle, calm_for } = awake;
-    let idle_for = demand.idle_for;
-    let is_idle = idle_for.is_some_and(|idle_for| idle_for >= sleep_after);
-    let needed = if is_idle { 0 } else { autoscaler::needed(policy, demand, supply) };
-    if needed > supply.running() && idle_for.is_none_or(|idle_for| idle_for < ACTIVE_FOR) {
+    let current = Demand { load: demand.current_load, ..*demand };
+    let is_idle = demand.idle_for.is_some_and(|idle_for| idle_for >= sleep_after);
+    let needed = if is_idle { 0 } else { autoscaler::needed(policy, &current, supply) };
+    if needed > supply.running() && demand.is_active() {
         return Step::Wake(needed - supply.running());
     }
     if demand.waiting > 0 {
@@ -52,8 +50,10 @@ pub fn next(policy: &ScalingPolicy, sleep_after: Millis, demand: &Demand, awake:
     if idle > 0 && supply.ready > needed {
         return Step::SleepIdle(idle.min(supply.ready - needed));
     }
-    // The minimum and the keep-alive are about instances that exist, awake or not.
-    let policy = ScalingPolicy { min: 0, keep_alive: KeepAlive::Fixed(KEEP_ALIVE_MAX), ..policy.clone() };
+    // The minimum and the keep-alive are about instances that exist, awake or not. But those of the minimum stay awake while
+    // there is a request for each: a server may be at its limit with free slots and idle CPU.
+    let min = policy.min.min(u32::try_from(demand.load.milli_slots / 1000).unwrap_or(u32::MAX)).max(needed);
+    let policy = ScalingPolicy { min, keep_alive: KeepAlive::Fixed(KEEP_ALIVE_MAX), ..policy.clone() };
     let decision = autoscaler::desired(&policy, demand, supply, calm_for);
     match decision.reason == ScalingReason::Utilization && decision.desired < supply.running() {
         true => Step::SleepSurplus(supply.running() - decision.desired),
@@ -71,6 +71,7 @@ pub fn loss(startup: Millis, asleep_for: Millis, resident_mb: u64) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::window::Load;
 
     #[test]
     fn steps_by_demand() {
@@ -97,8 +98,10 @@ mod tests {
             (100, 0, None, 3, 0, 60, SleepSurplus(2)),
             (100, 0, None, 1, 0, 60, Stay),
         ] {
+            let load = Load { milli_slots: busy, milli_cpu: 0 };
             let demand = Demand {
-                busy_milli_slots: busy,
+                load,
+                current_load: load,
                 waiting,
                 idle_for: idle_for_s.map(Millis::from_secs),
                 informed: true,
@@ -107,6 +110,27 @@ mod tests {
             let supply = Supply { ready, serving: ready, launching: 0, idle_slots: ready, concurrency: 1 };
             let awake = Awake { supply, idle, calm_for: Millis::from_secs(calm_s) };
             assert_eq!(next(&policy, Millis::from_secs(10), &demand, awake), step, "{demand:?}, {awake:?}");
+        }
+    }
+
+    #[test]
+    fn the_current_load_decides_how_many_are_awake() {
+        // Two instances with 32 slots are awake. Loads are slots and CPU.
+        for (case, min, window, current, idle, step) in [
+            ("a burst has ended", 0, (40_000, 0), (1_000, 0), 1, Step::SleepIdle(1)),
+            ("saturated", 0, (8_000, 2_000), (8_000, 2_000), 0, Step::Wake(1)),
+            ("just woken for CPU", 0, (8_000, 1_000), (8_000, 1_000), 1, Step::Stay),
+            ("just woken for slots", 0, (8_000, 0), (30_000, 0), 0, Step::Stay),
+            ("the minimum is in use", 2, (8_000, 0), (8_000, 0), 0, Step::Stay),
+            ("one would do", 0, (8_000, 0), (8_000, 0), 0, Step::SleepSurplus(1)),
+        ] {
+            let [load, current_load] =
+                [window, current].map(|(milli_slots, milli_cpu)| Load { milli_slots, milli_cpu });
+            let demand = Demand { load, current_load, informed: true, ..Demand::default() };
+            let supply = Supply { ready: 2, serving: 2, concurrency: 32, ..Supply::default() };
+            let policy = ScalingPolicy { min, ..ScalingPolicy::default() };
+            let awake = Awake { supply, idle, calm_for: policy.window };
+            assert_eq!(next(&policy, Millis::from_secs(10), &demand, awake), step, "{case}");
         }
     }
 

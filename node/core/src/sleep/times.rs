@@ -21,10 +21,13 @@ const SLEEPERS_PER_INSTANCE: u64 = 20;
 /// A shorter start-up counts as this, because a launch also needs the leader and the engine.
 const STARTUP_MIN: Millis = Millis(100);
 
-/// Both count from the last request.
+/// All count from the last request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Times {
+    /// For the last instance that is awake. The histogram has only the pauses of the whole function.
     pub sleep_after: Millis,
+    /// For the others.
+    pub spare_sleep_after: Millis,
     pub stop_after: Millis,
 }
 
@@ -37,15 +40,15 @@ impl Times {
         startup: Millis,
     ) -> Times {
         let idle = idle.filter(|idle| idle.samples() >= SAMPLES_MIN);
-        let sleep_after = match sleep_after {
-            KeepAlive::Fixed(span) => span,
-            KeepAlive::Adaptive => idle.map_or(SLEEP_AFTER_UNKNOWN, time_to_sleep),
+        let (sleep_after, spare_sleep_after) = match sleep_after {
+            KeepAlive::Fixed(span) => (span, span),
+            KeepAlive::Adaptive => (idle.map_or(SLEEP_AFTER_UNKNOWN, time_to_sleep), SLEEP_AFTER_MIN),
         };
         let stop_after = match keep_alive {
             KeepAlive::Fixed(span) => span,
             KeepAlive::Adaptive => time_to_stop(idle, startup).max(sleep_after),
         };
-        Times { sleep_after, stop_after }
+        Times { sleep_after, spare_sleep_after, stop_after }
     }
 }
 
@@ -118,6 +121,9 @@ mod tests {
     fn fixed_times_are_kept() {
         let fixed = |millis| KeepAlive::Fixed(Millis(millis));
         let times = Times::of(fixed(7), fixed(3), None, Millis(1000));
-        assert_eq!(times, Times { sleep_after: Millis(7), stop_after: Millis(3) });
+        assert_eq!(
+            times,
+            Times { sleep_after: Millis(7), spare_sleep_after: Millis(7), stop_after: Millis(3) }
+        );
     }
 }

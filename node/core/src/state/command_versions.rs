@@ -3,7 +3,7 @@
 //! read it.
 
 use super::Command;
-use crate::instances::DrainReason;
+use crate::instances::{DrainReason, LaunchCause, Trigger};
 use crate::version::{self, Version};
 use crate::{
     accounts, calls, certificates, functions, idle_histogram, instances, layout, ledger, members, nodes,
@@ -53,7 +53,16 @@ impl Command {
                 | nodes::Command::Claim { .. }
                 | nodes::Command::EndPreviousRun { .. },
             ) => Version(1),
+            Command::Instances(instances::Command::MarkCrashed { .. }) => crate::load::SIGNALS_SINCE,
             Command::Nodes(nodes::Command::Stop { .. }) => crate::handover::HANDOVER_SINCE,
+            Command::Instances(instances::Command::Drain {
+                reason: DrainReason::Sick | DrainReason::Spread,
+                ..
+            }) => crate::load::SIGNALS_SINCE,
+            Command::Instances(instances::Command::Place {
+                cause: LaunchCause { trigger: Trigger::Move { .. }, .. },
+                ..
+            }) => crate::load::SIGNALS_SINCE,
             Command::Instances(instances::Command::Drain { reason: DrainReason::Unsupervised, .. }) => {
                 Version(3)
             }

@@ -44,6 +44,22 @@ impl ClusterState {
                 let (reason, observed) = (Some(reason.clone()), observed.clone());
                 self.end(*instance, Some(*generation), Phase::Failed, reason, observed, self.clock)
             }
+            Command::MarkCrashed { instance, generation, reason, observed } => {
+                let (reason, observed) = (Some(reason.clone()), observed.clone());
+                let had_recovered = self.has_recovered_with(*instance);
+                let ended = self.close_instance(
+                    *instance,
+                    Some(*generation),
+                    Phase::Failed,
+                    reason,
+                    observed,
+                    self.clock,
+                )?;
+                if had_recovered {
+                    self.update_launch_health(&ended, LaunchHealth::ended_well);
+                }
+                Ok(Reply::Done)
+            }
             Command::Record { decision } => {
                 if let Some(function) = self.functions.get(decision.function.as_str()) {
                     self.instances.record(decision, &function.owner, self.clock);
@@ -228,7 +244,7 @@ impl ClusterState {
         }
     }
 
-    /// Ends an instance: frees its resources, charges its time and updates the launch health of its function.
+    /// Ends an instance, and updates the launch health of its function.
     pub(super) fn end(
         &mut self,
         id: InstanceId,
@@ -241,13 +257,42 @@ impl ClusterState {
         // Its time until it last fell asleep or woke is in the ledger already.
         let earliest = self.instances.get(id).map_or(at, |i| i.placed_at.max(i.sleep.since));
         let now = at.max(earliest).min(self.clock);
-        let had_recovered = self.version >= RECOVERY_APPLIED_FROM
+        let had_recovered = self.has_recovered_with(id);
+        let ended = self.close_instance(id, generation, phase, reason, observed, now)?;
+        let ready_for = ended.ready_at.map(|ready_at| now.since(ready_at));
+        self.update_launch_health(&ended, |health| {
+            if had_recovered || ended.phase == Phase::Stopped && ready_for.is_some() {
+                health.ended_well();
+            }
+            if ended.phase == Phase::Failed {
+                let reason = ended.reason.as_deref().unwrap_or("failed");
+                health.failed(ready_for, reason, ended.observed.clone(), now);
+            }
+        });
+        Ok(Reply::Done)
+    }
+
+    /// Whether the callee of a live instance has recovered from failed launches.
+    fn has_recovered_with(&self, id: InstanceId) -> bool {
+        self.version >= RECOVERY_APPLIED_FROM
             && self.instances.get(id).is_some_and(|instance| {
                 let judged = self.judged_by(instance);
                 judged.is_some_and(|(called, _)| {
                     called.has_recovered(&self.instances, &instance.callee(), self.clock)
                 })
-            });
+            })
+    }
+
+    /// Ends an instance, frees its resources and charges its time.
+    fn close_instance(
+        &mut self,
+        id: InstanceId,
+        generation: Option<Generation>,
+        phase: Phase,
+        reason: Option<String>,
+        observed: Option<String>,
+        now: Timestamp,
+    ) -> Result<Arc<Instance>, Rejection> {
         let ended = self.instances.end(id, generation, phase, reason, observed, now)?;
         self.nodes.release(ended.node, ended.reserved());
         self.packages.replace_uses(ended.package.as_slice(), &[], now);
@@ -263,8 +308,7 @@ impl ClusterState {
             ended_at: now,
         };
         self.ledger.close(ended.generation, interval);
-        self.update_launch_health(&ended, had_recovered, now);
-        Ok(Reply::Done)
+        Ok(ended)
     }
 
     /// The callee whose launch health an instance counts for, and whether that is the function's fallback. Only instances
@@ -280,19 +324,9 @@ impl ClusterState {
         }
     }
 
-    fn update_launch_health(&mut self, ended: &Instance, had_recovered: bool, now: Timestamp) {
+    fn update_launch_health(&mut self, ended: &Instance, update: impl FnOnce(&mut LaunchHealth)) {
         let Some((_, is_fallback)) = self.judged_by(ended) else { return };
         let callee = ended.callee();
-        let ready_for = ended.ready_at.map(|ready_at| now.since(ready_at));
-        let update = |health: &mut LaunchHealth| {
-            if had_recovered || ended.phase == Phase::Stopped && ready_for.is_some() {
-                health.ended_well();
-            }
-            if ended.phase == Phase::Failed {
-                let reason = ended.reason.as_deref().unwrap_or("failed");
-                health.failed(ready_for, reason, ended.observed.clone(), now);
-            }
-        };
         match is_fallback {
             true => self.functions.update_fallback(&callee.function, update),
             false => self.functions.update_health(&callee, update),

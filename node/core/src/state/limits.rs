@@ -33,6 +33,30 @@ impl ClusterState {
         accounts::check_limit("thousandths of a core reserved", wanted.cpu_millis, limits.cpu_millis)
     }
 
+    /// How much the accountable account must free before [`check_owner_room`](Self::check_owner_room) passes.
+    pub(crate) fn owner_excess(
+        &self,
+        name: &FunctionName,
+        demand: Resources,
+        planned: InstanceTotals,
+    ) -> InstanceTotals {
+        let Some((totals, limits)) = self.totals_and_limits(name, planned) else {
+            return InstanceTotals::default();
+        };
+        let (one, allowed) = (InstanceTotals::one(demand), InstanceTotals::allowed_by(limits));
+        let is_allowed_alone = || {
+            let function = self.functions.get(name.as_str())?;
+            let account =
+                self.accounts.get(function.accountable(|name| self.accounts.is_admin(name)).as_str())?;
+            Some(one.fits(InstanceTotals::allowed_by(account.limits)))
+        };
+        if !one.fits(allowed) && is_allowed_alone() == Some(true) {
+            totals
+        } else {
+            totals.plus(one).minus(allowed)
+        }
+    }
+
     /// The resources that may still be reserved for instances of a function, within the limits of the accountable account.
     pub fn owner_room(&self, name: &FunctionName, planned: InstanceTotals) -> Resources {
         /// More than any host has, and far from an overflow.

@@ -465,7 +465,10 @@ pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
         Step::MarkFailed(i, aim) => {
             let (instance, generation) = fenced(i, aim);
             let reason = "exited with code 1".into();
-            Command::Instances(Instances::MarkFailed { instance, generation, reason, observed: None })
+            Command::Instances(match i % 2 {
+                0 => Instances::MarkFailed { instance, generation, reason, observed: None },
+                _ => Instances::MarkCrashed { instance, generation, reason, observed: None },
+            })
         }
         Step::MarkStopped(i, aim) => {
             let (instance, generation) = fenced(i, aim);

@@ -81,6 +81,14 @@ impl Exits {
         Ok(Some(RunState::Ended))
     }
 
+    /// The exit of a container, if a list has shown it.
+    pub(super) fn known(&self, id: &str) -> Option<Exit> {
+        match self.known.lock().get(id)? {
+            KnownExit::Complete(exit) => Some(exit.clone()),
+            KnownExit::Pending => None,
+        }
+    }
+
     /// Completes the exit with its cause. Waits until that is found.
     pub(super) async fn explain(&self, id: &str, exit: Exit) -> Exit {
         let has_grown = self.kills.has_grown();

@@ -70,14 +70,13 @@ impl DockerEngine {
         let image = image.as_str();
         let name = container::name(launch.cluster, launch.instance);
         let under_way = LaunchGuard::begin(&self.launching);
-        let permit = self.creates.acquire().await.expect("the semaphore is never closed");
         self.ensure_firewall().await?;
         self.wait_for_list().await;
         let launched = match self.launch_joined(launch, image, &name).await {
             Some(launched) => launched,
             None => self.launch_alone(launch, image, &name).await,
         };
-        drop((permit, under_way));
+        drop(under_way);
         match launched? {
             LaunchOutcome::New(Some(addr)) => Ok(addr),
             LaunchOutcome::New(None) | LaunchOutcome::Adopted => self.address(launch, &name).await,

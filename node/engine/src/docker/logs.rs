@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::api::{READ_DEADLINE, docker_status, within};
 use super::{DockerEngine, container};
 use crate::error::EngineError;
+use crate::instance::Exit;
 use crate::logs::{Line, LogRead, LogStream, Nanos, Origin, Stream};
 
 /// For copying a container's output, which has 8 MB at most.
@@ -81,8 +82,9 @@ impl DockerEngine {
     }
 
     /// Copies the output of a container that has ended and is about to be removed. An error does not stop the removal.
-    pub(super) async fn keep_logs(&self, name: &str, origin: Origin) {
-        let copied = match timeout(COPY_DEADLINE, self.copy_logs(name, origin)).await {
+    /// `exit`: how it ended, unless the node stopped it.
+    pub(super) async fn keep_logs(&self, name: &str, origin: Origin, exit: Option<Exit>) {
+        let copied = match timeout(COPY_DEADLINE, self.copy_logs(name, origin, exit)).await {
             Ok(copied) => copied,
             Err(_elapsed) => Err(EngineError::Deadline { operation: READ }),
         };
@@ -93,7 +95,7 @@ impl DockerEngine {
         }
     }
 
-    async fn copy_logs(&self, name: &str, origin: Origin) -> Result<(), EngineError> {
+    async fn copy_logs(&self, name: &str, origin: Origin, exit: Option<Exit>) -> Result<(), EngineError> {
         let writer = self.logs.begin(origin);
         let mut batches = self.lines(name, LogRead::default()).ready_chunks(COPY_LINES);
         let mut copied = Ok(());
@@ -104,6 +106,9 @@ impl DockerEngine {
                 copied = Err(error);
                 break;
             }
+        }
+        if let Some(exit) = exit {
+            writer.remark_on(&exit).await;
         }
         writer.end().await;
         copied

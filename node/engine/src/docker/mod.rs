@@ -37,7 +37,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bollard::Docker;
-use bollard::models::ContainerSummary;
+use bollard::models::{ContainerInspectResponse, ContainerSummary};
 use bollard::query_parameters::ListContainersOptionsBuilder;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -64,11 +64,11 @@ pub(crate) use inherited::check_image_settings;
 use load::packaged;
 pub use namespaces::PREPARED_MAX;
 
-/// Containers created at the same time. dockerd starts only a few per second.
-const PARALLEL_CREATES: usize = 4;
+/// Containers that are signalled, or whose output is saved, at the same time.
+const PARALLEL_STOPS: usize = 4;
 /// Containers removed at the same time. Removals delay launches inside dockerd.
 const PARALLEL_REMOVALS: usize = 2;
-/// Exited containers inspected at the same time.
+/// Containers inspected at the same time by a listing, and by all observers together.
 const PARALLEL_READS: usize = 4;
 
 /// The pause between inspections of a container that another call is creating or removing.
@@ -120,7 +120,8 @@ pub struct DockerEngine {
     default_registry: OnceCell<String>,
     /// The number of launches under way.
     launching: watch::Sender<usize>,
-    creates: Semaphore,
+    observations: Semaphore,
+    stops: Semaphore,
     removals: Semaphore,
     exits: Exits,
     changes: Arc<Notify>,
@@ -169,7 +170,8 @@ impl DockerEngine {
             default_registry: OnceCell::new(),
             disk,
             launching: watch::Sender::new(0),
-            creates: Semaphore::new(PARALLEL_CREATES),
+            observations: Semaphore::new(PARALLEL_READS),
+            stops: Semaphore::new(PARALLEL_STOPS),
             removals: Semaphore::new(PARALLEL_REMOVALS),
             exits: Exits::new(docker.clone(), changes.clone()),
             changes: changes.clone(),
@@ -250,10 +252,7 @@ impl Engine for DockerEngine {
     }
 
     async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {
-        let name = container::name(self.cluster, instance);
-        let inspection = self.docker.inspect_container(&name, None);
-        let found = within("inspect the container", READ_DEADLINE, inspection).await.ok()?;
-        container::listening(&found)
+        container::listening(&self.observe(instance, READ_DEADLINE).await?)
     }
 
     async fn upstream_port(&self, instance: InstanceId) -> Option<u16> {
@@ -416,6 +415,15 @@ impl Engine for DockerEngine {
 }
 
 impl DockerEngine {
+    /// An inspection that the caller can do without. If dockerd is slow, these expire here instead of piling up there.
+    async fn observe(&self, instance: InstanceId, deadline: Duration) -> Option<ContainerInspectResponse> {
+        let inspection = async {
+            let _permit = self.observations.acquire().await.expect("the semaphore is never closed");
+            self.docker.inspect_container(&container::name(self.cluster, instance), None).await
+        };
+        within("inspect the container", deadline, inspection).await.ok()
+    }
+
     /// All containers of this node.
     async fn listed(&self) -> Result<Vec<ContainerSummary>, EngineError> {
         let filters = container::filters(self.cluster, self.node);

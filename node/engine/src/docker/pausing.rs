@@ -27,9 +27,7 @@ impl DockerEngine {
 
     /// `None` also if Docker runs on another host or in another namespace.
     pub(super) async fn processes_of(&self, instance: InstanceId) -> Option<Processes> {
-        let name = container::name(self.cluster, instance);
-        let inspection = self.docker.inspect_container(&name, None);
-        let found = within("inspect the container", DEADLINE, inspection).await.ok()?;
+        let found = self.observe(instance, DEADLINE).await?;
         let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", found.state?.pid?)).ok()?;
         let of = |controller: &str| {
             let mut lines = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));

@@ -20,6 +20,7 @@ const LAUNCHES_TIMEOUT: Duration = Duration::from_secs(1);
 impl DockerEngine {
     pub(super) async fn stop_instance(&self, instance: InstanceId, grace: Millis) -> Result<(), EngineError> {
         let name = container::name(self.cluster, instance);
+        let permit = self.stops.acquire().await.expect("the semaphore is never closed");
         let inspection = self.docker.inspect_container(&name, None);
         let found = match within("inspect the container", READ_DEADLINE, inspection).await {
             Err(error) if docker_status(&error) == Some(404) => return Ok(()),
@@ -27,12 +28,15 @@ impl DockerEngine {
         };
         let holder = container::holder_of(&found).map(str::to_owned);
         let id = found.id.unwrap_or_default();
+        let earlier_exit = self.exits.known(&id);
         let paused = found.state.and_then(|state| state.paused).unwrap_or_default();
         let labels = found.config.and_then(|config| config.labels).unwrap_or_default();
         let sigterm = KillContainerOptionsBuilder::new().signal("SIGTERM").build();
         let signalled =
             within("signal the container", READ_DEADLINE, self.docker.kill_container(&name, Some(sigterm)));
-        match signalled.await {
+        let signalled = signalled.await;
+        drop(permit);
+        match signalled {
             Ok(()) => {
                 // A paused program handles the signal once it is resumed.
                 if paused && let Err(error) = self.resume_instance(instance).await {
@@ -49,7 +53,8 @@ impl DockerEngine {
         }
         self.pacing.detach(id);
         if let Some(origin) = container::origin(&labels) {
-            self.keep_logs(&name, origin).await;
+            let _permit = self.stops.acquire().await.expect("the semaphore is never closed");
+            self.keep_logs(&name, origin, earlier_exit).await;
         }
         // Removals delay launches inside dockerd, so launches go first.
         let mut launching = self.launching.subscribe();

@@ -27,6 +27,7 @@ use super::pruning::{self, StoredOutput};
 use super::{Limits, Line, LogRead, LogStream, Nanos, Origin, Stream, reading};
 use crate::disk::Disk;
 use crate::error::EngineError;
+use crate::instance::Exit;
 
 /// The first words of the header. The number is the version of the format.
 const FORMAT: &str = "muster-log 1";
@@ -189,6 +190,14 @@ impl Writer {
     /// Writes lines, and waits for room in the queue.
     pub(crate) async fn append(&self, lines: Vec<Line>) {
         let _ended = self.jobs.send(Job::Append { origin: self.origin.clone(), lines }).await;
+    }
+
+    /// Adds a remark if the instance was killed, which it cannot log itself.
+    pub(crate) async fn remark_on(&self, exit: &Exit) {
+        if exit.oom_killed || exit.signal.is_some() {
+            let text = format!("the instance ended: {}", exit.summary()).into_bytes();
+            self.append(vec![Line { at: Nanos::now(), stream: Stream::Muster, text }]).await;
+        }
     }
 
     /// Ends the output. Returns when the file is complete.

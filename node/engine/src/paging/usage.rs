@@ -1,13 +1,18 @@
 //! The memory and CPU time that an instance uses, from its cgroup, or else from its processes.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
+
+use muster_core::load::cpu::{CpuTimes, ThreadTimes};
 
 use super::{Processes, number};
 
 /// The unit of times in `/proc`. It is the same on all architectures that Muster runs on.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
+/// Each thread costs a read. A container cannot have more.
+const THREADS_MAX: usize = 512;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -18,6 +23,23 @@ pub struct Usage {
 }
 
 impl Processes {
+    /// A process and its descendants. Blocks.
+    pub(crate) fn tree(root: i32) -> Option<Processes> {
+        let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+        let entries = fs::read_dir("/proc").ok()?.flatten();
+        for pid in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok()) {
+            if let Some(parent) = of_process(&pid, "stat").and_then(|stat| parent(&stat)) {
+                children.entry(parent).or_default().push(pid);
+            }
+        }
+        let (mut pids, mut unvisited) = (Vec::new(), vec![root]);
+        while let Some(pid) = unvisited.pop() {
+            pids.push(pid);
+            unvisited.extend(children.remove(&pid).unwrap_or_default());
+        }
+        Some(Processes { pids, cgroup: None })
+    }
+
     /// Whether [`usage`](Self::usage) also covers processes that start later.
     pub fn is_lasting(&self) -> bool {
         self.cgroup.is_some()
@@ -30,16 +52,40 @@ impl Processes {
             let memory_kib = self.pids.iter().filter_map(resident_kib).reduce(|sum, kib| sum + kib)?;
             return Some(Usage { memory_bytes: memory_kib * 1024, cpu: self.cpu() });
         };
-        let cpu = match read(cgroup, "cpu.stat").and_then(|stat| number(&stat, "usage_usec ")) {
+        let cpu = match used_us(cgroup) {
             Some(us) => Duration::from_micros(us),
             None => Processes::in_cgroup(cgroup.clone())?.cpu(),
         };
         Some(Usage { memory_bytes: working_set(cgroup)?, cpu })
     }
 
+    /// Blocks. `None` if the cgroup is gone.
+    pub(crate) fn cpu_times(self) -> Option<CpuTimes> {
+        let present = self.cgroup.clone().map_or(Some(self), Processes::in_cgroup)?;
+        let of_cgroup = present.cgroup.as_deref().and_then(used_us);
+        let used_us = of_cgroup.or_else(|| u64::try_from(present.cpu().as_micros()).ok())?;
+        let tasks = present.pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok());
+        let threads = tasks.flatten().take(THREADS_MAX).filter_map(|task| {
+            let task = task.ok()?;
+            let id: u32 = task.file_name().to_str()?.parse().ok()?;
+            Some((id, thread_times(&read(&task.path(), "schedstat")?)?))
+        });
+        Some(CpuTimes { used_us, threads: threads.collect() })
+    }
+
     fn cpu(&self) -> Duration {
         self.pids.iter().filter_map(|pid| cpu_time(&of_process(pid, "stat")?)).sum()
     }
+}
+
+/// Only in version 2.
+fn used_us(cgroup: &Path) -> Option<u64> {
+    number(&read(cgroup, "cpu.stat")?, "usage_usec ")
+}
+
+fn thread_times(schedstat: &str) -> Option<ThreadTimes> {
+    let mut times_ns = schedstat.split_whitespace().map_while(|field| field.parse::<u64>().ok());
+    Some(ThreadTimes { ran_us: times_ns.next()? / 1000, waited_us: times_ns.next()? / 1000 })
 }
 
 fn working_set(cgroup: &Path) -> Option<u64> {
@@ -53,6 +99,10 @@ fn working_set(cgroup: &Path) -> Option<u64> {
 fn cpu_time(stat: &str) -> Option<Duration> {
     let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
     fields.map(|ticks| CLOCK_TICK.checked_mul(ticks.parse().ok()?)).sum()
+}
+
+fn parent(stat: &str) -> Option<i32> {
+    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
 fn of_process(pid: &i32, file: &str) -> Option<String> {
@@ -72,6 +122,26 @@ mod tests {
     fn cpu_time_includes_children_whatever_the_name() {
         let stat = "7 (a) 1 2 (b) S 1 7 7 0 -1 4194304 90 0 0 0 100 20 3 4 20 0 1 0 5 6 7";
         assert_eq!(cpu_time(stat), Some(Duration::from_millis(1_270)));
+    }
+
+    #[test]
+    fn cpu_times_cover_the_present_threads_of_a_cgroup() {
+        assert_eq!(thread_times("7000 2280464 1\n"), Some(ThreadTimes { ran_us: 7, waited_us: 2280 }));
+        let (cgroup, pid) = (tempfile::tempdir().unwrap(), std::process::id());
+        let processes = Processes { pids: Vec::new(), cgroup: Some(cgroup.path().to_owned()) };
+        assert_eq!(processes.clone().cpu_times(), None);
+        fs::write(cgroup.path().join("cgroup.procs"), format!("{pid}\n")).unwrap();
+        let of_v1 = processes.clone().cpu_times().unwrap();
+        assert_eq!(of_v1.threads.contains_key(&pid), Path::new("/proc/self/schedstat").exists());
+        fs::write(cgroup.path().join("cpu.stat"), "usage_usec 2500\n").unwrap();
+        assert_eq!(processes.cpu_times().unwrap().used_us, 2500);
+    }
+
+    #[test]
+    fn a_tree_has_the_children_of_a_process_but_not_its_parent() {
+        let [own, parent] = [std::process::id(), std::os::unix::process::parent_id()].map(u32::cast_signed);
+        assert!(Processes::tree(parent).unwrap().pids.contains(&own));
+        assert!(!Processes::tree(own).unwrap().pids.contains(&parent));
     }
 
     #[test]

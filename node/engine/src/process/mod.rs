@@ -200,7 +200,7 @@ impl Engine for ProcessEngine {
 
     async fn stop(&self, instance: InstanceId, grace: Millis) -> Result<(), EngineError> {
         let Some(child) = self.table.get(instance) else { return Ok(()) };
-        child.signal(Signal::SIGTERM);
+        child.terminate();
         child.set_paused(false);
         if !child.ends_within(grace.to_duration()).await {
             child.signal(Signal::SIGKILL);

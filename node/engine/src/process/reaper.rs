@@ -42,6 +42,7 @@ pub(super) struct Child {
     /// The process, which leads a group with the same id. `None` once it was reaped.
     leader: Mutex<Option<Pid>>,
     paused: AtomicBool,
+    is_stopping: AtomicBool,
     output: Mutex<Tail>,
     exit: watch::Sender<Option<Exit>>,
 }
@@ -55,6 +56,7 @@ impl Child {
             mark,
             leader: Mutex::new(Some(pid)),
             paused: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             output: Mutex::new(Tail::new(OUTPUT_MAX)),
             exit: watch::Sender::new(None),
         }
@@ -90,6 +92,12 @@ impl Child {
             // This fails only if the group has just ended.
             let _ = killpg(pid, signal);
         }
+    }
+
+    /// Asks the whole group to stop.
+    pub(super) fn terminate(&self) {
+        self.is_stopping.store(true, Relaxed);
+        self.signal(Signal::SIGTERM);
     }
 
     /// Pauses or resumes the whole group.
@@ -138,7 +146,7 @@ pub(super) async fn follow(
 ) {
     let mut output = Copier::new(&writer, &child.output);
     let mut read_all = false;
-    {
+    let unexpected = {
         let reading = output.read(outputs, || false);
         tokio::pin!(reading);
         while !child.has_ended() {
@@ -155,9 +163,14 @@ pub(super) async fn follow(
             let _ = timeout(DRAIN_DEADLINE, reading).await;
         }
         exit.last_output = child.output.lock().last_lines();
+        let unexpected = (!child.is_stopping.load(Relaxed)).then(|| exit.clone());
         child.exit.send_replace(Some(exit));
         changes.notify_one();
-    }
+        unexpected
+    };
     output.finish();
+    if let Some(exit) = unexpected {
+        writer.remark_on(&exit).await;
+    }
     writer.end().await;
 }

@@ -142,9 +142,13 @@ impl Folder {
         UnixStream::connect(format!("/proc/self/fd/{}/{CONTROL}", folder.as_raw_fd())).await
     }
 
+    pub(super) async fn first_process(&self) -> io::Result<i32> {
+        Ok(self.connect().await?.peer_cred()?.pid().ok_or(ErrorKind::NotFound)?)
+    }
+
     /// The network namespace of the sandbox's first process.
     pub(super) async fn network(&self) -> io::Result<File> {
-        let pid = self.connect().await?.peer_cred()?.pid().ok_or(ErrorKind::NotFound)?;
+        let pid = self.first_process().await?;
         let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
         // It still runs, so the id was not that of another process.
         self.connect().await.map(|_| namespace)

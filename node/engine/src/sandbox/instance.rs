@@ -32,7 +32,7 @@ pub(super) struct Instance {
     pub(super) occupant: Occupant,
     is_paused: AtomicBool,
     /// Its output is limited until it is stopped.
-    is_paced: AtomicBool,
+    is_stopping: AtomicBool,
     tail: Mutex<Tail>,
     exit: watch::Sender<Option<Exit>>,
     /// `None` if it needs none, and until it is first set after a restart of the node.
@@ -50,7 +50,7 @@ impl Instance {
     ) -> Self {
         Instance {
             is_paused: folder.paused_marker().exists().into(),
-            is_paced: true.into(),
+            is_stopping: false.into(),
             folder,
             occupant,
             tail: Mutex::new(Tail::new(OUTPUT_MAX)),
@@ -63,13 +63,18 @@ impl Instance {
     /// Copies the output until the sandbox has ended.
     pub(super) async fn follow(self: Arc<Self>, outputs: Outputs, writer: Writer, changes: Arc<Notify>) {
         let mut copier = Copier::new(&writer, &self.tail);
-        copier.read(outputs, || self.is_paced.load(Relaxed)).await;
+        copier.read(outputs, || !self.is_stopping.load(Relaxed)).await;
         copier.finish();
         let ExitRecord { code, signal } = self.folder.ended();
         let (oom_killed, last_output) =
             (self.folder.cgroups.ran_out_of_memory(), self.tail.lock().last_lines());
-        self.exit.send_replace(Some(Exit { code: code.map(i64::from), signal, oom_killed, last_output }));
+        let exit = Exit { code: code.map(i64::from), signal, oom_killed, last_output };
+        let is_expected = self.is_stopping.load(Relaxed);
+        self.exit.send_replace(Some(exit.clone()));
         changes.notify_one();
+        if !is_expected {
+            writer.remark_on(&exit).await;
+        }
         writer.end().await;
     }
 
@@ -147,9 +152,18 @@ impl Instance {
         Processes::in_cgroup(self.folder.cgroups.memory_folder()?.clone())
     }
 
+    /// Like [`processes`](Self::processes), but also on a host that allows no cgroups.
+    pub(super) async fn search_processes(&self) -> Option<Processes> {
+        if let Some(processes) = self.processes() {
+            return Some(processes);
+        }
+        let first = self.folder.first_process().await.ok()?;
+        tokio::task::spawn_blocking(move || Processes::tree(first)).await.ok()?
+    }
+
     pub(super) async fn stop(&self, grace: Duration) -> Result<(), EngineError> {
         let operation = "stop the sandbox";
-        self.is_paced.store(false, Relaxed);
+        self.is_stopping.store(true, Relaxed);
         // A frozen process can still be killed.
         let _killed_after_grace = freezer::thaw(&self.folder);
         for (request, limit) in [(Request::Terminate, grace), (Request::Kill, STEP_LIMIT)] {

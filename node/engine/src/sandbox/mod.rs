@@ -33,6 +33,7 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
+use muster_core::load::cpu::CpuTimes;
 use muster_core::services::DOMAIN;
 use muster_core::units::{Millis, Timestamp};
 use muster_hostnet::Reach;
@@ -53,6 +54,7 @@ pub use self::settings::SandboxSettings;
 use self::steps::{blocking, refused};
 use self::store::{ImageStore, Key};
 pub use self::trial::blocked_ports;
+use crate::cpu::CpuSource;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::images::{ImageRules, WantedImage};
@@ -340,6 +342,11 @@ impl Engine for SandboxEngine {
 
     async fn processes(&self, instance: InstanceId) -> Option<Processes> {
         self.inner.get(instance)?.processes()
+    }
+
+    async fn cpu_times(&self, instance: InstanceId, source: &mut CpuSource) -> Option<CpuTimes> {
+        let instance = self.inner.get(instance)?;
+        source.read(instance.search_processes()).await
     }
 
     async fn resume(&self, instance: InstanceId) -> Result<(), EngineError> {

@@ -349,6 +349,7 @@ async fn running_out_of_memory_is_reported() {
     let exit = ended(&bench, &launch).await;
     assert!(exit.oom_killed, "{exit:?}");
     assert_eq!(exit.to_string(), "ran out of memory and was killed");
+    crate::suite::logs_lack_of_memory(&bench, &launch).await;
 }
 
 #[test(needs(DOCKER))]

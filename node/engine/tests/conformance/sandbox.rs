@@ -217,6 +217,7 @@ async fn memory_processes_and_output_are_limited() {
     let growing = bench.launch("grow");
     bench.engine.launch(&growing).await.unwrap();
     assert!(ended(&bench, &growing).await.oom_killed);
+    crate::suite::logs_lack_of_memory(&bench, &growing).await;
     let mut roomy = bench.launch("serve");
     std::sync::Arc::make_mut(&mut roomy.spec).memory_mb = 256;
     assert_eq!(get(serve(&bench, &roomy).await, "/threads").await, "511");

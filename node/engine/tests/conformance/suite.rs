@@ -302,6 +302,18 @@ async fn lines(bench: &Bench, launch: &Launch, read: LogRead, last: &str) -> Vec
     .await
 }
 
+/// Removes an instance that has run out of memory, and waits until its log says so.
+pub(crate) async fn logs_lack_of_memory(bench: &Bench, launch: &Launch) {
+    bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+    until("the kill is in the log", async || {
+        let stream = bench.engine.logs(&launch.function, launch.instance, LogRead::default()).await.ok()?;
+        let lines: Vec<Line> = stream.map(Result::unwrap).collect().await;
+        (texts(&lines, Stream::Muster) == ["the instance ended: ran out of memory and was killed"])
+            .then_some(())
+    })
+    .await;
+}
+
 fn texts(lines: &[Line], stream: Stream) -> Vec<String> {
     let of_stream = lines.iter().filter(|line| line.stream == stream);
     of_stream.map(|line| String::from_utf8(line.text.clone()).unwrap()).collect()

@@ -2,6 +2,7 @@
 
 pub(crate) mod connections;
 pub(crate) mod h2c;
+pub(crate) mod health;
 pub(crate) mod jobs;
 pub(crate) mod pause;
 pub(crate) mod reuse;
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
+use crate::instance::health::Health;
 use crate::instance::jobs::Company;
 use crate::instance::pause::PauseState;
 use crate::instance::sessions::Sessions;
@@ -48,8 +50,7 @@ pub(crate) struct Instance {
     pub(crate) idle: Notify,
     /// Requests in a row that reached their deadline before the instance had sent a response head.
     pub(crate) unanswered: AtomicU32,
-    /// Whether its last request failed. Then it gets requests only if no other instance is free.
-    pub(crate) last_failed: AtomicBool,
+    pub(crate) health: Health,
     /// How long a request may run after its deadline.
     pub(crate) overrun_max: Duration,
     /// Whether a request has run longer, or a job may still run unobserved.

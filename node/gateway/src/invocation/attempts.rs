@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::background_request::Waiter;
 use super::permits::RequestPermits;
-use super::routing::Route;
+use super::routing::{GUESSES_MAX, Route};
 use super::{Invocation, Origin};
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::gateway::Gateway;
@@ -19,6 +19,8 @@ use crate::proxy::forward::forward;
 use crate::proxy::request_body::RequestBody;
 use crate::proxy::response_body::ResponseBody;
 use crate::queue::pool::Slot;
+use crate::queue::pool::choice::Scope;
+use crate::queue::pool::flight::Flight;
 
 /// How often an idempotent function may run for one invocation.
 const RUNS_MAX: u32 = 3;
@@ -30,6 +32,7 @@ impl Invocation<'_> {
         held: &mut RequestPermits,
         wait: &mut Option<Duration>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
+        let _outstanding = self.pool.count_outstanding();
         let mut earlier = None;
         self.attempt_until_served(held, wait, &mut earlier).await.map_err(|error| error.after(earlier))
     }
@@ -42,14 +45,14 @@ impl Invocation<'_> {
         earlier: &mut Option<InvocationState>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let mut queued_at: Option<Instant> = None;
-        let mut may_guess = self.request.payload.is_replayable();
+        let mut guesses = GUESSES_MAX;
         let mut runs = 0;
         let (mut elsewhere, mut may_move) = (None, self.job().is_some());
         loop {
-            let route = match elsewhere.take() {
-                Some(node) => Route::Node(node),
+            let (route, flight) = match elsewhere.take() {
+                Some(chosen) => chosen,
                 None => {
-                    let route = self.route(&mut queued_at, &mut may_guess).await;
+                    let route = self.route(&mut queued_at, &mut guesses).await;
                     *wait = Some(queued_at.map_or(Duration::ZERO, |since| since.elapsed()));
                     route?
                 }
@@ -69,7 +72,7 @@ impl Invocation<'_> {
             let is_repeatable = self.spec.idempotent && self.job().is_none();
             let may_retry = is_repeatable && self.request.payload.is_replayable() && runs + 1 < RUNS_MAX;
             held.set_charged(true);
-            let error = match self.attempt(route, queued_at, may_retry, body).await {
+            let error = match self.attempt(route, flight, queued_at, may_retry, body).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -86,7 +89,7 @@ impl Invocation<'_> {
             held.set_charged(runs > 0);
             // Another job has the instance to itself.
             if error.kind == ErrorKind::NoCapacity && is_safe && std::mem::take(&mut may_move) {
-                elsewhere = self.guess_node();
+                elsewhere = Box::pin(self.choose(Scope::Elsewhere, &mut 1)).await;
             }
             if error.kind != ErrorKind::Broken && elsewhere.is_none() || !is_safe {
                 return Err(error);
@@ -99,6 +102,7 @@ impl Invocation<'_> {
     async fn attempt(
         &self,
         route: Route,
+        mut flight: Flight<'_>,
         queued_at: Option<Instant>,
         may_retry: bool,
         body: RequestBody,
@@ -130,7 +134,9 @@ impl Invocation<'_> {
         };
         let (node, token) = match route {
             Route::Slot(Slot::Local(slot)) => {
-                return forward(self.gateway, slot, attempt, message).await;
+                let result = forward(self.gateway, slot, attempt, message).await;
+                flight.end(&result);
+                return result;
             }
             Route::Slot(Slot::Remote(slot)) => {
                 let (node, token) = slot.into_token();
@@ -139,6 +145,9 @@ impl Invocation<'_> {
             Route::Node(node) => (node, None),
         };
         // Boxed, so that the future of an attempt on this node stays small.
-        muster_net::boxed(|| remote.invoke(node, token, attempt, message, metrics)).await
+        let result =
+            muster_net::boxed(|| remote.invoke(node, token, attempt, message, &mut flight, metrics)).await;
+        flight.end(&result);
+        result
     }
 }

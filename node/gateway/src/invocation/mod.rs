@@ -13,6 +13,7 @@ mod payload;
 mod permits;
 mod routing;
 mod stages;
+mod waiting;
 
 use std::sync::Arc;
 

@@ -4,19 +4,21 @@ use std::sync::Arc;
 
 use muster_core::functions::Callee;
 use muster_core::ids::{AliasName, NodeId};
-use muster_core::instances::Instance;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
-use super::background_request::BackgroundWaitGuard;
 use super::{Invocation, Origin};
 use crate::admission::admit::{other_version, permitted, still_admitted};
 use crate::admission::fresh::permissions;
 use crate::admission::lease::Needs;
-use crate::error::{ErrorKind, InvocationError, SOON_S};
-use crate::instance::pause::Rest;
+use crate::error::InvocationError;
+use crate::gateway::Gateway;
 use crate::queue::pool::Slot;
-use crate::queue::unserved::queue_timeout;
-use crate::remote::polling::{nodes_with, start_polling};
+use crate::queue::pool::choice::{Choice, Scope};
+use crate::queue::pool::flight::{Ending, Flight};
+
+/// How many nodes an invocation tries before it leaves the search to the queue. In a cluster of three, that is enough for
+/// both others' awake instances, and then a sleeper.
+pub(super) const GUESSES_MAX: u32 = 3;
 
 /// Where the next attempt is sent.
 pub(super) enum Route {
@@ -32,9 +34,9 @@ impl Invocation<'_> {
     pub(super) async fn route(
         &self,
         queued_at: &mut Option<Instant>,
-        may_guess: &mut bool,
-    ) -> Result<Route, InvocationError> {
-        let route = self.find_route(queued_at, may_guess).await?;
+        guesses: &mut u32,
+    ) -> Result<(Route, Flight<'_>), InvocationError> {
+        let route = self.find_route(queued_at, guesses).await?;
         let needs = if self.caller.is_background() {
             Needs::Quorum
         } else {
@@ -68,93 +70,56 @@ impl Invocation<'_> {
         }
     }
 
-    /// A free slot on this node, else a node that probably has one, else the first slot that becomes free on any node.
+    /// The best target that probably has a free slot, else the first slot that becomes free on any node.
     async fn find_route(
         &self,
         queued_at: &mut Option<Instant>,
-        may_guess: &mut bool,
-    ) -> Result<Route, InvocationError> {
-        if let Some(session) = self.session() {
-            return Box::pin(self.session_slot(session, queued_at)).await.map(Route::Slot);
-        }
-        if let Some(slot) = self.pool.try_take() {
-            // A sleeper is left alone while another node may have a free instance that is awake.
-            if slot.instance.rest() != Rest::Awake
-                && self.gateway.control.has_quorum()
-                && std::mem::take(may_guess)
-                && let Some(node) = self.guess_node_with(|instance| instance.sleep.is_awake())
-            {
-                return Ok(Route::Node(node));
+        guesses: &mut u32,
+    ) -> Result<(Route, Flight<'_>), InvocationError> {
+        let slot = if let Some(session) = self.session() {
+            Box::pin(self.wait_for_session(session, queued_at)).await?
+        } else {
+            let scope = if self.job().is_some() { Scope::Nearby } else { Scope::Anywhere };
+            if let Some(chosen) = self.choose(scope, guesses).await {
+                return Ok(chosen);
             }
-            return Ok(Route::Slot(Slot::Local(slot)));
-        }
-        // Without a quorum no leader declares a silent node down, so a node must first show that it responds: by granting a slot.
-        if std::mem::take(may_guess)
-            && self.pool.queued() == 0
-            && self.gateway.control.has_quorum()
-            && let Some(node) = self.guess_node()
-        {
-            return Ok(Route::Node(node));
-        }
-        Ok(Route::Slot(Box::pin(self.wait_for_slot(queued_at)).await?))
-    }
-
-    /// Waits in the queue. A request that is queued again after a failed attempt keeps its age.
-    pub(super) async fn wait_for_slot(
-        &self,
-        queued_at: &mut Option<Instant>,
-    ) -> Result<Slot, InvocationError> {
-        let began = Instant::now();
-        // Async invocations have a queue of their own, from which only a few get here.
-        let max = (queued_at.is_none() && !self.caller.is_background()).then_some(self.spec.max_waiting);
-        let _waiting =
-            self.caller.is_background().then(|| BackgroundWaitGuard::new(&self.pool.background_waiting));
-        let since = *queued_at.get_or_insert(began);
-        let left = self.deadline.saturating_duration_since(began);
-        let slots = self.spec.scaling.max.saturating_mul(self.spec.concurrency);
-        if max.is_some() && !self.pool.serves_within(&self.caller.account, slots, left) {
-            let detail = format!(
-                "so many requests wait for `{}` that this one would not be served before its deadline",
-                self.callee
-            );
-            return Err(InvocationError::not_started(ErrorKind::QueueFull, detail).retry_after(SOON_S));
-        }
-        let Some(mut ticket) = self.pool.queue(&self.caller.account, since, max) else {
-            let detail =
-                format!("{} requests wait for `{}` on this node already", self.spec.max_waiting, self.callee);
-            return Err(InvocationError::not_started(ErrorKind::QueueFull, detail).retry_after(SOON_S));
+            Box::pin(self.wait_for_slot(queued_at)).await?
         };
-        if let Some(recording) = &self.recording {
-            recording.queued();
-        }
-        self.gateway.queue_grew.notify_one();
-        start_polling(self.gateway, &self.pool, &self.gateway.control.state());
-        let granted = timeout_at(self.deadline, ticket.granted()).await;
-        self.pool.count_wait(began.elapsed());
-        match granted {
-            Ok(Some(grant)) => grant,
-            Ok(None) => {
-                let detail = "the node is shutting down";
-                Err(InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(SOON_S))
+        let flight = self.pool.track(&slot);
+        Ok((Route::Slot(slot), flight))
+    }
+
+    /// Each choice of another node uses up one of `guesses`.
+    pub(super) async fn choose(&self, scope: Scope, guesses: &mut u32) -> Option<(Route, Flight<'_>)> {
+        let Gateway { config, control, remote, .. } = &**self.gateway;
+        loop {
+            // Without a quorum no leader declares a silent node down, so a node must first show that it responds: by granting a slot.
+            let may_use = |node| *guesses > 0 && control.has_quorum() && remote.avoided_until(node).is_none();
+            let (choice, mut flight) = self.pool.choose(&control.state(), config.node, scope, may_use)?;
+            let (node, is_doubtful) = match choice {
+                Choice::Local(slot) => return Some((Route::Slot(Slot::Local(slot)), flight)),
+                Choice::Node { node, is_doubtful } => (node, is_doubtful),
+            };
+            *guesses -= 1;
+            if self.request.payload.is_replayable() && !is_doubtful {
+                return Some((Route::Node(node), flight));
             }
-            Err(_elapsed) => {
-                let control = &self.gateway.control;
-                Err(queue_timeout(&control.state(), control.now(), &self.callee, &self.caller.account))
+            match Box::pin(self.confirm(node)).await {
+                Ok(route) => return Some((route, flight)),
+                Err(ending) => flight.ending = ending,
             }
         }
     }
 
-    /// A reachable node with ready instances, chosen round-robin. One whose instances all sleep only if there is no other.
-    pub(super) fn guess_node(&self) -> Option<NodeId> {
-        self.guess_node_with(|instance| instance.sleep.is_awake()).or_else(|| self.guess_node_with(|_| true))
-    }
-
-    fn guess_node_with(&self, suits: fn(&Instance) -> bool) -> Option<NodeId> {
-        let own = self.gateway.config.node;
-        let nodes = nodes_with(&self.gateway.control.state(), &self.callee, own, suits);
-        let is_reachable = |node: &NodeId| self.gateway.remote.avoided_until(*node).is_none();
-        let reachable: Vec<NodeId> = nodes.into_iter().filter(is_reachable).collect();
-        let turn = usize::try_from(self.gateway.ids.count()).unwrap_or(0);
-        reachable.get(turn.checked_rem(reachable.len())?).copied()
+    /// Spends a round trip where a wrong guess would cost the request: if the node is unreachable, or refuses a body that
+    /// cannot be sent again.
+    async fn confirm(&self, node: NodeId) -> Result<Route, Ending> {
+        let remote = &self.gateway.remote;
+        match self.request.payload.is_replayable() {
+            true => remote.ping(node).await.map(|()| Route::Node(node)),
+            false => Ok(Route::Slot(Slot::Remote(
+                remote.free_slot(node, &self.callee, &self.caller.account).await?,
+            ))),
+        }
     }
 }

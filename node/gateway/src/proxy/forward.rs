@@ -13,6 +13,7 @@ use std::time::Duration;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use muster_core::ids::AccountName;
+use muster_core::load::outliers::Ending;
 use muster_core::with_causes;
 use muster_http1::Upload;
 use muster_net::{BoxError, ClientConnection};
@@ -45,7 +46,7 @@ const AVOID_FOR: Duration = Duration::from_millis(100);
 /// Sends the request to the slot's instance. The slot is free when the function has finished.
 pub(crate) async fn forward(
     gateway: &Gateway,
-    slot: SlotGuard,
+    mut slot: SlotGuard,
     mut attempt: Attempt<'_>,
     mut message: Message<'_>,
 ) -> Result<Response<ResponseBody>, InvocationError> {
@@ -58,6 +59,8 @@ pub(crate) async fn forward(
     if let Some(timed) = attempt.job {
         job = Some(Box::pin(begin_job(gateway, &instance, timed)).await?);
         attempt.deadline = Instant::now() + timed.limit;
+    } else {
+        slot.set_deadline(attempt.queued_at, attempt.deadline);
     }
     instance.note_deadline(attempt.deadline);
     let mut limits = Limits::new(attempt.deadline, Arc::clone(&instance.removal));
@@ -93,6 +96,7 @@ pub(crate) async fn forward(
         is_safe,
         head_max_bytes: instances.config.upstream_head_max_bytes,
     };
+    let pending = instance.health.begin(meter.began);
     let sent = match &instance.h2c {
         None => {
             let is_reusable = !is_last && reuse.allows_method(&message.method);
@@ -106,7 +110,12 @@ pub(crate) async fn forward(
             sent.map(|response| response.map(|body| Incoming::H2c(Box::new(body))))
         }
     };
-    instance.last_failed.store(sent.is_err(), Relaxed);
+    pending.end(match &sent {
+        Ok(response) if response.status().is_server_error() => Ending::ServerError,
+        Ok(_) => Ending::Succeeded,
+        Err(_) if streamed.as_deref().and_then(StreamedBody::error).is_some() => Ending::Abandoned,
+        Err(failure) => failure.ending(),
+    });
     let response = sent.map_err(|failure| failure.into_error(streamed.as_deref()).at(location))?;
     if let Some(body) = &streamed {
         body.answer_began();
@@ -354,6 +363,20 @@ impl InstanceRequest<'_> {
 }
 
 impl Failure {
+    fn ending(&self) -> Ending {
+        match self {
+            // The instance has done its part.
+            Failure::Unrecorded(_) => Ending::Succeeded,
+            Failure::Broken(error) if matches!(error.error, muster_http1::Error::Finish(_)) => {
+                Ending::Succeeded
+            }
+            Failure::Broken(error) if error.is_sent => Ending::Broken,
+            Failure::BrokenH2c { was_sent: true, .. } => Ending::Broken,
+            Failure::Unreachable(..) | Failure::Broken(_) | Failure::BrokenH2c { .. } => Ending::Refused,
+            Failure::Removed(_) | Failure::Deadline { .. } => Ending::Abandoned,
+        }
+    }
+
     /// Ends the metering of the attempt.
     fn into_error(self, streamed: Option<&StreamedBody>) -> InvocationError {
         let (was_sent, kind, detail) = match self {

@@ -32,7 +32,7 @@ impl H2cResponse {
     ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         if !self.is_over {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context)).transpose();
-            let frame = frame.inspect_err(|_| self.meter.end_in_background(Outcome::Failed));
+            let frame = frame.inspect_err(|_| self.meter.end_broken_off());
             let frame = frame.map_err(|error| ResponseError::Broken(error.into()))?;
             self.meter.response_bytes +=
                 frame.as_ref().and_then(Frame::data_ref).map_or(0, |data| data.len() as u64);

@@ -71,18 +71,26 @@ impl InstanceCall {
             (_, true) => (self.deadline + instance.overrun_max, u64::MAX),
         };
         runtime.spawn(async move {
+            let is_awaited = unfinished.is_request_complete() && !instance.ends_with_connection;
             let finishing = async {
                 // Otherwise the function would wait for the rest of the request, or do work that is discarded.
-                if !unfinished.is_request_complete() || instance.ends_with_connection {
+                if !is_awaited {
                     unfinished.end_request().await.map_err(muster_http1::Error::Write)?;
                 }
                 unfinished.wait(max_bytes).await.map(drop)
             };
-            let ended = tokio::select! {
-                ended = timeout_at(until, finishing) => ended.is_ok(),
-                () = instance.removal.token.cancelled() => false,
+            let result = tokio::select! {
+                result = timeout_at(until, finishing) => result.ok(),
+                () = instance.removal.token.cancelled() => None,
             };
-            if !ended {
+            // The request may have killed the instance after its caller had left.
+            if is_awaited && matches!(result, Some(Err(_))) {
+                instance.health.broke_off();
+            }
+            let ended = result.is_some();
+            if ended {
+                instance.health.finished_late();
+            } else {
                 meter.may_go_on();
             }
             if !ended && !meter.has_response {
@@ -125,7 +133,7 @@ impl Finish<InstanceSocket> for InstanceCall {
                 }
                 self.recording = meter.end(Outcome::Answered);
             }
-            End::Failed => meter.end_in_background(Outcome::Failed),
+            End::Failed => meter.end_broken_off(),
             End::Dropped(unfinished) => {
                 if outcome.is_request_complete && !meter.has_response && self.deadline <= Instant::now() {
                     self.instance.unanswered.fetch_add(1, Relaxed);

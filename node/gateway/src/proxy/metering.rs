@@ -15,6 +15,10 @@ use crate::instance::runs::RunGuard;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::queue::pool::SlotGuard;
 
+/// How long a slot stays taken after its connection broke. A process that dies may accept connections for a moment after
+/// it has closed others, and the next request would die with it.
+const DYING_TIME: Duration = Duration::from_millis(20);
+
 /// Resolves when a usage record is durable.
 pub(crate) type UsageWrite = BoxFuture<'static, Result<(), MeterError>>;
 
@@ -59,7 +63,9 @@ pub(crate) struct AttemptMeter {
     meter: Arc<dyn Meter>,
     billing: Billing,
     slot: Option<SlotGuard>,
-    began: Instant,
+    pub(crate) began: Instant,
+    /// Whether the connection broke before the response.
+    has_broken: bool,
     cold_start: bool,
     request: RequestBytes,
     pub(crate) response_bytes: u64,
@@ -86,6 +92,7 @@ impl AttemptMeter {
             billing,
             slot: Some(slot),
             began: Instant::now(),
+            has_broken: false,
             cold_start,
             request: match body {
                 RequestBody::Whole(bytes) => RequestBytes::Whole(bytes.len() as u64),
@@ -132,19 +139,35 @@ impl AttemptMeter {
             return None;
         }
         slot.mark_served();
+        slot.has_response = self.has_response;
         let row = self.row(&slot, outcome);
         let recording = match self.billing.is_result_kept {
             true => self.meter.record_before_result(row, self.billing.durability),
             false => self.meter.record(row, self.billing.durability),
         };
-        // Dropped after the usage is recorded: when an instance is drained, the meter has all of its usage.
-        drop(slot);
+        // The slot is freed after the usage is recorded: when an instance is drained, the meter has all of its usage.
+        if self.has_broken && !slot.instance.removal.token.is_cancelled() {
+            tokio::spawn(async move {
+                tokio::time::sleep(DYING_TIME).await;
+                drop(slot);
+            });
+        }
         recording
+    }
+
+    /// Ends an attempt whose response the instance has not completed.
+    pub(crate) fn end_broken_off(&mut self) {
+        let is_by_caller = matches!(&self.request, RequestBytes::Streamed(body) if body.error().is_some());
+        if let Some(slot) = self.slot.as_ref().filter(|_| !is_by_caller) {
+            slot.instance.health.broke_off();
+        }
+        self.end_in_background(Outcome::Failed);
     }
 
     /// Ends an attempt without a response.
     pub(crate) fn end_failed(&mut self, kind: ErrorKind) {
-        let is_retried = kind == ErrorKind::Broken && self.billing.may_retry;
+        self.has_broken = kind == ErrorKind::Broken;
+        let is_retried = self.has_broken && self.billing.may_retry;
         self.end_in_background(if is_retried { Outcome::Retried } else { Outcome::Failed });
     }
 

@@ -22,6 +22,7 @@ use crate::deps::{InstancePauser, Meter};
 use crate::instance::Instance;
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
+use crate::instance::health::Health;
 use crate::instance::jobs::{Company, Jobs};
 use crate::instance::pause::{PauseState, Rest, SharedPauser};
 use crate::instance::reuse::Reuse;
@@ -125,7 +126,7 @@ impl Instances {
             removal: Arc::default(),
             idle: Notify::new(),
             unanswered: AtomicU32::new(0),
-            last_failed: AtomicBool::new(false),
+            health: Health::new(ready.instance),
             overrun_max: Duration::from_millis(self.config.overrun_max_ms),
             has_overrun: AtomicBool::new(false),
             last_deadline_s: AtomicU64::new(0),
@@ -232,6 +233,13 @@ impl Instances {
     /// Requests in a row that reached their deadline before the instance had sent a response head.
     pub fn unanswered(&self, id: InstanceId) -> u32 {
         self.get(id).map_or(0, |entry| entry.instance.unanswered.load(Relaxed))
+    }
+
+    /// Whether an instance that has ended was working on a request then.
+    pub fn ended_during_request(&self, id: InstanceId) -> bool {
+        self.get(id).is_some_and(|Entry { instance, pool }| {
+            pool.in_flight(&instance) > 0 || instance.health.dropped_last_request()
+        })
     }
 
     /// Instances that still work on a request long after its deadline. They should be replaced.

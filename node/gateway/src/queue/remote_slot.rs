@@ -12,7 +12,7 @@ const RELEASE_LIMIT: Duration = Duration::from_secs(1);
 
 /// Given back when it is dropped unused.
 pub(crate) struct RemoteSlot {
-    node: NodeId,
+    pub(super) node: NodeId,
     peer: Peer,
     token: Option<Token>,
 }

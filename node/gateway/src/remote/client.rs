@@ -11,7 +11,8 @@ use http::header::{CONNECTION, HOST, HeaderValue, TE, UPGRADE};
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
-use muster_core::ids::NodeId;
+use muster_core::functions::Callee;
+use muster_core::ids::{AccountName, NodeId};
 use muster_core::nodes::Condition;
 use muster_core::{ClusterState, mutant, with_causes};
 use muster_net::http1::{Request, ResponseBody as NodeResponse};
@@ -26,7 +27,8 @@ use crate::error::{ErrorKind, InvocationError};
 use crate::headers::{OptionalHeaders, PEER_INVOCATION, PEER_RESULT};
 use crate::limits::{Interruption, Limits, Removal};
 use crate::messages::{
-    ANY_SLOT, Envelope, INVOKE_PATH, MESSAGE_MAX_BYTES, REQUEST_SLOTS, SlotRequest, Token, as_us,
+    ANY_SLOT, Envelope, HostQueue, INVOKE_PATH, MESSAGE_MAX_BYTES, RELEASE_SLOTS, REQUEST_SLOTS, SlotRequest,
+    SlotTokens, Token, as_us,
 };
 use crate::metrics::Metrics;
 use crate::proxy::attempt::{Attempt, Message};
@@ -36,7 +38,9 @@ use crate::proxy::metering::Billing;
 use crate::proxy::request_body::StreamedBody;
 use crate::proxy::response_body::ResponseBody;
 use crate::proxy::tunnel::Upgrade;
+use crate::queue::pool::flight::{Ending, Flight};
 use crate::queue::remote_slot::RemoteSlot;
+use crate::remote::hints::{Hint, PEER_ACCEPTS, PEER_LOAD, tier_name};
 
 /// Added to the deadline or the length of a poll, which the other node enforces itself.
 const EXTRA_TIME: Duration = Duration::from_millis(250);
@@ -102,7 +106,7 @@ impl RemoteGateways {
         &self,
         node: NodeId,
         request: &SlotRequest,
-    ) -> Result<Vec<RemoteSlot>, CallError> {
+    ) -> Result<(Vec<RemoteSlot>, HostQueue), CallError> {
         let peer = self.peer(node).ok_or_else(|| CallError::Unreachable("the node has no address".into()))?;
         let limit = Duration::from_millis(request.wait_ms) + self.call_limit();
         let granted = tokio::select! {
@@ -110,7 +114,38 @@ impl RemoteGateways {
             () = peer.lost().cancelled() => return Err(CallError::Broken("the node went down".into())),
         };
         let slot = |text: &String| Some(RemoteSlot::new(node, peer.clone(), text.parse().ok()?));
-        Ok(granted.tokens.iter().filter_map(slot).collect())
+        Ok((granted.tokens.iter().filter_map(slot).collect(), granted.queue))
+    }
+
+    /// Asks a node for a slot that is free now.
+    pub(crate) async fn free_slot(
+        &self,
+        node: NodeId,
+        callee: &Callee,
+        account: &AccountName,
+    ) -> Result<RemoteSlot, Ending> {
+        let request = SlotRequest {
+            callee: callee.clone(),
+            account: account.clone(),
+            slots: 1,
+            wait_ms: 0,
+            waited_us: 0,
+        };
+        self.request_slots(node, &request)
+            .await
+            .map_err(|_| Ending::Unreachable)?
+            .0
+            .pop()
+            .ok_or(Ending::Refused)
+    }
+
+    /// Checks that a node responds promptly. Releasing no slots is a message that every release understands.
+    pub(crate) async fn ping(&self, node: NodeId) -> Result<(), Ending> {
+        let peer = self.peer(node).ok_or(Ending::Unreachable)?;
+        RELEASE_SLOTS
+            .call(&peer, &SlotTokens { tokens: Vec::new() }, EXTRA_TIME)
+            .await
+            .map_err(|_| Ending::Unreachable)
     }
 
     /// Sends an attempt to another node. Without a token, the node runs it only if a slot is free.
@@ -120,6 +155,7 @@ impl RemoteGateways {
         token: Option<Token>,
         attempt: Attempt<'_>,
         message: Message<'_>,
+        flight: &mut Flight<'_>,
         metrics: &Metrics,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let peer = self.peer(node).ok_or_else(|| not_started(format!("node {node} has no address")))?;
@@ -134,6 +170,7 @@ impl RemoteGateways {
         let address = (!headers.contains_key(HOST)).then(|| peer.address().to_owned());
         let added = OptionalHeaders::new([
             (PEER_INVOCATION, Some(&envelope)),
+            (PEER_ACCEPTS, flight.accepts.map(|tier| tier_name(tier).as_bytes())),
             (HOST, address.as_deref().map(str::as_bytes)),
             (TE, accepts_trailers.then_some(b"trailers")),
             (CONNECTION, protocol.is_some().then_some(b"upgrade")),
@@ -173,17 +210,19 @@ impl RemoteGateways {
             limits.ignore_removal();
         }
         let forwarded = ForwardedAttempt { node, limits, streamed, attempt, upgrade };
-        self.read_response(response, forwarded).await
+        self.read_response(response, forwarded, flight).await
     }
 
     async fn read_response(
         &self,
         response: Response<NodeResponse>,
         forwarded: ForwardedAttempt<'_>,
+        flight: &mut Flight<'_>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let ForwardedAttempt { node, limits, streamed, attempt, upgrade } = forwarded;
         let (mut head, mut incoming) = response.into_parts();
         let result = head.headers.remove(PEER_RESULT);
+        flight.hint = flight.accepts.and_then(|_| Hint::parse(&head.headers.remove(PEER_LOAD)?));
         match result.as_ref().map(HeaderValue::as_bytes) {
             Some(b"answer") => {
                 if let Some(body) = &streamed {
@@ -205,7 +244,10 @@ impl RemoteGateways {
                     InvocationError::unknown(ErrorKind::Broken, detail)
                 }))
             }
-            Some(b"refused") => Err(not_started(format!("node {node} had no free slot"))),
+            Some(b"refused") => {
+                flight.ending = Ending::Refused;
+                Err(not_started(format!("node {node} had no free slot")))
+            }
             _ if head.status == StatusCode::FORBIDDEN => {
                 self.avoid(node);
                 tracing::warn!(%node, "another node refuses requests of this node");

@@ -1,6 +1,7 @@
 //! Slots, invocations and their counters on other nodes.
 
 pub(crate) mod client;
+pub(crate) mod hints;
 pub(crate) mod polling;
 pub(crate) mod server;
 pub(crate) mod sessions;

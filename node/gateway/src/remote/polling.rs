@@ -12,11 +12,11 @@ use std::time::Duration;
 use muster_core::ClusterState;
 use muster_core::functions::Callee;
 use muster_core::ids::NodeId;
-use muster_core::instances::{Instance, Phase};
+use muster_core::instances::Phase;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::gateway::Gateway;
-use crate::messages::{SLOTS_MAX, SlotRequest, as_us};
+use crate::messages::{SlotRequest, as_us};
 use crate::queue::pool::{Pool, WaitingAccount};
 
 /// The least time between two polls if the first returned no slots.
@@ -24,21 +24,8 @@ const EMPTY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Other nodes that have ready instances of a callee.
 pub(crate) fn nodes_with_instances(state: &ClusterState, callee: &Callee, own: NodeId) -> BTreeSet<NodeId> {
-    nodes_with(state, callee, own, |_| true)
-}
-
-/// Those of them with an instance that suits.
-pub(crate) fn nodes_with(
-    state: &ClusterState,
-    callee: &Callee,
-    own: NodeId,
-    suits: fn(&Instance) -> bool,
-) -> BTreeSet<NodeId> {
     let instances = state.instances.serving(callee);
-    instances
-        .filter(|(_, i)| i.phase == Phase::Ready && i.node != own && suits(i))
-        .map(|(_, i)| i.node)
-        .collect()
+    instances.filter(|(_, i)| i.phase == Phase::Ready && i.node != own).map(|(_, i)| i.node).collect()
 }
 
 /// Starts to poll each node that has ready instances and is not polled yet.
@@ -59,7 +46,8 @@ async fn poll(gateway: Arc<Gateway>, pool: Arc<Pool>, node: NodeId, first: Waiti
             pool.end_polling(node, &account);
             return;
         }
-        if let Some(until) = gateway.remote.avoided_until(node) {
+        let shunned_until = || pool.shuns(node).then(|| Instant::now() + EMPTY_PAUSE);
+        if let Some(until) = gateway.remote.avoided_until(node).or_else(shunned_until) {
             sleep_until(until).await;
             next = pool.next_poll(node, Some(&account));
             continue;
@@ -67,18 +55,21 @@ async fn poll(gateway: Arc<Gateway>, pool: Arc<Pool>, node: NodeId, first: Waiti
         let request = SlotRequest {
             callee: pool.callee.clone(),
             account: account.clone(),
-            slots: requests.min(SLOTS_MAX),
+            slots: requests,
             wait_ms: gateway.config.poll_ms,
             waited_us: as_us(oldest_wait),
         };
         let began = Instant::now();
         match gateway.remote.request_slots(node, &request).await {
-            Ok(slots) if slots.is_empty() => {
-                if began.elapsed() < EMPTY_PAUSE {
+            Ok((slots, queue)) => {
+                pool.note_host_queue(node, &account, queue);
+                if slots.is_empty() && began.elapsed() < EMPTY_PAUSE {
                     sleep(EMPTY_PAUSE).await;
                 }
+                for slot in slots {
+                    pool.grant_remote(&account, slot);
+                }
             }
-            Ok(slots) => slots.into_iter().for_each(|slot| pool.grant_remote(&account, slot)),
             Err(error) => {
                 tracing::debug!(%node, callee = %pool.callee, %error, "cannot poll a node for slots");
                 gateway.remote.avoid(node);

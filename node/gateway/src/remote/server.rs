@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use http::header::HeaderValue;
 use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use muster_core::functions::{Callee, Spec};
 use muster_core::ids::NodeId;
+use muster_core::load::balance::Tier;
 use muster_net::rpc::{Refusal, Router, Server};
 use muster_net::{Body, Caller, ClientConnection, LogLimiter, boxed, linger};
 use tokio::time::{Instant, timeout};
@@ -17,13 +19,18 @@ use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
 use crate::headers::{PEER_INVOCATION, PEER_RESULT, accept_trailers, strip_own};
 use crate::messages::{
-    ANY_SLOT, Envelope, INVOKE_PATH, RELEASE_SLOTS, REQUEST_SLOTS, SLOTS_MAX, SlotRequest, SlotTokens, Token,
+    ANY_SLOT, Envelope, HostQueue, INVOKE_PATH, RELEASE_SLOTS, REQUEST_SLOTS, SlotRequest, SlotResponse,
+    SlotTokens, Token,
 };
 use crate::proxy::attempt::{Attempt, Message};
 use crate::proxy::forward::forward;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::tunnel::Upgrade;
+use crate::queue::pool::choice::{Choice, Scope};
+use crate::queue::pool::flight::Flight;
+use crate::queue::pool::{Pool, SlotGuard, Ticket};
+use crate::remote::hints::{PEER_ACCEPTS, PEER_LOAD, parse_tier};
 
 /// The longest time that a poll for slots stays open.
 const POLL_MAX: Duration = Duration::from_secs(60);
@@ -59,22 +66,32 @@ async fn promise_slots(
     gateway: Arc<Gateway>,
     _: NodeId,
     request: SlotRequest,
-) -> Result<SlotTokens, Refusal> {
-    let mut tokens = Vec::new();
+) -> Result<SlotResponse, Refusal> {
+    let (mut tokens, mut queue) = (Vec::new(), HostQueue::default());
     // Only existing callees have a pool, so that callers cannot create any number of them.
     if gateway.control.state().functions.called(&request.callee).is_some() {
         let now = Instant::now();
         let since = now.checked_sub(Duration::from_micros(request.waited_us)).unwrap_or(now);
         let wait = Duration::from_millis(request.wait_ms).min(POLL_MAX);
         let pool = gateway.instances.pool(&request.callee);
-        if let Some(mut ticket) = pool.queue_poll(&request.account, request.slots.clamp(1, SLOTS_MAX), since)
-            && let Ok(Some(granted)) = timeout(wait, ticket.granted()).await
+        if let Some(ticket) = pool.queue_poll(&request.account, request.slots.max(1), since)
+            && let Ok(Some(granted)) = timeout(wait, granted(&gateway, ticket)).await
         {
             let promised = &gateway.instances.promised;
             tokens = granted.into_iter().map(|slot| promised.promise(slot).to_string()).collect();
         }
+        queue = pool.host_queue(&request.account);
     }
-    Ok(SlotTokens { tokens })
+    Ok(SlotResponse { tokens, queue })
+}
+
+/// If the poll must wait, this host reports at once: the leader launches nothing while it knows of free slots.
+async fn granted(gateway: &Gateway, mut ticket: Ticket<Vec<SlotGuard>>) -> Option<Vec<SlotGuard>> {
+    if let Some(slots) = ticket.granted().now_or_never() {
+        return slots;
+    }
+    gateway.queue_grew.notify_one();
+    ticket.granted().await
 }
 
 async fn release_slots(gateway: Arc<Gateway>, _: NodeId, released: SlotTokens) -> Result<(), Refusal> {
@@ -98,13 +115,17 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
     let callee = Callee { function: envelope.function.clone(), version: envelope.version };
     let spec =
         gateway.control.state().functions.called(&callee).map(|called| Arc::clone(&called.version.spec));
-    let slot = match token {
-        ANY_SLOT => spec.as_ref().and_then(|_| gateway.instances.pool(&callee).try_take()),
-        token => token.parse().ok().and_then(|token| gateway.instances.promised.take(token)),
+    let pool = spec.as_ref().map(|_| gateway.instances.pool(&callee));
+    let accepts = head.headers.get(PEER_ACCEPTS).and_then(|name| parse_tier(name.as_bytes()));
+    let with_hint = |mut response: Response<Body>, ahead| {
+        if let Some(pool) = accepts.and(pool.as_ref()) {
+            response.headers_mut().insert(PEER_LOAD, pool.hint(ahead).to_header());
+        }
+        response
     };
-    let Some(slot) = slot else {
+    let Some((slot, flight)) = take_slot(&gateway, pool.as_ref(), token, accepts) else {
         linger(body);
-        return with_result(status(StatusCode::CONFLICT), "refused");
+        return with_hint(with_result(status(StatusCode::CONFLICT), "refused"), 0);
     };
     let attempt = attempt(&envelope, spec.as_deref(), Some(Arc::clone(&caller.connection)));
     let upgrade = Upgrade::take(&mut head, None);
@@ -128,7 +149,12 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
         upgrade,
         hints_to: Some(&caller.connection),
     };
-    match forward(&gateway, slot, attempt, message).await {
+    let result = forward(&gateway, slot, attempt, message).await;
+    let ahead = flight.as_ref().map_or(0, |flight| flight.ahead);
+    if let Some(flight) = flight {
+        flight.end(&result);
+    }
+    let response = match result {
         Ok(response) => with_result(response.map(Body::stream), "answer"),
         Err(error) => {
             if let Some(rest) = streamed.as_deref().and_then(StreamedBody::take_unread) {
@@ -136,6 +162,26 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
             }
             with_result(failed(&error), "failed")
         }
+    };
+    with_hint(response, ahead)
+}
+
+/// There is no pool if the callee was deleted. A promised slot can still be used then.
+fn take_slot<'a>(
+    gateway: &Gateway,
+    pool: Option<&'a Arc<Pool>>,
+    token: &str,
+    accepts: Option<Tier>,
+) -> Option<(SlotGuard, Option<Flight<'a>>)> {
+    if token != ANY_SLOT {
+        let slot = gateway.instances.promised.take(token.parse().ok()?)?;
+        let flight = pool.map(|pool| pool.track_promised(slot.instance.id));
+        return Some((slot, flight));
+    }
+    let scope = Scope::Here(accepts.unwrap_or(Tier::Ejected));
+    match pool?.choose(&gateway.control.state(), gateway.config.node, scope, |_| false)? {
+        (Choice::Local(slot), flight) => Some((slot, Some(flight))),
+        (Choice::Node { .. }, _) => None,
     }
 }
 

@@ -95,7 +95,8 @@ async fn the_slot_of_an_unused_token_is_freed() {
     let tokens = granted["tokens"].as_array().unwrap().clone();
     assert_eq!((tokens.len(), cluster.in_flight()), (1, 1), "one slot, one token");
     let (_, body) = read(call_peer(node, ask()).await).await;
-    assert_eq!(&body[..], br#"{"tokens":[]}"#, "none is left");
+    let granted: serde_json::Value = serde_json::from_slice(&body).unwrap();
+    assert_eq!(granted["tokens"], serde_json::json!([]), "none is left");
     // The token expires, and the queued request gets the slot.
     assert_eq!(post(&cluster.url(0, "alpha"), "").await.0.status, 200);
     // The expired token is refused.

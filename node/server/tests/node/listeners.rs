@@ -18,6 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use muster_client::{Client, Options};
 use muster_consensus::Identity;
 use muster_core::ids::{ClusterId, Incarnation, NodeId, StoreId};
+use muster_core::load::launches::LaunchLoad;
 use muster_core::observation::NodeReport;
 use muster_node::{Config, Node};
 use muster_storage::codec;
@@ -163,6 +164,7 @@ fn report(node: u64) -> Vec<u8> {
         queues: Vec::new(),
         images: BTreeSet::new(),
         calls: Vec::new(),
+        launches: LaunchLoad::default(),
     };
     codec::encode(REPORT_FORMAT, &report).unwrap()
 }

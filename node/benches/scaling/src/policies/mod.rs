@@ -27,6 +27,11 @@ pub trait Policy {
     /// Whether a newly queued request needs an immediate decision.
     fn reacts(&self, fleet: &Fleet<'_>, function: usize) -> bool;
 
+    /// Whether requests fill the oldest instances first, so that the others can sleep.
+    fn packs(&self) -> bool {
+        false
+    }
+
     fn decide(&mut self, fleet: &mut Fleet<'_>);
 }
 

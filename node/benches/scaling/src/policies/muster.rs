@@ -36,6 +36,8 @@ pub struct Muster {
     state: ClusterState,
     memory: Memory,
     nodes: u64,
+    sleeps: bool,
+    calm_ms: u64,
     next_id: u64,
     sequence: u64,
     names: Vec<FunctionName>,
@@ -50,18 +52,23 @@ impl Muster {
     /// # Panics
     /// If a function cannot be registered, because the trace is invalid.
     pub fn new(name: &str, trace: &Trace, keep_alive: KeepAlive, cluster: Cluster) -> Self {
-        Muster::with(name, trace, &ScalingPolicy { keep_alive, ..ScalingPolicy::default() }, cluster)
+        Muster::with(
+            name,
+            trace,
+            &ScalingPolicy { keep_alive, max: functions::INSTANCES_MAX, ..ScalingPolicy::default() },
+            cluster,
+        )
     }
 
     /// Like [`Muster::new`], with sleep. Both times are adaptive.
     pub fn sleeping(name: &str, trace: &Trace, cluster: Cluster) -> Self {
-        let (keep_alive, sleep_after) = (KeepAlive::Adaptive, Some(KeepAlive::Adaptive));
-        Muster::with(
-            name,
-            trace,
-            &ScalingPolicy { keep_alive, sleep_after, ..ScalingPolicy::default() },
-            cluster,
-        )
+        Muster::with(name, trace, &ScalingPolicy { max: functions::INSTANCES_MAX, ..with_sleep() }, cluster)
+    }
+
+    /// As close to a live cluster as the model gets: the default policy with its maximum, and no plan is skipped.
+    pub fn like_live(trace: &Trace, sleeps: bool, cluster: Cluster) -> Self {
+        let policy = if sleeps { with_sleep() } else { ScalingPolicy::default() };
+        Muster { calm_ms: BUSY_MS, ..Muster::with("muster", trace, &policy, cluster) }
     }
 
     fn with(name: &str, trace: &Trace, policy: &ScalingPolicy, cluster: Cluster) -> Self {
@@ -76,6 +83,8 @@ impl Muster {
             state: ClusterState::default(),
             memory: Memory::default(),
             nodes: cluster.nodes,
+            sleeps: policy.sleep_after.is_some(),
+            calm_ms: CALM_MS,
             next_id: 0,
             sequence: 0,
             names,
@@ -121,25 +130,19 @@ impl Muster {
     /// Sends the changes since the last plan, as the nodes' agents do.
     fn report_changes(&mut self, fleet: &mut Fleet<'_>) {
         use instances::Command as C;
-        let commands: Vec<Command> = fleet
-            .take_changes()
-            .into_iter()
-            .filter_map(|change| {
-                let (Change::Ready(id) | Change::Ended(id) | Change::Asleep(id) | Change::Awake(id)) = change;
-                let instance = InstanceId(id);
-                let known = self.state.instances.get(instance)?;
-                let (generation, round) = (known.generation, known.sleep.round);
-                let resident_mb = known.resources.memory_mb.div_ceil(SLEEPERS_PER_INSTANCE);
-                Some(Command::Instances(match change {
-                    Change::Ready(_) => C::MarkReady { instance, generation },
-                    Change::Ended(_) => C::MarkStopped { instance, generation },
-                    Change::Asleep(_) => C::MarkAsleep { instance, round, resident_mb },
-                    Change::Awake(_) => C::MarkAwake { instance, round },
-                }))
-            })
-            .collect();
-        if !commands.is_empty() {
-            self.apply(fleet.now, commands);
+        for (at_ms, change) in fleet.take_changes() {
+            let (Change::Ready(id) | Change::Ended(id) | Change::Asleep(id) | Change::Awake(id)) = change;
+            let instance = InstanceId(id);
+            let Some(known) = self.state.instances.get(instance) else { continue };
+            let (generation, round) = (known.generation, known.sleep.round);
+            let resident_mb = known.resources.memory_mb.div_ceil(SLEEPERS_PER_INSTANCE);
+            let command = match change {
+                Change::Ready(_) => C::MarkReady { instance, generation },
+                Change::Ended(_) => C::MarkStopped { instance, generation },
+                Change::Asleep(_) => C::MarkAsleep { instance, round, resident_mb },
+                Change::Awake(_) => C::MarkAwake { instance, round },
+            };
+            self.apply(at_ms, vec![Command::Instances(command)]);
         }
     }
 
@@ -151,6 +154,7 @@ impl Muster {
             queues: Vec::new(),
             images: BTreeSet::from([IMAGE.to_owned()]),
             calls: Vec::new(),
+            launches: Default::default(),
         };
         let mut reports: Vec<NodeReport> = (1..=self.nodes).map(new).collect();
         let at = |node: u64| usize::try_from(node - 1).expect("few nodes");
@@ -164,6 +168,7 @@ impl Muster {
                 busy_ms: instance.busy_ms(fleet.now),
                 ready_ms: fleet.now - ready_ms,
                 completed: instance.completed,
+                signals: Default::default(),
             });
         }
         for (function, demand) in fleet.demand.iter().enumerate().filter(|(_, d)| !d.waiting.is_empty()) {
@@ -192,11 +197,15 @@ impl Policy for Muster {
     }
 
     fn tick_ms(&self, waiting: bool) -> u64 {
-        if waiting { BUSY_MS } else { CALM_MS }
+        if waiting { BUSY_MS } else { self.calm_ms }
     }
 
     fn reacts(&self, _fleet: &Fleet<'_>, _function: usize) -> bool {
         true
+    }
+
+    fn packs(&self) -> bool {
+        self.sleeps
     }
 
     fn decide(&mut self, fleet: &mut Fleet<'_>) {
@@ -233,6 +242,11 @@ impl Policy for Muster {
     }
 }
 
+fn with_sleep() -> ScalingPolicy {
+    let (keep_alive, sleep_after) = (KeepAlive::Adaptive, Some(KeepAlive::Adaptive));
+    ScalingPolicy { keep_alive, sleep_after, ..ScalingPolicy::default() }
+}
+
 fn profile(capacity: Resources) -> Profile {
     Profile {
         http: String::new(),
@@ -252,7 +266,7 @@ fn spec(function: &Function, policy: &ScalingPolicy) -> Spec {
         concurrency: function.concurrency,
         timeout: Millis::from_secs(24 * 3600),
         startup_timeout: Millis::from_secs(3600),
-        scaling: ScalingPolicy { max: functions::INSTANCES_MAX, ..policy.clone() },
+        scaling: policy.clone(),
         max_waiting: functions::WAITING_MAX,
         ..Spec::new(Program::Image(IMAGE.into()).into())
     }

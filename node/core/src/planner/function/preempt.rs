@@ -1,20 +1,42 @@
 //! Handles a function whose next instance has no room: stops other instances for it, or records the reason why it has
 //! to wait.
 
-use super::super::inventory::count;
-use super::super::preemption::{self, Victim};
+mod callees;
+mod record;
+mod victims;
+
+use std::rc::Rc;
+
+use self::victims::{PATIENCE_MIN, Shortfall, Source, Victim};
 use super::{FunctionMemory, FunctionPlanner, WantedInstance};
-use crate::autoscaler::{self, ScalingReason};
-use crate::functions::Callee;
-use crate::ids::{AccountName, ChangeId, NodeId};
-use crate::instances::{Command as C, DecidedAction, Decision, DrainReason, Inputs, Phase};
+use crate::autoscaler::{self, Demand, ScalingReason};
+use crate::functions::ScalingPolicy;
+use crate::ids::{InstanceId, NodeId};
+use crate::instances::{DrainReason, InstanceTotals, Phase};
 use crate::nodes::Resources;
+use crate::planner::inventory::count;
+use crate::planner::preemption::holders::Holders;
+use crate::planner::preemption::shares::Grounds;
+use crate::planner::preemption::{Preemption, Purpose, Stage};
 use crate::rejection::Rejection;
 use crate::scheduler::{self, Candidate, NoSuitableNode};
-use crate::state::Command;
 use crate::units::Millis;
 
+/// A deployment waits this long for the room of an instance that is draining already.
+const DRAINS_WITHIN: Millis = Millis::from_secs(10);
+
 impl<'a> FunctionPlanner<'_, 'a> {
+    /// Notes what the callee needs, for the plans of those that want its room.
+    pub(super) fn note_need(&mut self, policy: &ScalingPolicy, demand: &Demand) {
+        let is_short =
+            self.target > self.inventory.staying() || self.decision.reason == ScalingReason::AtMaximum;
+        // A peak that is still in the window is no reason to keep room that another callee lacks.
+        let current = Demand { load: demand.current_load, ..*demand };
+        let (needed, duration) =
+            (autoscaler::needed(policy, &current, self.supply), demand.duration.unwrap_or_default());
+        self.preemptions.needs.note(self.callee, needed, duration, is_short, self.context.elapsed);
+    }
+
     /// Replaces instances on a draining node when the function is at its maximum: one instance is stopped first, and
     /// the next one only when its replacement is ready.
     pub(super) fn replace_at_maximum(&mut self, known: &mut FunctionMemory) {
@@ -27,13 +49,8 @@ impl<'a> FunctionPlanner<'_, 'a> {
         let Some(first) = leaving.first().map(|m| m.id) else { return };
         match self.choose() {
             Ok(node) => {
-                self.preemptions.begin(
-                    self.callee,
-                    node,
-                    self.called.version.spec.resources(),
-                    vec![first],
-                    true,
-                );
+                let preemption = self.preemption(node, self.need().resources, Purpose::Replace, vec![first]);
+                self.preemptions.begin(preemption);
                 self.drain_one(first, DrainReason::NodeDraining);
             }
             Err(no_node) => self.make_room(known, &no_node),
@@ -48,60 +65,123 @@ impl<'a> FunctionPlanner<'_, 'a> {
         }
     }
 
-    /// Stops instances that may make room, unless some are stopping for it already. `Err`: there are none; if old versions
-    /// may not be stopped, it says why.
+    /// The room that is left is kept for callees, so only that of another caller can be taken.
+    pub(super) fn make_room_among_callers(&mut self, known: &mut FunctionMemory) {
+        if self.preemptions.is_under_way(self.callee) {
+            return;
+        }
+        let need = self.need();
+        let suits = |c: &Candidate| {
+            scheduler::lacks_only_room(&Candidate { free: Resources::default(), ..*c }, &need)
+        };
+        let nodes = self.candidates().into_iter().filter(suits).map(|c| (c.node, need.resources)).collect();
+        let shortfall =
+            Shortfall { nodes, account: self.owner_excess(), from: Source::Callers, old: Vec::new() };
+        if !self.take_room(&shortfall, need.resources, Purpose::Launch) {
+            self.record_hold(
+                known,
+                "the room that is left is kept for the functions in its `calls`".to_owned(),
+            );
+        }
+    }
+
+    /// Stops instances that may make room, unless enough are stopping for it already. `Err`: there are none; if old
+    /// versions may not be stopped, it says why.
     fn stop_others(&mut self) -> Result<(), Option<String>> {
-        if self.preemptions.is_under_way(self.context.state, self.callee) {
+        let draining = self.preemptions.of(self.callee).filter(|p| p.stage == Stage::Draining);
+        let pending: Vec<_> = draining.map(|p| (p.node, p.purpose)).collect();
+        // A callee grows by one instance per node at a time, and replaces one at a time.
+        let grows =
+            self.inventory.leaving() == 0 && pending.iter().all(|(_, purpose)| *purpose == Purpose::Launch);
+        let missing =
+            self.target.saturating_sub(self.inventory.staying() + self.placed.values().sum::<u32>());
+        if pending.len() >= if grows { usize::try_from(missing.max(1)).expect("fits") } else { 1 } {
             return Ok(());
         }
         let need = self.need();
-        let nodes: Vec<Candidate> =
-            self.candidates().into_iter().filter(|c| scheduler::lacks_only_room(c, &need)).collect();
-        let (old, why_not) = match self.old_versions(&nodes) {
-            Ok(old) => (old, None),
-            Err(why_not) => (Vec::new(), Some(why_not)),
+        let mut nodes = self.candidates();
+        nodes.retain(|c| {
+            scheduler::lacks_only_room(c, &need) && pending.iter().all(|(node, _)| *node != c.node)
+        });
+        let old = self.old_versions(&nodes);
+        let shortfall = Shortfall {
+            nodes: nodes.iter().map(|c| (c.node, need.resources.minus(self.free_on(c.node)))).collect(),
+            account: self.owner_excess(),
+            from: Source::Any,
+            old: old.clone().unwrap_or_default(),
         };
-        let Some((node, chosen)) = self.choose_victims(&nodes, need.resources, &old) else {
-            return Err(why_not);
-        };
-        self.take_room(node, need.resources, chosen);
-        Ok(())
+        if self.take_room(&shortfall, need.resources, Purpose::Launch) || !pending.is_empty() {
+            return Ok(());
+        }
+        let busy =
+            self.inventory.leaving_ready.iter().find(|m| m.in_flight > 0 && shortfall.old.contains(&m.id));
+        let waits = busy.map(|m| {
+            format!("version {} continues to serve while it has long requests or streams", m.instance.version)
+        });
+        Err(old.err().or(waits))
     }
 
     /// Makes room on a sleeper's node, so that its host can wake it. Returns whether that is possible.
     pub(super) fn stop_others_for_sleeper(&mut self, sleeper: &WantedInstance<'_>) -> bool {
         let (node, need) = (sleeper.instance.node, sleeper.instance.needed_to_wake());
-        if !self.context.hosts.is_reporting(node) {
-            return false;
-        }
-        // A sleeper counts fully towards its account's limits already.
-        let victims = self.idle_on(node, false);
-        let Some(chosen) = preemption::select(self.free_for(sleeper.instance), need, &victims) else {
-            return false;
+        let free = self.free_for(sleeper.instance);
+        let shortfall = Shortfall {
+            nodes: vec![(node, need.minus(free))],
+            // A sleeper counts fully towards its account's limits already.
+            account: InstanceTotals::default(),
+            from: if self.choose().is_ok() { Source::Idle } else { Source::Any },
+            old: Vec::new(),
         };
-        if self.take_room(node, need, chosen) {
-            self.preemptions.give_to_sleeper(self.callee, sleeper.id);
+        self.context.hosts.is_reporting(node)
+            && (need.fits(&free)
+                || !self.would_block_callees(None)
+                    && self.take_room(&shortfall, need, Purpose::Wake(sleeper.id)))
+    }
+
+    /// Chooses victims, and puts those to sleep that can. If none can, stops all and reserves their room. Returns whether
+    /// there are victims.
+    fn take_room(&mut self, shortfall: &Shortfall, need: Resources, purpose: Purpose) -> bool {
+        let Some((node, mut chosen)) = self.choose_victims(shortfall) else { return false };
+        let sleeps = chosen.iter().any(|victim| victim.may_sleep);
+        chosen.retain(|victim| victim.may_sleep == sleeps);
+        // If there are more, a later plan stops them.
+        chosen.truncate((self.room - self.commands.len()) / super::COMMANDS_MIN);
+        for victim in &chosen {
+            if sleeps { self.displace(victim) } else { self.preempt(victim) }
+        }
+        if let Some(patience) = chosen.iter().map(|victim| victim.patience).max().filter(|_| !sleeps) {
+            let is_old = |victim: &Victim<'_>| victim.grounds == Grounds::Replaced;
+            let purpose = if chosen.iter().any(is_old) { Purpose::Replace } else { purpose };
+            let preemption =
+                self.preemption(node, need, purpose, chosen.iter().map(|v| v.holder.id).collect());
+            let origin = self.origin(&chosen);
+            if origin.is_some() && self.queue.waiting > 0 {
+                self.preemptions.needs.note_preemption(self.callee);
+            }
+            self.preemptions.begin(Preemption { origin, patience, ..preemption });
         }
         true
     }
 
-    /// Puts those victims to sleep that can. If none can, stops all and reserves their room. Returns whether it has stopped some.
-    fn take_room(&mut self, node: NodeId, need: Resources, mut chosen: Vec<Victim>) -> bool {
-        let sleeps = chosen.iter().any(|victim| victim.may_sleep);
-        chosen.retain(|victim| victim.may_sleep == sleeps);
-        // If there are more, the next plan stops them.
-        chosen.truncate((self.room - self.commands.len()) / super::COMMANDS_MIN);
-        if sleeps || chosen.is_empty() {
-            chosen.into_iter().for_each(|victim| self.displace(victim));
-            return false;
+    fn preemption(
+        &self,
+        node: NodeId,
+        need: Resources,
+        purpose: Purpose,
+        victims: Vec<InstanceId>,
+    ) -> Preemption {
+        Preemption {
+            callee: self.callee.clone(),
+            account: self.accountable().clone(),
+            node,
+            need,
+            victims,
+            purpose,
+            origin: None,
+            began: self.context.elapsed,
+            patience: PATIENCE_MIN,
+            stage: Stage::Draining,
         }
-        let replaces = chosen.iter().any(|victim| victim.serves);
-        let ids = chosen.iter().map(|victim| victim.id).collect();
-        self.preemptions.begin(self.callee, node, need, ids, replaces);
-        for victim in chosen {
-            self.preempt(victim);
-        }
-        true
     }
 
     /// Launches the version that worked last if the current one cannot start. Returns whether it launches an instance, or
@@ -129,10 +209,12 @@ impl<'a> FunctionPlanner<'_, 'a> {
             if !self.has_room() {
                 break;
             }
+            let is_first = serving == 0 && !is_launched;
             let Ok(node) = self.choose() else {
-                is_launched |= self.stop_others().is_ok();
+                is_launched |= (is_first || !self.would_block_callees(None)) && self.stop_others().is_ok();
                 break;
             };
+            let Some(node) = self.node_sparing_callees(node).or(is_first.then_some(node)) else { break };
             self.place(node, false);
             self.preemptions.forget(self.callee);
             is_launched = true;
@@ -141,61 +223,22 @@ impl<'a> FunctionPlanner<'_, 'a> {
         is_launched
     }
 
-    /// The node where the fewest instances have to be stopped, and these instances. Instances that serve requests
-    /// count first.
-    fn choose_victims(
-        &mut self,
-        nodes: &[Candidate],
-        need: Resources,
-        old: &[Victim],
-    ) -> Option<(NodeId, Vec<Victim>)> {
-        let mut options = Vec::new();
-        let limited = self.owner_limit().is_some();
-        for candidate in nodes {
-            let mut victims = self.idle_on(candidate.node, limited);
-            victims.extend(old.iter().filter(|victim| victim.node == candidate.node).cloned());
-            let Some(chosen) = preemption::select(candidate.free, need, &victims) else { continue };
-            let serving = chosen.iter().filter(|victim| victim.serves).count();
-            let stopped = chosen.iter().filter(|victim| !victim.may_sleep).count();
-            options.push((serving, stopped, candidate.node, chosen));
-        }
-        let best = options.into_iter().min_by_key(|(serving, count, node, _)| (*serving, *count, *node))?;
-        Some((best.2, best.3))
+    fn holders(&mut self) -> Rc<Holders<'a>> {
+        let listed = self.context.holders.take();
+        let holders =
+            listed.unwrap_or_else(|| Rc::new(Holders::list(self.context, self.counters, self.preemptions)));
+        Rc::clone(self.context.holders.insert(holders))
     }
 
-    /// The idle instances of other callees on a node. They are stopped only for waiting requests, for a minimum or
-    /// for a replacement: otherwise two unused functions would displace each other again and again. They are not
-    /// stopped for a function in a crash loop. `limited`: the account is at its limit, so only its own instances can make room,
-    /// and only by stopping.
-    fn idle_on(&mut self, node: NodeId, limited: bool) -> Vec<Victim> {
-        let needed = self.queue.waiting > 0
-            || self.decision.reason == ScalingReason::Minimum
-            || self.inventory.leaving() > 0;
-        if !needed || self.called.health.is_crash_loop() {
-            return Vec::new();
-        }
-        if self.context.idle.is_none() {
-            self.context.idle = Some(self.context.idle_instances(self.counters));
-        }
-        let state = self.context.state;
-        let on_node = self.context.idle.iter().flatten().filter(|victim| victim.node == node);
-        let mut idle: Vec<Victim> = on_node.cloned().collect();
-        if limited {
-            for victim in &mut idle {
-                victim.may_sleep = false;
-                victim.resources = state.instances.get(victim.id).map_or(victim.resources, |i| i.resources);
-            }
-        }
-        idle.retain(|victim| victim.may_sleep || !self.context.switched.contains(&victim.id));
-        let mut victims = preemption::beyond_minimum(state, &idle, node, &self.context.draining);
-        let is_admin = |name: &AccountName| state.accounts.is_admin(name);
-        let accountable =
-            |callee: &Callee| Some(state.functions.called(callee)?.function.accountable(is_admin));
-        victims.retain(|victim| {
-            victim.callee != *self.callee
-                && (!limited || accountable(&victim.callee) == Some(self.accountable()))
-        });
-        victims
+    /// What a new instance could use on a node, whatever the limits of its account are.
+    fn free_on(&self, node: NodeId) -> Resources {
+        let host = &self.context.hosts.by_id[&node];
+        let reserved = self.preemptions.reserved_for_others(self.context.state, node, self.callee);
+        host.free.minus(reserved).min(self.room_in_engine(node, host))
+    }
+
+    fn owner_excess(&self) -> InstanceTotals {
+        self.context.state.owner_excess(&self.callee.function, self.need().resources, self.placed_for_owner())
     }
 
     /// The account limit that another instance would exceed.
@@ -207,7 +250,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
     /// The instances of old versions that may be stopped now. They are stopped one after the other, and only if the
     /// new version is expected to start immediately. Otherwise the old version continues to serve, and the error says
     /// why.
-    fn old_versions(&self, nodes: &[Candidate]) -> Result<Vec<Victim>, String> {
+    fn old_versions(&self, nodes: &[Candidate]) -> Result<Vec<InstanceId>, String> {
         let leaving = self.inventory.leaving_ready.iter().chain(&self.inventory.leaving_launching);
         let mut old: Vec<WantedInstance<'a>> = leaving.filter(|m| !self.is_current(m)).copied().collect();
         let Some(serving) = old.first().map(|m| m.instance.version) else { return Ok(Vec::new()) };
@@ -227,63 +270,26 @@ impl<'a> FunctionPlanner<'_, 'a> {
                 "version {serving} continues to serve until its node has the image or package of version {current}"
             ));
         }
-        let settled = self.inventory.draining == 0
+        let (state, now) = (self.context.state, self.context.now);
+        let frees_room_soon = state.instances.serving(self.callee).any(|(id, instance)| {
+            self.context.draining.contains(&id)
+                || instance.phase == Phase::Draining
+                    && instance.draining_at.is_some_and(|at| now.since(at) < DRAINS_WITHIN)
+        });
+        let settled = !frees_room_soon
             && self.inventory.staying_launching.is_empty()
             && self.placed.is_empty()
             && self.inventory.ready() <= self.target;
         if !settled {
             return Ok(Vec::new());
         }
+        // An earlier report may lack a stream that was open before the deployment.
+        let deployed_for = now.since(self.called.version.created_at);
+        old.retain(|m| {
+            self.context.hosts.by_id[&m.instance.node].latest.is_some_and(|r| r.age <= deployed_for)
+        });
         self.cheapest_first(&mut old);
-        Ok(old.iter().map(|m| Victim::of(m.id, m.instance, true)).collect())
-    }
-
-    /// Drains a victim and records why.
-    fn preempt(&mut self, victim: Victim) {
-        self.context.draining.insert(victim.id);
-        let (reason, instance) = (DrainReason::Preempted, victim.id);
-        let (text, inputs) = match victim.serves {
-            true => {
-                let (old, new) = (victim.version, self.called.version.number);
-                (
-                    format!("no room for version {new}: an instance of version {old} is stopped for it"),
-                    self.inputs,
-                )
-            }
-            // Recorded with the decisions of the victim's function.
-            false if self.context.state.instances.get(instance).is_some_and(|i| i.sleep.is_asleep()) => {
-                (format!("asleep and cheapest to lose, {reason}"), self.inputs_of(&victim.callee))
-            }
-            false => (format!("idle, {reason}"), self.inputs_of(&victim.callee)),
-        };
-        self.commands.push(Command::Instances(C::Drain { instance, reason }));
-        self.record_for(victim.callee, DecidedAction::Drain { instance }, inputs, text);
-    }
-
-    /// Puts a victim to sleep, unless it is falling asleep already.
-    fn displace(&mut self, victim: Victim) {
-        let (state, instance) = (self.context.state, victim.id);
-        let Some(awake) = state.instances.get(instance).filter(|i| i.sleep.is_awake()) else { return };
-        if self.context.switched.insert(instance) {
-            let (round, if_completed) = (awake.sleep.round + 1, self.completed(instance, awake));
-            self.commands.push(Command::Instances(C::Sleep { instance, round, if_completed }));
-            let (inputs, reason) =
-                (self.inputs_of(&victim.callee), "idle, and another instance needs its room");
-            self.record_for(victim.callee, DecidedAction::Sleep { instance }, inputs, reason.to_owned());
-        }
-    }
-
-    fn record_for(&mut self, callee: Callee, action: DecidedAction, inputs: Inputs, reason: String) {
-        let (id, Callee { function, version }) = (ChangeId((self.context.ids)()), callee);
-        let decision = Decision { id, function, action, inputs, reason, version };
-        self.commands.push(Command::Instances(C::Record { decision }));
-    }
-
-    /// The inputs of a decision about another callee.
-    fn inputs_of(&self, callee: &Callee) -> Inputs {
-        let ready = self.context.state.instances.serving(callee);
-        let ready = u32::try_from(ready.filter(|(_, i)| i.phase == Phase::Ready).count()).unwrap_or(u32::MAX);
-        Inputs { ready, desired: ready.saturating_sub(1), ..Inputs::default() }
+        Ok(old.iter().map(|m| m.id).collect())
     }
 
     fn reason_to_hold(&self, no_node: &NoSuitableNode, why_not: Option<String>) -> String {

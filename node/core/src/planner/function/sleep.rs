@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::super::inventory::count;
-use super::{FunctionMemory, FunctionPlanner, WantedInstance};
+use super::{FunctionMemory, FunctionPlanner, UNUSED_GRACE, WantedInstance};
 use crate::autoscaler::{self, Demand, ScalingReason, Supply};
 use crate::functions::ScalingPolicy;
 use crate::ids::InstanceId;
@@ -28,17 +28,28 @@ impl<'a> FunctionPlanner<'_, 'a> {
         let (mut awake, sleepers): (Vec<_>, Vec<_>) =
             staying.copied().partition(|m| m.instance.sleep.is_awake());
         self.cheapest_first(&mut awake);
-        let is_idle = |m: &&WantedInstance<'a>| self.is_idle_for(m, times.sleep_after) && !request_pending;
-        let idle: Vec<_> = awake.iter().filter(is_idle).copied().collect();
+        let has_spares = awake.len() > 1 && times.spare_sleep_after < times.sleep_after;
+        let sleep_after = if has_spares { times.spare_sleep_after } else { times.sleep_after };
+        let may_sleep = !request_pending || sleep_after >= UNUSED_GRACE;
+        let is_idle = |m: &&WantedInstance<'a>| may_sleep && self.is_idle_for(m, sleep_after);
+        let most = awake.len() - usize::from(has_spares);
+        let idle: Vec<_> = awake.iter().filter(is_idle).take(most).copied().collect();
         let launching = count(&self.inventory.staying_launching);
         let supply = Supply { ready: count(&awake), launching, ..self.supply };
         let calm_for =
             known.awake_calm_for(autoscaler::is_calm(policy, demand, supply), self.context.elapsed);
         let limit = |most: u32| usize::try_from(most).expect("fits");
         match steps::next(policy, times.sleep_after, demand, Awake { supply, idle: count(&idle), calm_for }) {
-            Step::Wake(most) => return self.wake(sleepers, most),
+            Step::Wake(most) => {
+                let current = Demand { load: demand.current_load, ..*demand };
+                return self.wake(
+                    sleepers,
+                    most,
+                    &ScalingReason::Utilization.explain(policy, &current, supply),
+                );
+            }
             Step::SleepIdle(most) => {
-                let Times { sleep_after, stop_after } = times;
+                let stop_after = times.stop_after;
                 let mut reason = format!("idle for {sleep_after}; the keep-alive is {stop_after}");
                 if self.called.scaling().is_adaptive() {
                     let startup = self.inventory.startup();
@@ -70,7 +81,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
         if self.inventory.stuck.is_empty() || !is_short || self.queue.waiting <= self.inventory.idle_slots {
             return false;
         }
-        if self.preemptions.is_under_way(self.context.state, self.callee) {
+        if self.preemptions.is_under_way(self.callee) {
             return true;
         }
         let stuck = self.inventory.stuck.clone();
@@ -114,7 +125,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
     }
 
     /// Wakes sleepers whose nodes have room: first those that their hosts have woken already, then those that ran last.
-    fn wake(&mut self, mut sleepers: Vec<WantedInstance<'a>>, mut most: u32) {
+    fn wake(&mut self, mut sleepers: Vec<WantedInstance<'a>>, mut most: u32, reason: &str) {
         sleepers.sort_by_key(|m| {
             (self.context.hosts.load(m.id, m.instance).is_none(), Reverse(m.instance.sleep.since), m.id)
         });
@@ -129,7 +140,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
             let host = self.context.hosts.by_id.get_mut(&instance.node).expect("it is reporting");
             host.free = host.free.minus(instance.needed_to_wake());
             self.commands.push(Command::Instances(C::Wake { instance: id, round: instance.sleep.round }));
-            self.record(DecidedAction::Wake { instance: id }, ScalingReason::Utilization.to_string());
+            self.record(DecidedAction::Wake { instance: id }, reason.to_owned());
         }
     }
 

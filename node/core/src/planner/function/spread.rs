@@ -1,92 +1,179 @@
-//! Spreads the instances of one callee over the zones.
+//! Moves the instances of one callee, one at a time, when they are [unevenly spread](moves).
+//!
+//! A move is a launch that names the instance it replaces. The [inventory](crate::planner::inventory) counts that one as
+//! leaving for as long as its successor lives. So a new leader completes a move, and a failed launch cancels it.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{FunctionPlanner, WantedInstance};
+use super::{COMMANDS_MIN, FunctionPlanner, WantedInstance};
+use crate::autoscaler::ScalingReason;
 use crate::ids::NodeId;
-use crate::instances::{DrainReason, Phase};
+use crate::instances::{DecidedAction, DrainReason, LaunchCause, Phase, Trigger};
+use crate::load::SIGNALS_SINCE;
+use crate::scheduler::moves::{self, Imbalance, Occupancy, TrackRecord};
+use crate::scheduler::{self, Candidate};
 use crate::units::Millis;
-use crate::zones::{self, Domain};
+use crate::zones;
 
-/// An instance moves only if the callee's instances and the other node have been ready for this long.
-const SETTLED_AFTER: Millis = Millis::from_secs(30);
-/// How long no instance moves after one has failed. The other zone may be unable to run the function.
-const PAUSE_AFTER_FAILURE: Millis = Millis::from_secs(3_600);
+/// All instances of a callee must have been ready for this long, so it is also the time between its moves.
+const SETTLED_AFTER: Millis = Millis::from_secs(15);
+/// The time between two moves in the whole cluster.
+const MOVE_EVERY: Millis = Millis::from_secs(2);
+/// The same for a move that adds no redundancy. It is longer, so that the others come first.
+const LEVEL_EVERY: Millis = Millis::from_secs(5);
+/// After this time without requests, only a callee's minimum is worth a launch.
+const UNUSED_AFTER: Millis = Millis::from_secs(10);
+/// The leader does not know the sessions of an instance. They count as ended after this time without requests.
+const SESSIONS_END_AFTER: Millis = Millis::from_secs(3_600);
+
+struct Move<'a> {
+    member: WantedInstance<'a>,
+    to: NodeId,
+    imbalance: Imbalance,
+}
 
 impl<'a> FunctionPlanner<'_, 'a> {
-    /// The staying instances, including those that this plan places. Empty in a cluster without zones.
-    pub(super) fn instances_by_zone(&self) -> BTreeMap<Domain<'a>, usize> {
-        if !self.context.has_zones {
-            return BTreeMap::new();
-        }
-        let staying = self.inventory.staying_ready.iter().chain(&self.inventory.staying_launching);
-        let placed = self.placed.iter().flat_map(|(node, count)| (0..*count).map(|_| *node));
-        zones::count(self.context.state, staying.map(|m| m.instance.node).chain(placed))
-    }
-
-    /// Orders instances so that, however many are taken from the front, the others are spread. Keeps the order otherwise.
-    pub(super) fn fullest_zone_first(&self, members: &mut [WantedInstance<'_>]) {
-        if !self.context.has_zones {
+    /// `moved_at`: when this leader last began a move of any callee.
+    pub(super) fn spread(&mut self, moved_at: &mut Millis) {
+        let pause = Millis(self.context.elapsed.0.saturating_sub(moved_at.0));
+        if self.context.state.version < SIGNALS_SINCE || pause < MOVE_EVERY || !self.is_settled() {
             return;
         }
-        let (mut by_zone, mut remaining) = (BTreeMap::new(), BTreeMap::new());
-        for member in members.iter().rev() {
-            let count: &mut u32 =
-                by_zone.entry(zones::domain(self.context.state, member.instance.node)).or_default();
-            *count += 1;
-            remaining.insert(member.id, *count);
+        let Some(Move { member, to, imbalance }) = self.best_move(pause) else { return };
+        let from = member.instance.node;
+        let mut reason = format!("moves an instance from node {from} to node {to}: {imbalance}");
+        if self.room_below_maximum() == 0 {
+            self.drain_one(member.id, DrainReason::Spread);
+            reason.push_str("; at the maximum, the old one is drained first");
         }
-        members.sort_by_key(|m| (m.instance.phase, Reverse(remaining[&m.id])));
+        let instance = self.reserve(to);
+        let cause = LaunchCause { trigger: Trigger::Move { replaces: member.id }, accounts: Vec::new() };
+        self.push_placement(instance, self.called.version.number, to, cause);
+        self.record(DecidedAction::Launch { instance, node: to }, reason);
+        *moved_at = self.context.elapsed;
     }
 
-    /// Moves one instance if all are in one zone, as after an outage of the others. It launches another one, and scale-down
-    /// then stops the right one. At the maximum, it stops an idle one first.
-    pub(super) fn leave_single_zone(&mut self) {
-        if !self.is_in_single_zone() || !self.is_settled() {
-            return;
-        }
-        let Some(node) = self.node_in_another_zone() else { return };
-        if self.room_below_maximum() > 0 {
-            self.place(node, false);
-        } else if let Some(idle) = self.inventory.staying_ready.iter().find(|m| m.in_flight == 0) {
-            self.drain_one(idle.id, DrainReason::Preempted);
-        }
-    }
-
-    /// Whether scale-down should wait for an instance that is starting in another zone.
-    pub(super) fn is_leaving_single_zone(&self) -> bool {
-        self.is_in_single_zone() && self.instances_by_zone().len() > 1
-    }
-
-    /// Only for callees whose minimum asks for redundancy. The instances of others come and go anyway.
-    fn is_in_single_zone(&self) -> bool {
-        let nodes = self.inventory.staying_ready.iter().map(|m| m.instance.node);
-        self.context.has_zones
-            && self.called.scaling().min > 1
-            && nodes.len() > 1
-            && zones::count(self.context.state, nodes).len() == 1
-    }
-
+    /// Whether nothing else is happening to the callee, or about to.
     fn is_settled(&self) -> bool {
         let (inventory, now) = (&self.inventory, self.context.now);
         let is_old =
             |m: &WantedInstance<'_>| m.instance.ready_at.is_some_and(|at| now.since(at) >= SETTLED_AFTER);
-        let mut ended = self.context.state.instances.ended(self.callee);
+        // A scale-down evens the instances out without a launch.
+        let will_shrink = self.called.version.spec.scaling.sleep_after.is_none()
+            && matches!(self.decision.reason, ScalingReason::CoolingDown | ScalingReason::Uninformed);
+        // At the maximum, the others have to serve alone until the new instance is ready.
+        let other_slots = inventory.serving.saturating_sub(1).saturating_mul(self.supply.concurrency);
         self.commands.is_empty()
+            && self.room >= 2 * COMMANDS_MIN
             && self.queue.waiting == 0
+            && !will_shrink
+            && (self.room_below_maximum() > 0 || inventory.in_flight < other_slots)
             && inventory.launching() + inventory.leaving() + inventory.draining == 0
             && inventory.staying_ready.iter().all(is_old)
             && self.called.health.consecutive_failures == 0
-            && !ended.any(|i| i.phase == Phase::Failed && now.since(i.placed_at) < PAUSE_AFTER_FAILURE)
+            && self.context.hosts.informed(self.context.elapsed, MOVE_EVERY)
     }
 
-    /// The scheduler's next choice, if it is in another zone and has been ready for a while.
-    fn node_in_another_zone(&self) -> Option<NodeId> {
-        let (id, state) = (self.choose().ok()?, self.context.state);
-        let node = state.nodes.get(id)?;
-        let is_elsewhere = !self.instances_by_zone().contains_key(&zones::domain(state, id));
-        (is_elsewhere && node.takes_work() && self.context.now.since(node.changed_at) >= SETTLED_AFTER)
-            .then_some(id)
+    /// The move from the fullest place to the emptiest one that can take the instance without preemption.
+    fn best_move(&self, pause: Millis) -> Option<Move<'a>> {
+        let moves = self.useful_moves(pause);
+        if moves.is_empty() {
+            return None;
+        }
+        let nodes: BTreeMap<NodeId, Candidate> = self.candidates().into_iter().map(|c| (c.node, c)).collect();
+        moves.into_iter().find(|Move { member, to, .. }| {
+            let (source, target) = (&nodes[&member.instance.node], &nodes[to]);
+            scheduler::choose(&[*target], self.need()).is_ok()
+                && target.backlog == Millis::ZERO
+                && (target.has_image || target.may_fetch || !source.has_image)
+                && self.track_record(*to).is_trusted()
+                && !self.is_receiving(*to)
+        })
+    }
+
+    fn useful_moves(&self, pause: Millis) -> Vec<Move<'a>> {
+        let mut sources = self.inventory.staying_ready.clone();
+        sources.retain(|member| self.is_worth_moving(member) && self.is_harmless_to_move(member));
+        if sources.is_empty() {
+            return Vec::new();
+        }
+        self.cheapest_first(&mut sources);
+        let (state, by_zone) = (self.context.state, self.instances_by_zone());
+        let place = |id: &NodeId| {
+            let domain = self.context.has_zones.then(|| zones::domain(state, *id));
+            let zone = domain.and_then(|domain| by_zone.get(&domain).copied()).unwrap_or(0);
+            let (node, total) = (self.instances_on(*id) as usize, state.instances.count_on(*id));
+            (*id, (domain, Occupancy { zone, node, total }))
+        };
+        let places: BTreeMap<_, _> = self.context.hosts.by_id.keys().map(place).collect();
+        let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+        for member in sources.into_iter().filter(|member| seen.insert(member.instance.node)) {
+            let (own_zone, here) = places[&member.instance.node];
+            for (&to, &(zone, there)) in &places {
+                let Some(imbalance) = moves::imbalance(here, there, own_zone != zone) else { continue };
+                let host = &self.context.hosts.by_id[&to];
+                // Totals change all the time. They count only if the node was away when the instance was placed.
+                let may_level = pause >= LEVEL_EVERY
+                    && member.instance.placed_at < host.node.changed_at
+                    && host.free.memory_mb >= host.node.profile.capacity.memory_mb / 2
+                    && self.room_below_maximum() > 0;
+                if host.node.takes_work() && (may_level || !matches!(imbalance, Imbalance::Totals(..))) {
+                    found.push(Move { member, to, imbalance });
+                }
+            }
+        }
+        found.sort_by_key(|m| (Reverse(places[&m.member.instance.node].1), places[&m.to].1));
+        found
+    }
+
+    /// Instances in use are. Idle ones are only as far as the minimum asks for redundancy.
+    fn is_worth_moving(&self, member: &WantedInstance<'_>) -> bool {
+        let (members, min) = (&self.inventory.staying_ready, self.called.scaling().min as usize);
+        let domains = || zones::count(self.context.state, members.iter().map(|m| m.instance.node)).len();
+        let used_at = self.counters.get(&member.id).and_then(|known| known.used_at);
+        used_at.is_some_and(|at| at + UNUSED_AFTER > self.context.elapsed)
+            || members.len() <= min
+            || min > 1 && domains() < min
+    }
+
+    /// Whether it has no session that a drain would end.
+    fn is_harmless_to_move(&self, member: &WantedInstance<'_>) -> bool {
+        let is_abandoned = match self.counters.get(&member.id) {
+            Some(known) if known.used_at.is_none() && known.counters.completed == 0 => true,
+            Some(known) => known.idle_for(self.context.elapsed) >= SESSIONS_END_AFTER,
+            None => self.context.elapsed >= SESSIONS_END_AFTER,
+        };
+        self.called.version.spec.traffic.affinity.is_none() || is_abandoned
+    }
+
+    /// Whether a move to this node is under way.
+    fn is_receiving(&self, node: NodeId) -> bool {
+        let mut instances = self.context.state.instances.on_node(node);
+        instances.any(|(_, i)| i.phase.is_launching() && matches!(i.cause.trigger, Trigger::Move { .. }))
+    }
+
+    fn track_record(&self, node: NodeId) -> TrackRecord {
+        let now = self.context.now;
+        let (mut outages, mut failures) = (BTreeSet::new(), Vec::new());
+        for ended in self.ended_within(moves::REMEMBERED_FOR).filter(|ended| ended.node == node) {
+            let has_failed = ended.phase == Phase::Failed && !ended.was_proven();
+            if ended.phase == Phase::Lost {
+                outages.extend(ended.ended_at);
+            } else if ended.version == self.called.version.number
+                && (has_failed || ended.drain_reason == Some(DrainReason::Sick))
+            {
+                failures.extend(ended.ended_at);
+            }
+        }
+        // A restart or a drain may have repaired the node.
+        let changed_at = self.context.hosts.by_id[&node].node.changed_at;
+        failures.retain(|at| *at > changed_at);
+        TrackRecord {
+            ready_for: now.since(changed_at),
+            outages: outages.len(),
+            failures: failures.len(),
+            since_failure: failures.iter().max().map(|at| now.since(*at)),
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! Full clusters: new versions, drained nodes and waiting requests still get room, and no more instances than
 //! necessary are stopped.
 
+mod shares;
+
 use super::*;
 
 /// The function `f` with `instances` instances of `memory_mb` MB, on nodes with the given memory in MB. All nodes
@@ -155,21 +157,21 @@ fn freed_resources_are_reserved_for_the_function_that_needs_them() {
 }
 
 #[test]
-fn idle_instances_are_stopped_for_other_functions() {
+fn a_function_without_an_instance_gets_one_above_the_minimum_of_another() {
     type Edit = fn(&mut World);
     // The minimum of `f`, a change before `g` is called, and the number of instances that `g` gets.
     let rows: [(&str, u32, Edit, usize); 6] = [
         ("idle", 0, |_| {}, 1),
         ("above the minimum", 2, |_| {}, 1),
         ("at the minimum", 3, |_| {}, 0),
-        ("in use", 0, |world| world.load("f", 300), 0),
+        ("in use", 0, |world| world.load("f", 300), 1),
         (
             "a request in flight",
             0,
             |world| world.in_flight = world.of("f", Phase::Ready).iter().map(|(id, _)| (*id, 1)).collect(),
-            0,
+            1,
         ),
-        ("waiting requests", 0, |world| world.waiting("f", &[(1, 1, 0)]), 0),
+        ("waiting requests", 0, |world| world.waiting("f", &[(1, 1, 0)]), 1),
     ];
     for (case, minimum, edit, launched) in rows {
         let mut world = World::new(0);
@@ -264,7 +266,7 @@ fn idle_instances_of_an_account_at_its_limit_are_stopped() {
     world.put("f", |spec| spec.port = 1);
     world.ticks(Millis::from_secs(5));
     assert_eq!((of_version(&world, 1), of_version(&world, 2)), (0, 1));
-    // An instance in use is kept, and the reason names the limit.
+    // An only instance in use is kept for a request that has just arrived, and the reason names the limit.
     world.waiting("g", &[(1, 1, 0)]);
     world.ticks(Millis::from_secs(5));
     assert_eq!((world.ready("f"), world.live("g")), (1, 0));

@@ -8,12 +8,15 @@ use crate::accounts::{self, Role};
 use crate::functions::{self, Callee, EngineKind, KeepAlive, Program, ScalingPolicy, Spec};
 use crate::ids::{AccountName, ChangeId, FunctionName, Incarnation, InstanceId, NodeId};
 use crate::instances::{self, DecidedAction, Instance, Phase};
+use crate::load::SIGNALS_SINCE;
+use crate::load::launches::LaunchLoad;
 use crate::nodes::{self, Condition, Profile, Resources};
 use crate::observation::{
-    InstanceLoad, NodeReport, QueueLoad, ReceivedReport, ReceivedReports, VersionCalls,
+    InstanceLoad, NodeReport, QueueLoad, ReceivedReport, ReceivedReports, Signals, VersionCalls,
 };
 use crate::state::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId};
 use crate::units::{Millis, Timestamp};
+use crate::version;
 use crate::window::Counters;
 
 /// A function such as `f`, or one of its versions, such as `f:1`.
@@ -43,6 +46,8 @@ pub(super) struct World {
     pub loads: BTreeMap<&'static str, Load>,
     /// Requests in flight by instance; 0 for others.
     pub in_flight: BTreeMap<InstanceId, u32>,
+    pub signals: BTreeMap<InstanceId, Signals>,
+    pub launches: BTreeMap<u64, LaunchLoad>,
     counters: BTreeMap<InstanceId, Counters>,
     pub silent: BTreeSet<u64>,
     heard: BTreeMap<NodeId, (Millis, NodeReport)>,
@@ -82,6 +87,8 @@ impl World {
             leader_since: Millis(0),
             loads: BTreeMap::new(),
             in_flight: BTreeMap::new(),
+            signals: BTreeMap::new(),
+            launches: BTreeMap::new(),
             counters: BTreeMap::new(),
             silent: BTreeSet::new(),
             heard: BTreeMap::new(),
@@ -103,6 +110,13 @@ impl World {
             world.register(node, 1000, 1);
         }
         world
+    }
+
+    /// Raises the cluster version to [`SIGNALS_SINCE`].
+    pub(super) fn upgrade(&mut self) {
+        while self.state.version < SIGNALS_SINCE {
+            self.apply(vec![Command::Version(version::Command::Raise { to: self.state.version.next() })]);
+        }
     }
 
     pub(super) fn register(&mut self, node: u64, memory_mb: u64, incarnation: u64) {
@@ -270,7 +284,15 @@ impl World {
                 counters.completed += u64::from(busy > 0 && !self.endless);
                 let Counters { busy_ms, ready_ms, completed } = *counters;
                 let in_flight = self.in_flight.get(&id).copied().unwrap_or(0);
-                instances.push(InstanceLoad { instance: id, in_flight, busy_ms, ready_ms, completed });
+                let signals = self.signals.get(&id).copied().unwrap_or_default();
+                instances.push(InstanceLoad {
+                    instance: id,
+                    in_flight,
+                    busy_ms,
+                    ready_ms,
+                    completed,
+                    signals,
+                });
             }
             if self.silent.contains(&node.0) {
                 continue;
@@ -283,7 +305,8 @@ impl World {
             let queues = self.loads.iter().filter_map(|(name, load)| queue(name, load)).collect();
             let images = self.images.get(&node.0).map(|image| (*image).to_owned()).into_iter().collect();
             let calls = if node.0 == 1 { self.calls.clone() } else { Vec::new() };
-            let report = NodeReport { node, incarnation, instances, queues, images, calls };
+            let launches = self.launches.get(&node.0).cloned().unwrap_or_default();
+            let report = NodeReport { node, incarnation, instances, queues, images, calls, launches };
             self.heard.insert(node, (self.elapsed, report));
         }
     }

@@ -5,30 +5,37 @@
 //! old as the oldest request that this account has there. So a node serves its own requests and those of other nodes
 //! alike. While the queue is not empty, no slot is free, except those of sleepers without room: each change ends with [`Pool::grant_slots`].
 
+pub(crate) mod admission;
+pub(crate) mod choice;
+pub(crate) mod flight;
+mod hosts;
 mod queue;
+mod reports;
 pub(crate) mod sessions;
+mod slot;
 mod state;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use muster_core::functions::{Callee, Calls};
+use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, InstanceId, NodeId};
-use muster_core::instances::CAUSE_ACCOUNTS_MAX;
+use muster_core::load::admission::ConcurrencyLimit;
 use muster_core::mutant;
-use muster_core::observation::{InstanceLoad, QueueLoad, VersionCalls};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
+use self::admission::Admission;
 use self::queue::{Position, Queue, Waiter};
-use self::state::{Member, State, Taken};
+pub(crate) use self::slot::SlotGuard;
+use self::state::{Member, State};
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::Instance;
-use crate::instance::pause::Rest;
 use crate::instance::sessions::Sessions;
+use crate::messages::SLOTS_MAX;
 use crate::metrics::Metrics;
 use crate::metrics::functions::{Counts, FunctionMetrics};
 use crate::queue::remote_slot::RemoteSlot;
@@ -61,14 +68,8 @@ pub(crate) struct Pool {
     /// Where the sessions that entered at this node were served last, on any node.
     pub(crate) sessions: Sessions<InstanceId>,
     state: Mutex<State>,
-}
-
-/// A slot of an instance on this node. Dropping it frees the slot.
-pub(crate) struct SlotGuard {
-    pool: Arc<Pool>,
-    pub(crate) instance: Arc<Instance>,
-    taken_at: Instant,
-    served: bool,
+    admission: Admission,
+    created_at: Instant,
 }
 
 /// A position in the queue. Dropping it leaves the queue.
@@ -107,6 +108,8 @@ impl Pool {
             background_waiting: AtomicU32::new(0),
             sessions: Sessions::default(),
             state: Mutex::default(),
+            admission: Admission::default(),
+            created_at: Instant::now(),
         })
     }
 
@@ -123,12 +126,6 @@ impl Pool {
         self.failed_calls.fetch_add(1, Relaxed);
     }
 
-    /// `None` if the pool is not for one version.
-    pub(crate) fn version_calls(&self) -> Option<VersionCalls> {
-        let calls = Calls { ended: self.ended_calls.load(Relaxed), failed: self.failed_calls.load(Relaxed) };
-        Some(VersionCalls { function: self.callee.function.clone(), version: self.callee.version?, calls })
-    }
-
     /// Where the function's next event is counted.
     pub(crate) fn function_counts(&self) -> &Counts {
         self.function_metrics.counts(&self.metrics.other_functions)
@@ -141,6 +138,7 @@ impl Pool {
     }
 
     /// Takes a free slot if the queue is empty.
+    #[cfg(test)]
     pub(crate) fn try_take(self: &Arc<Self>) -> Option<SlotGuard> {
         let mut state = self.state.lock();
         if !state.queue.is_empty() {
@@ -178,13 +176,6 @@ impl Pool {
             self.callee
         );
         InvocationError::not_started(ErrorKind::QueueFull, detail).retry_after(SOON_S)
-    }
-
-    /// Whether a new request of an account is likely to get one of `slots` slots within `left`. Only a long queue makes
-    /// this unlikely. A request that reaches its deadline in the queue takes a place from others.
-    pub(crate) fn serves_within(&self, account: &AccountName, slots: u32, left: Duration) -> bool {
-        // A quarter of the time is for the request itself and for errors of the estimate.
-        self.state.lock().expected_wait(account, slots).is_none_or(|wait| wait <= left * 3 / 4)
     }
 
     /// Queues a poll of another node, where the oldest request of `account` has waited since `since`. `None` if there
@@ -237,21 +228,6 @@ impl Pool {
         self.state.lock().queue.requests()
     }
 
-    /// `None` if no request is queued.
-    pub(crate) fn queue_load(&self) -> Option<QueueLoad> {
-        let state = self.state.lock();
-        let waiting = state.queue.requests();
-        if waiting == 0 {
-            return None;
-        }
-        let mut accounts: Vec<_> =
-            state.queue.requests_by_account().map(|(name, n)| (name.clone(), n)).collect();
-        accounts.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
-        accounts.truncate(CAUSE_ACCOUNTS_MAX);
-        let oldest_ms = whole_ms(state.queue.oldest_wait());
-        Some(QueueLoad { callee: self.callee.clone(), waiting, oldest_ms, accounts })
-    }
-
     /// The next account for which `node` must be polled, which is marked as polled. `previous` was polled until now.
     /// `None` if there is none. Both happen under one lock, so a request that is queued later starts polling again.
     pub(crate) fn next_poll(&self, node: NodeId, previous: Option<&AccountName>) -> Option<WaitingAccount> {
@@ -281,12 +257,14 @@ impl Pool {
             avoided_until: None,
             busy: Duration::ZERO,
             counted_at: Instant::now(),
+            taken_at: VecDeque::new(),
             completed: 0,
+            limit: ConcurrencyLimit::default(),
+            gauge: Default::default(),
             queue: Queue::default(),
         });
-        if !mutant!("waiters-not-woken") {
-            self.grant_slots(state);
-        }
+        drop(state);
+        self.offer_slots();
     }
 
     pub(crate) fn drain(&self, instance: &Arc<Instance>) {
@@ -314,9 +292,11 @@ impl Pool {
         })
     }
 
-    /// For slots that became usable without a change of the pool.
+    /// For slots that are new, or have become usable again.
     pub(crate) fn offer_slots(self: &Arc<Self>) {
-        self.grant_slots(self.state.lock());
+        if !mutant!("waiters-not-woken") {
+            self.grant_slots(self.state.lock());
+        }
     }
 
     /// Whether an instance on this node accepts requests.
@@ -327,22 +307,6 @@ impl Pool {
     pub(crate) fn is_unused(&self) -> bool {
         let state = self.state.lock();
         state.members.is_empty() && state.queue.is_empty() && state.polled.is_empty()
-    }
-
-    pub(crate) fn loads(&self) -> Vec<InstanceLoad> {
-        let mut state = self.state.lock();
-        let now = Instant::now();
-        let load = |member: &mut Member| {
-            member.count(now);
-            InstanceLoad {
-                instance: member.instance.id,
-                in_flight: member.in_flight,
-                busy_ms: whole_ms(member.busy),
-                ready_ms: whole_ms(now.duration_since(member.instance.ready_at)),
-                completed: member.completed,
-            }
-        };
-        state.members.iter_mut().filter(|member| member.rest() != Rest::Asleep).map(load).collect()
     }
 
     /// Grants free slots to the oldest waiters.
@@ -365,7 +329,7 @@ impl Pool {
                     let mut slots = vec![slot];
                     // More than one only if the queue is empty: otherwise it is the turn of another account, and that
                     // node polls again.
-                    while slots.len() < wanted as usize && state.has_no_waiters() {
+                    while slots.len() < wanted.min(SLOTS_MAX) as usize && state.has_no_waiters() {
                         let Some(instance) = state.take_free() else { break };
                         slots.push(self.guard(instance));
                     }
@@ -373,59 +337,6 @@ impl Pool {
                 }
             }
         }
-    }
-
-    fn release(self: &Arc<Self>, instance: &Arc<Instance>, served_since: Option<Instant>) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        let served_in = served_since.map(|since| now - since);
-        if let Some(duration) = served_in {
-            state.served_in(duration);
-        }
-        self.metrics.in_flight.fetch_sub(1, Relaxed);
-        let mut is_idle = true;
-        if let Some(member) = state.member(instance) {
-            member.count(now);
-            member.in_flight -= 1;
-            member.completed += u64::from(served_in.is_some());
-            is_idle = member.in_flight == 0;
-        }
-        self.grant_slots(state);
-        if is_idle {
-            instance.idle.notify_waiters();
-        }
-    }
-
-    fn guard(self: &Arc<Self>, (instance, taken_at): Taken) -> SlotGuard {
-        self.metrics.in_flight.fetch_add(1, Relaxed);
-        SlotGuard { pool: Arc::clone(self), instance, taken_at, served: false }
-    }
-}
-
-impl SlotGuard {
-    /// Counts a served request when the slot is freed.
-    pub(crate) fn mark_served(&mut self) {
-        self.served = true;
-    }
-
-    /// Sends no requests to the instance for a moment.
-    pub(crate) fn avoid_instance(&self, span: Duration) {
-        let until = Instant::now() + span;
-        if let Some(member) = self.pool.state.lock().member(&self.instance) {
-            member.avoided_until = Some(until);
-        }
-        let pool = Arc::downgrade(&self.pool);
-        tokio::spawn(async move {
-            sleep_until(until).await;
-            if let Some(pool) = pool.upgrade() {
-                pool.offer_slots();
-            }
-        });
-    }
-}
-
-impl Drop for SlotGuard {
-    fn drop(&mut self) {
-        self.pool.release(&self.instance, self.served.then_some(self.taken_at));
     }
 }
 
@@ -457,7 +368,7 @@ impl Grants {
     }
 }
 
-fn whole_ms(span: Duration) -> u64 {
+pub(crate) fn whole_ms(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 

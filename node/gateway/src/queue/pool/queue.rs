@@ -100,6 +100,16 @@ impl Queue {
         self.requests.min(own.saturating_add(1).saturating_mul(accounts))
     }
 
+    /// The requests of an account that wait here, and on the nodes that poll for it.
+    pub(super) fn waiting_of(&self, account: &AccountName) -> (u32, u32) {
+        self.accounts.get(account).map_or((0, 0), |waiters| {
+            (
+                waiters.request_count(),
+                waiters.polls.values().map(|(slots, _)| *slots).fold(0, u32::saturating_add),
+            )
+        })
+    }
+
     pub(super) fn push(&mut self, account: &AccountName, since: Instant, waiter: Waiter) -> Position {
         let age = (since, self.next_arrival);
         self.next_arrival += 1;

@@ -1,12 +1,15 @@
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::ledger::UsageRow;
-use muster_core::units::Hour;
+use muster_core::load::admission::{ServiceTime, Situation};
+use muster_core::units::{Hour, Millis};
 
+use super::admission::Awaited;
 use super::*;
 use crate::config::Config;
 use crate::deps::{BoxFuture, Meter, MeterError};
 use crate::error::ErrorKind;
+use crate::messages::{HostQueue, SlotResponse, SlotTokens};
 use crate::queue::instances::{Instances, ReadyInstance};
 
 struct NoMeter;
@@ -218,22 +221,29 @@ async fn one_account_cannot_fill_the_queue() {
     assert_eq!((pool.queued(), pool.metrics.waiting.load(Relaxed)), (0, 0));
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_request_that_would_wait_too_long_is_refused() {
-    let (instances, pool) = instances();
-    let serves = |name: &str| pool.serves_within(&account(name), 2, Duration::from_secs(10));
-    let mut waiting: Vec<_> =
-        (0..30).map(|_| pool.queue(&account("busy"), Instant::now(), None).unwrap()).collect();
-    assert!(serves("busy"), "the duration of requests is unknown");
-    add(&instances, 1, 1);
-    for ticket in &mut waiting[..10] {
-        let mut slot = granted(ticket).unwrap();
-        tokio::time::advance(Duration::from_secs(1)).await;
-        slot.mark_served();
-    }
-    // 19 requests wait, and two instances would serve two a second.
-    assert!(!serves("busy"));
-    assert!(serves("quiet"), "it is next in turn");
+    let (_instances, pool) = instances();
+    let service = ServiceTime { typical_ms: 1000, slow_ms: 1000 };
+    let situation = Situation { budget: Millis(10_000), service, slots_max: 2, ..Situation::default() };
+    let enter = |name: &str| pool.enter_backlog(&account(name), Awaited::AnySlot, situation);
+    let wait = |name: &str| (enter(name), pool.queue(&account(name), Instant::now(), None));
+    let _waiting = (["busy"; 10].map(wait), wait("quiet"));
+    assert!(enter("busy").1.is_ok());
+    let poll = pool.queue_poll(&account("busy"), 9, Instant::now());
+    assert!(enter("busy").1.is_err(), "20 requests wait, and two instances would serve two a second");
+    assert!(enter("quiet").1.is_ok(), "it is next in turn");
+    drop(poll);
+    assert!(enter("busy").1.is_ok());
+    pool.note_host_queue(NodeId(2), &account("busy"), HostQueue { waiting: 9, service: None });
+    assert!(enter("busy").1.is_err());
+}
+
+#[test]
+fn polls_work_with_nodes_that_know_only_tokens() {
+    let response: SlotResponse = serde_json::from_str(r#"{"tokens":["a"]}"#).unwrap();
+    let earlier: SlotTokens = serde_json::from_slice(&serde_json::to_vec(&response).unwrap()).unwrap();
+    assert_eq!(earlier.tokens, ["a"]);
 }
 
 #[tokio::test]

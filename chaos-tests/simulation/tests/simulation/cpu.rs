@@ -1,0 +1,54 @@
+//! Instances follow the CPU where it is scarcer than slots.
+
+use muster_core::version::Version;
+use muster_simulation::scenario::{Setup, assert_within, like_up, request, scenario, scenario_with};
+use serde_json::json;
+
+#[test]
+fn an_instance_at_its_cpu_limit_gets_a_second_one() {
+    scenario(3, |cluster| {
+        cluster.deploy("f", like_up(json!({})));
+        let load = cluster.load(&[1, 2, 3, 1, 2, 3], 1, request("f?cpu_ms=100"));
+        assert_within(cluster.until("two are ready", |cluster| cluster.ready("f").len() > 1), 0..=5_000);
+        cluster.stop_served(load);
+        let reasons = cluster.reasons("f", "launch");
+        assert!(reasons[1].contains("CPU"), "{reasons:?}");
+    });
+}
+
+#[test]
+fn a_server_that_uses_one_of_its_two_cores_gets_a_second_instance_after_a_calm_time() {
+    scenario(1, |cluster| {
+        cluster.deploy("f", like_up(json!({ "cpu_millis": 2_000 })));
+        let calm = cluster.load(&[1; 4], 1, request("f?cpu_ms=100&work_ms=900"));
+        cluster.stays("0.4 cores need one instance", 15_000, |cluster| cluster.live("f") <= 1);
+        cluster.stop_served(calm);
+
+        let busy = cluster.load(&[1; 4], 1, request("f?cpu_ms=200"));
+        assert_within(cluster.until("two are ready", |cluster| cluster.ready("f").len() > 1), 0..=5_000);
+        cluster.stays("no more instances than callers", 15_000, |cluster| cluster.live("f") <= 4);
+        cluster.stop_served(busy);
+    });
+}
+
+#[test]
+fn one_request_at_a_time_launches_no_spare_however_much_it_computes() {
+    scenario(1, |cluster| {
+        cluster.deploy("f", like_up(json!({})));
+        let load = cluster.load(&[1], 1, request("f?cpu_ms=5000"));
+        cluster.stays("one instance", 14_000, |cluster| cluster.live("f") <= 1);
+        cluster.stop_served(load);
+    });
+}
+
+/// A leader of that version could not read a report with it, and would mark its node as down.
+#[test]
+fn the_cpu_is_not_reported_in_a_cluster_of_version_7() {
+    let setup = Setup::founders(1).configure(|_, config| config.raft.versions.newest = Version(7));
+    scenario_with(setup, |cluster| {
+        cluster.deploy("f", json!({ "concurrency": 32 }));
+        let load = cluster.load(&[1; 6], 1, request("f?cpu_ms=100"));
+        cluster.stays("only slots count", 7_000, |cluster| cluster.live("f") <= 1);
+        cluster.stop_served(load);
+    });
+}

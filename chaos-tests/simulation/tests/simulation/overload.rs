@@ -1,0 +1,181 @@
+//! More requests than a function can serve.
+
+use std::collections::BTreeMap;
+
+use muster_api::InvocationState;
+use muster_simulation::scenario::{
+    Cluster, Invocation, Response, Setup, assert_within, like_up, percentile, request, scenario,
+    scenario_with, statuses,
+};
+use serde_json::{Value, json};
+
+const ALL: [u64; 3] = [1, 2, 3];
+
+fn fixed(instances: u32, timeout_ms: u64) -> Value {
+    json!({ "scaling": { "min": instances, "max": instances }, "timeout_ms": timeout_ms })
+}
+
+/// Offers `factor` times the `capacity` per second, and judges the last 10 of the `seconds` and the recovery.
+fn overload(
+    cluster: &mut Cluster,
+    nodes: &[u64],
+    invocation: Invocation,
+    (factor, capacity): (u64, u64),
+    seconds: u64,
+) -> Vec<Response> {
+    let load = cluster.offer(nodes, factor * capacity, invocation);
+    cluster.pass(seconds * 1000);
+    let end_ms = cluster.now_ms();
+    let responses = cluster.stop(load);
+    let last = |status| {
+        responses
+            .iter()
+            .filter(move |r| r.status == status && (end_ms - 10_000..end_ms).contains(&r.ended_ms))
+    };
+    let served = last(200).count() as u64;
+    assert!(served * 10 >= capacity * 85, "{served} in 10 s; {:?}", statuses(&responses));
+    assert_within(percentile(last(429).map(Response::took_ms), 50), 0..=50);
+    for refused in last(429) {
+        assert!(refused.headers.contains_key("retry-after"));
+        assert_eq!(
+            refused.problem.as_ref().expect("a problem").invocation_state,
+            Some(InvocationState::NotStarted)
+        );
+    }
+    assert_within(
+        responses.iter().map(|r| r.ended_ms.saturating_sub(end_ms)).max().expect("a response"),
+        0..=5000,
+    );
+    responses
+}
+
+fn assert_nothing_wasted(cluster: &Cluster, responses: &[Response]) {
+    let ran = cluster.executions().len() as u64;
+    assert_eq!(statuses(responses), BTreeMap::from([(200, ran), (429, responses.len() as u64 - ran)]));
+}
+
+#[test]
+fn twice_the_capacity_through_all_nodes() {
+    scenario(3, |cluster| {
+        cluster.deploy("f", fixed(3, 8000));
+        let responses = overload(cluster, &ALL, request("f?work_ms=500"), (2, 6), 18);
+        assert_nothing_wasted(cluster, &responses);
+    });
+}
+
+#[test]
+#[ignore = "left to .ci/full: over 20 s of load on three nodes"]
+fn ten_times_the_capacity_of_a_full_cluster_with_a_timeout_of_an_hour() {
+    scenario_with(Setup::founders(3).memory_mb(128), |cluster| {
+        cluster.deploy("f", json!({ "memory_mb": 128, "timeout_ms": 3_600_000 }));
+        let responses = overload(cluster, &ALL, request("f?work_ms=1000"), (10, 3), 18);
+        assert_nothing_wasted(cluster, &responses);
+    });
+}
+
+#[test]
+fn a_short_timeout_through_a_node_without_an_instance() {
+    scenario(3, |cluster| {
+        cluster.deploy("f", fixed(1, 1500));
+        let host = cluster.ready("f")[0];
+        let entry = cluster.others(host)[0];
+        let responses = overload(cluster, &[entry], request("f?work_ms=250"), (10, 4), 11);
+        assert_nothing_wasted(cluster, &responses);
+    });
+}
+
+#[test]
+#[ignore = "left to .ci/full: over 20 s of load on three nodes"]
+fn a_server_with_one_thread_and_32_slots() {
+    scenario(3, |cluster| {
+        cluster.deploy("f", like_up(fixed(3, 8000)));
+        let began_ms = cluster.now_ms();
+        let responses = overload(cluster, &ALL, request("f?serial_ms=500"), (2, 6), 30);
+        // The hosts see the queues inside after 8 s. What they have sent by then cannot be taken back.
+        let late = responses.iter().filter(|response| response.status == 504);
+        assert_within(late.map(|response| response.sent_ms - began_ms).max().unwrap_or(0), 0..=10_000);
+    });
+}
+
+#[test]
+fn ten_times_the_capacity_of_a_server_with_one_thread() {
+    scenario(1, |cluster| {
+        cluster.deploy("f", like_up(fixed(1, 30_000)));
+        let responses = overload(cluster, &[1], request("f?serial_ms=250"), (10, 4), 20);
+        assert_nothing_wasted(cluster, &responses);
+    });
+}
+
+#[test]
+#[ignore = "left to .ci/full: over 20 s of load on three nodes"]
+fn one_session_that_overloads_its_instance() {
+    scenario(3, |cluster| {
+        let mut spec = fixed(1, 8000);
+        spec["affinity"] = json!({ "header": "x-session" });
+        cluster.deploy("f", spec);
+        let invocation = request("f?work_ms=250").header("x-session", "a");
+        let responses = overload(cluster, &ALL, invocation, (3, 4), 18);
+        assert_nothing_wasted(cluster, &responses);
+    });
+}
+
+#[test]
+fn the_overload_of_one_account_refuses_nothing_of_another() {
+    scenario(1, |cluster| {
+        let key = cluster.tenant("alice", json!({}));
+        cluster.deploy_as(&key, "f", fixed(1, 30_000));
+        let flood = cluster.offer(&[1], 12, request("f?work_ms=250"));
+        cluster.pass(8000);
+        let burst = cluster.burst(&[1; 12], request("f?work_ms=250").key(&key));
+        assert_eq!(statuses(&burst), BTreeMap::from([(200, 12)]));
+        assert!(statuses(&cluster.stop(flood))[&429] > 50);
+    });
+}
+
+#[test]
+fn the_queues_of_other_nodes_count_against_the_deadline() {
+    scenario(3, |cluster| {
+        cluster.deploy("f", fixed(1, 8000));
+        let host = cluster.ready("f")[0];
+        let others = cluster.others(host);
+        cluster.burst(&[host; 4], request("f?work_ms=500"));
+        let fitting: Vec<_> =
+            others.repeat(7).into_iter().map(|node| cluster.send(node, request("f?work_ms=500"))).collect();
+        cluster.pass(1200);
+        let excess = cluster.burst(&[host; 12], request("f?work_ms=500"));
+        assert_within(excess.iter().filter(|r| r.status == 429 && r.took_ms() < 50).count() as u64, 7..=10);
+        assert!(fitting.into_iter().all(|pending| cluster.wait(pending).status == 200));
+    });
+}
+
+fn serve_fixed_callers(cluster: &mut Cluster, spec: Value, invocation: Invocation) {
+    cluster.deploy("f", spec);
+    let load = cluster.load(&ALL.repeat(12), 1, invocation);
+    cluster.pass(15_000);
+    assert_within(percentile(cluster.stop_served(load).iter().map(Response::took_ms), 50), 7000..=11_000);
+}
+
+#[test]
+#[ignore = "left to .ci/full: over 20 s of load on three nodes"]
+fn fixed_callers_whose_waits_fit_the_deadline_are_all_served() {
+    scenario(3, |cluster| serve_fixed_callers(cluster, fixed(2, 15_000), request("f?work_ms=500")));
+}
+
+#[test]
+#[ignore = "left to .ci/full: over 20 s of load on three nodes"]
+fn fixed_callers_of_a_server_with_one_thread_are_all_served() {
+    scenario(3, |cluster| {
+        serve_fixed_callers(cluster, like_up(fixed(2, 15_000)), request("f?serial_ms=500"))
+    });
+}
+
+#[test]
+fn a_queue_that_grows_during_a_slow_scale_up_is_served() {
+    scenario(1, |cluster| {
+        cluster.deploy("f", json!({ "scaling": { "min": 1, "max": 6 } }));
+        cluster.set_startup(8000);
+        let load = cluster.offer(&[1], 6, request("f?work_ms=500"));
+        cluster.pass(15_000);
+        assert!(cluster.stop_served(load).iter().any(|response| response.took_ms() > 5000));
+    });
+}

@@ -1,0 +1,73 @@
+//! How long the recent requests of a function had their slots.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use crate::units::Millis;
+
+/// Enough for a 90th percentile, and few enough to follow a change soon.
+const SAMPLES_MAX: usize = 32;
+/// Fewer may all be slow because the server is warming up.
+const SAMPLES_MIN: usize = 4;
+/// Samples are forgotten after a pause of this length plus twice the longest of them.
+const FORGET_AFTER: Millis = Millis::from_secs(10);
+/// For the way to the instance and back.
+const TRANSIT_MS: u64 = 10;
+
+#[derive(Clone, Debug, Default)]
+pub struct Durations {
+    samples_ms: VecDeque<u64>,
+    valid_until: Millis,
+}
+
+/// A summary of [`Durations`]. Zero if they are unknown. Also sent between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ServiceTime {
+    /// The median or the mean, whichever is lower.
+    pub typical_ms: u64,
+    /// The 90th percentile.
+    pub slow_ms: u64,
+}
+
+impl Durations {
+    pub fn record(&mut self, now: Millis, duration: Millis) {
+        if now > self.valid_until {
+            self.samples_ms.clear();
+        }
+        self.samples_ms.truncate(SAMPLES_MAX - 1);
+        self.samples_ms.push_front(duration.0);
+        self.valid_until = self.valid_until.max(now + FORGET_AFTER + duration + duration);
+    }
+
+    pub fn clear(&mut self) {
+        self.samples_ms.clear();
+    }
+
+    pub fn summary(&self, now: Millis) -> Option<ServiceTime> {
+        let count = self.samples_ms.len();
+        if count < SAMPLES_MIN || now > self.valid_until {
+            return None;
+        }
+        let mut sorted = Vec::from(self.samples_ms.clone());
+        sorted.sort_unstable();
+        let mean = sorted.iter().sum::<u64>() / count as u64;
+        Some(ServiceTime {
+            typical_ms: mean.min(sorted[(count - 1) / 2]),
+            slow_ms: sorted[(count - 1) * 9 / 10],
+        })
+    }
+}
+
+impl ServiceTime {
+    /// How long a request with `budget` until its deadline can wait and still finish. At least a tenth of the budget,
+    /// so that a wrong estimate is corrected.
+    pub fn patience(self, budget: Millis) -> Millis {
+        // Requests that last until their deadline, such as streams, do not tell how much time they need.
+        if self.slow_ms == 0 || self.typical_ms > budget.0 * 15 / 16 {
+            return budget;
+        }
+        let needed = self.slow_ms.min(budget.0 / 2).max(self.typical_ms) * 9 / 8 + TRANSIT_MS;
+        Millis(budget.0.saturating_sub(needed).max(budget.0 / 10))
+    }
+}

@@ -1,0 +1,20 @@
+//! The scheduler's rules for requests and hosts. Each node applies them to what it measures, and reports the same
+//! measurements to the [`planner`](crate::planner).
+//!
+//! * [`admission`]: whether a request may wait, and whether it may still start;
+//! * [`balance`]: which instance gets it;
+//! * [`outliers`]: which instances are sick;
+//! * [`cpu`] and [`running`]: how busy an instance is, apart from its slots;
+//! * [`launches`]: how many instances a host starts at once.
+
+pub mod admission;
+pub mod balance;
+pub mod cpu;
+pub mod launches;
+pub mod outliers;
+pub mod running;
+
+use crate::version::Version;
+
+/// From this cluster version on, reports carry signals, and instances are drained for being sick or unevenly spread.
+pub const SIGNALS_SINCE: Version = Version(8);

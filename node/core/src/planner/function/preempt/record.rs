@@ -1,0 +1,78 @@
+//! Drains victims or puts them to sleep, and records why with the decisions of their own functions.
+
+use super::super::FunctionPlanner;
+use super::victims::Victim;
+use crate::functions::Callee;
+use crate::ids::ChangeId;
+use crate::instances::{Command as C, DecidedAction, Decision, DrainReason, Inputs, Instance, Phase};
+use crate::planner::preemption::shares::{Grounds, Shares};
+use crate::state::Command;
+
+impl FunctionPlanner<'_, '_> {
+    pub(super) fn preempt(&mut self, victim: &Victim<'_>) {
+        let (instance, giver) = (victim.holder.id, victim.holder.instance);
+        self.context.draining.insert(instance);
+        self.commands.push(Command::Instances(C::Drain { instance, reason: DrainReason::Preempted }));
+        let action = DecidedAction::Drain { instance };
+        let why = match victim.grounds {
+            Grounds::Replaced => {
+                let (old, new) = (giver.version, self.called.version.number);
+                let reason =
+                    format!("no room for version {new}: an instance of version {old} is stopped for it");
+                return self.record(action, reason);
+            }
+            Grounds::Idle if giver.sleep.is_asleep() => "asleep and cheapest to lose",
+            Grounds::Idle => "idle",
+            Grounds::Spare => "not needed for the load",
+            Grounds::Share => "above its fair share",
+            Grounds::First => "one of several",
+            Grounds::Turn => "at the end of its turn",
+        };
+        let mut reason = format!("{why}, stopped to make room for {}", self.name_across(giver, self.callee));
+        if victim.grounds != Grounds::Idle {
+            let Shares { giver, taker } = victim.shares;
+            reason = format!("{reason}: a share of {giver} against {taker}");
+        }
+        self.record_for(giver.callee(), action, reason);
+    }
+
+    /// What the taker's launch says about its room, if that was in use.
+    pub(super) fn origin(&self, victims: &[Victim<'_>]) -> Option<String> {
+        let victim = victims.iter().find(|v| !matches!(v.grounds, Grounds::Idle | Grounds::Replaced))?;
+        let (instance, Shares { giver, taker }) = (victim.holder.instance, victim.shares);
+        let name = self.name_across(instance, &instance.callee());
+        Some(format!("{name} gave the room, with a share of {giver} against {taker}"))
+    }
+
+    /// Puts a victim to sleep, unless it is falling asleep already.
+    pub(super) fn displace(&mut self, victim: &Victim<'_>) {
+        let (instance, giver) = (victim.holder.id, victim.holder.instance);
+        if giver.sleep.is_awake() && self.context.switched.insert(instance) {
+            let (round, if_completed) = (giver.sleep.round + 1, self.completed(instance, giver));
+            self.commands.push(Command::Instances(C::Sleep { instance, round, if_completed }));
+            let reason = "idle, and another instance needs its room".to_owned();
+            self.record_for(giver.callee(), DecidedAction::Sleep { instance }, reason);
+        }
+    }
+
+    /// Names one side of an exchange to the other. An owner does not learn the names of another's functions.
+    fn name_across(&self, giver: &Instance, side: &Callee) -> String {
+        match giver.owner == self.called.function.owner {
+            true => format!("`{side}`"),
+            false => "another account".to_owned(),
+        }
+    }
+
+    fn record_for(&mut self, callee: Callee, action: DecidedAction, reason: String) {
+        let mut inputs = Inputs::default();
+        for (id, instance) in self.context.state.instances.serving(&callee) {
+            inputs.ready += u32::from(instance.phase == Phase::Ready);
+            inputs.in_flight += self.context.hosts.load(id, instance).map_or(0, |load| load.in_flight);
+        }
+        inputs.desired = inputs.ready.saturating_sub(1);
+        inputs.waiting = self.context.queues.get(&callee).map_or(0, |queue| queue.waiting);
+        let (id, Callee { function, version }) = (ChangeId((self.context.ids)()), callee);
+        let decision = Decision { id, function, action, inputs, reason, version };
+        self.commands.push(Command::Instances(C::Record { decision }));
+    }
+}

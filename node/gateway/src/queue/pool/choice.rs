@@ -1,0 +1,247 @@
+//! Applies the rules of [`balance`] to the instances of a pool and to the other hosts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::ClusterState;
+use muster_core::ids::NodeId;
+use muster_core::load::balance::{self, Candidate, Crowding, Moment, Policy, Tier};
+use muster_core::load::outliers::Standing;
+use tokio::time::Instant;
+
+use super::flight::{Flight, Target};
+use super::hosts::Hosts;
+use super::state::{Member, State, Taken};
+use super::{Pool, SlotGuard};
+use crate::instance::pause::Rest;
+use crate::messages::as_us;
+use crate::remote::hints::Hint;
+
+pub(crate) enum Choice {
+    Local(SlotGuard),
+    /// `is_doubtful`: it has not responded lately, and the request has somewhere else to go.
+    Node {
+        node: NodeId,
+        is_doubtful: bool,
+    },
+}
+
+/// Where a request may go.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Anywhere,
+    /// To another node only if no instance is idle here. A forwarded job fails with either node.
+    Nearby,
+    Elsewhere,
+    /// To an instance on this node, in this tier or a better one. For a request of another node.
+    Here(Tier),
+}
+
+pub(super) struct Balance {
+    epoch: Instant,
+    pub(super) requests: u64,
+    /// The round-robin positions for requests of this node and of others.
+    turns: [u64; 2],
+    pub(super) crowding: Crowding,
+    pub(super) hosts: Hosts,
+    /// Those of the present choice. Kept for its memory.
+    candidates: Vec<Candidate<Place>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Member(usize),
+    Node(NodeId),
+}
+
+impl Pool {
+    /// Chooses a target if nothing is queued and a slot is probably free. `may_use` is called under the pool's lock.
+    pub(crate) fn choose<'a>(
+        self: &'a Arc<Self>,
+        cluster: &Arc<ClusterState>,
+        own: NodeId,
+        scope: Scope,
+        may_use: impl Fn(NodeId) -> bool,
+    ) -> Option<(Choice, Flight<'a>)> {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        state.balance.hosts.observe(cluster, &self.callee, own);
+        let (place, tier) = state.choose(scope, &may_use, now)?;
+        Some(match place {
+            Place::Member(index) => {
+                let slot = self.guard(state.members[index].take(now));
+                let flight = Flight::begin(self, &mut state, Target::Instance(slot.instance.id), tier, now);
+                (Choice::Local(slot), flight)
+            }
+            Place::Node(node) => {
+                let is_silent =
+                    !state.balance.hosts.others[&node].is_in_contact(state.balance.moment(now).us);
+                let flight = Flight::begin(self, &mut state, Target::Node(node), tier, now);
+                (Choice::Node { node, is_doubtful: is_silent && flight.accepts.is_some() }, flight)
+            }
+        })
+    }
+
+    /// Whether queued requests should rather wait than get slots of a node.
+    pub(crate) fn shuns(&self, node: NodeId) -> bool {
+        let (state, now) = (self.state.lock(), Instant::now());
+        let host = state.balance.hosts.others.get(&node);
+        host.is_some_and(|host| host.health(state.balance.moment(now).us) == Tier::Ejected)
+            && (state.serves_here(now) || state.serves_elsewhere(now))
+    }
+
+    pub(crate) fn hint(&self, ahead: u32) -> Hint {
+        let (state, now) = (self.state.lock(), Instant::now());
+        let serving = || state.members.iter().filter(|member| !member.draining);
+        let healths = serving().map(|member| (member.health(now), member.instance.health.avoided_for(now)));
+        let (health, avoided_for) = healths.min().unwrap_or((Tier::Awake, Duration::ZERO));
+        Hint { ahead, pending: serving().map(|member| member.gauge.pending()).sum(), health, avoided_for }
+    }
+}
+
+impl State {
+    /// Takes a slot on this node for the queue.
+    pub(super) fn take_free(&mut self) -> Option<Taken> {
+        let now = Instant::now();
+        // Slots are granted in batches, before their requests are pending.
+        self.list_members(now, Tier::Ejected, |member| member.in_flight);
+        let chosen = self.pick(self.balance.policy(), now)?;
+        let Place::Member(index) = chosen.target else { return None };
+        // A node that polls has decided for itself that it has nothing better.
+        let is_shunned = chosen.tier == Tier::Ejected
+            && (self.serves_here(now) || self.queue.requests() > 0 && self.serves_elsewhere(now));
+        (!is_shunned).then(|| self.members[index].take(now))
+    }
+
+    fn choose(
+        &mut self,
+        scope: Scope,
+        may_use: &impl Fn(NodeId) -> bool,
+        now: Instant,
+    ) -> Option<(Place, Tier)> {
+        if self.queue.requests() > 0 && scope != Scope::Elsewhere {
+            return None;
+        }
+        let worst = if let Scope::Here(worst) = scope { Some(worst) } else { None };
+        let rotates = self.balance.hosts.has_affinity && scope != Scope::Nearby;
+        let turn = &mut self.balance.turns[usize::from(worst.is_some())];
+        *turn += 1;
+        let policy = if rotates { Policy::Rotate { turn: *turn } } else { self.balance.policy() };
+
+        self.balance.candidates.clear();
+        if scope != Scope::Elsewhere && self.queue.is_empty() {
+            self.list_members(now, worst.unwrap_or(Tier::Ejected), |member| member.gauge.pending());
+        }
+        let mut chosen = self.pick(policy, now);
+        let is_final = worst.is_some()
+            || self.balance.hosts.others.is_empty()
+            || !rotates && chosen.is_some_and(|local| self.stays(&local, scope, now));
+        if !is_final {
+            let (moment, is_only) = (self.balance.moment(now), !self.has_choice());
+            for (node, host) in self.balance.hosts.others.iter().filter(|(node, _)| may_use(**node)) {
+                self.balance
+                    .candidates
+                    .extend(host.candidates(Place::Node(*node), is_only, moment).into_iter().flatten());
+            }
+            chosen = self.pick(policy, now);
+        }
+        let Candidate { target, tier, .. } = chosen?;
+        let is_shunned =
+            tier == Tier::Ejected && (self.serves_here(now) || worst.is_none() && self.serves_elsewhere(now));
+        (!is_shunned).then_some((target, tier))
+    }
+
+    pub(super) fn has_choice(&self) -> bool {
+        self.members.len() + self.balance.hosts.others.len() > 1
+    }
+
+    /// Whether the best instance on this node need not be compared with other hosts.
+    fn stays(&self, local: &Candidate<Place>, scope: Scope, now: Instant) -> bool {
+        let Place::Member(index) = local.target else { return false };
+        let is_unrivaled = self.members[index].gauge.is_unrivaled(self.balance.moment(now).us);
+        local.tier <= Tier::Awake && (is_unrivaled || scope == Scope::Nearby && local.pending == 0)
+    }
+
+    fn list_members(&mut self, now: Instant, worst: Tier, pending: fn(&Member) -> u32) {
+        let moment = self.balance.moment(now);
+        self.balance.candidates.clear();
+        for (index, member) in self.members.iter().enumerate() {
+            if (member.rest() == Rest::Asleep || member.has_free_slot(now))
+                && let tier = member.tier(now)
+                && tier <= worst
+            {
+                self.balance.candidates.push(Candidate {
+                    target: Place::Member(index),
+                    tier,
+                    is_local: true,
+                    order: self.balance.hosts.own_order.unwrap_or(member.instance.generation),
+                    instances: 1,
+                    pending: pending(member),
+                    reading: member.gauge.read(moment),
+                });
+            }
+        }
+    }
+
+    /// Whether a sleeper has room to wake is asked only once it is chosen, because that is expensive.
+    fn pick(&mut self, policy: Policy, now: Instant) -> Option<Candidate<Place>> {
+        let now_us = self.balance.moment(now).us;
+        let Balance { candidates, crowding, .. } = &mut self.balance;
+        loop {
+            let chosen = balance::choose(candidates.iter().copied(), policy, crowding, now_us)?;
+            match chosen.target {
+                Place::Member(index) if !self.members[index].has_free_slot(now) => {
+                    candidates.retain(|candidate| candidate.target != chosen.target);
+                }
+                _ => return Some(chosen),
+            }
+        }
+    }
+
+    /// Whether a healthy instance on this node will have a free slot.
+    fn serves_here(&self, now: Instant) -> bool {
+        let serves = |member: &Member| !member.draining && member.rest() != Rest::Asleep;
+        self.members.iter().any(|member| serves(member) && member.health(now) <= Tier::Awake)
+    }
+
+    fn serves_elsewhere(&self, now: Instant) -> bool {
+        self.balance.hosts.any_serves(self.balance.moment(now).us)
+    }
+}
+
+impl Member {
+    fn health(&self, now: Instant) -> Tier {
+        match self.instance.health.standing(now) {
+            Standing::Trial => Tier::Trial,
+            Standing::Sound => Tier::Awake,
+            Standing::Suspect => Tier::Suspect,
+            Standing::Ejected => Tier::Ejected,
+        }
+    }
+
+    fn tier(&self, now: Instant) -> Tier {
+        let health = self.health(now);
+        match self.rest() {
+            _ if self.instance.company.is_claimed() => health.max(Tier::Suspect),
+            Rest::Awake => health,
+            Rest::Tired => health.resting(Tier::Tired),
+            Rest::Asleep => health.resting(Tier::Asleep),
+        }
+    }
+}
+
+impl Balance {
+    pub(super) fn moment(&self, now: Instant) -> Moment {
+        Moment { us: as_us(now.saturating_duration_since(self.epoch)), requests: self.requests }
+    }
+
+    fn policy(&self) -> Policy {
+        if self.hosts.may_sleep { Policy::Pack } else { Policy::Spread }
+    }
+}
+
+impl Default for Balance {
+    fn default() -> Self {
+        let (crowding, hosts) = Default::default();
+        Balance { epoch: Instant::now(), requests: 0, turns: [0; 2], crowding, hosts, candidates: Vec::new() }
+    }
+}

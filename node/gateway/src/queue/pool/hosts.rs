@@ -1,0 +1,166 @@
+//! What this node knows about the other hosts of a callee, from the replicated state and from their responses.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use muster_core::ClusterState;
+use muster_core::functions::Callee;
+use muster_core::ids::{Generation, NodeId};
+use muster_core::instances::Phase;
+use muster_core::load::balance::{Candidate, Gauge, Moment, Tier};
+
+use crate::messages::as_us;
+use crate::remote::hints::Hint;
+
+/// How long a refusal holds, and a host's load at least. Short, because a wrong guess costs only a round trip.
+const LOAD_HOLDS_US: u64 = 50_000;
+/// How long a response shows that its host is reachable.
+const CONTACT_HOLDS_US: u64 = 1_000_000;
+/// How long a host is suspect after a failure about which it says nothing.
+const SUSPECT_FOR_US: u64 = 3_000_000;
+
+#[derive(Default)]
+pub(super) struct Hosts {
+    /// The state from which the instances were counted.
+    seen: Weak<ClusterState>,
+    pub(super) others: BTreeMap<NodeId, Host>,
+    /// The oldest ready instance on this node.
+    pub(super) own_order: Option<Generation>,
+    /// Whether it has more instances than its minimum, and idle ones would sleep.
+    pub(super) may_sleep: bool,
+    pub(super) has_affinity: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Host {
+    instances: Counts,
+    pub(super) gauge: Gauge,
+    /// The pending requests of other entry nodes.
+    foreign: u32,
+    heard_at_us: Option<u64>,
+    /// Until then it gets requests only for slots that it has granted.
+    unreachable_until_us: u64,
+    /// It had no free slot in this tier or a better one.
+    refused: Option<Tier>,
+    /// A tier other than `Awake`, and when it turns into `Trial`.
+    health: Option<(Tier, u64)>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    oldest: Option<Generation>,
+    newest: Option<Generation>,
+    awake: u32,
+    resting: u32,
+    concurrency: u32,
+}
+
+impl Hosts {
+    /// Counts the ready instances, once for each state.
+    pub(super) fn observe(&mut self, state: &Arc<ClusterState>, callee: &Callee, own: NodeId) {
+        if std::ptr::eq(self.seen.as_ptr(), Arc::as_ptr(state)) {
+            return;
+        }
+        self.seen = Arc::downgrade(state);
+        let Some(called) = state.functions.called(callee) else { return self.others.clear() };
+        let (mut nodes, mut ready) = (BTreeMap::<NodeId, Counts>::new(), 0);
+        for (_, instance) in state.instances.serving(callee).filter(|(_, one)| one.phase == Phase::Ready) {
+            let counts = nodes.entry(instance.node).or_default();
+            counts.oldest = Some(counts.oldest.unwrap_or(instance.generation).min(instance.generation));
+            counts.newest = counts.newest.max(Some(instance.generation));
+            counts.awake += u32::from(instance.sleep.is_awake());
+            counts.resting += u32::from(!instance.sleep.is_awake());
+            counts.concurrency = called.version.spec.concurrency;
+            ready += 1;
+        }
+        let scaling = called.scaling();
+        self.may_sleep = scaling.sleep_after.is_some() && ready > scaling.min;
+        self.has_affinity = called.version.spec.traffic.affinity.is_some();
+        self.own_order = nodes.remove(&own).and_then(|counts| counts.oldest);
+        self.others.retain(|node, _| nodes.contains_key(node));
+        for (node, counts) in nodes {
+            let host = self.others.entry(node).or_default();
+            if counts.newest > host.instances.newest {
+                (host.health, host.refused) = (None, None);
+            }
+            host.instances = counts;
+        }
+    }
+
+    /// Whether another host is healthy. That takes recent evidence: otherwise hosts that all fail would wait for each other.
+    pub(super) fn any_serves(&self, now_us: u64) -> bool {
+        self.others.values().any(|host| {
+            let is_active = host.gauge.pending() > 0
+                || host.heard_within(CONTACT_HOLDS_US + 4 * host.gauge.latency_us(), now_us);
+            is_active && host.health(now_us) == Tier::Awake
+        })
+    }
+}
+
+impl Host {
+    /// Its awake instances and its sleepers, if they probably have a free slot. The only target is tried until it refuses,
+    /// because a response may be on its way.
+    pub(super) fn candidates<T: Copy>(
+        &self,
+        target: T,
+        is_only: bool,
+        now: Moment,
+    ) -> [Option<Candidate<T>>; 2] {
+        let Counts { oldest, awake, resting, concurrency, .. } = self.instances;
+        let (own, health) = (self.gauge.pending(), self.health(now.us));
+        // The state shows a wake with a delay.
+        let woken = own.div_ceil(concurrency.max(1)).saturating_sub(awake).min(resting);
+        let (awake, resting) = (awake + woken, resting - woken);
+        let is_current = self.heard_within(LOAD_HOLDS_US + 2 * self.gauge.latency_us(), now.us);
+        let pending = own.saturating_add(if is_current { self.foreign } else { 0 });
+        let refused = self.refused.filter(|_| self.heard_within(LOAD_HOLDS_US, now.us));
+        let candidate = |tier: Tier, instances: u32, pending: u32| {
+            let (pending, reading) = (pending.checked_div(instances)?, self.gauge.read(now));
+            let candidate =
+                Candidate { target, tier, is_local: false, order: oldest?, instances, pending, reading };
+            (Some(tier) > refused && now.us >= self.unreachable_until_us).then_some(candidate)
+        };
+        [
+            candidate(health, awake, pending).filter(|_| is_only || own < awake.saturating_mul(concurrency)),
+            candidate(health.resting(Tier::Asleep), resting, 0),
+        ]
+    }
+
+    pub(super) fn health(&self, now_us: u64) -> Tier {
+        self.health.map_or(Tier::Awake, |(tier, until_us)| if now_us < until_us { tier } else { Tier::Trial })
+    }
+
+    pub(super) fn is_in_contact(&self, now_us: u64) -> bool {
+        self.heard_within(CONTACT_HOLDS_US, now_us)
+    }
+
+    /// Returns how many requests of this node the new one probably finds on its instance.
+    pub(super) fn begin(&mut self, now: Moment) -> u32 {
+        if self.health(now.us) == Tier::Trial {
+            self.suspect(now.us);
+        }
+        let ahead = self.gauge.pending() / self.instances.awake.max(1);
+        self.gauge.begin(now);
+        ahead
+    }
+
+    pub(super) fn hear(&mut self, now_us: u64, hint: Option<Hint>, refused: Option<Tier>) {
+        (self.heard_at_us, self.refused, self.unreachable_until_us) = (Some(now_us), refused, 0);
+        self.foreign = hint.map_or(0, |hint| hint.pending.saturating_sub(self.gauge.pending()));
+        let unsound = hint.filter(|hint| hint.health != Tier::Awake);
+        self.health = unsound.map(|hint| (hint.health, now_us + as_us(hint.avoided_for)));
+    }
+
+    pub(super) fn suspect(&mut self, now_us: u64) {
+        self.health = Some((Tier::Suspect, now_us + SUSPECT_FOR_US));
+    }
+
+    pub(super) fn mark_unreachable(&mut self, now_us: u64) {
+        self.suspect(now_us);
+        self.unreachable_until_us = now_us + SUSPECT_FOR_US;
+    }
+
+    fn heard_within(&self, span_us: u64, now_us: u64) -> bool {
+        self.heard_at_us.is_some_and(|at_us| now_us < at_us + span_us)
+    }
+}

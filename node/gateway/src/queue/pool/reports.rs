@@ -1,0 +1,68 @@
+//! What a pool reports to the leader.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use muster_core::functions::Calls;
+use muster_core::instances::CAUSE_ACCOUNTS_MAX;
+use muster_core::load::running::Running;
+use muster_core::observation::{InstanceLoad, QueueLoad, Signals, VersionCalls};
+use tokio::time::Instant;
+
+use super::state::Member;
+use super::{Pool, whole_ms};
+use crate::instance::pause::Rest;
+
+impl Pool {
+    /// `None` if the pool is not for one version.
+    pub(crate) fn version_calls(&self) -> Option<VersionCalls> {
+        let calls = Calls { ended: self.ended_calls.load(Relaxed), failed: self.failed_calls.load(Relaxed) };
+        Some(VersionCalls { function: self.callee.function.clone(), version: self.callee.version?, calls })
+    }
+
+    /// `None` if no request is queued.
+    pub(crate) fn queue_load(&self) -> Option<QueueLoad> {
+        let state = self.state.lock();
+        let waiting = state.queue.requests();
+        if waiting == 0 {
+            return None;
+        }
+        let mut accounts: Vec<_> =
+            state.queue.requests_by_account().map(|(name, n)| (name.clone(), n)).collect();
+        accounts.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+        accounts.truncate(CAUSE_ACCOUNTS_MAX);
+        let oldest_ms = whole_ms(state.queue.oldest_wait());
+        Some(QueueLoad { callee: self.callee.clone(), waiting, oldest_ms, accounts })
+    }
+
+    /// Called for each report, so it also ends the limits and measurements that expire.
+    pub(crate) fn loads(self: &Arc<Self>) -> Vec<InstanceLoad> {
+        self.admission.forget_outdated(self.clock(Instant::now()));
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut is_lifted = false;
+        let load = |member: &mut Member| {
+            member.count(now);
+            is_lifted |= member.limit.review(self.clock(now), member.in_flight);
+            let running = Running { oldest_ms: member.taken_at.front().map_or(0, |at| whole_ms(now - *at)) };
+            InstanceLoad {
+                instance: member.instance.id,
+                in_flight: member.occupied(),
+                busy_ms: whole_ms(member.busy),
+                ready_ms: whole_ms(now.duration_since(member.instance.ready_at)),
+                completed: member.completed,
+                signals: Signals {
+                    running,
+                    outcomes: member.instance.health.outcomes(now),
+                    ..Signals::default()
+                },
+            }
+        };
+        let loads =
+            state.members.iter_mut().filter(|member| member.rest() != Rest::Asleep).map(load).collect();
+        // An ejection may have expired as well.
+        if is_lifted || !state.queue.is_empty() {
+            self.grant_slots(state);
+        }
+        loads
+    }
+}
