@@ -71,7 +71,7 @@ async fn a_burst_launches_at_most_the_maximum_of_instances() {
     assert!(served_by.iter().all(|id| launched.iter().any(|i| i.id == *id)));
     let reasons = decided(&cluster, "burst", "launch").await;
     assert_eq!(reasons.len(), launched.len(), "each launch must have a reason: {reasons:?}");
-    assert!(reasons.iter().all(|reason| reason == "requests are waiting"), "{reasons:?}");
+    assert!(reasons.iter().all(|reason| reason.starts_with("requests are waiting: ")), "{reasons:?}");
 }
 
 #[test(slow)]

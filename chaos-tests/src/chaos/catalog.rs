@@ -9,6 +9,8 @@ use crate::functions;
 
 /// Accounts whose keys and grants never change, so that their usage can be checked.
 pub const ACCOUNTS: [&str; 2] = ["user-a", "user-b"];
+/// Owns [`HOG`] and [`MODEST`], and may have [`INSTANCES_MAX`] instances. An admin, because they are binaries of the host.
+pub const TENANT: &str = "tenant";
 
 pub const ACKNOWLEDGED: &str = "acknowledged";
 pub const REPLICATED: &str = "replicated";
@@ -48,6 +50,12 @@ pub const CROWD: &str = "crowd";
 pub const NEVER_READY: &str = "never-ready";
 /// Asked to use more memory than its limit, if it has one.
 pub const HUNGRY: &str = "hungry";
+/// Gets more requests than it can serve.
+pub const OVERLOADED: &str = "overloaded";
+/// Keeps all instances busy that its owner may have.
+pub const HOG: &str = "hog";
+/// Invoked only while [`HOG`] leaves no room for it.
+pub const MODEST: &str = "modest";
 
 /// The most instances of each function.
 pub const INSTANCES_MAX: u32 = 3;
@@ -55,6 +63,10 @@ pub const INSTANCES_MAX: u32 = 3;
 const ATTEMPTS_MAX: u32 = 100;
 /// The queue of [`HERD`] at each node; further requests are refused.
 const HERD_WAITING_MAX: u32 = 50;
+/// How long a request to [`OVERLOADED`] or [`HOG`] occupies the only slot of its instance.
+pub const SLOT_MS: u64 = 500;
+/// Short, so that an unlimited queue outgrows it within six seconds.
+pub const OVERLOADED_TIMEOUT_MS: u64 = 4_000;
 
 /// The invoked functions with their weights.
 pub const INVOKED: [(u64, &str); 10] = [
@@ -142,6 +154,7 @@ pub fn invoked(
         catch_up: CatchUp::One,
     };
     let herd = scaled(&recording, 0, 500, Acknowledged);
+    let one_slot = FunctionSpec { concurrency: 1, ..scaled(&recording, 0, 500, Acknowledged) };
     let never_ready = scaled(&faulty("never-ready"), 0, 500, Interval);
     let mut drowsy = scaled(&recording, 2, 5_000, Acknowledged);
     drowsy.scaling.sleep_after_ms = Some(0.into());
@@ -173,6 +186,9 @@ pub fn invoked(
         (CROWD, scaled(&recording, 0, 2_000, Acknowledged)),
         (NEVER_READY, FunctionSpec { startup_timeout_ms: 2_000, ..never_ready }),
         (HUNGRY, scaled(&recording, 0, 2_000, Acknowledged)),
+        (OVERLOADED, FunctionSpec { timeout_ms: timeout_ms.min(OVERLOADED_TIMEOUT_MS), ..one_slot.clone() }),
+        (HOG, one_slot.clone()),
+        (MODEST, one_slot),
     ])
 }
 
@@ -180,7 +196,7 @@ pub fn invoked(
 pub fn durability(function: &str) -> Option<UsageDurability> {
     match function {
         ACKNOWLEDGED | COLD | IDEMPOTENT | FRAGILE | BACKGROUND | SCHEDULED | HERD | CROWD | HUNGRY
-        | OUTLIVING | DROWSY => Some(UsageDurability::Acknowledged),
+        | OUTLIVING | DROWSY | OVERLOADED | HOG | MODEST => Some(UsageDurability::Acknowledged),
         REPLICATED => Some(UsageDurability::Replicated),
         INTERVAL | CRASH | NONSENSE | TRUNCATE | DOOMED | LONG | POISONED | NEVER_READY => {
             Some(UsageDurability::Interval)

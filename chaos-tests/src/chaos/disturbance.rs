@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::evidence::{Evidence, Window};
+use super::op::Op;
 
 /// Time spans, merged and sorted.
 #[derive(Clone, Debug, Default)]
@@ -74,6 +75,20 @@ impl Disturbances {
         let hit = self.by_node.get(&node).is_some_and(|spans| spans.touch(from_us, to_us));
         hit || self.without_quorum.touch(from_us, to_us)
     }
+}
+
+/// The times that say nothing about scheduling: the machine was too slow, a write was late, or a node had no leader or was not ready.
+pub fn unsteady(run: &Evidence) -> Spans {
+    /// Covers the time to the next sample, and the requests that have piled up.
+    const AFTER_US: u64 = 1_000_000;
+    /// Passing room from one instance to another takes about six writes in a row, which must fit into a timeout.
+    const WRITE_MAX_US: u64 = 500_000;
+    let writes = run.entries.iter().filter(|entry| matches!(entry.op, Op::PutFunction { .. }));
+    let late = writes.filter_map(|entry| Some((entry.begin_us + WRITE_MAX_US, entry.end_us()?)));
+    let late = late.filter(|(due, end)| due < end);
+    let unready = run.samples.iter().filter(|s| s.leader.is_none() || s.ready.is_some_and(|r| !r.ready));
+    let all = unready.map(|sample| (sample.at_us, sample.at_us)).chain(run.stalls.iter().copied());
+    Spans::new(all.map(|(begin, end)| (begin, end.saturating_add(AFTER_US))).chain(late))
 }
 
 /// The times without a quorum: no majority of nodes without faults that can communicate with each other.

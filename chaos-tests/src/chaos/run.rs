@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use muster_api::{Action, CreateKey, Role};
+use muster_api::{Action, CreateKey, Limits, Role};
+use muster_client::Client;
 use muster_testing::wait::DEADLINE;
 
 use super::catalog::{self, ACCOUNTS};
@@ -213,8 +214,10 @@ async fn prepare(context: &RunContext, plan: &Plan, executions: &ExecutionLog) -
         }
     }
     cluster.await_newest_version().await?;
+    let tenant = tenant(cluster).await?;
     for (name, spec) in catalog::invoked(executions, &jobs.log, context.bounds.timeout_ms)? {
-        root.put_function(name, &spec).await.with_context(|| format!("cannot deploy {name}"))?;
+        let owner = if [catalog::HOG, catalog::MODEST].contains(&name) { &tenant } else { &root };
+        owner.put_function(name, &spec).await.with_context(|| format!("cannot deploy {name}"))?;
     }
     for worker in 0..plan.workers {
         // Owned by root, because an admin who owns a function cannot be deleted.
@@ -228,4 +231,12 @@ async fn prepare(context: &RunContext, plan: &Plan, executions: &ExecutionLog) -
     }
     root.wait_ready(catalog::OUTLIVING, DEADLINE).await?;
     cluster.await_applied().await
+}
+
+/// Creates [`catalog::TENANT`], and returns its client.
+async fn tenant(cluster: &Cluster) -> Result<Client> {
+    let (root, instances) = (cluster.client(), Some(catalog::INSTANCES_MAX.into()));
+    root.create_account(catalog::TENANT, Role::Admin).await?;
+    root.set_limits(catalog::TENANT, &Limits { instances, ..Limits::default() }).await?;
+    cluster.client_for(catalog::TENANT).await
 }

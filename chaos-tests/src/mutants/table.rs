@@ -291,6 +291,19 @@ pub const MUTANTS: &[Mutant] = &[
         proof: CALM,
         catchers: &["service"],
     },
+    // Load.
+    Mutant {
+        name: "overload-admitted",
+        wrong: "requests are queued and started although they cannot finish before their deadlines",
+        proof: Proof::Chaos { faults: "overload", seconds: 10, seeds: &[1, 2, 3] },
+        catchers: &["overload"],
+    },
+    Mutant {
+        name: "busy-instances-keep-room",
+        wrong: "only idle instances give up their room to a function that has none",
+        proof: Proof::Chaos { faults: "hog", seconds: 10, seeds: &[1, 2, 3] },
+        catchers: &["starvation"],
+    },
     // Work in the background.
     Mutant {
         name: "call-accepted-before-commit",

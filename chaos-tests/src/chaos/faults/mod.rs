@@ -19,6 +19,7 @@ mod docker_slow;
 mod drain;
 mod flap;
 mod herd;
+pub(super) mod hog;
 mod info;
 mod instance_hang;
 mod instance_kill;
@@ -35,10 +36,12 @@ mod no_connects;
 mod node_exit;
 mod one_way;
 mod oom;
+pub(super) mod overload;
 mod partial;
 mod partition;
 mod pause;
 mod power_cut;
+mod saturation;
 mod slow_clients;
 mod slow_disk;
 mod snapshot_kill;
@@ -207,6 +210,8 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         Box::new(oom::Oom),
         // Load.
         Box::new(herd::Herd),
+        Box::new(overload::Overload),
+        Box::new(hog::Hog),
         Box::new(slow_clients::SlowClients),
         Box::new(vanishing_clients::VanishingClients),
         Box::new(never_ready::NeverReady),

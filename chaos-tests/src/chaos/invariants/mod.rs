@@ -16,6 +16,7 @@ mod linearizability;
 mod liveness;
 mod outage;
 mod outcomes;
+mod overload;
 mod own_writes;
 mod panics;
 mod progress;
@@ -26,6 +27,7 @@ mod replicas;
 mod revocation;
 pub mod schedules;
 mod service;
+mod starvation;
 mod status;
 mod successes;
 mod usage;
@@ -112,6 +114,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(leaks::Leaks),
         Box::new(launches::Launches),
         Box::new(service::Service),
+        Box::new(overload::Overload),
+        Box::new(starvation::Starvation),
         Box::new(progress::Progress),
         Box::new(readiness::Readiness),
         Box::new(outage::Outage),

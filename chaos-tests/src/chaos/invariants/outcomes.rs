@@ -1,7 +1,7 @@
 //! Every invocation ends within its deadline, with a response or an error that says whether the function may have run. Only
 //! a node with a fault may close a connection without a response. Times in which the machine was too slow are subtracted.
 
-use super::super::catalog::{ACCOUNTS, NEVER_READY};
+use super::super::catalog::{ACCOUNTS, HOG, NEVER_READY, OVERLOADED, OVERLOADED_TIMEOUT_MS};
 use super::super::disturbance::{Disturbances, Spans};
 use super::super::evidence::Evidence;
 use super::super::faults::Layer;
@@ -87,7 +87,8 @@ fn problems(
         let truncated = function == super::super::catalog::TRUNCATE && !outcome.hung;
         // Even the connection of a slow client must be closed in time.
         let client_left = outcome.abandoned && !outcome.hung;
-        if !disturbed && !truncated && !client_left {
+        let expired = outcome.cut && !outcome.hung && has_queued_until_deadline(run, entry, function);
+        if !disturbed && !truncated && !client_left && !expired {
             problems.push(if outcome.hung { "got no response" } else { "lost its connection" });
         }
         return problems;
@@ -111,6 +112,16 @@ fn problems(
         problems.push("was refused, although the caller may invoke the function");
     }
     problems
+}
+
+/// A request to a saturated function may start so late that its deadline falls between the head and the end of its response.
+fn has_queued_until_deadline(run: &Evidence, entry: &Entry, function: &str) -> bool {
+    let timeout_ms = match function {
+        HOG => run.bounds.timeout_ms,
+        OVERLOADED => run.bounds.timeout_ms.min(OVERLOADED_TIMEOUT_MS),
+        _ => return false,
+    };
+    entry.end_us().is_some_and(|end_us| end_us - entry.begin_us >= timeout_ms * 1_000)
 }
 
 #[cfg(test)]
@@ -148,6 +159,16 @@ mod tests {
             ("broke off", ok(), 5, unknown(), false, false),
             ("broke off as its node was killed", ok(), 5, unknown(), true, true),
             ("cut off by its host's end", ok(), 5, cut.clone(), true, true),
+            (
+                "cut off at the deadline, under overload",
+                invoke(OVERLOADED, "user-b"),
+                4_000,
+                cut.clone(),
+                false,
+                true,
+            ),
+            ("cut off before it", invoke(HOG, "user-b"), 7_900, cut.clone(), false, false),
+            ("cut off at it, without overload", ok(), 8_000, cut.clone(), false, false),
             ("cut off without a fault", ok(), 5, cut, false, false),
             ("given up by its client", ok(), 5, Outcome { abandoned: true, ..unknown() }, false, true),
             ("a slow client, kept", ok(), 11_000, Outcome { abandoned: true, ..hung.clone() }, false, false),
