@@ -291,7 +291,8 @@ def page(records: Mapping[Benchmark, Json], not_run: Mapping[Benchmark, str]) ->
     others = """`run.py --only TEXT` repeats the commands that contain the text, and keeps the other results.
         `compare.py OTHER/muster-node` compares two builds in alternating rounds. `fairness.py`, `growth.py`,
         `launches.py`, `memory.py`, `allocations.py` and `cargo bench -p muster-bench --bench billing` or `placements`
-        measure more, and are not part of this run. The scripts take built binaries from `MUSTER_BIN_DIR`."""
+        measure more, and are not part of this run. The scripts take built binaries from `MUSTER_BIN_DIR`.
+        `replay.py` measures [scaling](scaling-policies.md) with real arrivals."""
     parts = [
         "# Benchmarks",
         paragraph(introduction),
