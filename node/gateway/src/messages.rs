@@ -42,6 +42,9 @@ pub(crate) struct SlotRequest {
     pub(crate) wait_ms: u64,
     /// How long its oldest request has been queued.
     pub(crate) waited_us: u64,
+    /// Whether their queue is cut for overload. Nodes of earlier releases neither send nor read it.
+    #[serde(default)]
+    pub(crate) is_cut: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -63,6 +66,8 @@ pub(crate) struct HostQueue {
     /// The account's requests that wait on other nodes than the one that polled.
     pub(crate) waiting: u32,
     pub(crate) service: Option<ServiceTime>,
+    /// Whether the host, or a node that polls it, cuts the account's queue.
+    pub(crate) is_cut: bool,
 }
 
 /// Describes an attempt to the node that runs it, as JSON in the header

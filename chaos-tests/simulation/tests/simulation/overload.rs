@@ -74,6 +74,29 @@ fn ten_times_the_capacity_of_a_full_cluster_with_a_timeout_of_an_hour() {
 }
 
 #[test]
+#[ignore = "left to .ci/full: over 20 s of load on three nodes"]
+fn a_standing_queue_on_one_node_does_not_starve_another_whose_queue_is_cut() {
+    scenario(3, |cluster| {
+        cluster.deploy("f", fixed(1, 30_000));
+        let host = cluster.ready("f")[0];
+        let entries = cluster.others(host);
+        // The first queue stops growing as soon as it gets all slots.
+        let steady = cluster.offer(&[entries[0]], 2, request("f?work_ms=490"));
+        let burst = cluster.offer(&[entries[0]], 20, request("f?work_ms=490"));
+        let heavy = cluster.offer(&[entries[1]], 6, request("f?work_ms=490"));
+        cluster.pass(500);
+        cluster.stop(burst);
+        cluster.pass(30_000);
+        let last = cluster.now_ms() - 15_000..cluster.now_ms();
+        for load in [heavy, steady] {
+            let responses = cluster.stop(load);
+            let served = responses.iter().filter(|r| r.status == 200 && last.contains(&r.ended_ms));
+            assert_within(served.count() as u64, 5..=26);
+        }
+    });
+}
+
+#[test]
 fn a_short_timeout_through_a_node_without_an_instance() {
     scenario(3, |cluster| {
         cluster.deploy("f", fixed(1, 1500));

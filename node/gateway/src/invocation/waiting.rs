@@ -138,6 +138,7 @@ impl Invocation<'_> {
         let mut situation = Situation {
             now,
             budget: Millis(whole_ms(self.deadline.saturating_duration_since(since))),
+            is_cut_elsewhere: self.pool.is_cut_elsewhere(&self.caller.account),
             service: self.pool.service_time(now),
             slots_max: self.spec.scaling.max.saturating_mul(self.spec.concurrency),
             ..Situation::default()

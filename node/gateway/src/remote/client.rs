@@ -130,6 +130,7 @@ impl RemoteGateways {
             slots: 1,
             wait_ms: 0,
             waited_us: 0,
+            is_cut: false,
         };
         self.request_slots(node, &request)
             .await

@@ -58,6 +58,7 @@ async fn poll(gateway: Arc<Gateway>, pool: Arc<Pool>, node: NodeId, first: Waiti
             slots: requests,
             wait_ms: gateway.config.poll_ms,
             waited_us: as_us(oldest_wait),
+            is_cut: pool.cuts(&account),
         };
         let began = Instant::now();
         match gateway.remote.request_slots(node, &request).await {

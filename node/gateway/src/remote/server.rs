@@ -27,6 +27,7 @@ use crate::proxy::forward::forward;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::tunnel::Upgrade;
+use crate::queue::pool::admission::HeardFrom;
 use crate::queue::pool::choice::{Choice, Scope};
 use crate::queue::pool::flight::Flight;
 use crate::queue::pool::{Pool, SlotGuard, Ticket};
@@ -74,6 +75,9 @@ async fn promise_slots(
         let since = now.checked_sub(Duration::from_micros(request.waited_us)).unwrap_or(now);
         let wait = Duration::from_millis(request.wait_ms).min(POLL_MAX);
         let pool = gateway.instances.pool(&request.callee);
+        if request.is_cut {
+            pool.note_cut(&request.account, HeardFrom::Poll);
+        }
         if let Some(ticket) = pool.queue_poll(&request.account, request.slots.max(1), since)
             && let Ok(Some(granted)) = timeout(wait, granted(&gateway, ticket)).await
         {

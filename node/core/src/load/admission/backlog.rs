@@ -41,6 +41,8 @@ pub struct Situation {
     /// The slots at `scaling.max`.
     pub slots_max: u32,
     pub is_launching: bool,
+    /// Whether another node cuts its backlog of this account. Older requests here would take all its slots.
+    pub is_cut_elsewhere: bool,
     /// The requests on all nodes that get a slot first.
     pub ahead: u32,
     /// The function's requests that entered at this node, and wait or run.
@@ -142,7 +144,8 @@ impl Backlog {
             return situation.budget;
         }
         let patience = situation.service.patience(situation.budget);
-        if self.is_overloaded() { patience.min(Millis(self.window.0 * 3 / 2)) } else { patience }
+        let is_cut = self.is_overloaded() || situation.is_cut_elsewhere;
+        if is_cut { patience.min(Millis(self.window.0 * 3 / 2)) } else { patience }
     }
 
     pub fn leave(&mut self, now: Millis, departure: Departure) {
@@ -170,7 +173,7 @@ impl Backlog {
         self.waiting == 0 && now >= self.losing_until
     }
 
-    fn is_overloaded(&self) -> bool {
+    pub fn is_overloaded(&self) -> bool {
         self.growth.steps >= STEPS && self.growth.serving_steps >= SERVING_STEPS
     }
 

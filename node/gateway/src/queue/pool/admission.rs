@@ -14,6 +14,15 @@ use crate::messages::HostQueue;
 
 /// For how long the service time of a host is used. Polls renew it while requests wait.
 const HEARD_FOR: Millis = Millis::from_secs(10);
+/// For how long another node's cut applies here.
+const CUT_FOR: Millis = Millis::from_secs(1);
+
+/// Who has told of a cut. What a host tells is not passed on, so the news cannot circle.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum HeardFrom {
+    Poll,
+    Host,
+}
 
 /// What a request waits for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +38,8 @@ pub(super) struct Admission {
     backlogs: Mutex<BTreeMap<(AccountName, Awaited), Entry>>,
     /// The service time of each other host, and when it was heard.
     hosts: Mutex<BTreeMap<NodeId, (ServiceTime, Millis)>>,
+    /// Until when the cuts of other nodes apply.
+    cuts: Mutex<BTreeMap<(AccountName, HeardFrom), Millis>>,
 }
 
 #[derive(Default)]
@@ -93,17 +104,41 @@ impl Pool {
         (Waiting { pool: self, key, entered_at: situation.now, departure: None }, verdict)
     }
 
+    /// Whether this node cuts an account's queue by its own measurements.
+    pub(crate) fn cuts(&self, account: &AccountName) -> bool {
+        let backlogs = self.admission.backlogs.lock();
+        backlogs.get(&(account.clone(), Awaited::AnySlot)).is_some_and(|entry| entry.backlog.is_overloaded())
+    }
+
+    pub(crate) fn note_cut(&self, account: &AccountName, from: HeardFrom) {
+        self.admission.cuts.lock().insert((account.clone(), from), self.clock(Instant::now()) + CUT_FOR);
+    }
+
+    pub(crate) fn is_cut_elsewhere(&self, account: &AccountName) -> bool {
+        self.has_heard_of_cut(account, HeardFrom::Poll) || self.has_heard_of_cut(account, HeardFrom::Host)
+    }
+
+    fn has_heard_of_cut(&self, account: &AccountName, from: HeardFrom) -> bool {
+        let cuts = self.admission.cuts.lock();
+        cuts.get(&(account.clone(), from)).is_some_and(|until| self.clock(Instant::now()) < *until)
+    }
+
     /// For the response to a poll that has left the queue.
     pub(crate) fn host_queue(&self, account: &AccountName) -> HostQueue {
+        let is_cut = self.cuts(account) || self.has_heard_of_cut(account, HeardFrom::Poll);
         let state = self.state.lock();
         let (here, polling) = state.queue.waiting_of(account);
         HostQueue {
             waiting: here.saturating_add(polling),
             service: state.durations.summary(self.clock(Instant::now())),
+            is_cut,
         }
     }
 
     pub(crate) fn note_host_queue(&self, host: NodeId, account: &AccountName, queue: HostQueue) {
+        if queue.is_cut {
+            self.note_cut(account, HeardFrom::Host);
+        }
         match queue.service {
             Some(service) => self.admission.hosts.lock().insert(host, (service, self.clock(Instant::now()))),
             None => self.admission.hosts.lock().remove(&host),
@@ -117,6 +152,7 @@ impl Pool {
 impl Admission {
     pub(super) fn forget_outdated(&self, now: Millis) {
         self.backlogs.lock().retain(|_, entry| !entry.backlog.is_over(now));
+        self.cuts.lock().retain(|_, until| now < *until);
         self.hosts.lock().retain(|_, (_, heard_at)| now < *heard_at + HEARD_FOR);
     }
 }

@@ -235,7 +235,7 @@ async fn a_request_that_would_wait_too_long_is_refused() {
     assert!(enter("quiet").1.is_ok(), "it is next in turn");
     drop(poll);
     assert!(enter("busy").1.is_ok());
-    pool.note_host_queue(NodeId(2), &account("busy"), HostQueue { waiting: 9, service: None });
+    pool.note_host_queue(NodeId(2), &account("busy"), HostQueue { waiting: 9, ..HostQueue::default() });
     assert!(enter("busy").1.is_err());
 }
 
