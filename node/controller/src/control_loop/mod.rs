@@ -169,11 +169,15 @@ impl Controller {
     }
 
     fn take(&self, report: NodeReport) {
-        let urgent = report.queues.iter().any(|queue| queue.waiting > 0);
+        let has_queue = report.queues.iter().any(|queue| queue.waiting > 0);
+        let is_busy = report.instances.iter().any(|load| load.in_flight > 0);
         let node = report.node;
         self.0.observations.take(report);
-        if urgent {
+        if has_queue {
             self.0.consensus.note_queue(node);
+        }
+        // The plan for a new queue launches nothing if the host has not reported yet that its slots are taken.
+        if has_queue || is_busy && self.0.observations.has_new_queue() {
             self.0.urgent.notify_one();
         }
     }

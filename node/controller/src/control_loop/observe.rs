@@ -16,6 +16,9 @@ use tokio::time::Instant;
 use super::Controller;
 use super::rpc::AWAITED;
 
+/// Enough for a queue's poll to reach a host, and for that host's report to reach the leader.
+const QUEUE_IS_NEW_FOR: Millis = Millis(100);
+
 /// One instance's load, as it is shown to users.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Load {
@@ -97,6 +100,12 @@ impl Observations {
         if !outdated {
             reports.by_node.insert(report.node, (Instant::now(), report));
         }
+    }
+
+    pub(crate) fn has_new_queue(&self) -> bool {
+        self.0.lock().by_node.values().any(|(at, report)| {
+            report.queues.iter().any(|queue| elapsed(*at) + Millis(queue.oldest_ms) < QUEUE_IS_NEW_FOR)
+        })
     }
 
     pub(crate) fn reporting_within(&self, age: Duration) -> BTreeSet<NodeId> {
