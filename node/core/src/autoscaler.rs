@@ -166,7 +166,7 @@ impl ScalingReason {
             ScalingReason::Queued => {
                 let known = |span: Option<Millis>| span.map_or("unknown".to_owned(), |span| span.to_string());
                 format!(
-                    "{self}: {} for up to {}, with {} of {} slots free; duration {}, start-up {}",
+                    "{self}: {} for up to {}, with {} of {} slots free; estimated slot time per request {}, start-up {}",
                     demand.still_waiting(),
                     demand.oldest_wait,
                     supply.idle_slots,
@@ -177,7 +177,7 @@ impl ScalingReason {
             }
             ScalingReason::Utilization => {
                 let used = match milli_cpu * u64::from(slots) > milli_slots {
-                    true => format!("the CPU of {} instances is busy", decimal(milli_cpu)),
+                    true => format!("the CPU or the only worker of {} instances is busy", decimal(milli_cpu)),
                     false => format!("{} slots are busy, an instance has {slots}", decimal(milli_slots)),
                 };
                 format!("{self}: {used}, and the target is {}", decimal(policy.target_permille.into()))

@@ -164,9 +164,17 @@ fn reasons_have_the_figures() {
     let queued = Demand { waiting: 3, oldest_wait: Millis(7), startup: Millis(90), ..demand };
     let saturated = Demand { load: Load { milli_cpu: 980, ..demand.load }, ..demand };
     for (reason, demand, figures) in [
-        (Queued, queued, "3 for up to 7 ms, with 0 of 4 slots free; duration unknown, start-up 90 ms"),
+        (
+            Queued,
+            queued,
+            "3 for up to 7 ms, with 0 of 4 slots free; estimated slot time per request unknown, start-up 90 ms",
+        ),
         (Utilization, demand, "3.00 slots are busy, an instance has 4, and the target is 0.70"),
-        (Utilization, saturated, "the CPU of 0.98 instances is busy, and the target is 0.70"),
+        (
+            Utilization,
+            saturated,
+            "the CPU or the only worker of 0.98 instances is busy, and the target is 0.70",
+        ),
     ] {
         assert_eq!(reason.explain(&policy(), &demand, supply), format!("{reason}: {figures}"));
     }

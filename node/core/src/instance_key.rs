@@ -46,6 +46,11 @@ pub fn is_instance_key(key: &str) -> bool {
     key.starts_with(PREFIX)
 }
 
+/// The instance that a key names. The key is not checked.
+pub fn named_instance(key: &str) -> Option<InstanceId> {
+    key.split('_').nth(1).filter(|_| is_instance_key(key))?.parse().ok()
+}
+
 impl ClusterState {
     /// The live instance that has this key.
     ///

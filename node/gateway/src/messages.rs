@@ -68,6 +68,8 @@ pub(crate) struct HostQueue {
     pub(crate) service: Option<ServiceTime>,
     /// Whether the host, or a node that polls it, cuts the account's queue.
     pub(crate) is_cut: bool,
+    /// The host's instances that wait for a slot of their own function.
+    pub(crate) blocked: u32,
 }
 
 /// Describes an attempt to the node that runs it, as JSON in the header

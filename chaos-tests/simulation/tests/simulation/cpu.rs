@@ -1,7 +1,9 @@
 //! Instances follow the CPU where it is scarcer than slots.
 
 use muster_core::version::Version;
-use muster_simulation::scenario::{Setup, assert_within, like_up, request, scenario, scenario_with};
+use muster_simulation::scenario::{
+    Setup, assert_within, like_up, percentile, request, scenario, scenario_with,
+};
 use serde_json::json;
 
 #[test]
@@ -28,6 +30,21 @@ fn a_server_that_uses_one_of_its_two_cores_gets_a_second_instance_after_a_calm_t
         assert_within(cluster.until("two are ready", |cluster| cluster.ready("f").len() > 1), 0..=5_000);
         cluster.stays("no more instances than callers", 15_000, |cluster| cluster.live("f") <= 4);
         cluster.stop_served(busy);
+    });
+}
+
+#[test]
+fn a_single_worker_with_a_short_queue_gets_a_second_instance_although_it_uses_no_cpu() {
+    scenario(1, |cluster| {
+        let [serial, parallel] = [("f", "f?serial_ms=200"), ("g", "g?work_ms=1000")].map(|(name, target)| {
+            cluster.deploy(name, like_up(json!({ "concurrency": 8 })));
+            cluster.load(&[1; 5], 1, request(target))
+        });
+        assert_within(cluster.until("two are ready", |cluster| cluster.ready("f").len() > 1), 0..=5_000);
+        cluster
+            .stays("no more than needed", 15_000, |cluster| cluster.live("f") <= 3 && cluster.live("g") <= 1);
+        assert_within(percentile(cluster.stop_served(serial).iter().map(|r| r.took_ms()), 70), 200..=650);
+        cluster.stop_served(parallel);
     });
 }
 

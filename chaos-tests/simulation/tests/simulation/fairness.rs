@@ -139,6 +139,49 @@ fn check_chain(setup: Setup, instances: u64) {
 }
 
 #[test]
+fn the_sleepers_of_several_callers_leave_room_for_their_callee() {
+    check_sleeping_callers(places(1, 2), 1);
+}
+
+#[test]
+fn hosts_that_wake_callers_at_the_same_time_leave_room_for_their_callee() {
+    check_sleeping_callers(places(3, 1), 10);
+}
+
+fn check_sleeping_callers(setup: Setup, max: u32) {
+    scenario_with(setup, move |cluster| {
+        cluster.set_startup(200);
+        let (callers, scaling) = (["a", "b", "c"], json!({ "sleep_after_ms": 2000, "max": max }));
+        cluster.deploy("leaf", like_up(json!({ "scaling": scaling })));
+        for name in callers {
+            cluster.deploy(name, like_up(json!({ "calls": ["leaf"], "scaling": scaling })));
+            assert_served_within(cluster, name, 8_000);
+        }
+        cluster.until("all sleep", |cluster| callers.iter().all(|name| cluster.frozen(name) == 1));
+        cluster.pass(500);
+        let sent = callers.map(|name| cluster.send(1, request(&format!("{name}?work_ms=100&call=leaf"))));
+        let responses = sent.map(|pending| cluster.wait(pending));
+        assert_eq!(statuses(&responses), [(200, 3)].into(), "{:#?}", cluster.decisions("leaf"));
+        assert_within(slowest(&responses), 100..=8_000);
+    });
+}
+
+#[test]
+fn a_function_that_invokes_itself_is_refused_only_if_no_slot_can_become_free() {
+    scenario(3, |cluster| {
+        cluster.deploy("f", json!({ "calls": ["f"], "scaling": { "min": 3, "max": 3 } }));
+        let recursive = request("f?work_ms=200&call=f");
+        let long = cluster.send(3, request("f?work_ms=5000"));
+        assert_eq!(statuses(&cluster.burst(&[1, 2], recursive.clone())), [(200, 2)].into());
+        cluster.wait(long);
+
+        let responses = cluster.burst(&[1, 2, 3], recursive);
+        assert!(statuses(&responses).contains_key(&502), "{responses:?}");
+        assert_within(slowest(&responses), 2_000..=6_000);
+    });
+}
+
+#[test]
 fn a_deployment_without_room_serves_while_a_stream_is_open_and_completes_afterwards() {
     scenario_with(places(1, 1), |cluster| {
         cluster.deploy("f", like_up(json!({ "scaling": { "max": 1 } })));

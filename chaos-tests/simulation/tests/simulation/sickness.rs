@@ -84,6 +84,18 @@ fn a_hanging_instance_is_replaced_before_its_requests_time_out() {
 }
 
 #[test]
+fn a_long_computation_on_a_single_thread_is_no_hang() {
+    scenario(1, |cluster| {
+        cluster.deploy("f", fixed(2, 32));
+        let (instances, load) = (cluster.instances("f"), cluster.offer(&[1], 10, request("f?cpu_ms=10")));
+        cluster.pass(1_050);
+        assert_eq!(cluster.invoke(1, request("f?cpu_ms=14000")).status, 200);
+        assert_eq!(cluster.instances("f"), instances);
+        assert_within(cluster.stop_served(load).iter().filter(|r| r.took_ms() > 500).count(), 0..=4);
+    });
+}
+
+#[test]
 fn a_slow_instance_is_replaced() {
     scenario(3, |cluster| {
         let (node, sick) = serving(cluster, fixed(2, 32));

@@ -60,7 +60,7 @@ impl CpuSampler {
                     sampled.start_reading(context, load.instance, self.origin);
                 }
             }
-            load.signals.cpu = sampled.latest;
+            load.signals.cpu.permille = load.signals.cpu.permille.max(sampled.latest.permille);
             self.instances.insert(load.instance, sampled);
         }
     }

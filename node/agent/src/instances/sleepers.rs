@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use muster_core::ClusterState;
 use muster_core::ids::{InstanceId, NodeId};
+use muster_core::load::chains;
 use muster_core::nodes::Resources;
 use muster_core::sleep::host::{self, Action, Progress, Stage};
 use muster_engine::paging::Pages;
@@ -74,7 +75,10 @@ impl Table {
     pub(super) fn has_room_to_wake(&self, state: &ClusterState, id: InstanceId) -> bool {
         let live = state.instances.get(id).filter(|instance| !instance.phase.is_ended());
         let awake = self.awake.iter().copied().filter(|other| *other != id).chain([id]);
-        live.is_some_and(|instance| host::has_room(state, instance.node, host::unreserved(state, awake)))
+        live.is_some_and(|instance| {
+            let needed = host::unreserved(state, awake).plus(chains::headroom(state, instance));
+            host::has_room(state, instance.node, needed)
+        })
     }
 
     /// False while instances that have woken may run in the room that the state gives to a new one.

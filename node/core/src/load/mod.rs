@@ -3,12 +3,14 @@
 //!
 //! * [`admission`]: whether a request may wait, and whether it may still start;
 //! * [`balance`]: which instance gets it;
+//! * [`chains`]: what functions that invoke others must leave free;
 //! * [`outliers`]: which instances are sick;
 //! * [`cpu`] and [`running`]: how busy an instance is, apart from its slots;
 //! * [`launches`]: how many instances a host starts at once.
 
 pub mod admission;
 pub mod balance;
+pub mod chains;
 pub mod cpu;
 pub mod launches;
 pub mod outliers;

@@ -61,6 +61,12 @@ pub struct Outcomes {
     pub abandoned: u32,
 }
 
+impl Outcomes {
+    pub fn is_failing(&self) -> bool {
+        self.recent_failures >= FAILURES_MIN
+    }
+}
+
 /// A latency above this is far slower than the usual one. The constant part covers the jitter of a busy host.
 fn slow_above_ms(usual_ms: u64) -> u64 {
     usual_ms.saturating_mul(4).saturating_add(100)

@@ -9,6 +9,8 @@ use super::preemption::holders::Holders;
 use crate::functions::{Callee, Function, Payer};
 use crate::ids::{AccountName, FunctionName, InstanceId};
 use crate::instances::{Instance, InstanceTotals, Phase};
+use crate::load::chains;
+use crate::nodes::Resources;
 use crate::sleep::steps;
 use crate::state::ClusterState;
 use crate::units::{Millis, Timestamp};
@@ -39,7 +41,7 @@ pub(super) struct Context<'a> {
     pub switched: BTreeSet<InstanceId>,
     /// The instances that this plan places, by the account whose limits they count towards.
     pub placed: BTreeMap<AccountName, InstanceTotals>,
-    /// How many of them invoke other functions.
+    /// The instances with `calls` that this plan places or wakes.
     pub placed_callers: u32,
     /// Accounts whose budget was looked up by this plan.
     pub out_of_budget: BTreeMap<AccountName, bool>,
@@ -81,6 +83,11 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Whether a host with this much free room wakes a sleeper without the leader.
+    pub(super) fn host_may_wake(&self, sleeper: &Instance, free: Resources) -> bool {
+        sleeper.needed_to_wake().plus(chains::headroom(self.state, sleeper)).fits(&free)
+    }
+
     /// Whether an instance was ordered to sleep, and can be expected to do so in a moment.
     pub(super) fn is_falling_asleep(&self, id: InstanceId, instance: &Instance) -> bool {
         instance.sleep.is_ordered()
@@ -103,7 +110,7 @@ impl<'a> Context<'a> {
         let is_wanted = self.queues.contains_key(&callee);
         // Its host reports a sleeper only after it has woken it.
         if instance.sleep.is_asleep() {
-            let is_stuck = || !instance.needed_to_wake().fits(&self.hosts.free(instance.node));
+            let is_stuck = || !self.host_may_wake(instance, self.hosts.free(instance.node));
             let (startup, asleep_for) = (instance.startup()?, self.now.since(instance.sleep.since));
             return match is_wanted {
                 _ if load.is_some() => None,

@@ -120,7 +120,7 @@ pub(super) fn plan(
         return planner.commands;
     }
     planner.note_need(policy, &demand);
-    let launched = if planner.make_room_to_wake() { 0 } else { planner.launch(known) };
+    let launched = if planner.make_room_to_wake(known) { 0 } else { planner.launch(known) };
     planner.drain(launched);
     if let Some(times) = times {
         planner.sleep_or_wake(known, policy, times, &demand, request_pending);

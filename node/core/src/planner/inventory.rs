@@ -84,8 +84,13 @@ impl<'a> Inventory<'a> {
             members.push(WantedInstance { id, instance, in_flight, leaving });
         }
         inventory.pair_moves(&mut members);
+        let mut outcomes = members
+            .iter()
+            .filter_map(|m| context.hosts.load(m.id, m.instance))
+            .map(|load| load.signals.outcomes);
+        let any_succeeds = outcomes.any(|outcomes| outcomes.succeeded > 0 && !outcomes.is_failing());
         for member in members {
-            inventory.add(context, member);
+            inventory.add(context, member, any_succeeds);
         }
         inventory
     }
@@ -103,7 +108,7 @@ impl<'a> Inventory<'a> {
         }
     }
 
-    fn add(&mut self, context: &Context<'a>, member: WantedInstance<'a>) {
+    fn add(&mut self, context: &Context<'a>, member: WantedInstance<'a>, any_succeeds: bool) {
         let WantedInstance { id, instance, in_flight, leaving } = member;
         let load = context.hosts.load(id, instance);
         let ready = instance.phase == Phase::Ready;
@@ -114,7 +119,10 @@ impl<'a> Inventory<'a> {
             self.in_flight += in_flight;
             if context.hosts.is_reporting(instance.node) && !is_stuck {
                 self.serving += 1;
-                self.idle_slots += instance.concurrency.saturating_sub(in_flight);
+                // Requests wait for a busy sibling rather than go to an instance that fails.
+                if !any_succeeds || load.is_none_or(|load| !load.signals.outcomes.is_failing()) {
+                    self.idle_slots += instance.concurrency.saturating_sub(in_flight);
+                }
             }
         }
         let stays = leaving.is_none();
@@ -132,7 +140,7 @@ impl<'a> Inventory<'a> {
 
     fn take_room(&mut self, context: &Context<'_>, sleeper: &Instance) -> bool {
         let room = self.room.entry(sleeper.node).or_insert_with(|| context.hosts.free(sleeper.node));
-        let fits = sleeper.needed_to_wake().fits(room);
+        let fits = context.host_may_wake(sleeper, *room);
         if fits {
             *room = room.minus(sleeper.needed_to_wake());
         }

@@ -33,6 +33,7 @@ impl Sickness {
                     outcomes: load.signals.outcomes,
                     in_flight: load.in_flight,
                     concurrency: instance.concurrency,
+                    cpu_permille: load.signals.cpu.permille,
                 });
                 ready.entry(instance.version).or_default().insert(id, observed);
             }

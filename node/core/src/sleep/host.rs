@@ -6,6 +6,7 @@
 
 use super::{Sleep, SleepState};
 use crate::ids::{InstanceId, NodeId};
+use crate::load::chains::headroom;
 use crate::nodes::Resources;
 use crate::state::ClusterState;
 
@@ -68,7 +69,7 @@ pub fn has_room(state: &ClusterState, node: NodeId, more: Resources) -> bool {
 /// Whether an instance is asleep, and its node has no room to wake it.
 pub fn is_stuck(state: &ClusterState, id: InstanceId) -> bool {
     let asleep = state.instances.get(id).filter(|instance| instance.sleep.is_asleep());
-    asleep.is_some_and(|instance| !has_room(state, instance.node, instance.needed_to_wake()))
+    asleep.is_some_and(|one| !has_room(state, one.node, one.needed_to_wake().plus(headroom(state, one))))
 }
 
 #[cfg(test)]

@@ -4,13 +4,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use muster_core::instance_key::named_instance;
 use muster_core::instances::Phase;
 use muster_core::load::admission::{Departure, Refusal, Situation};
+use muster_core::load::chains;
 use muster_core::units::Millis;
 use tokio::time::{Instant, timeout_at};
 
-use super::Invocation;
 use super::background_request::BackgroundWaitGuard;
+use super::{Invocation, Origin};
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::sessions::Session;
 use crate::queue::pool::admission::{Awaited, Waiting};
@@ -88,6 +90,11 @@ impl Invocation<'_> {
         since: Instant,
         mut slot: impl Future<Output = Grant> + Unpin,
     ) -> Grant {
+        let caller = match &self.caller.origin {
+            Origin::Client { key, .. } => key.as_deref().and_then(named_instance),
+            Origin::Background { .. } => None,
+        };
+        let self_call = caller.and_then(|caller| self.pool.self_call(caller, self.pool.clock(since)));
         let mut granted = None;
         loop {
             let (situation, now) = (self.situation(since), Instant::now());
@@ -103,6 +110,15 @@ impl Invocation<'_> {
             }
             if let Some(slot) = granted {
                 return Ok(slot);
+            }
+            if let Some(call) = &self_call
+                && chains::is_deadlocked(
+                    &self.gateway.control.state(),
+                    &self.callee,
+                    call.blocked(situation.now),
+                )
+            {
+                return Err(self.refused(Refusal::Deadlocked));
             }
             granted = timeout_at(review_at, &mut slot).await.ok().transpose()?;
         }

@@ -13,6 +13,8 @@ use crate::units::Millis;
 const STEP_TIME: Millis = Millis::from_secs(1);
 /// A step adds an eighth, and at least this many requests. Callers that alternate between nodes cause less.
 const STEP_MIN: u64 = 2;
+/// Until a request is lost, a step also adds one for every so many starts. Callers that join one by one cause less.
+const STARTS_PER_ADDED: u64 = 4;
 /// So many steps mean overload.
 const STEPS: u32 = 4;
 /// So many of them must follow a start. A function that only stalls may catch up at once.
@@ -57,6 +59,10 @@ pub enum Refusal {
     Overloaded { window: Millis },
     #[error("no slot was free within {waited}")]
     WaitedTooLong { waited: Millis },
+    #[error(
+        "all its instances wait for requests to the function itself; raise `concurrency` or `scaling.max`"
+    )]
+    Deadlocked,
 }
 
 /// How a request leaves the backlog.
@@ -93,6 +99,7 @@ struct Growth {
     steps: u32,
     serving_steps: u32,
     last_step: Level,
+    started_at_last_step: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -108,7 +115,7 @@ impl Refusal {
         let span = match self {
             Refusal::TooManyAhead { excess, .. } => excess,
             Refusal::Overloaded { window } => window,
-            Refusal::WaitedTooLong { .. } => WINDOW,
+            Refusal::WaitedTooLong { .. } | Refusal::Deadlocked => WINDOW,
         };
         span.0.div_ceil(1000).clamp(1, 60)
     }
@@ -209,6 +216,10 @@ impl Growth {
             return;
         }
         self.last_step = Level { at, waiting, outstanding };
+        let started = self.started - std::mem::replace(&mut self.started_at_last_step, self.started);
+        if self.lost == 0 && (waiting - last.waiting) * STARTS_PER_ADDED < started {
+            return;
+        }
         // Otherwise the same callers now wait here instead of inside an instance.
         if outstanding > last.outstanding + step / 2 {
             self.steps += 1;

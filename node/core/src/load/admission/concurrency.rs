@@ -19,6 +19,8 @@ const UNUSED_FOR: Millis = Millis::from_secs(60);
 const STALL_PACES: u64 = 8;
 /// The number of requests over which the pace is averaged.
 const PACE_SAMPLES: u64 = 16;
+/// A shorter wait inside a server is not worth another instance.
+const INNER_WAIT_MIN_US: u64 = 100_000;
 
 /// A request that an instance has finished.
 #[derive(Clone, Copy, Debug)]
@@ -97,6 +99,24 @@ impl ConcurrencyLimit {
         is_lifted
     }
 
+    /// Whether requests wait inside a server that works on one at a time. It is saturated then, even if the queue is too short
+    /// for a limit. `oldest`: the age of the oldest request in flight.
+    pub fn has_inner_queue(&self, in_flight: u32, oldest: Millis) -> bool {
+        let known = &self.paces_us[..self.paces_us.len().min(in_flight as usize)];
+        let [ahead @ .., pace_us] = known else { return false };
+        let wait_us = pace_us * ahead.len() as u64;
+        // Older requests are streams, or differ from those that were measured.
+        if ahead.len() < 2 || wait_us < INNER_WAIT_MIN_US || oldest.0 * 1000 > 2 * (wait_us + pace_us) {
+            return false;
+        }
+        // A slow first request delays those behind it alike, so they still end a pace apart.
+        let durations_us = ahead.iter().zip(1..).map(|(pace_us, position): (&u64, u64)| pace_us * position);
+        let mut gaps_us =
+            durations_us.clone().skip(1).zip(durations_us).map(|(next, us)| next.saturating_sub(us));
+        ahead.iter().all(|other| is_alike(*other, *pace_us))
+            || ahead.len() > 2 && gaps_us.all(|gap_us| is_alike(gap_us, *pace_us))
+    }
+
     /// `None` unless half as many requests in flight would keep the server busy.
     fn sufficient_slots(&self, request: Completion, pace_us: u64) -> Option<u32> {
         let target_ms = TARGET.0.min(request.timeout.0 / 4);
@@ -104,17 +124,21 @@ impl ConcurrencyLimit {
             return None;
         }
         let position = request.position as usize;
-        let is_alike = |other: &u64| (pace_us * 2 / 3..=pace_us * 3 / 2).contains(other);
-        let work_us = if self.paces_us[position / 3 - 1..position].iter().all(is_alike) {
-            // A request that is alone takes as many paces as the server has workers.
-            (target_ms * 1000).max(self.paces_us[0] * 2).max(self.paces_us[1] * 5 / 2)
-        } else if self.late_in_a_row >= EVIDENCE {
-            // Nothing succeeds, so a try costs nothing.
-            request.timeout.0 * 1000 / 4
-        } else {
-            return None;
-        };
+        let work_us =
+            if self.paces_us[position / 3 - 1..position].iter().all(|other| is_alike(*other, pace_us)) {
+                // A request that is alone takes as many paces as the server has workers.
+                (target_ms * 1000).max(self.paces_us[0] * 2).max(self.paces_us[1] * 5 / 2)
+            } else if self.late_in_a_row >= EVIDENCE {
+                // Nothing succeeds, so a try costs nothing.
+                request.timeout.0 * 1000 / 4
+            } else {
+                return None;
+            };
         let slots = u32::try_from(work_us.checked_div(pace_us)?.max(LIMIT_MIN)).ok()?;
         (slots <= request.position / 2).then_some(slots)
     }
+}
+
+fn is_alike(other_us: u64, pace_us: u64) -> bool {
+    (pace_us * 2 / 3..=pace_us * 3 / 2).contains(&other_us)
 }

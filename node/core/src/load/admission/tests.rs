@@ -73,6 +73,7 @@ fn what_can_be_served_is_not_refused() {
     let usual = one_slot(30_000);
     assert_eq!(run(usual, |tick| (if tick < 25 { 10 } else { 0 }, 1)), (250, 0, 0), "a burst");
     assert_eq!(run(usual, |tick| (if tick == 0 { 201 } else { 1 }, 1)), (300, 0, 200), "fixed callers");
+    assert_eq!(run(usual, |tick| (1 + u64::from(tick % 5 == 0), 1)), (300, 0, 60), "callers that join");
     assert_eq!(run(usual, |tick| (1, if tick < 100 { 0 } else { 3 })), (300, 0, 0), "a stall");
     assert_eq!(run(Situation { is_launching: true, ..usual }, |_| (2, 1)), (300, 0, 300), "a scale-up");
     assert_eq!(run(Situation { slots: 0, ..usual }, |_| (2, 0)), (0, 0, 600), "a cold start");
@@ -156,5 +157,22 @@ fn a_limit_is_lifted_if_it_stalls_or_is_not_reached() {
         assert!(!limit.review(Millis(kept_ms), in_flight));
         assert!(limit.review(Millis(kept_ms + 1), in_flight));
         assert_eq!(slots(&limit), None);
+    }
+}
+
+#[test]
+fn a_short_queue_is_noticed_only_behind_a_single_worker() {
+    for (case, durations_ms, in_flight, oldest_ms, expected) in [
+        ("one worker", [200, 400, 600, 800, 1000], 5, 900, true),
+        ("after a slow start", [900, 1100, 1300, 1500, 1000], 5, 900, true),
+        ("only one waits", [200, 400, 600, 800, 1000], 2, 300, false),
+        ("streams", [200, 400, 600, 800, 1000], 5, 2100, false),
+        ("a short wait", [10, 20, 30, 40, 50], 5, 40, false),
+        ("parallel", [1000; 5], 5, 900, false),
+        ("parallel, and slower than before", [200, 200, 200, 200, 1000], 5, 900, false),
+    ] {
+        let mut limit = ConcurrencyLimit::default();
+        (1..).zip(durations_ms).for_each(|(position, ms)| complete(&mut limit, position, ms));
+        assert_eq!(limit.has_inner_queue(in_flight, Millis(oldest_ms)), expected, "{case}");
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{FAILURES_MIN, IGNORED_MIN, Outcomes, slow_above_ms};
+use super::{IGNORED_MIN, Outcomes, slow_above_ms};
 use crate::ids::InstanceId;
 use crate::units::Millis;
 
@@ -25,6 +25,8 @@ const HUNG_AFTER: Millis = Millis::from_secs(5);
 const HUNG_ALONE_AFTER: Millis = Millis::from_secs(15);
 /// So many requests without a response are not one caller's long request.
 const UNANSWERED_MIN: u32 = 3;
+/// An instance with this CPU utilization works on a request. A single one gives at most 500.
+const COMPUTING_PERMILLE: u32 = 400;
 
 /// The time from one replacement to the next, after `recent` replacements.
 pub fn replacement_pause(recent: usize) -> Millis {
@@ -37,6 +39,7 @@ pub struct Observed {
     pub outcomes: Outcomes,
     pub in_flight: u32,
     pub concurrency: u32,
+    pub cpu_permille: u32,
 }
 
 /// What the leader remembers of the instances of one version.
@@ -117,7 +120,7 @@ impl Observed {
     fn symptom(&self, best_ms: u64) -> Option<Symptom> {
         match () {
             () if self.hangs() => Some(Symptom::Hangs),
-            () if self.outcomes.recent_failures >= FAILURES_MIN => Some(Symptom::Fails),
+            () if self.outcomes.is_failing() => Some(Symptom::Fails),
             () => (self.outcomes.fastest_ms > slow_above_ms(best_ms)).then_some(Symptom::Slow),
         }
     }
@@ -129,6 +132,10 @@ impl Observed {
 
     fn hangs(&self) -> bool {
         let Outcomes { silent_ms, unanswered, ignored, abandoned, .. } = self.outcomes;
+        // A long computation blocks a single thread. It counts as endless once a caller gives up.
+        if self.cpu_permille >= COMPUTING_PERMILLE && abandoned == 0 {
+            return false;
+        }
         // Without a free slot it gets no trial requests.
         let is_blocked =
             self.in_flight >= self.concurrency && (abandoned > 0 || unanswered >= UNANSWERED_MIN);

@@ -12,6 +12,8 @@ const OVERDUE_MIN: Millis = Millis::from_secs(2);
 const SLOW_MIN: usize = 4;
 /// The highest latency is kept for one to two periods of this length.
 const PEAK_PERIOD: Millis = Millis::from_secs(10);
+/// For how long a [`Blockage`] is remembered.
+const BLOCKAGE_KEPT_FOR: Millis = Millis::from_secs(600);
 
 /// How the wait for a response head has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,14 @@ pub struct Record {
     waiting: u32,
     silence: Option<Silence>,
     doubt: Option<Doubt>,
+    blockage: Option<Blockage>,
+}
+
+/// A long request that succeeded while trials waited behind it. A similar silence needs no trials.
+#[derive(Clone, Copy, Debug)]
+struct Blockage {
+    lasted: Millis,
+    ended_at: Millis,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -79,12 +89,16 @@ struct Doubt {
 
 impl Record {
     pub fn begin(&mut self, now: Millis) -> Begun {
-        let is_overdue = self.is_overdue(now);
+        let is_overdue = self.is_overdue(now) && !self.is_blocked_as_before(now);
         let silence = self.silence.get_or_insert(Silence { since: now, ..Silence::default() });
         silence.unanswered = silence.unanswered.saturating_add(1);
         silence.ignored = silence.ignored.saturating_add(is_overdue.into());
         if is_overdue {
             let (standing, pause) = match silence.ignored >= IGNORED_MIN {
+                // Further trials would only wait behind these.
+                true if silence.ignored > IGNORED_MIN && silence.abandoned == 0 => {
+                    (Standing::Suspect, PAUSE_MAX)
+                }
                 true => (Standing::Suspect, between(silence.since, now).min(PAUSE_MAX)),
                 false => (Standing::Sound, PAUSE_MIN),
             };
@@ -103,8 +117,12 @@ impl Record {
         if ending == Ending::Abandoned {
             let silence = self.silence.get_or_insert(Silence { since: now, ..Silence::default() });
             silence.abandoned = silence.abandoned.saturating_add(1);
-        } else {
-            self.silence = None;
+        } else if let Some(silence) = self.silence.take()
+            && silence.ignored >= IGNORED_MIN
+            && begun.at <= silence.since
+            && ending == Ending::Succeeded
+        {
+            self.blockage = Some(Blockage { lasted: took, ended_at: now });
         }
         if ending != Ending::Refused {
             self.last = Some(ending);
@@ -132,6 +150,7 @@ impl Record {
     pub fn standing(&self, now: Millis) -> Standing {
         match self.doubt {
             Some(doubt) if now < doubt.since + doubt.pause => doubt.standing,
+            _ if self.is_blocked_as_before(now) => Standing::Suspect,
             Some(_) => Standing::Trial,
             None if self.latency.usual_ms.is_some() && self.is_overdue(now) => Standing::Trial,
             None => Standing::Sound,
@@ -141,7 +160,8 @@ impl Record {
     /// The time until its next trial. Zero if it is not avoided.
     pub fn avoided_for(&self, now: Millis) -> Millis {
         let doubt = self.doubt.filter(|doubt| doubt.standing.is_avoided());
-        doubt.map_or(Millis::ZERO, |doubt| between(now, doubt.since + doubt.pause))
+        let least = if self.is_blocked_as_before(now) { PAUSE_MIN } else { Millis::ZERO };
+        doubt.map_or(least, |doubt| between(now, doubt.since + doubt.pause).max(least))
     }
 
     /// Whether the connection of the last request that reached it broke.
@@ -168,6 +188,15 @@ impl Record {
     fn is_overdue(&self, now: Millis) -> bool {
         let limit = Millis(self.latency.usual_ms.map_or(0, slow_above_ms)).max(OVERDUE_MIN);
         self.silence.is_some_and(|silence| between(silence.since, now) > limit)
+    }
+
+    fn is_blocked_as_before(&self, now: Millis) -> bool {
+        self.blockage.zip(self.silence).is_some_and(|(before, silence)| {
+            silence.since < before.ended_at + BLOCKAGE_KEPT_FOR
+                && silence.abandoned == 0
+                && between(silence.since, now).0 <= before.lasted.0 * 3 / 2
+                && self.is_overdue(now)
+        })
     }
 
     fn succeed(&mut self, took: Millis, sharing: u32, now: Millis) {

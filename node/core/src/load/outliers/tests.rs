@@ -65,6 +65,24 @@ fn trials_come_one_at_a_time_and_ever_more_rarely() {
 }
 
 #[test]
+fn trials_wait_behind_a_long_request_only_the_first_time() {
+    let (mut record, mut now) = after("ssss");
+    for (seconds, expected) in [(30, 3), (40, 0), (55, 2)] {
+        let mut waiting = vec![record.begin(now)];
+        for _ in 0..seconds {
+            now += Millis(1000);
+            if record.standing(now) == Trial {
+                waiting.push(record.begin(now));
+            }
+        }
+        assert_eq!((waiting.len() - 1, record.standing(now)), (expected, Suspect), "{seconds} s");
+        waiting.into_iter().for_each(|begun| record.end(begun, Succeeded, now));
+        let quick = record.begin(now);
+        record.end(quick, Succeeded, now);
+    }
+}
+
+#[test]
 fn idle_time_after_an_abandoned_request_is_no_silence() {
     let ((mut record, _), later) = (after("saaa"), Millis::from_secs(20));
     assert_eq!(record.standing(later), Trial);
@@ -92,8 +110,12 @@ fn first_sick(mut respond: impl FnMut(u64, u64) -> (Ending, u64)) -> Option<(u64
         }
         let in_flight =
             |id: u64| u32::try_from(running.iter().filter(|request| request.0 == id).count()).unwrap();
-        let report =
-            |id| Observed { outcomes: records[&id].outcomes(now), in_flight: in_flight(id), concurrency: 32 };
+        let report = |id| Observed {
+            outcomes: records[&id].outcomes(now),
+            in_flight: in_flight(id),
+            concurrency: 32,
+            cpu_permille: 0,
+        };
         let ready = (0..3).map(|id| (InstanceId(id), Some(report(id)))).collect();
         if let Some((id, reason)) = comparison.judge(&ready, now).pop() {
             return Some((id.0, reason));
@@ -154,7 +176,8 @@ fn an_instance_without_siblings_is_sick_only_if_it_has_served_and_now_hangs() {
         [(format!("s{hang}"), 1), (hang, 0), ("sAAAAAA".into(), 0), (format!("s{}", "E".repeat(60)), 0)]
     {
         let (record, now) = after(&requests);
-        let observed = Observed { outcomes: record.outcomes(now), in_flight: 6, concurrency: 32 };
+        let observed =
+            Observed { outcomes: record.outcomes(now), in_flight: 6, concurrency: 32, cpu_permille: 1000 };
         let sick = Comparison::default().judge(&[(InstanceId(1), Some(observed))].into(), now);
         assert_eq!(sick.len(), expected, "{requests}");
     }

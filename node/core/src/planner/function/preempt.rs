@@ -34,7 +34,14 @@ impl<'a> FunctionPlanner<'_, 'a> {
         let current = Demand { load: demand.current_load, ..*demand };
         let (needed, duration) =
             (autoscaler::needed(policy, &current, self.supply), demand.duration.unwrap_or_default());
-        self.preemptions.needs.note(self.callee, needed, duration, is_short, self.context.elapsed);
+        self.preemptions.needs.note(
+            self.callee,
+            needed,
+            duration,
+            self.inputs.utilization_permille,
+            is_short,
+            self.context.elapsed,
+        );
     }
 
     /// Replaces instances on a draining node when the function is at its maximum: one instance is stopped first, and
@@ -133,8 +140,10 @@ impl<'a> FunctionPlanner<'_, 'a> {
             old: Vec::new(),
         };
         self.context.hosts.is_reporting(node)
-            && (need.fits(&free)
-                || !self.would_block_callees(None)
+            && (self.context.host_may_wake(sleeper.instance, free)
+                || self.wake_caller(sleeper)
+                || !need.fits(&free)
+                    && !self.would_block_callees(None)
                     && self.take_room(&shortfall, need, Purpose::Wake(sleeper.id)))
     }
 

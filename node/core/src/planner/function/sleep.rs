@@ -76,7 +76,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
 
     /// Makes room for a sleeper if requests wait that no other instance will serve. Returns whether they should wait for that,
     /// and not for a launch.
-    pub(super) fn make_room_to_wake(&mut self) -> bool {
+    pub(super) fn make_room_to_wake(&mut self, known: &mut FunctionMemory) -> bool {
         let is_short = matches!(self.decision.reason, ScalingReason::Queued | ScalingReason::AtMaximum);
         if self.inventory.stuck.is_empty() || !is_short || self.queue.waiting <= self.inventory.idle_slots {
             return false;
@@ -89,8 +89,13 @@ impl<'a> FunctionPlanner<'_, 'a> {
             return true;
         }
         // Its place under the maximum goes to an instance on another node.
-        if self.room_below_maximum() == 0 && self.choose().is_ok() {
-            self.drain_one(stuck[0].id, DrainReason::Preempted);
+        if self.room_below_maximum() == 0
+            && let Ok(node) = self.choose()
+        {
+            match self.node_sparing_callees(node) {
+                Some(_) => self.drain_one(stuck[0].id, DrainReason::Preempted),
+                None => self.make_room_among_callers(known),
+            }
             return true;
         }
         false
@@ -129,19 +134,40 @@ impl<'a> FunctionPlanner<'_, 'a> {
         sleepers.sort_by_key(|m| {
             (self.context.hosts.load(m.id, m.instance).is_none(), Reverse(m.instance.sleep.since), m.id)
         });
-        for WantedInstance { id, instance, .. } in sleepers {
-            let can_wake = self.context.hosts.is_reporting(instance.node)
-                && !self.context.is_falling_asleep(id, instance)
-                && instance.needed_to_wake().fits(&self.free_for(instance));
-            if most == 0 || !can_wake || !self.has_room() || !self.context.switched.insert(id) {
-                continue;
+        for sleeper in sleepers {
+            if most > 0 && self.wake_one(&sleeper, reason) {
+                most -= 1;
             }
-            most -= 1;
-            let host = self.context.hosts.by_id.get_mut(&instance.node).expect("it is reporting");
-            host.free = host.free.minus(instance.needed_to_wake());
-            self.commands.push(Command::Instances(C::Wake { instance: id, round: instance.sleep.round }));
-            self.record(DecidedAction::Wake { instance: id }, reason.to_owned());
         }
+    }
+
+    /// Wakes a sleeper that its host leaves to the leader because of its `calls`. Returns whether it did.
+    pub(super) fn wake_caller(&mut self, sleeper: &WantedInstance<'_>) -> bool {
+        let is_woken = self
+            .wake_one(sleeper, "requests are waiting, and it does not block the functions in its `calls`");
+        if is_woken {
+            // It has taken the room that was made for this callee.
+            self.preemptions.forget(self.callee);
+        }
+        is_woken
+    }
+
+    fn wake_one(&mut self, sleeper: &WantedInstance<'_>, reason: &str) -> bool {
+        let WantedInstance { id, instance, .. } = *sleeper;
+        let free = self.free_for(instance);
+        let can_wake = self.context.hosts.is_reporting(instance.node)
+            && !self.context.is_falling_asleep(id, instance)
+            && instance.needed_to_wake().fits(&free)
+            && (self.context.host_may_wake(instance, free) || !self.would_block_callees(Some(instance.node)));
+        if !can_wake || !self.has_room() || !self.context.switched.insert(id) {
+            return false;
+        }
+        let host = self.context.hosts.by_id.get_mut(&instance.node).expect("it is reporting");
+        host.free = host.free.minus(instance.needed_to_wake());
+        self.context.placed_callers += u32::from(!self.called.version.spec.calls.is_empty());
+        self.commands.push(Command::Instances(C::Wake { instance: id, round: instance.sleep.round }));
+        self.record(DecidedAction::Wake { instance: id }, reason.to_owned());
+        true
     }
 
     /// Stops sleepers that have had no request for the keep-alive time, although others have.

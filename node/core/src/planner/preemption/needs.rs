@@ -20,6 +20,7 @@ pub(crate) struct Need {
     instances: u32,
     /// The expected duration of a request.
     pub duration: Millis,
+    pub utilization_permille: u32,
     /// The first and the last time of the latest shortage of instances.
     shortage: Option<(Millis, Millis)>,
     /// Whether an instance in use has had to stop for its requests.
@@ -67,11 +68,13 @@ impl Needs {
         callee: &Callee,
         instances: u32,
         duration: Millis,
+        utilization_permille: u32,
         is_short: bool,
         at: Millis,
     ) {
         let need = self.by_callee.entry(callee.clone()).or_default();
         (need.instances, need.duration, need.noted_at) = (instances, duration, at);
+        need.utilization_permille = utilization_permille;
         if is_short {
             let continued = need.shortage.filter(|(_, last)| at <= *last + PAUSE_MAX);
             need.shortage = Some((continued.map_or(at, |(first, _)| first), at));

@@ -140,3 +140,19 @@ fn a_version_that_has_recovered_may_be_a_canary() {
     world.ticks(SECOND);
     assert_eq!(world.state.functions.get("f").unwrap().aliases()["live"].canary(), Some(2));
 }
+
+#[test]
+fn the_free_slots_of_a_failing_instance_count_only_if_all_fail() {
+    for (failures, launches) in [([0, 0], 0), ([0, 5], 1), ([5, 5], 0)] {
+        let mut world = with_minimum(2);
+        world.ticks(Millis::from_secs(2));
+        let ids: Vec<_> = world.of("f", Phase::Ready).iter().map(|(id, _)| *id).collect();
+        for (id, failures) in ids.iter().zip(failures) {
+            let outcomes = &mut world.signals.entry(*id).or_default().outcomes;
+            (outcomes.succeeded, outcomes.recent_failures) = (1, failures);
+        }
+        world.in_flight.insert(ids[0], 1);
+        world.waiting("f", &[(1, 1, 100)]);
+        assert_eq!(placements(&world.tick()).len(), launches, "{failures:?}");
+    }
+}

@@ -126,16 +126,19 @@ impl Pool {
     /// For the response to a poll that has left the queue.
     pub(crate) fn host_queue(&self, account: &AccountName) -> HostQueue {
         let is_cut = self.cuts(account) || self.has_heard_of_cut(account, HeardFrom::Poll);
+        let blocked = self.blocked_here(self.clock(Instant::now()));
         let state = self.state.lock();
         let (here, polling) = state.queue.waiting_of(account);
         HostQueue {
             waiting: here.saturating_add(polling),
             service: state.durations.summary(self.clock(Instant::now())),
             is_cut,
+            blocked,
         }
     }
 
     pub(crate) fn note_host_queue(&self, host: NodeId, account: &AccountName, queue: HostQueue) {
+        self.note_blocked(host, queue.blocked, self.clock(Instant::now()));
         if queue.is_cut {
             self.note_cut(account, HeardFrom::Host);
         }

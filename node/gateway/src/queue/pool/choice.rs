@@ -92,7 +92,10 @@ impl Pool {
     pub(crate) fn hint(&self, ahead: u32) -> Hint {
         let (state, now) = (self.state.lock(), Instant::now());
         let serving = || state.members.iter().filter(|member| !member.draining);
-        let healths = serving().map(|member| (member.health(now), member.instance.health.avoided_for(now)));
+        let healths = serving().map(|member| match member.health(now) {
+            health @ (Tier::Trial | Tier::Awake) => (health, Duration::ZERO),
+            health => (health, member.instance.health.avoided_for(now)),
+        });
         let (health, avoided_for) = healths.min().unwrap_or((Tier::Awake, Duration::ZERO));
         Hint { ahead, pending: serving().map(|member| member.gauge.pending()).sum(), health, avoided_for }
     }

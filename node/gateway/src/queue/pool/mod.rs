@@ -11,6 +11,7 @@ pub(crate) mod flight;
 mod hosts;
 mod queue;
 mod reports;
+mod self_calls;
 pub(crate) mod sessions;
 mod slot;
 mod state;
@@ -30,6 +31,7 @@ use tokio::time::Instant;
 
 use self::admission::Admission;
 use self::queue::{Position, Queue, Waiter};
+use self::self_calls::SelfCalls;
 pub(crate) use self::slot::SlotGuard;
 use self::state::{Member, State};
 use crate::error::{ErrorKind, InvocationError, SOON_S};
@@ -69,6 +71,7 @@ pub(crate) struct Pool {
     pub(crate) sessions: Sessions<InstanceId>,
     state: Mutex<State>,
     admission: Admission,
+    self_calls: SelfCalls,
     created_at: Instant,
 }
 
@@ -109,6 +112,7 @@ impl Pool {
             sessions: Sessions::default(),
             state: Mutex::default(),
             admission: Admission::default(),
+            self_calls: SelfCalls::default(),
             created_at: Instant::now(),
         })
     }

@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use muster_core::functions::Calls;
 use muster_core::instances::CAUSE_ACCOUNTS_MAX;
+use muster_core::load::cpu::CpuUse;
 use muster_core::load::running::Running;
 use muster_core::observation::{InstanceLoad, QueueLoad, Signals, VersionCalls};
+use muster_core::units::Millis;
 use tokio::time::Instant;
 
 use super::state::Member;
@@ -44,6 +46,7 @@ impl Pool {
             member.count(now);
             is_lifted |= member.limit.review(self.clock(now), member.in_flight);
             let running = Running { oldest_ms: member.taken_at.front().map_or(0, |at| whole_ms(now - *at)) };
+            let is_saturated = member.limit.has_inner_queue(member.in_flight, Millis(running.oldest_ms));
             InstanceLoad {
                 instance: member.instance.id,
                 in_flight: member.occupied(),
@@ -53,7 +56,7 @@ impl Pool {
                 signals: Signals {
                     running,
                     outcomes: member.instance.health.outcomes(now),
-                    ..Signals::default()
+                    cpu: CpuUse { permille: if is_saturated { 1000 } else { 0 } },
                 },
             }
         };

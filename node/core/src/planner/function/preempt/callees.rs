@@ -3,22 +3,17 @@
 //! An instance that waits for another function does not end when it is drained. If such instances held all the room,
 //! none would ever end. So, as in the banker's algorithm, a caller gets room only if its callees can still get theirs.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::FunctionPlanner;
 use crate::functions::{Function, Spec};
 use crate::ids::{FunctionName, NodeId};
 use crate::instances::InstanceTotals;
+use crate::load::chains::{self, CHAIN_MAX};
 use crate::nodes::{Node, Resources};
-use crate::planner::preemption::Preemption;
 use crate::planner::preemption::holders::{Holder, Tally};
+use crate::planner::preemption::{Preemption, Stage};
 use crate::scheduler;
-
-/// The functions that a search along `calls` visits.
-const CHAIN_MAX: usize = 128;
-/// Of the callees that invoke nothing themselves, room is kept for this many. They always end, so they can take turns.
-const LEAVES_MAX: usize = 2;
 
 impl<'a> FunctionPlanner<'_, 'a> {
     /// Whether another instance would leave no room for the functions that it invokes. `node`: where it would run, if known.
@@ -31,7 +26,11 @@ impl<'a> FunctionPlanner<'_, 'a> {
             return false;
         }
         let holders = self.holders();
-        let (remaining, tally) = holders.remaining(self.context);
+        let (mut remaining, tally) = holders.remaining(self.context);
+        // The sleepers that this plan wakes have taken their room from what is free, and will not give it up.
+        remaining.retain(|holder| {
+            !holder.instance.sleep.is_asleep() || !self.context.switched.contains(&holder.id)
+        });
         let callees = self.callees();
         let is_first = placed == 0 && holders.of_callee(&tally, self.callee).instances == 0;
         // The holders lack what this plan has placed, so the exceptions are left to the next plan.
@@ -44,10 +43,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
             holders.of_callee(&tally, &(**name).clone().into()).instances == 0
                 && self.context.hosts.has_sound_host_for(&function.current().spec)
         });
-        let mut unserved: Vec<&Function> = unserved.map(|(_, function)| *function).collect();
-        unserved.sort_by_key(|function| Reverse(function.current().spec.memory_mb));
-        let mut leaves = 0..LEAVES_MAX;
-        unserved.retain(|function| !function.current().spec.calls.is_empty() || leaves.next().is_some());
+        let unserved = chains::needed_together(unserved.map(|(_, function)| *function).collect());
         let can_place = |node, from: &[&Holder<'a>]| self.can_place(node, &unserved, &remaining, from);
         let above_min: Vec<_> =
             remaining.iter().copied().filter(|holder| tally.is_above_min(holder)).collect();
@@ -68,7 +64,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
     }
 
     /// Whether another caller's instance will give up its room to this function, at the latest after its turn.
-    fn has_caller_to_follow(&self, holders: &[&Holder<'a>], tally: &Tally) -> bool {
+    pub(super) fn has_caller_to_follow(&self, holders: &[&Holder<'a>], tally: &Tally) -> bool {
         let (waiting, spec) = (self.callers(holders), &self.called.version.spec);
         let is_own = |holder: &Holder<'_>| holder.instance.accountable == *self.accountable();
         let has_share = holders.iter().any(|holder| holder.is_awake && is_own(holder));
@@ -82,19 +78,16 @@ impl<'a> FunctionPlanner<'_, 'a> {
         })
     }
 
+    /// Whether a caller is about to get room. The holders do not list it yet.
+    pub(super) fn is_caller_arriving(&self) -> bool {
+        let pending = self.preemptions.iter().filter(|p| p.stage == Stage::Draining || p.is_free());
+        let mut takers = pending.filter_map(|p| self.context.state.functions.called(&p.callee));
+        self.context.placed_callers > 0 || takers.any(|taker| !taker.version.spec.calls.is_empty())
+    }
+
     /// The other functions that this one invokes, directly or not.
     pub(super) fn callees(&self) -> BTreeMap<&'a FunctionName, &'a Function> {
-        let (state, mut found) = (self.context.state, BTreeMap::new());
-        let mut next: Vec<&'a FunctionName> = self.called.version.spec.calls.iter().collect();
-        while let Some(name) = next.pop().filter(|_| found.len() < CHAIN_MAX) {
-            if let Some(function) = state.functions.get(name.as_str())
-                && *name != self.callee.function
-                && found.insert(name, &**function).is_none()
-            {
-                next.extend(&function.current().spec.calls);
-            }
-        }
-        found
+        chains::callees(self.context.state, &self.callee.function, &self.called.version.spec)
     }
 
     /// The functions in use that invoke this one, directly or not.

@@ -64,12 +64,15 @@ impl FunctionPlanner<'_, '_> {
     }
 
     fn record_for(&mut self, callee: Callee, action: DecidedAction, reason: String) {
-        let mut inputs = Inputs::default();
+        let utilization_permille = self.preemptions.needs.of(&callee).utilization_permille;
+        let mut inputs = Inputs { utilization_permille, ..Inputs::default() };
         for (id, instance) in self.context.state.instances.serving(&callee) {
             inputs.ready += u32::from(instance.phase == Phase::Ready);
+            inputs.launching += u32::from(instance.phase.is_launching());
+            inputs.draining += u32::from(instance.phase == Phase::Draining);
             inputs.in_flight += self.context.hosts.load(id, instance).map_or(0, |load| load.in_flight);
         }
-        inputs.desired = inputs.ready.saturating_sub(1);
+        inputs.desired = (inputs.ready + inputs.launching).saturating_sub(1);
         inputs.waiting = self.context.queues.get(&callee).map_or(0, |queue| queue.waiting);
         let (id, Callee { function, version }) = (ChangeId((self.context.ids)()), callee);
         let decision = Decision { id, function, action, inputs, reason, version };

@@ -81,7 +81,7 @@ struct Search<'s, 't, 'a> {
     /// The wholes of which accounts, and the callees of the taker's account, have shares.
     cluster: InstanceTotals,
     account: InstanceTotals,
-    /// The functions that may be waiting for the taker, and those that it may wait for.
+    /// The functions that may be waiting for the taker, and those that keep their last instance for it.
     callers: BTreeSet<&'a FunctionName>,
     callees: BTreeSet<&'a FunctionName>,
     /// The time since victims were drained that have not ended in time.
@@ -168,7 +168,15 @@ impl<'s, 't, 'a> Search<'s, 't, 'a> {
         let cluster = InstanceTotals { instances: u64::MAX, resources };
         let allowed = InstanceTotals::allowed_by(context.state.limits_of(name));
         let account = InstanceTotals { resources: allowed.resources.min(resources), ..allowed };
-        let callees = planner.callees().into_keys().collect();
+        let mut callees: BTreeSet<_> = planner.callees().into_keys().collect();
+        // A first instance takes the place of its own callee only if it cannot get that of another caller.
+        if taker.instances == 0 && !callees.is_empty() && !planner.is_caller_arriving() {
+            let mut others = remaining.to_vec();
+            others.retain(|holder| !callees.contains(&holder.instance.function));
+            if !planner.has_caller_to_follow(&others, &tally) {
+                callees.clear();
+            }
+        }
         Search {
             planner,
             shortfall,
@@ -321,9 +329,7 @@ impl<'s, 't, 'a> Search<'s, 't, 'a> {
             || self.waking.contains(&holder.id)
             || !may_sleep && (!self.tally.is_above_min(holder) || context.switched.contains(&holder.id))
             || self.shortfall.from == Source::Callers && !holder.is_caller()
-            || self.taker.instances > 0
-                && self.callees.contains(&instance.function)
-                && self.tally.is_last(holder)
+            || self.callees.contains(&instance.function) && self.tally.is_last(holder)
     }
 
     /// The shares before and after the instance has given its room to the taker.

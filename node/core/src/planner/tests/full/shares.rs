@@ -59,6 +59,9 @@ fn decisions_give_the_shares_and_name_only_functions_of_the_same_owner() {
         let shares = "a share of 100.0 % against 0.0 %";
         assert!(gave.contains(&format!("stopped to make room for {shown_taker}: {shares}")), "{gave}");
         assert!(took.contains(&format!("{shown_giver} gave the room, with {shares}")), "{took}");
+        let mut decisions = world.state.instances.decisions().iter();
+        let (_, drain) = decisions.find(|(_, decision)| decision.reason.contains("to make room")).unwrap();
+        assert_eq!(drain.inputs.utilization_permille, 1000);
     }
 }
 
@@ -119,6 +122,18 @@ fn callers_leave_room_for_a_callee_that_can_run() {
         assert_eq!(live.max(), Some(instances), "{memory_mb} {callers:?}");
         assert_eq!(served.len(), callers.len(), "{served:?}");
     }
+}
+
+#[test]
+fn callers_take_turns_with_each_other_and_not_with_their_callee() {
+    let mut world = cluster(&[2]);
+    join(&mut world, "a0", |spec| spec.scaling.max = 1);
+    let instance = world.of("a0", Phase::Ready)[0].0;
+    for name in ["a1", "a2"] {
+        join(&mut world, name, |spec| spec.calls = [callee("a0").function].into());
+    }
+    assert!(drains(&world.ticks(Millis::from_secs(20))).len() >= 2);
+    assert_eq!(world.state.instances.get(instance).unwrap().phase, Phase::Ready);
 }
 
 #[test]
