@@ -37,6 +37,7 @@ mod paused;
 mod power;
 mod rebuild;
 mod recovery;
+mod references;
 mod rejoin;
 mod releases;
 mod requests;

@@ -42,6 +42,7 @@ use crate::{Body, Error, Key, ResponseBody};
 pub struct Client {
     pub(crate) transport: Arc<Transport>,
     consistency: Consistency,
+    pub(crate) ticket: Option<HeaderValue>,
 }
 
 /// How fresh the result of a read must be.
@@ -111,7 +112,7 @@ impl Client {
         let nodes = urls.into_iter().map(|url| parse_node(url.as_ref())).collect::<Result<_, _>>()?;
         let options = Options { wait_and_retry: options.wait_and_retry && options.patient, ..options };
         let transport = Arc::new(Transport::new(nodes, key, options)?);
-        Ok(Client { transport, consistency: Consistency::default() })
+        Ok(Client { transport, consistency: Consistency::default(), ticket: None })
     }
 
     /// The same client with another consistency for reads.
@@ -227,7 +228,8 @@ impl Client {
     pub(crate) async fn delete(&self, segments: &[&str], query: &[(&str, &str)]) -> Result<(), Error> {
         let path = route(segments, query)?;
         let mut maybe_executed = false;
-        let call = admin(&self.transport, Method::DELETE, path, Body::empty(), RetryRule::Harmless);
+        let call =
+            self.ticketed(admin(&self.transport, Method::DELETE, path, Body::empty(), RetryRule::Harmless));
         match self.transport.send_tracked(&call, &mut maybe_executed).await {
             Ok(_) => Ok(()),
             // An earlier attempt deleted it, but its response was lost.
@@ -249,7 +251,14 @@ impl Client {
         body: Body,
         repeat: RetryRule,
     ) -> Result<Response, Error> {
-        self.transport.send(&admin(&self.transport, method, path, body, repeat)).await
+        self.transport.send(&self.ticketed(admin(&self.transport, method, path, body, repeat))).await
+    }
+
+    fn ticketed(&self, mut call: Call) -> Call {
+        if let Some(ticket) = &self.ticket {
+            call.headers.insert(muster_api::headers::TICKET, ticket.clone());
+        }
+        call
     }
 }
 

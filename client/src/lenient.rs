@@ -29,7 +29,7 @@ fn substitute(name: &str, variants: &'static [&'static str]) -> &'static str {
 fn repair(name: &str, fields: &mut Map<String, Value>) {
     match name {
         // A substitute would show a permission that the account lacks.
-        "Grant" => {
+        "Grant" | "AccountGrant" => {
             if let Some(Value::Array(actions)) = fields.get_mut("actions") {
                 actions.retain(|action| !is_unknown::<Action>(action));
             }

@@ -83,6 +83,11 @@ impl List<()> {
         list(&["packages"], &[])
     }
 
+    /// With `account`, only those that concern it. A page has at most 1,000.
+    pub fn plan_changes(account: Option<&str>) -> List<api::PlanChange> {
+        list(&["plan-changes"], &[("account", account)])
+    }
+
     pub fn plans() -> List<api::NamedPlan> {
         let read = |json: &Value| lenient::read::<Vec<Value>>(json)?.iter().map(plans::read_plan).collect();
         List { read, ..list(&["plans"], &[]) }
@@ -108,6 +113,16 @@ impl List<()> {
         list(&["accounts", account, "sessions"], &[])
     }
 
+    /// `period`: `None` for the current month. `with_empty` includes existing accounts whose statement has no lines.
+    pub fn statements(
+        period: Option<&str>,
+        account: Option<&str>,
+        with_empty: bool,
+    ) -> List<api::AccountStatement> {
+        let all = with_empty.then_some("true");
+        list(&["statements"], &[("period", period), ("account", account), ("all", all)])
+    }
+
     pub fn usage(query: &UsageQuery) -> List<api::Usage> {
         let UsageQuery { account, function, from, to, by } = query;
         let by = by.map(|grain| match grain {
@@ -122,6 +137,14 @@ impl List<()> {
             &["usage"],
             &[("account", account), ("function", function), ("from", from), ("to", to), ("by", by)],
         )
+    }
+
+    /// All grants that the caller may read, or those that cover one function.
+    pub fn grants(function: Option<&str>) -> List<api::AccountGrant> {
+        match function {
+            Some(function) => list(&["functions", function, "grants"], &[]),
+            None => list(&["grants"], &[]),
+        }
     }
 
     pub fn versions(function: &str) -> List<api::Version> {

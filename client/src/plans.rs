@@ -1,8 +1,14 @@
 //! Plans, statements and the margin.
 
-use muster_api::{AssignPlan, AssignedPlan, Correction, Margin, NamedPlan, Plan, Statement};
+use http::Method;
+use muster_api::{
+    AccountDetails, AssignPlan, AssignedPlan, Correction, Margin, NamedPlan, NewCorrection, Plan, PlanChange,
+    Reschedule, Statement,
+};
 use serde_json::Value;
 
+use crate::client::{json, route};
+use crate::transport::RetryRule;
 use crate::{Client, Error, List, lenient};
 
 const DELETED: (&str, &str) = ("deleted", "true");
@@ -37,6 +43,42 @@ impl Client {
         Ok(assigned)
     }
 
+    /// An account with the plans that it gets later.
+    pub async fn account_details(&self, name: &str) -> Result<AccountDetails, Error> {
+        self.get_response(&["v1", "accounts", name], &[]).await?.json_with(|json: &Value| {
+            let mut details = AccountDetails::from(lenient::read::<muster_api::Account>(json)?);
+            details.scheduled_plans =
+                lenient::read::<Option<_>>(&json["scheduled_plans"])?.unwrap_or_default();
+            Ok(details)
+        })
+    }
+
+    /// The scheduled changes of prices and of accounts' plans. With `account`, only those that concern it.
+    pub async fn plan_changes(&self, account: Option<&str>) -> Result<Vec<PlanChange>, Error> {
+        let list = List::plan_changes(account);
+        let mut all = self.page(&list, None, None).await?;
+        while let Some(after) = all.next {
+            let page = self.page(&list, None, Some(&after)).await?;
+            all.items.extend(page.items);
+            all.next = page.next;
+        }
+        Ok(all.items)
+    }
+
+    /// Moves a scheduled change to the time in `chosen.to`.
+    pub async fn move_plan_change(&self, chosen: &Reschedule) -> Result<(), Error> {
+        self.reschedule("move", chosen).await
+    }
+
+    pub async fn cancel_plan_changes(&self, chosen: &Reschedule) -> Result<(), Error> {
+        self.reschedule("cancel", chosen).await
+    }
+
+    async fn reschedule(&self, verb: &str, chosen: &Reschedule) -> Result<(), Error> {
+        let path = route(&["v1", "plan-changes", verb], &[])?;
+        self.call(Method::POST, path, json(chosen)?, RetryRule::IfNotStarted).await.map(drop)
+    }
+
     /// What an account pays for a month, such as `2026-11`; `None` for the current one. With `plan`, what it would pay
     /// with that plan.
     pub async fn statement(
@@ -68,6 +110,15 @@ impl Client {
 
     /// Adds an amount to an account's statement of the current month. Returns the statement.
     pub async fn correct(&self, account: &str, correction: &Correction) -> Result<Statement, Error> {
+        self.post(&["v1", "statements", account, "corrections"], correction).await
+    }
+
+    /// The same for any month that is open, and for deleted accounts too.
+    pub async fn add_correction(
+        &self,
+        account: &str,
+        correction: &NewCorrection,
+    ) -> Result<Statement, Error> {
         self.post(&["v1", "statements", account, "corrections"], correction).await
     }
 

@@ -1,6 +1,6 @@
 //! Versions of functions, rollbacks and aliases.
 
-use muster_api::{Alias, Function, PutAlias, Rollback, Version};
+use muster_api::{Alias, EditFunction, Function, FunctionSettings, PutAlias, Rollback, Version};
 
 use crate::{Client, Error};
 
@@ -22,6 +22,20 @@ impl Client {
 
     pub async fn alias(&self, function: &str, alias: &str) -> Result<Alias, Error> {
         self.get(&["v1", "functions", function, "aliases", alias], &[]).await
+    }
+
+    /// The settings of a function, its versions and its aliases that are in no spec.
+    pub async fn function_settings(&self, function: &str) -> Result<FunctionSettings, Error> {
+        self.get(&["v1", "functions", function, "settings"], &[]).await
+    }
+
+    /// Changes a function's spec, aliases and settings in one step. A retry after a lost response fails with 409.
+    pub async fn edit_function(
+        &self,
+        function: &str,
+        edit: &EditFunction,
+    ) -> Result<FunctionSettings, Error> {
+        self.patch(&["v1", "functions", function, "settings"], edit).await
     }
 
     /// Creates or changes an alias.

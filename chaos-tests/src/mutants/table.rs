@@ -126,6 +126,18 @@ pub const MUTANTS: &[Mutant] = &[
         proof: tests("muster-core", "past::no_later_command"),
         catchers: &[],
     },
+    Mutant {
+        name: "past-callers-pay",
+        wrong: "the callers of an earlier time awake share the later ones",
+        proof: tests("muster-core", "billing::statements_match"),
+        catchers: &[],
+    },
+    Mutant {
+        name: "sleep-ends-no-burst",
+        wrong: "a burst is free if its instances sleep instead of stopping",
+        proof: tests("muster-core", "billing::statements_match"),
+        catchers: &[],
+    },
     // Cluster versions.
     Mutant {
         name: "silent-members-agree",

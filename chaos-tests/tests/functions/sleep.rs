@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use muster_api::{Decision, Instance, Node, Usage};
+use muster_api::{Action, Decision, Instance, Node, Usage};
 use muster_chaos::{Cluster, Engine, Settings, functions};
 use muster_testing::wait::{DEADLINE, stays, until};
 use muster_testing::{DOCKER, Need, ROOT};
@@ -111,6 +111,50 @@ async fn a_process_sleeps_wakes_and_is_metered_apart() {
         Ok(())
     };
     until("all its time is charged once", is_conserved).await.unwrap();
+}
+
+#[test(needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for the default time to sleep"]
+async fn a_new_project_charges_a_burst_and_each_time_awake_to_its_callers() {
+    let desk = Desk::with(Settings::default()).await;
+    await_version(&desk, 9).await;
+    let cluster = &desk.cluster;
+    let server = SERVER.replace("count += 1", "import time; time.sleep(1)");
+    desk.write("a", &[("Procfile", "web: python3 server.py"), ("server.py", &server)]);
+    desk.shell("muster up a && sed -i '1i payer = \"callers\"' a/function.toml && muster up a");
+    let mut keys = Vec::new();
+    for account in ["alice", "bob"] {
+        keys.push(cluster.key_for(account).await.unwrap());
+        cluster.client().put_grant(account, "a", &[Action::Invoke]).await.unwrap();
+    }
+    let all_sleep = || async {
+        let all: Vec<Instance> = cluster.get(1, "/v1/instances?function=a").await?;
+        ensure!(all.iter().all(|instance| instance.sleeping), "{all:?}");
+        Ok(all)
+    };
+    let paid = async |account: &str| {
+        let rows: Vec<Usage> = cluster.get(1, "/v1/usage?by=total").await.unwrap();
+        let row = rows.iter().find(|row| row.account == account).unwrap();
+        (row.instance_ms, row.burst_startup_ms)
+    };
+
+    let burst = (0..20).map(|_| cluster.invoke(1, &keys[0], "a", ""));
+    for response in futures_util::future::join_all(burst).await {
+        assert_eq!(response.unwrap().status, 200);
+    }
+    let sleepers = until("the burst is over", all_sleep).await.unwrap();
+    let of_alice = paid("alice").await;
+    assert!(of_alice.0 > 0 && of_alice.1 > 0, "{of_alice:?} for {sleepers:?}");
+
+    assert_eq!(cluster.invoke(1, &keys[1], "a", "").await.unwrap().status, 200);
+    let has_woken = || async { all_sleep().await.err().context("all sleep") };
+    until("the wake is recorded", has_woken).await.unwrap();
+    until("it sleeps again", all_sleep).await.unwrap();
+    cluster.client().delete_function("a", true).await.unwrap();
+    let have_stopped = || async { all_sleep().await?.is_empty().then_some(()).context("some are left") };
+    until("all have stopped", have_stopped).await.unwrap();
+    assert_eq!(paid("alice").await, of_alice, "she pays neither for Bob, nor twice for her burst");
+    assert!(matches!(paid("bob").await, (1.., 0)));
 }
 
 async fn survives_its_node_and_is_replaced(engine: Engine) {

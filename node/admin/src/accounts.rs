@@ -96,18 +96,21 @@ async fn list_accounts(
     get,
     path = "/v1/accounts/{name}",
     params(Read),
-    responses((status = 200, description = "The account.", body = api::Account), (status = 403), (status = 404))
+    responses((status = 200, description = "The account.", body = api::AccountDetails), (status = 403), (status = 404))
 )]
 async fn get_account(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Params(params): Params<Read>,
-) -> Result<Json<api::Account>, ApiError> {
+) -> Result<Json<api::AccountDetails>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be(&name)?;
     params.consistency.wait_for_state(&app).await?;
-    show(&app, &name).map(Json)
+    let mut details = api::AccountDetails::from(show(&app, &name)?);
+    let state = &app.consensus.state().state;
+    details.scheduled_plans = crate::plan_changes::of_account(state, &name, plans::present(&app, state));
+    Ok(Json(details))
 }
 
 /// Changes an account's role.

@@ -70,6 +70,7 @@ pub struct Handles {
     pub images: Images,
     pub secrets: Secrets,
     pub identities: Identities,
+    pub pools: crate::Pools,
     /// The disk with the node's own data.
     pub disk: Disk,
     /// False on a founding node until it knows that the cluster was created.

@@ -66,7 +66,7 @@ async fn read_audit(
     let published = app.consensus.state();
     let as_lines = headers.get(ACCEPT).is_some_and(|accepted| accepted == api::NDJSON);
     // Up to 100,000 records, which would block a thread of the async runtime for too long.
-    let answering = tokio::task::spawn_blocking(move || {
+    let answering = app.pools.scans.take(&caller.account).await.spawn_blocking(move || {
         let page = paging.by_key(published.state.audit.list(from, to), Position::of)?;
         let text = match as_lines {
             true => lines(&page.items),

@@ -16,12 +16,12 @@ use muster_archive::Inventory;
 use muster_core::accounts::Right;
 use muster_core::{Command, nodes};
 use muster_net::while_allowed;
-use muster_problem::ApiError;
+use muster_problem::{ApiError, limit_error};
 use muster_storage::blobs::Files;
 use muster_util::time::time;
 use serde::Deserialize;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -29,9 +29,6 @@ use utoipa_axum::routes;
 use super::app::App;
 use super::extract::{Caller, Consistency, Params};
 
-/// Backups that one node writes at the same time. Each takes a thread and keeps an old state in memory.
-const BACKUPS_MAX: usize = 2;
-static PERMITS: Semaphore = Semaphore::const_new(BACKUPS_MAX);
 /// Chunks that are buffered for the client. Each is at most a frame of the archive.
 const BUFFERED_CHUNKS: usize = 4;
 /// The backup is aborted if the client reads nothing for this long.
@@ -87,8 +84,7 @@ async fn get_backup(
     request_headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     caller.must_have(Right::ManageCluster)?;
-    let permit =
-        PERMITS.try_acquire().map_err(|_| ApiError::TooMany { what: "backups", max: BACKUPS_MAX })?;
+    let permit = app.pools.backups.take(&caller.account).map_err(|full| limit_error("backups", full))?;
     let mut unsettled_nodes = Vec::new();
     if params.consistency == Consistency::Linearizable {
         unsettled_nodes = usage::settle(&app).await;

@@ -76,6 +76,7 @@ async fn list_invocations(
     let before = before.into_iter().chain(paging.after()?).min();
     let limit = paging.limit().unwrap_or(LISTED).min(LISTED_MAX);
     params.consistency.wait_for_state(&app).await?;
+    let turn = app.pools.scans.take(&caller.account).await;
     let state = Arc::clone(&app.consensus.state().state);
     let list = move || {
         let found = state
@@ -87,7 +88,7 @@ async fn list_invocations(
         paging.first_up_to(limit, found, |(id, _)| *id).map(|(id, call)| status(&state, id, &call))
     };
     // Not on a thread that serves requests: there may be a million calls, and none that the caller looks for.
-    let listed = tokio::task::spawn_blocking(list).await;
+    let listed = turn.spawn_blocking(list).await;
     listed.map_err(|panic| ApiError::Unavailable(panic.to_string()))
 }
 
@@ -108,6 +109,9 @@ async fn get_invocation(
     // The status is returned even if the request cannot be read.
     let request = app.calls.read_request(&call, &caller.account).await.ok();
     let (method, path) = request.map(|(head, _)| (head.method, head.target)).unzip();
+    // The function's managers see a callback too, but the credentials in its URL are the sender's.
+    let is_foreign = call.is_callback() && call.account != caller.account && !caller.admin;
+    let path = path.map(|path| if is_foreign { muster_outbound::redact::tokens(&path) } else { path });
     Ok(Json(api::InvocationStatus { method, path, ..status(&app.consensus.cluster_state(), id, &call) }))
 }
 
@@ -179,7 +183,7 @@ async fn get_result(
 
 /// Redrives an invocation that has ended, with all its retries. Has no effect on one that has not ended.
 ///
-/// Refused if it can never run, for example because its function was deleted.
+/// Refused if it cannot run, for example because its function was deleted.
 #[utoipa::path(
     post,
     path = "/v1/invocations/{id}/redrive",
@@ -195,7 +199,7 @@ async fn redrive_invocation(
     if let Some(why) =
         app.consensus.with_state(|state| state.never_runs(&call)).filter(|_| call.phase.is_ended())
     {
-        return Err(ApiError::Conflict(format!("the invocation {id} can never run: {why}")));
+        return Err(ApiError::Conflict(format!("the invocation {id} cannot run: {why}")));
     }
     caller.change(&app, Any::Calls(Command::Redrive { call: id })).await?;
     let call = app.consensus.with_state(|state| state.calls.get(id)).ok_or_else(|| missing(id))?;
@@ -264,7 +268,12 @@ async fn new_webhook_secret(
 }
 
 /// An invocation that the caller may see. Others do not exist for the caller.
-async fn find(app: &App, caller: &Caller, id: &str, read: Read) -> Result<(CallId, Arc<Call>), ApiError> {
+pub(super) async fn find(
+    app: &App,
+    caller: &Caller,
+    id: &str,
+    read: Read,
+) -> Result<(CallId, Arc<Call>), ApiError> {
     let id: CallId = id.parse()?;
     read.consistency.wait_for_state(app).await?;
     let call = app.consensus.with_state(|state: &ClusterState| {
@@ -291,6 +300,8 @@ pub(super) fn state_of(call: &Call) -> api::CallState {
 
 pub(super) fn status(state: &ClusterState, id: CallId, call: &Call) -> api::InvocationStatus {
     let abandoned = state.calls.abandoned().get(id);
+    // So that the sender learns it before the invocation is due.
+    let foreseen = matches!(call.phase, Phase::Waiting { .. }).then(|| state.never_runs(call)).flatten();
     let last = call.last.as_ref();
     api::InvocationStatus {
         id: id.to_string(),
@@ -316,7 +327,7 @@ pub(super) fn status(state: &ClusterState, id: CallId, call: &Call) -> api::Invo
         },
         ended_at: call.phase.is_ended().then(|| time(call.ended_at)),
         status: last.and_then(|last| last.status),
-        problem: last.and_then(|last| last.problem.clone()),
+        problem: foreseen.or_else(|| last?.problem.clone()),
         deliveries: call.follow_ups.iter().map(ToString::to_string).collect(),
         stopping_on: abandoned.into_iter().flat_map(|attempt| &attempt.hosts).map(|host| host.0).collect(),
     }

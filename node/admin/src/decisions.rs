@@ -35,7 +35,7 @@ struct ListParams {
 
 /// The leader's recent decisions, with their reasons.
 ///
-/// Only decisions about functions that the caller may manage. Operators and auditors see all.
+/// Only decisions about functions that the caller may manage. Operators and auditors see all, but no output of a function.
 #[utoipa::path(
     get,
     path = "/v1/decisions",
@@ -63,10 +63,11 @@ async fn list_decisions(
         .filter(|(_, at, decision)| {
             caller.has(Right::ReadFunctions) || is_of_present_function(state, &decision.function, *at)
         });
-    Ok(paging.by_falling_number(shown, |(number, ..)| *number)?.map(|(_, at, found)| decision(at, found)))
+    let page = paging.by_falling_number(shown, |(number, ..)| *number)?;
+    Ok(page.map(|(_, at, found)| decision(at, found, state.reason_for(Some(&caller.account), at, found))))
 }
 
-fn decision(at: Timestamp, decision: &Decision) -> api::Decision {
+fn decision(at: Timestamp, decision: &Decision, reason: String) -> api::Decision {
     let (action, instance, node) = match decision.action {
         DecidedAction::Launch { instance, node } => ("launch", Some(instance), Some(node)),
         DecidedAction::Drain { instance } => ("drain", Some(instance), None),
@@ -82,7 +83,7 @@ fn decision(at: Timestamp, decision: &Decision) -> api::Decision {
         action: action.to_owned(),
         instance: instance.map(|id| id.to_string()),
         node: node.map(|id| id.0),
-        reason: decision.reason.clone(),
+        reason,
         version: decision.version,
         inputs: api::DecisionInputs {
             ready: inputs.ready,

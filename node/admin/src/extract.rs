@@ -38,6 +38,7 @@ pub(crate) struct Caller {
     pub(super) role: Role,
     /// The address of the client, for the audit log. `None` in a simulation.
     pub(super) address: Option<IpAddr>,
+    ticket: Option<muster_core::tickets::Ticket>,
 }
 
 /// The address of the client behind trusted proxies, in the extensions of a request.
@@ -52,7 +53,8 @@ impl Caller {
             self.must_have_changes_left(app)?;
         }
         let takes_away = command.takes_rights_away();
-        let answer = app.consensus.propose(command.by_client(by, self.address)).await?;
+        let answer =
+            app.consensus.propose(command.by_client(by, self.address).with_ticket(self.ticket)).await?;
         // Once a revocation is acknowledged, no node may admit the revoked key or grant. "Not found" also acknowledges
         // one: the client may have missed the answer to its first request.
         let acknowledged = match &answer {
@@ -174,6 +176,7 @@ impl FromRequestParts<App> for Caller {
         }
         app.gateway.key_uses().note(key);
         caller.address = parts.extensions.get::<ClientAddress>().map(|client| client.0);
+        caller.ticket = super::tickets::of(&parts.headers)?;
         Ok(caller)
     }
 }
@@ -196,7 +199,14 @@ fn authenticate(app: &App, key: &str) -> Result<Caller, ApiError> {
     let account = state.authenticate(key, app.consensus.now())?;
     let role = state.accounts.get(account.as_str()).ok_or(Unauthenticated::Unknown)?.role;
     let key = parse_key(key).map_or(NO_KEY, |(id, _)| id);
-    Ok(Caller { account: account.clone(), key, admin: role == Role::Admin, role, address: None })
+    Ok(Caller {
+        account: account.clone(),
+        key,
+        admin: role == Role::Admin,
+        role,
+        address: None,
+        ticket: None,
+    })
 }
 
 /// Authenticates a request again, from this node's present state.

@@ -19,7 +19,7 @@ use utoipa_axum::routes;
 use super::aliases;
 use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
-use super::functions::{HIDDEN_REASON, checked, forbidden, may_see, must_manage, spec};
+use super::functions::{checked, forbidden, may_see, must_manage, spec};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(get_function_settings, edit_function))
@@ -104,7 +104,18 @@ async fn edit_function(
     Ok(Json(api::FunctionSettings { version, ..shown(&published.state, &caller, &name, function) }))
 }
 
-fn find<'s>(state: &'s ClusterState, name: &FunctionName) -> Result<&'s Function, Rejection> {
+/// Names the first version or alias that is public although the spec is not.
+pub(super) fn public_warning(name: &FunctionName, function: &Function) -> Option<String> {
+    let mut public = function.all_settings().filter(|(_, settings)| settings.public == Some(true));
+    let (first, _) = public.next().filter(|_| !function.current().spec.public)?;
+    let more = match public.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!("settings make `{name}:{first}`{more} public, for anyone without a key"))
+}
+
+pub(super) fn find<'s>(state: &'s ClusterState, name: &FunctionName) -> Result<&'s Function, Rejection> {
     let function = state.functions.get(name.as_str()).map(|function| &**function);
     function.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })
 }
@@ -118,9 +129,7 @@ fn shown(
     let manages = state.allows(&caller.account, Action::Manage, name);
     let provisioned = function.all_settings().filter(|(_, settings)| settings.provisioned > 0);
     let provisioning = provisioned.map(|(of, settings)| {
-        let mut found = provisioning(state, name, function, of, settings.provisioned);
-        found.failure = found.failure.map(|reason| if manages { reason } else { HIDDEN_REASON.to_owned() });
-        (of.to_string(), found)
+        (of.to_string(), provisioning(state, caller, name, function, of, settings.provisioned))
     });
     api::FunctionSettings {
         revision: function.revision(),
@@ -133,6 +142,7 @@ fn shown(
 /// What is ready of `wanted` requests. Instances of a version count for all qualifiers that name it.
 fn provisioning(
     state: &ClusterState,
+    caller: &Caller,
     name: &FunctionName,
     function: &Function,
     of: &Qualifier,
@@ -157,7 +167,8 @@ fn provisioning(
             && missing > 0
             && called.health.is_crash_loop()
         {
-            found.failure = Some(called.health.last_reason.clone());
+            found.failure =
+                Some(called.health.last_reason.shown(state.clearance(&caller.account, name), None));
         }
     }
     found

@@ -29,9 +29,6 @@ use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::paging::{Page, PageParams, Paged};
 
-/// Shown in place of a failure's reason to callers who may not manage the function. The reason can quote its output.
-pub(super) const HIDDEN_REASON: &str = "only accounts that may manage the function can see the reason";
-
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
         .routes(routes!(list_functions))
@@ -112,11 +109,13 @@ async fn put_function(
     }
     let warning = looked_up.warning.or(app.packages.check_usable(&source).await);
     let published = app.consensus.state();
-    let mut function = find(&published.state, &name, app.consensus.now()).unwrap_or_else(|_deleted| {
-        // The function was put, so the answer is not "not found" even if it was deleted since.
-        deleted_function(&name, &caller.account, version, published.state.clock, given)
-    });
-    function.warning = warning;
+    let mut function =
+        find(&published.state, &caller, &name, app.consensus.now()).unwrap_or_else(|_deleted| {
+            // The function was put, so the answer is not "not found" even if it was deleted since.
+            deleted_function(&name, &caller.account, version, published.state.clock, given)
+        });
+    function.warning =
+        function.warning.take().into_iter().chain(warning).reduce(|first, next| format!("{first}; {next}"));
     Ok((status, Json(function)))
 }
 
@@ -187,11 +186,11 @@ async fn get_function(
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
-    let function = find(&published.state, &name, app.consensus.now())?;
+    let function = find(&published.state, &caller, &name, app.consensus.now())?;
     if !may_see(&published.state, &caller, &name) {
         return Err(forbidden(&caller, Action::Invoke, &name));
     }
-    Ok(Json(redacted(&published.state, &caller, &name, function)))
+    Ok(Json(function))
 }
 
 /// The functions that the caller may invoke or manage; all of them for operators and auditors.
@@ -212,7 +211,7 @@ async fn list_functions(
     let visible = state.functions.iter().filter(|(name, _)| may_see(state, &caller, name));
     let now = app.consensus.now();
     let page = paging.by_name(visible, |(name, _)| name.as_str());
-    Ok(page.map(|(name, found)| redacted(state, &caller, name, function(state, name, found, now))))
+    Ok(page.map(|(name, found)| redacted(state, &caller, name, function(state, &caller, name, found, now))))
 }
 
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -240,7 +239,7 @@ async fn delete_function(
     Params(params): Params<DeleteParams>,
 ) -> Result<StatusCode, ApiError> {
     let name = FunctionName::new(&name)?;
-    let exists = || app.consensus.with_state(|state| find(state, &name, state.clock).map(drop));
+    let exists = || app.consensus.with_state(|state| find(state, &caller, &name, state.clock).map(drop));
     if exists().is_err() {
         // It may have been created through another node a moment ago.
         app.consensus.linearize().await?;
@@ -273,7 +272,7 @@ async fn set_owner(
     let name = FunctionName::new(&name)?;
     let command = Command::SetOwner { name: name.clone(), owner: AccountName::new(&body.account)? };
     caller.change(&app, Any::Functions(command)).await?;
-    Ok(Json(find(&app.consensus.state().state, &name, app.consensus.now())?))
+    Ok(Json(find(&app.consensus.state().state, &caller, &name, app.consensus.now())?))
 }
 
 /// Whether the caller may see that the function exists.
@@ -316,19 +315,21 @@ async fn must_be_allowed(
     if app.consensus.with_state(&is_allowed) { Ok(()) } else { Err(forbidden(caller, Action::Manage, name)) }
 }
 
+/// The function as the caller may see it.
 pub(super) fn find(
     state: &ClusterState,
+    caller: &Caller,
     name: &FunctionName,
     now: Timestamp,
 ) -> Result<api::Function, ApiError> {
     let found = state.functions.get(name.as_str());
     let found =
         found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
-    Ok(api::Function { blocked: blocked(state, name), ..function(state, name, found, now) })
+    let blocked = blocked(state, caller, name);
+    Ok(redacted(state, caller, name, api::Function { blocked, ..function(state, caller, name, found, now) }))
 }
 
-/// Removes what may contain secrets if the caller may only invoke the function: the environment, the arguments of its
-/// command, and reasons of failures, which quote the function's output.
+/// Removes what may contain secrets from the spec, unless the caller may manage the function.
 fn redacted(
     state: &ClusterState,
     caller: &Caller,
@@ -345,26 +346,30 @@ fn redacted(
         if let Some(command) = &mut function.spec.command {
             command.truncate(1);
         }
-        let observed = state.functions.get(name.as_str()).and_then(|f| f.health.last_observed.clone());
-        function.last_failure =
-            function.last_failure.map(|_| observed.unwrap_or_else(|| HIDDEN_REASON.to_owned()));
-        function.blocked = None;
+        (function.blocked, function.warning) = (None, None);
     }
     function
 }
 
 /// Why the leader does not launch an instance that the function needs: the reason of its last decision to hold, unless
 /// it has launched an instance since.
-pub(super) fn blocked(state: &ClusterState, name: &FunctionName) -> Option<String> {
+pub(super) fn blocked(state: &ClusterState, caller: &Caller, name: &FunctionName) -> Option<String> {
     let changed_at = state.functions.get(name.as_str())?.current().created_at;
     let callee = name.clone().into();
     let mut decisions = state.instances.decisions().iter().rev().filter(|(_, d)| d.is_about(&callee));
     let (at, last) = decisions
         .find(|(_, d)| !matches!(d.action, DecidedAction::Drain { .. } | DecidedAction::Sleep { .. }))?;
-    (last.action == DecidedAction::Hold && at >= changed_at).then(|| last.reason.clone())
+    (last.action == DecidedAction::Hold && at >= changed_at)
+        .then(|| state.reason_for(Some(&caller.account), at, last))
 }
 
-fn function(state: &ClusterState, name: &FunctionName, function: &Function, now: Timestamp) -> api::Function {
+fn function(
+    state: &ClusterState,
+    caller: &Caller,
+    name: &FunctionName,
+    function: &Function,
+    now: Timestamp,
+) -> api::Function {
     let mut instances = api::InstanceCounts::default();
     for (_, instance) in state.instances.of_function(name.as_str()) {
         match instance.phase {
@@ -374,6 +379,7 @@ fn function(state: &ClusterState, name: &FunctionName, function: &Function, now:
         }
     }
     let health = state.called(&name.clone().into(), now).map_or(&function.health, |called| called.health);
+    let clearance = state.clearance(&caller.account, name);
     let failing = health.consecutive_failures > 0;
     let current = function.current();
     api::Function {
@@ -390,11 +396,13 @@ fn function(state: &ClusterState, name: &FunctionName, function: &Function, now:
             (false, true) => "failing".to_owned(),
             (false, false) => "ok".to_owned(),
         },
-        last_failure: failing.then(|| health.last_reason.clone()),
+        last_failure: failing.then(|| health.last_reason.shown(clearance, health.last_observed.as_deref())),
         retry_at: failing.then(|| time(health.retry_at())),
         blocked: None,
         fallback_version: state.serving_fallback(name),
-        warning: None,
+        warning: (state.first_target_problem(name).into_iter())
+            .chain(super::function_settings::public_warning(name, function))
+            .reduce(|first, next| format!("{first}; {next}")),
     }
 }
 

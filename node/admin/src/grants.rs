@@ -6,18 +6,99 @@ use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
-use muster_core::Command as Any;
 use muster_core::accounts::{Action, Actions, Command, Pattern, Right};
-use muster_core::ids::AccountName;
+use muster_core::ids::{AccountName, FunctionName};
+use muster_core::rejection::{Rejection, ResourceKind};
+use muster_core::{ClusterState, Command as Any};
 use muster_problem::ApiError;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
-use super::extract::{Caller, JsonBody, NoParams, Params, Path};
+use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::paging::{Page, PageParams, Paged, Paging, unknown_position};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(put_grant, delete_grant))
+    OpenApiRouter::new()
+        .routes(routes!(put_grant, delete_grant))
+        .routes(routes!(list_grants))
+        .routes(routes!(list_function_grants))
+}
+
+/// The grants that the caller may read.
+///
+/// Admins, auditors and `billing` see all grants. Others see their own, and those that cover a function that they own.
+#[utoipa::path(
+    get,
+    path = "/v1/grants",
+    params(Read, PageParams),
+    responses((status = 200, description = "The grants, by account.", body = [api::AccountGrant]))
+)]
+async fn list_grants(
+    State(app): State<App>,
+    caller: Caller,
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::AccountGrant>, ApiError> {
+    read.consistency.wait_for_state(&app).await?;
+    let turn = app.pools.scans.take(&caller.account).await;
+    let state = app.consensus.cluster_state();
+    let listing =
+        turn.spawn_blocking(move || page(&state, &paging, state.grants_readable_by(&caller.account)));
+    listing.await.map_err(ApiError::unavailable)?
+}
+
+/// The grants that cover a function, by its name or by a pattern.
+///
+/// For the function's owner, admins, auditors and `billing`.
+#[utoipa::path(
+    get,
+    path = "/v1/functions/{name}/grants",
+    params(Read, PageParams),
+    responses((status = 200, description = "The grants, by account.", body = [api::AccountGrant]), (status = 403), (status = 404))
+)]
+async fn list_function_grants(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Paged(read, paging): Paged<Read>,
+) -> Result<Page<api::AccountGrant>, ApiError> {
+    let name = FunctionName::new(&name)?;
+    read.consistency.wait_for_state(&app).await?;
+    let turn = app.pools.scans.take(&caller.account).await;
+    let state = app.consensus.cluster_state();
+    if state.functions.get(name.as_str()).is_none() {
+        return Err(Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() }.into());
+    }
+    if !state.may_read_grants_on(&caller.account, &name) {
+        let detail =
+            format!("only the owner of `{name}`, admins, auditors and `billing` may read its grants");
+        return Err(ApiError::Forbidden(detail));
+    }
+    let listing = turn.spawn_blocking(move || {
+        page(&state, &paging, |holder, pattern| state.grant_covers(holder, pattern, &name))
+    });
+    listing.await.map_err(ApiError::unavailable)?
+}
+
+/// A position in the list is `ACCOUNT/PATTERN`.
+fn page(
+    state: &ClusterState,
+    paging: &Paging,
+    is_listed: impl Fn(&AccountName, &Pattern) -> bool,
+) -> Result<Page<api::AccountGrant>, ApiError> {
+    let position = |text: &str| {
+        let (account, pattern) = text.split_once('/')?;
+        AccountName::new(account).ok().zip(Pattern::new(pattern).ok())
+    };
+    let after = paging.after::<String>()?;
+    let after = after.map(|text| position(&text).ok_or_else(|| unknown_position(&text))).transpose()?;
+    let after = after.as_ref().map(|(account, pattern)| (account, pattern));
+    let all = state.accounts.iter().flat_map(|(name, account)| {
+        account.grants.iter().map(move |(pattern, actions)| (name, pattern, *actions))
+    });
+    let later = all.filter(|&(name, pattern, _)| Some((name, pattern)) > after && is_listed(name, pattern));
+    let page = paging.first_of(later, |(name, pattern, _)| format!("{name}/{pattern}"));
+    Ok(page.map(|(name, pattern, actions)| api::AccountGrant::new(name.as_str(), grant(pattern, actions))))
 }
 
 /// Grants actions on functions.

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use http::{Extensions, StatusCode};
+use http::{Extensions, HeaderMap, StatusCode};
 use muster_compat::{Backend, DryRun, Unavailable};
 use muster_core::ClusterState;
 use muster_core::version::Version;
@@ -20,6 +20,7 @@ use tower::ServiceExt;
 
 use super::ClientAddress;
 use super::app::App;
+use super::extract::caller_of;
 
 pub(super) struct InProcess {
     pub(super) app: App,
@@ -81,6 +82,11 @@ impl Backend for InProcess {
         };
         let key = self.app.secrets.decrypt(Purpose::SigningKey(id), &encrypted).await;
         key.map(Some).map_err(|error| Unavailable(error.to_string()))
+    }
+
+    async fn conversion_turn(&self, credentials: &HeaderMap) -> Result<Box<dyn Send>, Unavailable> {
+        let caller = caller_of(&self.app, credentials).map_err(|error| Unavailable(error.to_string()))?;
+        Ok(Box::new(self.app.pools.conversions.take(&caller.account).await))
     }
 
     fn client_address(&self, extensions: &Extensions) -> IpAddr {

@@ -7,6 +7,7 @@ use muster_core::ClusterState;
 use muster_core::accounts::{Action, Right};
 use muster_core::ids::{FunctionName, InstanceId};
 use muster_core::instances::{Instance, Trigger};
+use muster_core::private::Clearance;
 use muster_core::units::Timestamp;
 use muster_problem::ApiError;
 use muster_util::time::time;
@@ -16,7 +17,7 @@ use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, Consistency};
-use super::functions::{HIDDEN_REASON, forbidden, may_see};
+use super::functions::{forbidden, may_see};
 use super::paging::{Page, PageParams, Paged, unknown_position};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
@@ -80,12 +81,12 @@ async fn list_instances(
     let after = after.map(|last| (&last.function, last.generation));
     let later = found.into_iter().skip_while(|(_, i)| Some((&i.function, i.generation)) <= after);
     let shown = paging.first_of(later, |(id, _)| *id).map(|(id, found)| {
-        let mut instance = instance(id, found, loads.get(&id));
-        if !state.allows(&caller.account, Action::Manage, &found.function) {
-            let hidden = instance.reason.map(|_| HIDDEN_REASON.to_owned());
-            instance.reason = found.observed.clone().or(hidden);
-        }
-        instance
+        instance(
+            id,
+            found,
+            loads.get(&id),
+            state.clearance_at(&caller.account, &found.function, found.placed_at),
+        )
     });
     Ok(shown)
 }
@@ -97,7 +98,13 @@ pub(super) fn is_of_present_function(state: &ClusterState, name: &FunctionName, 
 }
 
 /// `load` is absent if the leader did not hear from the instance's host lately, or if the instance sleeps.
-fn instance(id: InstanceId, instance: &Instance, load: Option<&Load>) -> api::Instance {
+fn instance(
+    id: InstanceId,
+    instance: &Instance,
+    load: Option<&Load>,
+    clearance: Option<Clearance>,
+) -> api::Instance {
+    let reason = instance.reason.as_ref().map(|reason| reason.shown(clearance, instance.observed.as_deref()));
     let sleeping = instance.sleep.is_asleep() && !instance.phase.is_ended();
     api::Instance {
         id: id.to_string(),
@@ -118,7 +125,7 @@ fn instance(id: InstanceId, instance: &Instance, load: Option<&Load>) -> api::In
             Trigger::Deployment => "deployment",
         }
         .to_owned(),
-        reason: instance.reason.clone().or_else(|| instance.observed.clone()),
+        reason: reason.or_else(|| instance.observed.clone()),
         launched_at: time(instance.placed_at),
         ready_at: instance.ready_at.map(time),
         ended_at: instance.ended_at.map(time),

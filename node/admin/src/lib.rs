@@ -34,10 +34,13 @@ mod openapi;
 mod package_content;
 mod packages;
 mod paging;
+mod plan_changes;
 mod plans;
 mod platform;
+mod pools;
 mod problems;
 mod redundancy;
+mod references;
 mod resume;
 mod rotation;
 mod schedules;
@@ -49,8 +52,10 @@ mod sign_in;
 mod start;
 mod statements;
 mod streams;
+mod tickets;
 mod usage;
 mod usage_webhook;
+mod uses;
 mod versions;
 
 use std::sync::{Arc, LazyLock};
@@ -64,6 +69,7 @@ use utoipa_axum::routes;
 
 pub use app::{App, Handles};
 pub use extract::ClientAddress;
+pub use pools::Pools;
 
 /// Makes the routes of a resource, with their description.
 type Resource = fn() -> OpenApiRouter<App>;
@@ -94,7 +100,9 @@ const ADMIN: &[Resource] = &[
     package_content::routes,
     packages::routes,
     plans::routes,
+    plan_changes::routes,
     platform::routes,
+    references::routes,
     resume::routes,
     rotation::routes,
     schedules::routes,
@@ -105,8 +113,10 @@ const ADMIN: &[Resource] = &[
     sign_in::routes,
     start::routes,
     statements::routes,
+    tickets::routes,
     usage::routes,
     usage_webhook::routes,
+    uses::routes,
     versions::routes,
 ];
 

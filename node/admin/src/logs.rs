@@ -135,6 +135,8 @@ async fn read_logs(
         return Err(forbidden(&caller, Action::Manage, &name));
     }
     let created_at = function.created_at;
+    let hidden_until = published.state.output_hidden_until(&caller.account, &name);
+    let since = since.max(hidden_until);
     let permit =
         app.logs.readers.take(&caller.account).map_err(|full| limit_error("readers of logs", full))?;
     let query = Query {
@@ -163,6 +165,7 @@ async fn read_logs(
         app.consensus.with_state(|state| {
             state.functions.get(name.as_str()).is_some_and(|function| function.created_at == created_at)
                 && state.allows(&caller.account, Action::Manage, &name)
+                && state.output_hidden_until(&caller.account, &name) <= hidden_until
         })
     });
     let may_follow = Arc::clone(&may_read);

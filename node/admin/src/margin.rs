@@ -52,7 +52,12 @@ async fn get_margin(
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     // Reads all statements, which would block a thread of the async runtime for too long.
-    let computing = tokio::task::spawn_blocking(move || published.state.margin(period, now));
+    let computing = app
+        .pools
+        .scans
+        .take(&caller.account)
+        .await
+        .spawn_blocking(move || published.state.margin(period, now));
     let margin = computing.await.expect("reading the ledger does not panic");
     Ok(Json(to_api(period, margin)))
 }

@@ -53,7 +53,7 @@ async fn list_nodes(
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
-    Ok(paging.by_key(state.nodes.iter(), |(id, _)| id.0)?.map(|(id, found)| node(state, id, found)))
+    Ok(paging.by_key(state.nodes.iter(), |(id, _)| id.0)?.map(|(id, found)| node(state, &caller, id, found)))
 }
 
 /// The invocations that have entered at a node, by function.
@@ -157,7 +157,7 @@ async fn set_condition(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
+fn node(state: &ClusterState, caller: &Caller, id: NodeId, node: &Node) -> api::Node {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let draining = state.instances.on_node(id).filter(|(_, instance)| !instance.phase.is_wanted());
     let mut labels = node.profile.labels.clone();
@@ -167,7 +167,7 @@ fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
         address: node.profile.http.clone(),
         peer_address: node.profile.peer.clone(),
         condition: condition(node.condition).to_owned(),
-        reason: condition_reason(state, id, node),
+        reason: condition_reason(state, caller, id, node),
         changed_at: time(node.changed_at),
         incarnation: node.incarnation.0,
         engines: node.profile.engines.iter().map(ToString::to_string).collect(),
@@ -184,7 +184,7 @@ fn node(state: &ClusterState, id: NodeId, node: &Node) -> api::Node {
 }
 
 /// Why a node is in its condition. For a draining node also why its remaining instances are not moved yet.
-fn condition_reason(state: &ClusterState, id: NodeId, node: &Node) -> String {
+fn condition_reason(state: &ClusterState, caller: &Caller, id: NodeId, node: &Node) -> String {
     let reason = match node.impairment {
         Some(impairment) if node.condition == Condition::Ready || impairment.is_out => {
             impairment.cause.to_string()
@@ -196,7 +196,7 @@ fn condition_reason(state: &ClusterState, id: NodeId, node: &Node) -> String {
     }
     let wanted = state.instances.on_node(id).filter(|(_, instance)| instance.phase.is_wanted());
     let functions: BTreeSet<&FunctionName> = wanted.map(|(_, instance)| &instance.function).collect();
-    match functions.into_iter().find_map(|name| Some((name, blocked(state, name)?))) {
+    match functions.into_iter().find_map(|name| Some((name, blocked(state, caller, name)?))) {
         Some((name, why)) => format!("{reason}; `{name}` cannot be moved to another node: {why}"),
         None => reason,
     }

@@ -44,7 +44,11 @@ async fn list_plans(
     let published = app.consensus.state();
     let now = present(&app, &published.state);
     let page = paging.by_name(published.state.plans.iter(), |(name, _)| name.as_str());
-    Ok(page.map(|(name, plan)| api::NamedPlan { others: Vec::new(), ..named(name, plan, now) }))
+    Ok(page.map(|(name, plan)| {
+        let next = plan.prices.changes_after(now).first();
+        let next = next.map(|(from, prices)| to_api(plan.currency, *from, prices));
+        api::NamedPlan { others: Vec::from_iter(next), ..named(name, plan, now) }
+    }))
 }
 
 /// A plan with its current, past and future prices.
@@ -67,8 +71,8 @@ async fn get_plan(
 
 /// Creates a plan or changes its prices.
 ///
-/// For admins and the role `billing`. What was used before keeps its price: a new price holds from now on, or from `from` on. Without `from`,
-/// later prices that were set before are cancelled.
+/// For admins and the role `billing`. What was used before keeps its price: a new price holds from now on, or from `from` on.
+/// Prices that were scheduled for that time or later are cancelled. The same prices with another `from` move the scheduled change.
 #[utoipa::path(
     put,
     path = "/v1/plans/{name}",
@@ -120,7 +124,8 @@ async fn delete_plan(
 ///
 /// For admins and the role `billing`. What the account used before keeps its price. Only an account that never had a
 /// plan other than `instance-time` may get one from the start of a month that is not closed, and only
-/// if it was created today or has no costs since then.
+/// if it was created today or has no costs since then. The same plan with another `from` moves the scheduled change. A change
+/// of currency is refused if it would apply to a correction or a budget.
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/plan",
@@ -144,7 +149,12 @@ async fn assign_plan(
     let from = parse_from(body.from.as_deref()).map_err(ApiError::BadRequest)?;
     let command = Command::Assign { account: account.clone(), plan: plan.clone(), from };
     caller.change(&app, Any::Plans(command)).await?;
-    let from = from.unwrap_or_else(|| app.consensus.now());
+    // The account may have the plan earlier than was asked.
+    let from = app.consensus.with_state(|state| {
+        let at = present(&app, state).max(from.unwrap_or(Timestamp(0)));
+        let created_at = state.accounts.get(account.as_str()).map(|known| known.created_at);
+        state.plans.assigned_since(&account, at).or(created_at).unwrap_or(at)
+    });
     Ok(Json(api::AssignedPlan { account: name, plan: body.plan, from: time(from) }))
 }
 
@@ -207,7 +217,7 @@ pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> ap
     }
 }
 
-fn parse_from(from: Option<&str>) -> Result<Option<Timestamp>, String> {
+pub(super) fn parse_from(from: Option<&str>) -> Result<Option<Timestamp>, String> {
     from.map(|text| parse_time("from", text)).transpose()
 }
 

@@ -85,7 +85,7 @@ async fn list_all_schedules(
     read.consistency.wait_for_state(&app).await?;
     let (state, now, after) = (app.consensus.cluster_state(), app.consensus.now(), paging.after::<String>()?);
     // Computing the due times of thousands would block a thread of the async runtime for too long.
-    let listing = tokio::task::spawn_blocking(move || {
+    let listing = app.pools.scans.take(&caller.account).await.spawn_blocking(move || {
         let after = after
             .as_deref()
             .map(|after| after.split_once('/').ok_or_else(|| unknown_position(after)))

@@ -74,7 +74,7 @@ async fn get_series(
     let window = window(&app, params.range.as_deref().unwrap_or("1h"), params.step.as_deref())?;
     let (scope, _share) = admit(&app, &caller, name)?;
     let silent = app.silent.borrow().clone();
-    let series = app.series.series(&scope, window, &silent).await;
+    let series = app.series.series(&caller.account, &scope, window, &silent).await;
     Ok(Json(api::Series { function: params.function, ..series }))
 }
 

@@ -43,5 +43,5 @@ async fn start_function(
     if let Some(why) = app.consensus.with_state(never_fits) {
         return Err(ApiError::Conflict(format!("no node can run `{name}`: {why}")));
     }
-    Ok(Json(find(&app.consensus.state().state, &name, app.consensus.now())?))
+    Ok(Json(find(&app.consensus.state().state, &caller, &name, app.consensus.now())?))
 }

@@ -1,34 +1,38 @@
 //! Statements: what an account pays for a month.
 
+mod accounting;
+mod corrections;
 mod export;
 mod focus;
+mod list;
+mod months;
 
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use muster_api as api;
+use muster_core::Rejection;
 use muster_core::accounts::Right;
-use muster_core::ids::{AccountName, ChangeId, PlanName};
-use muster_core::ledger::{Command, REASON_MAX};
-use muster_core::plans::Amount;
+use muster_core::ids::{AccountName, PlanName};
 use muster_core::rejection::ResourceKind;
-use muster_core::state::AccountScope;
+use muster_core::state::{AccountScope, HolderStatement};
 use muster_core::statement::{Line, Statement};
-use muster_core::{Command as Any, Rejection};
 use muster_problem::ApiError;
-use muster_util::random;
 use muster_util::time::{month, parse_past_month, time};
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
-use super::extract::{Caller, Consistency, JsonBody, NoParams, Params, Path};
+use super::extract::{Caller, Consistency, Params, Path};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(get_statement)).routes(routes!(correct_statement))
+    OpenApiRouter::new()
+        .routes(routes!(get_statement))
+        .merge(list::routes())
+        .merge(months::routes())
+        .routes(routes!(corrections::correct_statement))
 }
 
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -66,7 +70,7 @@ enum Format {
 
 /// What an account pays for a month.
 ///
-/// Accounts may read their own statements. Admins and accounts with the role `billing` may read all. The statement of a month is final three days after its end.
+/// Accounts may read their own statements. Admins and accounts with the role `billing` may read all. The statement of a month is final at the latest three days after its end.
 #[utoipa::path(
     get,
     path = "/v1/statements/{account}",
@@ -75,6 +79,7 @@ enum Format {
         (status = 200, description = "The statement.", content((api::Statement = "application/json"), (String = "text/csv"))),
         (status = 403),
         (status = 404),
+        (status = 409),
     )
 )]
 async fn get_statement(
@@ -101,55 +106,40 @@ async fn get_statement(
     }
     let holder =
         if params.deleted || known.is_none() { AccountScope::Deleted } else { AccountScope::Present };
-    let statement = state.statement(&account, period, plan.as_ref(), holder, now).ok_or_else(|| {
+    let mut statement = state.statement(&account, period, plan.as_ref(), holder, now).ok_or_else(|| {
         let name = plan.map(|plan| plan.to_string()).unwrap_or_default();
         Rejection::NotFound { kind: ResourceKind::Plan, name }
     })?;
-    let csv = |text: String| ([(CONTENT_TYPE, "text/csv; charset=utf-8")], text).into_response();
+    if holder == AccountScope::Deleted && params.plan.is_none() {
+        use_currency_of_lines(&mut statement, &state.holder_statements(&account, period, now))?;
+    }
     Ok(match params.format {
         Format::Json => Json(to_api(&statement)).into_response(),
-        Format::Csv => csv(export::csv(&statement)),
-        Format::Focus => csv(focus::focus(&statement, focus::Version::V1_0)),
-        Format::Focus1_2 => csv(focus::focus(&statement, focus::Version::V1_2)),
-        Format::FocusPreview => csv(focus::focus(&statement, focus::Version::Preview)),
+        Format::Csv => csv_response(export::csv(&statement)),
+        Format::Focus => csv_response(focus::focus([&statement], focus::Version::V1_0)),
+        Format::Focus1_2 => csv_response(focus::focus([&statement], focus::Version::V1_2)),
+        Format::FocusPreview => csv_response(focus::focus([&statement], focus::Version::Preview)),
     })
 }
 
-/// Adds an amount to an account's statement of the current month, or subtracts it.
-///
-/// For admins and accounts with the role `billing`. A correction is never changed: another one follows it.
-#[utoipa::path(
-    post,
-    path = "/v1/statements/{account}/corrections",
-    request_body = api::Correction,
-    responses((status = 201, description = "The statement.", body = api::Statement), (status = 403), (status = 404))
-)]
-async fn correct_statement(
-    State(app): State<App>,
-    caller: Caller,
-    Path(name): Path<String>,
-    _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::Correction>,
-) -> Result<(StatusCode, Json<api::Statement>), ApiError> {
-    caller.must_have(Right::ManageBilling)?;
-    let account = AccountName::new(&name)?;
-    let wrong = |field: &str, problem: &str| ApiError::BadRequest(format!("`{field}`: {problem}"));
-    let amount: Amount =
-        body.amount.parse().map_err(|_| wrong("amount", "must be a number such as \"-12.50\""))?;
-    if amount.is_zero() {
-        return Err(wrong("amount", "must not be zero"));
+/// The deleted holders of a name share one statement, which cannot add up two currencies.
+fn use_currency_of_lines(shared: &mut Statement, holders: &[HolderStatement]) -> Result<(), Rejection> {
+    let mut charged = holders.iter().filter(|one| one.deleted).map(|one| &one.statement);
+    let Some(last) = charged.next_back() else { return Ok(()) };
+    if charged.any(|earlier| earlier.currency != last.currency) {
+        let name = &shared.account;
+        return Err(Rejection::Conflict(format!(
+            "deleted accounts named `{name}` owe different currencies: `muster statement list --account {name}` shows each"
+        )));
     }
-    let reason = body.reason.trim().to_owned();
-    if reason.is_empty() || reason.chars().count() > REASON_MAX || reason.contains(char::is_control) {
-        return Err(wrong("reason", "must be one line with 1 to 200 characters"));
+    if shared.currency != last.currency {
+        (shared.plan, shared.currency) = (last.plan.clone(), last.currency);
     }
-    let change = ChangeId(random::id());
-    let command = Command::Correct { account: account.clone(), change, amount, reason };
-    caller.change(&app, Any::Ledger(command)).await?;
-    let (published, now) = (app.consensus.state(), app.consensus.now());
-    let statement = published.state.statement(&account, now.month(), None, AccountScope::Present, now);
-    let missing = || Rejection::NotFound { kind: ResourceKind::Account, name };
-    Ok((StatusCode::CREATED, Json(to_api(&statement.ok_or_else(missing)?))))
+    Ok(())
+}
+
+fn csv_response(text: String) -> Response {
+    ([(CONTENT_TYPE, "text/csv; charset=utf-8")], text).into_response()
 }
 
 fn to_api(statement: &Statement) -> api::Statement {

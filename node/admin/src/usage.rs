@@ -95,7 +95,7 @@ async fn get_usage(
     }
     let grain = grain(params.by);
     // Up to a million rows are read, which would block a thread of the async runtime for too long.
-    let answering = tokio::task::spawn_blocking(move || {
+    let answering = app.pools.scans.take(&caller.account).await.spawn_blocking(move || {
         let limit = paging.limit().map(|limit| limit.min(ROWS_MAX));
         let rows = select(&published.state, &selection, grain, paging.after()?.as_ref(), limit, ROWS_MAX)?;
         let page = paging.first_up_to(limit.unwrap_or(ROWS_MAX), rows.into_iter(), |(key, _)| key.clone());

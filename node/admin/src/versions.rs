@@ -6,10 +6,10 @@ use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
-use muster_core::functions::{Command, Function, Version};
+use muster_core::Command as Any;
+use muster_core::functions::{Command, Function, Qualifier, Version};
 use muster_core::ids::{ChangeId, FunctionName};
 use muster_core::rejection::{Rejection, ResourceKind};
-use muster_core::{ClusterState, Command as Any};
 use muster_problem::ApiError;
 use muster_util::random;
 use muster_util::time::time;
@@ -82,8 +82,8 @@ async fn delete_version(
 /// Rolls a function back to an earlier version.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name. A new version gets the
-/// whole spec and the exact image of the earlier one, so schedules and the webhook change too. Instances are replaced one by
-/// one, so no request fails.
+/// whole spec and the exact image of the earlier one, so schedules and the webhook change too. Present routes stay. Instances
+/// are replaced one by one, so no request fails.
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/rollback",
@@ -105,20 +105,33 @@ async fn roll_back(
     must_manage(&app, &caller, &name).await?;
     app.disk.room_for_change()?;
     let (by, change) = (caller.account.clone(), ChangeId(random::id()));
-    let checked = |state: &ClusterState| {
-        state.functions.get(name.as_str()).is_some_and(|known| known.current().spec.webhook.is_some())
-    };
-    let was_checked = app.consensus.with_state(checked);
+    let before = app.consensus.with_state(|state| state.functions.get(name.as_str()).cloned());
     let command = Command::RollBack { name: name.clone(), to: body.to, by, change };
     caller.change(&app, Any::Functions(command)).await?;
     if app.consensus.with_state(|state| was_public(state, &name)) {
         app.consensus.wait_for_revocations().await;
     }
-    let mut function = find(&app.consensus.state().state, &name, app.consensus.now())?;
-    if was_checked && function.spec.webhook.is_none() {
-        function.warning = Some(unchecked(function.spec.public).to_owned());
-    }
+    let mut function = find(&app.consensus.state().state, &caller, &name, app.consensus.now())?;
+    function.warning = before.and_then(|before| warning(&before, &function));
     Ok(Json(function))
+}
+
+/// What a rollback has done that its caller may not expect.
+fn warning(before: &Function, after: &api::Function) -> Option<String> {
+    let mut warnings = Vec::from_iter(after.warning.clone());
+    if before.current().spec.webhook.is_some() && after.spec.webhook.is_none() {
+        warnings.push(unchecked(after.spec.public).to_owned());
+    }
+    let restored = after.restores.and_then(|number| before.version(number));
+    for route in restored.iter().flat_map(|version| &version.spec.routes) {
+        let old = spec::route_to_api(route);
+        if !after.spec.routes.iter().any(|new| new.host == old.host && new.path == old.path) {
+            warnings.push(format!(
+                "the route `{route}` is not restored: only an admin can add it, once it is free"
+            ));
+        }
+    }
+    (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
 /// The warning for a rollback from a version with `webhook` to one without.
@@ -139,6 +152,7 @@ fn version(function: &Function, version: &Version) -> api::Version {
     let weight = |weights: &BTreeMap<u64, u32>| weights.get(&number).copied();
     let aliases = function.aliases().iter();
     let aliases = aliases.filter_map(|(name, alias)| Some((name.to_string(), weight(&alias.weights)?)));
+    let public = function.settings(&Qualifier::Version(number)).and_then(|own| own.public);
     api::Version {
         version: number,
         current: number == function.current().number,
@@ -148,6 +162,9 @@ fn version(function: &Function, version: &Version) -> api::Version {
         worked: version.has_worked,
         image_id: version.image.map(|image| image.id.to_string()),
         aliases: aliases.collect(),
-        spec: spec::to_api(&version.spec),
+        spec: api::FunctionSpec {
+            public: public.unwrap_or(version.spec.public),
+            ..spec::to_api(&version.spec)
+        },
     }
 }

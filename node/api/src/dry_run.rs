@@ -69,6 +69,15 @@ pub enum Change {
     DeleteAccount {
         name: String,
     },
+    /// Assigns a plan with `from`.
+    SchedulePlan(crate::AssignedPlan),
+    CancelPlanChanges(crate::Reschedule),
+    /// As `PUT /v1/functions/{name}/routes`.
+    #[non_exhaustive]
+    TakeRoutes {
+        name: String,
+        routes: Vec<crate::Route>,
+    },
 }
 
 /// The result of a dry run.
@@ -82,6 +91,9 @@ pub struct DryRunResult {
 }
 
 /// What one change would do. Without any field, it would be accepted and change no function, plan or account.
+///
+/// Beyond the first 128 KiB of a response, only the first and the last effect on an account or plan show all of it. Those in
+/// between may omit what they leave alone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]

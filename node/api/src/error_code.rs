@@ -51,6 +51,7 @@ error_codes! {
     403 RoleRequired "role_required" "`subject.account` needs another role, such as `subject.role`.",
     403 NotDeclared "not_declared"
         "The spec of the calling instance does not allow this in `calls` or `sends_events_to`.",
+    403 OwnerChanged "owner_changed" "The function belongs to an account that the sender has not chosen.",
     404 NotFound "not_found" "The resource does not exist.",
     404 NoPath "no_path" "The API has no such path.",
     404 NoRoute "no_route" "No function is served under this host name and path.",

@@ -458,12 +458,12 @@ pub enum UsageDurability {
     Replicated,
 }
 
-/// `PUT /v1/functions/{name}/owner`.
+/// Names the new owner of a function, to transfer the function or to send to that owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ChangeOwner {
-    /// The account that will own the function and pay for it.
+    /// The name of the account.
     pub account: String,
 }
 
@@ -498,8 +498,8 @@ pub struct Function {
     /// other version serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_version: Option<u64>,
-    /// Why the receiving node could not run the function, or which protection of the function a rollback has removed. Only
-    /// in the response to a deployment or rollback.
+    /// Why the receiving node could not run the function, or which protection of the function a rollback has removed, in
+    /// the response to a deployment or rollback. In any response: which target has an owner that was not chosen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

@@ -8,14 +8,18 @@ mod accounts;
 mod audit;
 mod cluster;
 mod cluster_status;
+mod corrections;
 mod domains;
 mod dry_run;
 mod error_code;
 mod functions;
+mod grants;
 mod invocations;
 mod logs;
 mod margin;
+mod months;
 mod packages;
+mod plan_changes;
 mod plans;
 mod platform;
 mod problem;
@@ -27,22 +31,28 @@ mod services;
 mod settings;
 mod sign_in;
 mod statements;
+mod tickets;
 mod traffic;
 mod usage;
+mod uses;
 mod versions;
 
 pub use accounts::*;
 pub use audit::*;
 pub use cluster::*;
 pub use cluster_status::*;
+pub use corrections::*;
 pub use domains::*;
 pub use dry_run::*;
 pub use error_code::*;
 pub use functions::*;
+pub use grants::*;
 pub use invocations::*;
 pub use logs::*;
 pub use margin::*;
+pub use months::*;
 pub use packages::*;
+pub use plan_changes::*;
 pub use plans::*;
 pub use platform::*;
 pub use problem::*;
@@ -54,8 +64,10 @@ pub use services::*;
 pub use settings::*;
 pub use sign_in::*;
 pub use statements::*;
+pub use tickets::*;
 pub use traffic::*;
 pub use usage::*;
+pub use uses::*;
 pub use versions::*;
 
 /// The only namespace that clients of OpenFaaS see. They append it to the names of functions, after a dot.
@@ -86,6 +98,8 @@ pub mod headers {
     pub const DELAY: &str = "muster-delay";
     /// Starts an async invocation at an RFC 3339 time.
     pub const NOT_BEFORE: &str = "muster-not-before";
+    /// With a change: the id of a [`Ticket`](crate::Ticket), optionally followed by `;force`.
+    pub const TICKET: &str = "muster-ticket";
     /// In responses under `/v1`: the index of the last log entry that the responding node had applied.
     pub const APPLIED: &str = "muster-applied";
 }

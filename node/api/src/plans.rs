@@ -120,7 +120,7 @@ pub struct NamedPlan {
     pub name: String,
     #[serde(flatten)]
     pub plan: Plan,
-    /// Earlier and later prices, in the order of time. Absent in the list of all plans.
+    /// Earlier and later prices, in the order of time. The list of all plans has only the next ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Plan>,
 }

@@ -27,6 +27,7 @@ pub struct Version {
     pub image_id: Option<String>,
     /// The aliases that name it, each with the weight of this version.
     pub aliases: BTreeMap<String, u32>,
+    /// `public` is that of the version's settings, if they have one.
     pub spec: FunctionSpec,
 }
 

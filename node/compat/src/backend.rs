@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use http::Extensions;
+use http::{Extensions, HeaderMap};
 use muster_in_process::Api;
 
 /// What the translations need from their node.
@@ -13,6 +13,9 @@ pub trait Backend: Api {
 
     /// The signing key with this id, decrypted.
     async fn signing_key(&self, id: &str) -> Result<Option<String>, Unavailable>;
+
+    /// Waits until the account with these credentials may convert a zip file. Its turn ends when the value is dropped.
+    async fn conversion_turn(&self, credentials: &HeaderMap) -> Result<Box<dyn Send>, Unavailable>;
 
     /// The address of the client that sent a request with these extensions.
     fn client_address(&self, extensions: &Extensions) -> IpAddr;

@@ -4,7 +4,9 @@
 //! There are two billing models, and both read the same ledger. *Instance time* charges each instance from launch to
 //! end, including start-up, to the function's owner or to its callers in proportion to their busy time. *Per
 //! invocation* charges calls. It also charges the start-up time of short-lived instances that were launched for a
-//! burst, to the accounts whose requests caused the burst.
+//! burst, to the accounts whose requests caused the burst. A burst ends when its instance stops or first sleeps.
+
+use std::ops::Range;
 
 use crate::functions::Payer;
 use crate::ids::AccountName;
@@ -12,6 +14,10 @@ use crate::instances::{DrainReason, Instance, Phase, Trigger};
 use crate::ledger::{Charge, InstanceTime};
 use crate::mutant;
 use crate::units::{Hour, Millis, Timestamp};
+use crate::version::Version;
+
+/// From this cluster version on, sleep ends a burst, and the shares of callers start over at each wake and each day.
+pub const TIMES_AWAKE_SINCE: Version = Version(9);
 
 /// An instance that was ready for less than this was needed for a burst only.
 pub const SHORT_LIVED: Millis = Millis::from_secs(300);
@@ -19,15 +25,14 @@ pub const SHORT_LIVED: Millis = Millis::from_secs(300);
 /// The charges for an instance's time until `until`, which is its end, or now if it is still running. Time that is in
 /// the ledger already is left out. The rest is all asleep or all awake, because each change between the two is charged.
 pub fn charges(instance: &Instance, until: Timestamp) -> Vec<Charge> {
-    let payers = payers(instance);
-    let weights: Vec<u64> = payers.iter().map(|(_, weight)| *weight).collect();
     let ready_at = instance.ready_at.unwrap_or(until).min(until);
     let mut charges = Vec::new();
     for (hour, from, to) in by_hour(instance.charged_from(), until) {
+        let (payers, weights) = payers(instance, from);
         let startup = ready_at.min(to).since(from);
         let millis = split(to.since(from).0, &weights);
         let startups = split(startup.0, &weights);
-        for (((account, _), millis), startup_millis) in payers.iter().zip(millis).zip(startups) {
+        for ((account, millis), startup_millis) in payers.into_iter().zip(millis).zip(startups) {
             let memory_mb_ms = millis * instance.resources.memory_mb;
             let time = match instance.sleep.is_asleep() {
                 true => InstanceTime {
@@ -43,14 +48,16 @@ pub fn charges(instance: &Instance, until: Timestamp) -> Vec<Charge> {
     charges
 }
 
-/// Charges the start-up time of an ended instance to the accounts that caused it, if it was launched for a burst and
-/// was short-lived. Otherwise there are no charges.
+/// Charges the start-up time of an instance that has ended or fallen asleep to the accounts that caused it, if it was
+/// launched for a burst and was needed only briefly. Otherwise there are no charges.
 pub fn burst_charges(instance: &Instance, ended_at: Timestamp) -> Vec<Charge> {
     let caused = matches!(instance.cause.trigger, Trigger::Queued | Trigger::Utilization);
     let Some(ready_at) = instance.ready_at else { return Vec::new() };
     // An instance that failed, was lost, sick or moved did not end because the burst was over.
-    let scaled_back = instance.phase == Phase::Stopped
-        && !matches!(instance.drain_reason, Some(DrainReason::Sick | DrainReason::Spread));
+    let scaled_back = match instance.phase {
+        Phase::Stopped => !matches!(instance.drain_reason, Some(DrainReason::Sick | DrainReason::Spread)),
+        phase => phase == Phase::Ready && instance.sleep.is_asleep(),
+    };
     if !caused || !scaled_back || ended_at.since(ready_at) >= SHORT_LIVED {
         return Vec::new();
     }
@@ -91,31 +98,38 @@ pub fn split(total: u64, weights: &[u64]) -> Vec<u64> {
     parts
 }
 
-/// The accounts that pay for an instance, with their weights. The owner pays for an instance that was never called.
-fn payers(instance: &Instance) -> Vec<(AccountName, u64)> {
-    let callers: Vec<_> = instance
-        .busy_by
-        .iter()
-        .map(|(name, busy)| (name.clone(), busy.time.0))
-        .filter(|(_, ms)| *ms > 0)
-        .collect();
-    match instance.payer {
-        Payer::Callers if !callers.is_empty() => callers,
-        Payer::Callers | Payer::Owner => vec![(instance.owner.clone(), 1)],
+/// The accounts that pay for an instance at a time, and their weights. The owner pays if no caller does.
+fn payers(instance: &Instance, at: Timestamp) -> (Vec<&AccountName>, Vec<u64>) {
+    if at >= owner_pays_from(instance) {
+        return (vec![&instance.owner], vec![1]);
+    }
+    instance.busy_by.iter().map(|(name, busy)| (name, busy.time.0)).filter(|(_, ms)| *ms > 0).unzip()
+}
+
+/// Callers pay for the time before this that is not in the ledger yet.
+fn owner_pays_from(instance: &Instance) -> Timestamp {
+    match instance.payer == Payer::Callers && instance.busy_by.values().any(|busy| busy.time.0 > 0) {
+        true => instance.shared_until().max(instance.charged_from()),
+        false => instance.charged_from(),
     }
 }
 
-/// What an account pays for the whole time of a running instance until `until`, in milliseconds, rounded down. When the
-/// instance has ended, [`charges`] rounds each hour, so the result can then differ by a few milliseconds.
-pub fn share(instance: &Instance, account: &AccountName, until: Timestamp) -> u64 {
-    let total = until.since(instance.charged_from()).0;
-    let busy = || instance.busy_by.values().map(|busy| u128::from(busy.time.0));
-    if instance.payer == Payer::Owner || busy().all(|ms| ms == 0) {
-        return if instance.owner == *account { total } else { 0 };
-    }
-    let Some(own) = instance.busy_by.get(account) else { return 0 };
-    let share = u128::from(total) * u128::from(own.time.0) / busy().sum::<u128>();
-    u64::try_from(share).expect("a share is at most the total")
+/// The milliseconds that an account pays for a running instance until `until`, as a caller and as its owner, each with the
+/// time whose prices apply. Rounded down once, whereas [`charges`] rounds each hour, so the two can differ slightly.
+pub fn shares(
+    instance: &Instance,
+    account: &AccountName,
+    until: Timestamp,
+) -> impl Iterator<Item = (Range<Timestamp>, u64)> + use<> {
+    let change = owner_pays_from(instance).min(until);
+    let as_caller = instance.busy_by.get(account).map(|own| {
+        let busy: u128 = instance.busy_by.values().map(|busy| u128::from(busy.time.0)).sum();
+        let total = u128::from(change.since(instance.charged_from()).0);
+        let share = u64::try_from(total * u128::from(own.time.0) / busy.max(1));
+        (priced_from(instance, account)..change, share.expect("a share is at most the total"))
+    });
+    let as_owner = (instance.owner == *account).then(|| (change..until, until.since(change).0));
+    as_caller.into_iter().chain(as_owner).filter(|(_, millis)| *millis > 0)
 }
 
 /// The time from which an account's prices apply to its share of an instance. For a caller this is its first call, so

@@ -45,6 +45,7 @@ fn instance(placed: u64, ready: Option<u64>, payer: Payer, busy: &[(&str, u64)])
         by_version: false,
         charged_until: None,
         sleep: crate::sleep::Sleep::default(),
+        sharing: crate::instances::Sharing::default(),
     }
 }
 
@@ -105,7 +106,8 @@ fn only_short_lived_burst_instances_charge_startup_to_callers() {
 proptest! {
     #[test]
     fn charges_add_up_to_the_running_time(
-        placed in 0..10 * HOUR,
+        // The shares of callers end after 48 hours.
+        placed in 40 * HOUR..50 * HOUR,
         ready_after in proptest::option::of(0..2 * HOUR),
         ran in 0..5 * HOUR,
         by_callers: bool,
@@ -114,12 +116,14 @@ proptest! {
         let names = ["a", "b", "c", "d"];
         let busy: Vec<_> = names.into_iter().zip(busy).collect();
         let payer = if by_callers { Payer::Callers } else { Payer::Owner };
-        let instance = instance(placed, ready_after.map(|r| placed + r), payer, &busy);
+        let mut instance = instance(placed, ready_after.map(|r| placed + r), payer, &busy);
+        instance.sharing.day = Some(Hour(0).day());
         let charges = charges(&instance, Timestamp(placed + ran));
         for name in names.map(account).into_iter().chain([account("owner")]) {
             let charged = charges.iter().filter(|charge| charge.account == name).map(|charge| charge.time.millis);
             // Each hour is rounded.
-            let difference = share(&instance, &name, Timestamp(placed + ran)).abs_diff(charged.sum());
+            let estimated = shares(&instance, &name, Timestamp(placed + ran)).map(|(_, millis)| millis);
+            let difference = estimated.sum::<u64>().abs_diff(charged.sum());
             prop_assert!(difference <= 7, "{} ms for `{}`", difference, name);
         }
         prop_assert_eq!(charges.iter().map(|c| c.time.millis).sum::<u64>(), ran);

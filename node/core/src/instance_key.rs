@@ -19,6 +19,7 @@ const PREFIX: &str = "mk_i-";
 /// An instance that has shown its key.
 #[derive(Clone, Copy, Debug)]
 pub struct CallingInstance<'a> {
+    pub function: &'a FunctionName,
     /// The owner of its function, who pays for its calls.
     pub owner: &'a AccountName,
     /// The functions that it may invoke, if its owner may.
@@ -78,6 +79,11 @@ impl ClusterState {
         let version = function.versions().iter().find(|version| version.number == instance.version);
         let spec = &version.unwrap_or_else(|| function.current()).spec;
         let events_to = spec.background.events_to.as_ref();
-        Ok(CallingInstance { owner: &instance.owner, calls: &spec.calls, events_to })
+        Ok(CallingInstance {
+            function: &instance.function,
+            owner: &instance.owner,
+            calls: &spec.calls,
+            events_to,
+        })
     }
 }

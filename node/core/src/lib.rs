@@ -15,6 +15,8 @@
 //! * [`rotation`] replaces the peer secret and the key for secrets;
 //! * [`health`] decides which nodes are unable to work although they report;
 //! * [`reconcile`] computes the next actions of the agent on a node, and [`scrub`] the files that it checks next;
+//! * [`private`] carries text that only a function's managers may read;
+//! * [`references`] remembers which owner the name of a function means;
 //! * [`quota`] shares the limits on calls among the nodes;
 //! * [`billing`] decides who pays for an instance, [`plans`] what usage costs, and [`statement`] computes what an account
 //!   pays for a month.
@@ -48,9 +50,11 @@ pub mod observation;
 pub mod packages;
 pub mod planner;
 pub mod plans;
+pub mod private;
 pub mod quota;
 pub mod rebuild;
 pub mod reconcile;
+pub mod references;
 pub mod rejection;
 mod resources;
 pub mod rotation;
@@ -61,6 +65,7 @@ pub mod services;
 pub mod sleep;
 pub mod state;
 pub mod statement;
+pub mod tickets;
 pub mod units;
 pub mod version;
 pub mod window;

@@ -16,25 +16,32 @@ mod abandoned;
 mod accounts;
 mod attempts;
 mod audit;
+mod authors;
 mod calls;
 mod capacity;
 mod charges;
 mod command_versions;
+mod corrections;
+mod currency;
 mod dispatch;
 mod edits;
 mod functions;
+mod grants;
 mod idle_histogram;
 mod instances;
 mod ledger;
 mod limits;
 mod margin;
 mod members;
+mod month_end;
 mod nodes;
 mod packages;
 mod permissions;
 mod plans;
 mod quota;
+mod recipients;
 mod recovery;
+mod references;
 mod rotation;
 mod schedules;
 mod secrets;
@@ -42,6 +49,8 @@ mod services;
 mod sessions;
 mod sleep;
 mod statements;
+mod tickets;
+mod uses;
 mod versions;
 
 use std::net::IpAddr;
@@ -66,6 +75,7 @@ use crate::mutant;
 use crate::nodes::Nodes;
 use crate::packages::Packages;
 use crate::plans::Plans;
+use crate::references::{REFERENCES_SINCE, References};
 use crate::rejection::Rejection;
 use crate::rotation::Rotation;
 use crate::secrets::Secrets;
@@ -74,6 +84,8 @@ use crate::units::Timestamp;
 use crate::version::{self, Version};
 pub use abandoned::SilentHost;
 pub use margin::{COST_LABEL, Margin, Row as MarginRow};
+pub use month_end::HolderStatement;
+pub use recipients::Delivery;
 pub use statements::AccountScope;
 
 /// One entry of the replicated log: a proposal of one node. It contains the time and all ids, so every replica applies it
@@ -134,6 +146,8 @@ pub enum Command {
         command: Box<Command>,
         /// The address of the client, for the audit log.
         from: Option<IpAddr>,
+        #[serde(with = "Since::<9>")]
+        ticket: Option<crate::tickets::Ticket>,
     },
     Secrets(crate::secrets::Command),
     Calls(crate::calls::Command),
@@ -145,6 +159,8 @@ pub enum Command {
     },
     Services(crate::services::Command),
     Rotation(crate::rotation::Command),
+    References(crate::references::Command),
+    Tickets(crate::tickets::Command),
 }
 
 /// The result of a command that was accepted.
@@ -173,6 +189,9 @@ pub enum Reply {
     /// The call was accepted, or this is the first call with the same idempotency key.
     Accepted {
         call: CallId,
+    },
+    Issued {
+        ticket: crate::tickets::TicketId,
     },
 }
 
@@ -222,6 +241,10 @@ pub struct ClusterState {
     pub services: Services,
     #[serde(with = "Since::<8>")]
     pub rotation: Rotation,
+    #[serde(with = "Since::<9>")]
+    pub(crate) references: References,
+    #[serde(with = "Since::<9>")]
+    pub tickets: crate::tickets::Tickets,
 }
 
 impl ClusterState {
@@ -264,6 +287,13 @@ impl ClusterState {
             Command::Version(version::Command::Raise { to }) => {
                 let before = self.version;
                 self.version.raise(*to)?;
+                if before < REFERENCES_SINCE && self.version >= REFERENCES_SINCE {
+                    self.choose_all_targets();
+                    self.rename_all_former_authors();
+                }
+                if before < *to && *to == crate::billing::TIMES_AWAKE_SINCE {
+                    self.date_shares();
+                }
                 if before < Version::THIRD && self.version >= Version::THIRD {
                     self.calls.pool_ended();
                     self.plans.prorate_from(self.clock.month());
@@ -275,6 +305,7 @@ impl ClusterState {
             Command::Calls(command) => self.calls_command(command),
             Command::Services(command) => self.services_command(command),
             Command::Rotation(command) => self.rotation_command(command),
+            Command::References(command) => self.references_command(command),
             Command::Plans(command) => self.plans_command(command),
             Command::Certificates(command) => {
                 self.certificates.apply(command, self.clock);
@@ -284,7 +315,8 @@ impl ClusterState {
                 self.paused = *paused;
                 Ok(Reply::Done)
             }
-            Command::By { caller, command, from: _ } => self.execute_by(caller, command),
+            Command::Tickets(command) => Ok(self.tickets_command(command)),
+            Command::By { caller, command, from: _, ticket } => self.execute_by(caller, *ticket, command),
         }
     }
 

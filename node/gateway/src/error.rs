@@ -5,6 +5,7 @@ use http::{HeaderMap, Response, StatusCode};
 use muster_api::{ErrorCode, InvocationState, ProblemDetails, ProblemSubject};
 use muster_core::accounts::{Action, Role};
 use muster_core::ids::{AccountName, FunctionName, InstanceId, NodeId};
+use muster_core::private::{Clearance, Private};
 use muster_net::{Body, BoxError};
 use serde::{Deserialize, Serialize};
 
@@ -159,7 +160,7 @@ pub(crate) struct InvocationError {
     pub(crate) state: InvocationState,
     pub(crate) detail: String,
     /// May quote the function's output, so only accounts that manage the function may read it.
-    pub(crate) reason: Option<String>,
+    pub(crate) reason: Option<Private>,
     pub(crate) retry_after_s: Option<u64>,
     #[serde(rename = "place")]
     pub(crate) location: Option<Location>,
@@ -229,15 +230,15 @@ impl InvocationError {
         self
     }
 
-    pub(crate) fn with_reason(mut self, reason: impl Into<String>) -> Self {
-        self.reason = Some(reason.into());
+    pub(crate) fn with_reason(mut self, reason: Option<Private>) -> Self {
+        self.reason = reason;
         self
     }
 
     /// Appends the reason to the detail if the caller manages the function, otherwise removes it.
-    pub(crate) fn disclosed(mut self, manages: bool) -> Self {
-        if let Some(reason) = self.reason.take().filter(|_| manages) {
-            self.detail = format!("{}: {reason}", self.detail);
+    pub(crate) fn disclosed(mut self, clearance: Option<Clearance>) -> Self {
+        if let Some((reason, clearance)) = self.reason.take().zip(clearance) {
+            self.detail = format!("{}: {}", self.detail, reason.reveal(clearance));
         }
         self
     }

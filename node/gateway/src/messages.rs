@@ -69,6 +69,7 @@ pub(crate) struct HostQueue {
     /// Whether the host, or a node that polls it, cuts the account's queue.
     pub(crate) is_cut: bool,
     /// The host's instances that wait for a slot of their own function.
+    #[serde(default)]
     pub(crate) blocked: u32,
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Uri};
 use muster_core::calls::{CallId, CallKind, Command, KeyDigest, NewCall};
+use muster_core::references::REFERENCES_SINCE;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command as Any, Rejection, Reply, mutant};
 use muster_gateway::BackgroundRequest;
@@ -180,6 +181,7 @@ impl Calls {
             depth: 0,
             order,
             not_before,
+            recipient: (self.consensus.version() >= REFERENCES_SINCE).then_some(request.recipient),
         };
         Ok((new, held))
     }

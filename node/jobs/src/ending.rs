@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderName, Method};
 use muster_api::{ErrorCode, ProblemDetails};
 use muster_core::calls::{AttemptResult, BrokenOff, Call, CallId, CallKind, DEPTH_MAX, NewCall, NextStep};
 use muster_core::functions::Destination;
+use muster_core::state::Delivery;
 use muster_core::units::Millis;
 use muster_net::Body;
 use muster_storage::blobs::FileGuard;
@@ -78,22 +79,16 @@ impl Calls {
         if !matches!(next, NextStep::Succeeded | NextStep::Dead) || is_delivery || call.depth >= DEPTH_MAX {
             return Ok((new, held));
         }
-        let published = self.consensus.state();
-        let function = published.state.functions.get(call.function.as_str());
-        let destination = function.and_then(|function| {
-            let background = function.background_for(&call.kind);
-            let chosen =
-                if next == NextStep::Succeeded { &background.on_success } else { &background.on_failure };
-            Some((chosen.clone()?, function.owner.clone()))
+        let url = request.and_then(|(head, _)| head.callback.clone());
+        let (callback, destination) = self.consensus.with_state(|state| {
+            (url.and_then(|url| state.callback_of(call, url)), state.destination_of(call, next))
         });
-        let callback = request.and_then(|(head, _)| head.callback.clone());
-        let callback = callback.map(|url| (Destination::Url(url), call.account.clone()));
         let answer = delivered(id, attempt);
         // The receiver of a failure gets the request, so that it can repeat the work.
         let failed = request.filter(|_| next == NextStep::Dead);
-        let callback = callback.map(|(url, account)| (url, account, None));
-        let destination = destination.map(|(to, account)| (to, account, failed));
-        for (to, account, failed) in callback.into_iter().chain(destination) {
+        let callback = callback.map(|delivery| (delivery, None));
+        let destination = destination.map(|delivery| (delivery, failed));
+        for (Delivery { to, account, recipient }, failed) in callback.into_iter().chain(destination) {
             let mut headers = match (&to, failed) {
                 (Destination::Url(_), None) => custom_headers(&answer),
                 _ => HeaderMap::new(),
@@ -136,6 +131,7 @@ impl Calls {
                 depth: call.depth + 1,
                 order: None,
                 not_before: None,
+                recipient,
             });
         }
         Ok((new, held))

@@ -7,6 +7,7 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use muster_api::{ErrorCode, ProblemSubject};
 use muster_core::calls::CallId;
 use muster_core::ids::{AccountName, FunctionName};
+use muster_core::references::Owner;
 use muster_gateway::{api_key, no_api_key};
 use muster_net::Body;
 use muster_problem::ApiError;
@@ -37,8 +38,8 @@ async fn publish(calls: &Calls, request: Request<axum::body::Body>) -> Result<Ve
     calls.accept_events(&owner, events, |_| vec![target.clone()]).await
 }
 
-/// The account that pays, and the function that gets the events.
-fn authorize(calls: &Calls, headers: &HeaderMap) -> Result<(AccountName, FunctionName), ApiError> {
+/// The account that pays, and the function that gets the events with its owner.
+fn authorize(calls: &Calls, headers: &HeaderMap) -> Result<(AccountName, (FunctionName, Owner)), ApiError> {
     let key = api_key(headers)?.ok_or_else(|| ApiError::NoKey(no_api_key(headers)))?;
     calls.consensus.with_state(|state| {
         let instance = state.calling_instance(&key)?;
@@ -47,14 +48,17 @@ fn authorize(calls: &Calls, headers: &HeaderMap) -> Result<(AccountName, Functio
             let problem = "the instance may not send events: set `sends_events_to` in its function";
             return Err(ApiError::new(ErrorCode::NotDeclared, problem.to_owned()));
         };
-        if state.functions.get(target.as_str()).is_none() || !state.may_invoke(owner, target) {
+        if let Some(problem) = state.target_problem(instance.function, target) {
+            return Err(ApiError::new(ErrorCode::OwnerChanged, problem));
+        }
+        let Some(recipient) = state.owner_of(target).filter(|_| state.may_invoke(owner, target)) else {
             let subject =
                 ProblemSubject::default().with_account(owner).with_function(target).with_action("invoke");
             return Err(ApiError::caused_by(
                 (ErrorCode::NoGrant, subject),
                 format!("the account `{owner}` may not invoke `{target}`, or there is no such function"),
             ));
-        }
-        Ok((owner.clone(), target.clone()))
+        };
+        Ok((owner.clone(), (target.clone(), recipient)))
     })
 }

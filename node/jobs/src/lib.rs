@@ -76,8 +76,9 @@ use muster_util::random;
 
 use attempts::Attempts;
 use egress::Egress;
-use memory::{LONG_WAIT, Memory, PerAccount, ReadError, SHORT_WAIT};
+use memory::{LONG_WAIT, Memory, ReadError, SHORT_WAIT};
 use message::decode;
+use muster_util::turns::PerAccount;
 
 /// The largest body of a request and of an answer that is kept.
 pub(crate) const BODY_MAX: usize = 6 << 20;
@@ -220,7 +221,11 @@ impl Calls {
     where
         B: HttpBody<Data = Bytes> + Unpin,
     {
+        let identity = || sender.map(|account| self.consensus.with_state(|state| state.as_owner(account)));
+        let admitted = identity();
         match timeout(RECEIVE_LIMIT, self.incoming.read(sender, &mut body, max_bytes)).await {
+            // The account was deleted meanwhile. A later one with its name would own the invocation.
+            _ if identity() != admitted => Err(muster_core::Rejection::KeyRevoked.into()),
             Ok(Ok((body, false))) => Ok(body),
             Ok(Ok((_, true))) => Err(ApiError::TooLarge { max_bytes }),
             Ok(Err(ReadError::NoMemory(full))) => Err(ApiError::MemoryFull(full.to_string())),

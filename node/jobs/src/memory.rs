@@ -1,7 +1,6 @@
 //! Memory for the bodies of calls. Each account has a share of it, so that clients which send or read slowly do not use up
 //! that of others.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Body as HttpBody;
 use muster_core::ids::AccountName;
-use parking_lot::Mutex;
+use muster_util::turns::PerAccount;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -37,30 +36,6 @@ pub(crate) enum ReadError<E> {
     NoMemory(#[from] NoMemory),
     #[error("{0}")]
     Body(E),
-}
-
-/// Permits of which each account has the same number. Clones share the same state.
-#[derive(Clone, Debug)]
-pub(crate) struct PerAccount {
-    permits: usize,
-    accounts: Arc<Mutex<BTreeMap<AccountName, Arc<Semaphore>>>>,
-}
-
-impl PerAccount {
-    pub(crate) fn new(permits: usize) -> Self {
-        PerAccount { permits, accounts: Arc::default() }
-    }
-
-    pub(crate) async fn acquire(&self, account: &AccountName, permits: u32) -> OwnedSemaphorePermit {
-        let own = {
-            let mut accounts = self.accounts.lock();
-            // Removes the semaphores that are neither used nor awaited.
-            accounts.retain(|_, own| Arc::strong_count(own) > 1);
-            let new = || Arc::new(Semaphore::new(self.permits));
-            Arc::clone(accounts.entry(account.clone()).or_insert_with(new))
-        };
-        own.acquire_many_owned(permits).await.expect("the semaphore is never closed")
-    }
 }
 
 /// A clone is a handle to the same memory.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use axum::body::Body;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, Method, Uri};
-use muster_core::accounts::Action;
 use muster_core::calls::{CallId, CallKind};
 use muster_core::ids::{AccountName, FunctionName};
+use muster_core::references::Owner;
 use muster_core::version::Version;
 use muster_gateway::BackgroundRequest;
 use muster_problem::ApiError;
@@ -55,12 +55,12 @@ impl Calls {
         &self,
         account: &AccountName,
         events: Vec<Event>,
-        receivers: impl Fn(&Event) -> Vec<FunctionName>,
+        receivers: impl Fn(&Event) -> Vec<(FunctionName, Owner)>,
     ) -> Result<Vec<CallId>, ApiError> {
         let digest = |function: &FunctionName, key: &str| self.key_digest(account, function, key.as_bytes());
         let mut drafts = Vec::new();
         for event in events {
-            for function in receivers(&event) {
+            for (function, recipient) in receivers(&event) {
                 let key = format!("\0event {} {}", event.source(), event.id());
                 drafts.push(Draft {
                     id: self.new_id(),
@@ -69,6 +69,7 @@ impl Calls {
                     request: BackgroundRequest {
                         account: account.clone(),
                         callee: function.into(),
+                        recipient,
                         method: Method::POST,
                         target: Uri::from_static("/"),
                         headers: event.headers(),
@@ -98,7 +99,7 @@ impl Calls {
         staged.map_ok(commit).try_buffered(together).try_collect().await
     }
 
-    fn receivers(&self, account: &AccountName, event: &Event) -> Vec<FunctionName> {
+    fn receivers(&self, account: &AccountName, event: &Event) -> Vec<(FunctionName, Owner)> {
         self.consensus.with_state(|state| {
             let selects = |name: &FunctionName| {
                 let function = state.functions.get(name.as_str());
@@ -107,7 +108,8 @@ impl Calls {
                 filters.any(|filter| filter.matches(event.source(), event.kind(), event.subject()))
             };
             let names = state.functions.iter().map(|(name, _)| name).filter(|name| selects(name));
-            names.filter(|name| state.allows(account, Action::Invoke, name)).cloned().collect()
+            let allowed = names.filter(|name| state.may_get_events(name, account));
+            allowed.filter_map(|name| Some((name.clone(), state.owner_of(name)?))).collect()
         })
     }
 }

@@ -184,6 +184,7 @@ impl Calls {
         Draft {
             id: self.new_id(),
             request: BackgroundRequest {
+                recipient: state.as_owner(&owner),
                 account: owner,
                 callee: key.function.clone().into(),
                 method: Method::POST,

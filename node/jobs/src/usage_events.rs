@@ -104,6 +104,12 @@ impl Calls {
     ) -> Result<(), (String, Option<Duration>)> {
         let mut headers = signed(&batch.id, &batch.body, std::iter::once(receiver.secret));
         if let Some(own) = &receiver.headers {
+            if self.consensus.with_state(|state| state.ledger.export().has_lost_secrets) {
+                let owner = &own.owner;
+                let problem =
+                    format!("the account `{owner}` was deleted with its secrets: set the webhook again");
+                return Err((problem, None));
+            }
             headers.extend(secret_headers(secrets, own).await.map_err(|problem| (problem, None))?);
         }
         headers.insert(CONTENT_TYPE, CONTENT);

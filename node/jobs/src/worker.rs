@@ -14,6 +14,7 @@ use muster_core::Command as Any;
 use muster_core::calls::{BrokenOff, Call, CallId, CallKind, Command, NextStep, Outcome, PROBLEM_MAX, Phase};
 use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, NodeId};
+use muster_core::references::Owner;
 use muster_core::units::Millis;
 use muster_core::version::Version;
 use muster_gateway::{AttemptResult, BackgroundRequest, Job, Waiter};
@@ -152,20 +153,27 @@ impl Calls {
     }
 
     async fn attempt(&self, id: CallId, call: &Call, head: &RequestHead, body: Bytes) -> Attempt {
-        if self.consensus.now() > self.consensus.with_state(|state| state.call_deadline(call)) {
-            return Attempt::failed("its deadline passed before it could begin".to_owned());
-        }
-        if !self.consensus.with_state(|state| state.has_original_function_and_account(call)) {
-            let problem = "the function or the account was deleted, and its name belongs to another one now";
-            return Attempt::failed(problem.to_owned());
-        }
-        match call.kind {
-            CallKind::Callback => self.deliver(id, call, head, body).await,
-            _ => self.invoke(id, call, head, body).await,
+        let recipient = self.consensus.with_state(|state| match state.misdirected(call) {
+            Some(problem) => Err(problem),
+            None => Ok(state.recipient_of(call)),
+        });
+        let is_late = self.consensus.now() > self.consensus.with_state(|state| state.call_deadline(call));
+        match recipient {
+            Err(problem) => Attempt::failed(problem),
+            Ok(_) if is_late => Attempt::failed("its deadline passed before it could begin".to_owned()),
+            Ok(_) if call.is_callback() => self.deliver(id, call, head, body).await,
+            Ok(recipient) => self.invoke(id, call, recipient, head, body).await,
         }
     }
 
-    async fn invoke(&self, id: CallId, call: &Call, head: &RequestHead, body: Bytes) -> Attempt {
+    async fn invoke(
+        &self,
+        id: CallId,
+        call: &Call,
+        recipient: Owner,
+        head: &RequestHead,
+        body: Bytes,
+    ) -> Attempt {
         let (Ok(method), Ok(target)) = (head.method.parse::<Method>(), head.target.parse::<Uri>()) else {
             return Attempt::failed("the stored request is damaged".to_owned());
         };
@@ -177,9 +185,14 @@ impl Calls {
         } else {
             headers.insert("x-call-id", call_id);
         }
+        // A function that was created again numbers its versions anew.
+        let created_at =
+            self.consensus.with_state(|state| Some(state.functions.get(call.function.as_str())?.created_at));
+        let version = head.version.filter(|_| created_at <= Some(call.accepted_at));
         let request = BackgroundRequest {
             account: call.account.clone(),
-            callee: Callee { function: call.function.clone(), version: head.version },
+            callee: Callee { function: call.function.clone(), version },
+            recipient,
             method,
             target,
             headers,

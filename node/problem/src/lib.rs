@@ -48,8 +48,6 @@ pub enum ApiError {
     TooLarge { max_bytes: usize },
     #[error("the body did not arrive within {} s", limit.as_secs())]
     TooSlow { limit: Duration },
-    #[error("this node is already writing {max} {what}, which is its limit: try again later")]
-    TooMany { what: &'static str, max: usize },
     /// The node serves as many of these as it can.
     #[error("this node has too many {0} at the moment: try again later, or at another node")]
     Overloaded(&'static str),
@@ -135,7 +133,6 @@ impl ApiError {
             ApiError::NoAnswer(_) => ErrorCode::NoResponse,
             ApiError::CallsFull { .. } => ErrorCode::QueueFull,
             ApiError::MemoryFull(_)
-            | ApiError::TooMany { .. }
             | ApiError::Overloaded(_)
             | ApiError::Propose(ProposeError::Overloaded) => ErrorCode::Overloaded,
             ApiError::Share { .. } => ErrorCode::ConcurrencyLimited,

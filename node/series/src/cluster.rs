@@ -9,7 +9,7 @@ use futures_util::stream::{self, StreamExt};
 use muster_api::{FunctionTotals, MissingNode, NodeTotals, RecentTotals, Series};
 use muster_core::ClusterState;
 use muster_core::functions::Function;
-use muster_core::ids::{FunctionName, NodeId};
+use muster_core::ids::{AccountName, FunctionName, NodeId};
 use muster_core::units::Timestamp;
 use muster_net::rpc::{Codec, Endpoint, Refusal, Router};
 use muster_net::{CallError, MESSAGE_MAX_BYTES};
@@ -56,6 +56,7 @@ impl Recorder {
     /// The sum of the functions in each step. The nodes in `silent` are not asked.
     pub async fn series(
         self: &Arc<Self>,
+        reader: &AccountName,
         scope: &Scope,
         window: Window,
         silent: &BTreeSet<NodeId>,
@@ -63,7 +64,7 @@ impl Recorder {
         let state = self.consensus.cluster_state();
         let query = Query { window, functions: scope.keys(), by_function: false };
         let Gathered { sum, missing, .. } = self.gather(&state, &query, silent).await;
-        let marks = marks(&state, scope, window.start(), &sum.events);
+        let marks = marks(&state, reader, scope, window.start(), &sum.events);
         Series { marks, missing_nodes: missing, ..chart(&sum, window) }
     }
 

@@ -7,7 +7,7 @@ use muster_api::Mark;
 use muster_core::ClusterState;
 use muster_core::audit::Record;
 use muster_core::functions::Version;
-use muster_core::ids::FunctionName;
+use muster_core::ids::{AccountName, FunctionName};
 use muster_core::instances::{DecidedAction, Decision};
 use muster_core::units::Timestamp;
 use muster_util::time::time;
@@ -21,6 +21,7 @@ const SCALE: &str = "scale";
 
 pub(crate) fn marks(
     state: &ClusterState,
+    reader: &AccountName,
     scope: &Scope,
     from: Timestamp,
     events: &BTreeSet<NodeEvent>,
@@ -34,7 +35,8 @@ pub(crate) fn marks(
     marks
         .extend(audited.iter().filter_map(|entry| Some((entry.record.at, of_record(state, &entry.record)?))));
     let decisions = state.instances.decisions().iter().filter(|(at, _)| *at >= from);
-    marks.extend(decisions.filter_map(|(at, decision)| Some((at, of_decision(decision)?))));
+    marks
+        .extend(decisions.filter_map(|(at, decision)| Some((at, of_decision(state, reader, at, decision)?))));
 
     marks.retain(|(at, mark)| mark.function.as_ref().is_none_or(|name| scope.covers(name, *at)));
     marks.sort_by_key(|(at, mark)| (mark.kind == SCALE, Reverse(*at)));
@@ -89,7 +91,12 @@ fn of_record(state: &ClusterState, record: &Record) -> Option<Mark> {
     (!is_kept).then(|| Mark { version: Some(number), ..mark(kind, name, text) })
 }
 
-fn of_decision(decision: &Decision) -> Option<Mark> {
+fn of_decision(
+    state: &ClusterState,
+    reader: &AccountName,
+    at: Timestamp,
+    decision: &Decision,
+) -> Option<Mark> {
     let (action, node) = match decision.action {
         DecidedAction::Launch { node, .. } => ("launch", Some(node.0)),
         DecidedAction::Drain { .. } => ("drain", None),
@@ -97,6 +104,6 @@ fn of_decision(decision: &Decision) -> Option<Mark> {
         // The first is in the audit log. The others are frequent, and have a series of their own.
         DecidedAction::TakeBack | DecidedAction::Sleep { .. } | DecidedAction::Wake { .. } => return None,
     };
-    let Decision { function, reason, .. } = decision;
+    let (function, reason) = (&decision.function, state.reason_for(Some(reader), at, decision));
     Some(Mark { node, ..mark(SCALE, function.as_str(), format!("{action} for {function}: {reason}")) })
 }

@@ -307,6 +307,7 @@ impl Services {
     /// What the admin API needs. `stop` ends answers that would otherwise never end.
     pub(crate) fn app(&self, stop: CancellationToken) -> App {
         App::new(Handles {
+            pools: muster_admin::Pools::default(),
             consensus: self.consensus.clone(),
             silent: self.silent.clone(),
             controller: self.controller.clone(),

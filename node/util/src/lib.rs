@@ -6,3 +6,4 @@ pub mod names;
 pub mod random;
 pub mod shares;
 pub mod time;
+pub mod turns;

@@ -34,6 +34,10 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
             };
             (Command::Functions(put), Subject::Function(name))
         }
+        Change::TakeRoutes { name, routes, .. } => {
+            let name = FunctionName::new(&name)?;
+            (crate::uses::routes_command(&name, routes, owner)?, Subject::Function(name))
+        }
         Change::DeleteFunction { name } => {
             let name = FunctionName::new(&name)?;
             let delete = functions::Command::Delete { name: name.clone(), force: true };
@@ -53,6 +57,20 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
             let (account, plan) = (AccountName::new(&name)?, PlanName::new(&plan)?);
             let assign = plans::Command::Assign { account: account.clone(), plan, from: None };
             (Command::Plans(assign), Subject::Account(account))
+        }
+        Change::SchedulePlan(muster_api::AssignedPlan { account, plan, from }) => {
+            let (account, plan) = (AccountName::new(&account)?, PlanName::new(&plan)?);
+            let from = crate::plans::parse_from(Some(&from)).map_err(ApiError::BadRequest)?;
+            let assign = plans::Command::Assign { account: account.clone(), plan, from };
+            (Command::Plans(assign), Subject::Account(account))
+        }
+        Change::CancelPlanChanges(chosen) => {
+            let (of, from) = crate::plan_changes::chosen(&chosen)?;
+            let subject = match of.clone() {
+                plans::Schedule::Prices(name) => Subject::Plan(name),
+                plans::Schedule::Account(name) => Subject::Account(name),
+            };
+            (Command::Plans(plans::Command::Cancel { of, from }), subject)
         }
         Change::CreateAccount { name, role } => {
             of_account(&name, |name| accounts::Command::Create { name, role: crate::accounts::role(role) })?

@@ -144,7 +144,7 @@ fn keep_alive_to_api(time: KeepAlive) -> api::KeepAlive {
     }
 }
 
-fn route_from_api(route: api::Route) -> Result<functions::Route, InvalidSpec> {
+pub(crate) fn route_from_api(route: api::Route) -> Result<functions::Route, InvalidSpec> {
     let invalid = |error: InvalidId| InvalidSpec { field: "routes.alias".into(), problem: error.to_string() };
     Ok(functions::Route {
         host: route.host.trim_end_matches('.').to_ascii_lowercase(),

@@ -37,14 +37,33 @@ fn function(line: &Line) -> String {
     if name.starts_with('-') { format!("'{name}") } else { name.to_owned() }
 }
 
-/// No value needs quotes: all are names, numbers, times or constants.
+/// Puts an apostrophe before a string that readers would take for a formula, number, date, boolean or missing value.
+pub(super) fn as_text(text: &str) -> String {
+    let is_misread = text.parse::<f64>().is_ok()
+        || !text.contains(char::is_alphabetic)
+        || ["true", "false", "null", "none", "na"].iter().any(|word| word.eq_ignore_ascii_case(text));
+    // In many locales a spreadsheet begins a new cell at each semicolon, even within quotes.
+    let parts = text.split(';').enumerate().map(|(at, part)| {
+        if begins_formula(part) || at == 0 && is_misread { format!("'{part}") } else { part.to_owned() }
+    });
+    Vec::from_iter(parts).join(";")
+}
+
+fn begins_formula(text: &str) -> bool {
+    let text = text.trim_start_matches(|c: char| c.is_whitespace() || c == '"');
+    text.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠'])
+}
+
+/// Quotes values as RFC 4180 does.
 pub(super) fn write_row(text: &mut String, values: &[impl AsRef<str>]) {
-    for (at, value) in values.iter().enumerate() {
-        debug_assert!(!value.as_ref().contains([',', '"', '\n']), "{} needs quotes", value.as_ref());
+    for (at, value) in values.iter().map(AsRef::as_ref).enumerate() {
         if at > 0 {
             text.push(',');
         }
-        text.push_str(value.as_ref());
+        match value.contains([',', ';', '"', '\n', '\r']) {
+            true => text.push_str(&format!("\"{}\"", value.replace('"', "\"\""))),
+            false => text.push_str(value),
+        }
     }
     text.push('\n');
 }
@@ -115,7 +134,7 @@ alice,2026-12,team,EUR,correction,,1,correction,-2.5,-2.5
         statement.lines[5].plan = Some("earlier".parse().unwrap());
         statement.lines[5].span = Some(start..Timestamp(start.0 + 86_400_123));
         assert!(csv(&statement).contains("2026-12,earlier,EUR,minimum,"));
-        let focus = focus(&statement, Version::V1_0);
+        let focus = focus([&statement], Version::V1_0);
         assert!(
             focus.contains("Recurring,2026-12-02T00:00:00Z,2026-12-01T00:00:00Z,")
                 && focus.contains("earlier/minimum")

@@ -5,7 +5,7 @@ use muster_core::statement::{Item, Line, Statement};
 use muster_core::units::Timestamp;
 use muster_util::time::time;
 
-use super::export::{plan, write_row};
+use super::export::{as_text, plan, write_row};
 
 /// Who provides and invoices the service.
 const PROVIDER: &str = "Muster";
@@ -19,7 +19,7 @@ pub(super) enum Version {
 }
 
 /// One row per line. A statement without lines gets a row without a cost, because readers take types from the values.
-pub(super) fn focus(statement: &Statement, version: Version) -> String {
+pub(super) fn focus<'a>(statements: impl IntoIterator<Item = &'a Statement>, version: Version) -> String {
     let (prefix, extra): (_, &[Column]) = match version {
         Version::Preview => ("", &OF_PREVIEW),
         Version::V1_0 => ("x_", &OF_PREVIEW),
@@ -29,10 +29,12 @@ pub(super) fn focus(statement: &Statement, version: Version) -> String {
     let names: Vec<_> = names.chain(extra.iter().map(|(name, _)| format!("{prefix}{name}"))).collect();
     let mut text = String::new();
     write_row(&mut text, &names);
-    let nothing = statement.lines.is_empty().then(|| no_charge(statement));
-    for line in statement.lines.iter().chain(&nothing) {
-        let row = Row { statement, line, version };
-        write_row(&mut text, &Vec::from_iter(COLUMNS.iter().chain(extra).map(|(_, value)| value(&row))));
+    for statement in statements {
+        let nothing = statement.lines.is_empty().then(|| no_charge(statement));
+        for line in statement.lines.iter().chain(&nothing) {
+            let row = Row { statement, line, version };
+            write_row(&mut text, &Vec::from_iter(COLUMNS.iter().chain(extra).map(|(_, value)| value(&row))));
+        }
     }
     text
 }
@@ -213,15 +215,6 @@ fn decimal(number: String) -> String {
     if number.contains('.') { number } else { number + ".0" }
 }
 
-/// Puts an apostrophe before a name that readers would take for a formula, number, date, boolean or missing value.
-fn as_text(name: &str) -> String {
-    let is_misread = name.starts_with('-')
-        || name.parse::<f64>().is_ok()
-        || !name.contains(char::is_alphabetic)
-        || ["true", "false", "null", "none", "na"].iter().any(|word| word.eq_ignore_ascii_case(name));
-    if is_misread { format!("'{name}") } else { name.to_owned() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::export::tests::statement;
@@ -230,8 +223,8 @@ mod tests {
     /// `chaos-tests/interop/test_billing.py` gives these files to `focus-validator`.
     #[test]
     fn each_kind_of_line_is_as_in_the_validated_files() {
-        assert_eq!(focus(&statement(), Version::V1_0), include_str!("focus.csv"));
-        assert_eq!(focus(&statement(), Version::V1_2), include_str!("focus-1.2.csv"));
-        assert_eq!(focus(&statement(), Version::Preview), include_str!("focus.csv").replace(",x_", ","));
+        assert_eq!(focus([&statement()], Version::V1_0), include_str!("focus.csv"));
+        assert_eq!(focus([&statement()], Version::V1_2), include_str!("focus-1.2.csv"));
+        assert_eq!(focus([&statement()], Version::Preview), include_str!("focus.csv").replace(",x_", ","));
     }
 }

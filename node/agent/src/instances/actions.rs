@@ -24,9 +24,9 @@ use super::startup::{Failure, Startup};
 use super::{lambda, probe, reach, reuse, sleep};
 use crate::images::ProvisionError;
 
-/// How long the report that an instance has ended waits for the instance's usage to be in the ledger. Later usage is
+/// How long the report that an instance has ended or sleeps waits for its usage to be in the ledger. Later usage is
 /// still counted, but no longer considered when the instance's cost is split among callers.
-const SETTLE_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const SETTLE_LIMIT: Duration = Duration::from_secs(10);
 /// The pause before a launch is retried after a temporary failure.
 const RETRY: Retry = Retry::every(Duration::from_millis(500));
 /// The pauses before a launch is retried after an internal error of the engine. After the last one the instance fails,
@@ -409,8 +409,8 @@ pub(super) async fn fail(
     engine: EngineKind,
     failure: Failure,
 ) -> Outcome {
+    tracing::warn!(instance = %id, reason = failure.without_output(), "an instance failed");
     let Failure { reason, observed } = failure;
-    tracing::warn!(instance = %id, reason, "an instance failed");
     let has_crashed =
         context.gateway.instances().ended_during_request(id) && context.consensus.version() >= SIGNALS_SINCE;
     context.gateway.instances().remove(id);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::ClusterState;
+use muster_core::functions::Payer;
 use muster_core::ids::InstanceId;
 use muster_core::instances::{Command, Instance, Phase};
 use muster_core::sleep::SleepState;
@@ -13,7 +14,7 @@ use muster_core::sleep::host::{self, Action, Progress, Stage};
 use muster_engine::paging::SwapRule;
 use tokio::time::Instant;
 
-use super::actions::{engine, mark, spec_of};
+use super::actions::{SETTLE_LIMIT, engine, mark, spec_of};
 use super::context::Context;
 
 /// An action that has had no effect is repeated after this time.
@@ -136,6 +137,10 @@ async fn fall_asleep(
     let stage = match context.gateway.instances().put_to_sleep(id, if_completed).await {
         true => {
             let resident_mb = page_out(&context, id, &instance, falling).await;
+            // The report fixes the callers' shares, so their usage must be in the ledger first.
+            if instance.payer == Payer::Callers {
+                context.meter.settle(SETTLE_LIMIT).await;
+            }
             Stage::Asleep { resident_mb: resident_mb.unwrap_or(instance.resources.memory_mb) }
         }
         false => Stage::Awake,

@@ -30,6 +30,14 @@ pub(super) struct Failure {
     pub(super) observed: Option<String>,
 }
 
+impl Failure {
+    /// The reason for the node's log. Where it quotes output, that follows what was observed.
+    pub(super) fn without_output(&self) -> &str {
+        let end = self.observed.as_ref().and_then(|seen| Some(self.reason.find(seen)? + seen.len()));
+        &self.reason[..end.unwrap_or(self.reason.len())]
+    }
+}
+
 impl From<&str> for Failure {
     fn from(reason: &str) -> Self {
         Failure { reason: reason.to_owned(), observed: None }
@@ -127,7 +135,8 @@ impl<'c> Startup<'c> {
         };
         let listening = engine(self.context, self.instance.engine)?.listening(self.id).await?;
         listening.problem(*addr).or_else(|| {
-            let path = spec.readiness_path.as_ref()?;
+            // Anonymous callers read this, and the query may hold a token.
+            let path = spec.readiness_path.as_ref()?.split('?').next()?;
             Some(format!("it accepts connections, but GET {path} does not return 2xx (its `Host` is the instance's address)"))
         })
     }

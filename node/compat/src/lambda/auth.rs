@@ -6,7 +6,6 @@ use axum::extract::Request;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use muster_api::ErrorCode;
-use tokio::sync::Semaphore;
 
 use super::call::Call;
 use super::error::Error;
@@ -20,23 +19,16 @@ use crate::client::{Client, Refusal};
 const SETTINGS_MAX_BYTES: usize = 64 << 10;
 const ADVICE: &str =
     "put an API key into AWS_SESSION_TOKEN, or sign with a key of `muster keys create ACCOUNT --signing`";
-/// Zip files that are converted at the same time. Each takes a thread, and up to 150 MB.
-const CONVERSIONS_MAX: usize = 2;
 
-/// Turns requests into calls, within the limits of this node on memory and on conversions of zip files.
+/// Turns requests into calls, within the limits of this node on memory.
 pub(super) struct Authenticator {
     backend: Arc<dyn Backend>,
     memory: Arc<Memory>,
-    conversions: Arc<Semaphore>,
 }
 
 impl Authenticator {
     pub(super) fn new(backend: Arc<dyn Backend>) -> Self {
-        Authenticator {
-            backend,
-            memory: Arc::default(),
-            conversions: Arc::new(Semaphore::new(CONVERSIONS_MAX)),
-        }
+        Authenticator { backend, memory: Arc::default() }
     }
 
     pub(super) async fn authenticate(&self, request: Request) -> Result<Call, Error> {
@@ -90,6 +82,6 @@ impl Authenticator {
         let bearer = HeaderValue::try_from(format!("Bearer {key}")).map_err(Refusal::internal)?;
         let client =
             Client { backend, credentials: HeaderMap::from_iter([(AUTHORIZATION, bearer)]), extensions };
-        Ok(Call { client, head, body, region, conversions: Arc::clone(&self.conversions) })
+        Ok(Call { client, head, body, region })
     }
 }

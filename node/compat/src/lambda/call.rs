@@ -1,14 +1,11 @@
 //! What all operations share: the authenticated request, the function that it names, and the plain answers.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::StatusCode;
 use http::request::Parts;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 
 use crate::client::{Client, Refusal, parameters};
 
@@ -21,7 +18,6 @@ pub(super) struct Call {
     pub(super) body: Bytes,
     /// The region that the client has named. ARNs in answers repeat it.
     pub(super) region: String,
-    pub(super) conversions: Arc<Semaphore>,
 }
 
 /// A function, or one of its versions or aliases.

@@ -1,7 +1,6 @@
 //! Turns the zip file of a Lambda function into a package.
 
 use std::io::{self, Cursor, Read};
-use std::sync::Arc;
 
 use data_encoding::BASE64;
 use flate2::Compression;
@@ -78,7 +77,7 @@ pub(super) async fn store(call: &Call, source: Source) -> Result<Code, Refusal> 
     };
     // Refuses callers who may not deploy, before the work begins.
     call.client.send(Method::GET, "/v1/packages", ()).await?;
-    let turn = Arc::clone(&call.conversions).acquire_owned().await.map_err(Refusal::internal)?;
+    let turn = call.client.backend.conversion_turn(&call.client.credentials).await?;
     let convert = move || {
         let zip = BASE64.decode(encoded.as_bytes()).map_err(io::Error::other)?;
         drop(encoded);

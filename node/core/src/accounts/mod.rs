@@ -161,13 +161,18 @@ impl Account {
     }
 
     /// Whether the admin role or a grant allows `action` to a function. Ownership is checked in `state/permissions.rs`.
-    pub(crate) fn is_granted(&self, action: Action, function: &FunctionName) -> bool {
+    pub(crate) fn is_granted(
+        &self,
+        action: Action,
+        function: &FunctionName,
+        is_exact_suspended: impl FnOnce() -> bool,
+    ) -> bool {
         if self.role == Role::Admin {
             return true;
         }
         // Patterns with a `*` come first. An account may have a thousand grants, most of them for one function each.
         let exact = self.grants.get(&Pattern::exact(function));
-        exact.is_some_and(|actions| actions.contains(action))
+        exact.is_some_and(|actions| actions.contains(action) && !is_exact_suspended())
             || self
                 .grants
                 .iter()

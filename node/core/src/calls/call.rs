@@ -9,6 +9,7 @@ use super::{CallId, KEEP_DEAD, KEEP_ENDED, KeyDigest, LIFETIME};
 use crate::functions::Qualifier;
 use crate::ids::{AccountName, FunctionName, Incarnation, NodeId, PackageDigest};
 use crate::layout::Since;
+use crate::references::Owner;
 use crate::units::{Millis, Timestamp};
 
 /// A request or an answer, as the nodes encode it.
@@ -80,6 +81,9 @@ pub struct NewCall {
     /// The earliest time of its first attempt.
     #[serde(with = "Since::<3>")]
     pub not_before: Option<Timestamp>,
+    /// The owner of `function` whom the sender has chosen. `None` before cluster version 9.
+    #[serde(with = "Since::<9>")]
+    pub recipient: Option<Owner>,
 }
 
 /// One start of a node.
@@ -168,6 +172,9 @@ pub struct Call {
     /// Whether it shares its instance with no other call, because an instance crashed during one of its attempts.
     #[serde(with = "Since::<3>")]
     pub runs_alone: bool,
+    /// See [`NewCall::recipient`].
+    #[serde(with = "Since::<9>")]
+    pub recipient: Option<Box<Owner>>,
 }
 
 impl Call {
@@ -194,6 +201,7 @@ impl Call {
             ended_at: now,
             not_before,
             runs_alone: false,
+            recipient: new.recipient.clone().map(Box::new),
         }
     }
 

@@ -77,6 +77,7 @@ mod tests {
                 worker: None,
                 depth: 0,
                 not_before: None,
+                recipient: None,
                 order: (id < 4).then_some(KeyDigest(7)),
             };
             calls.accept(&new, 1, true, now).unwrap();

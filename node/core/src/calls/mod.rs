@@ -35,9 +35,10 @@ pub use webhook_secret::*;
 use blocks::{Store, Timeline};
 use lanes::Lane;
 
-use crate::ids::{AccountName, NodeId, PackageDigest};
+use crate::ids::{AccountName, FunctionName, NodeId, PackageDigest};
 use crate::layout::Since;
 use crate::mutant;
+use crate::references::Owner;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::{Millis, Timestamp};
 
@@ -231,6 +232,17 @@ impl Calls {
     /// The calls that were accepted before `before`, or all, the newest first.
     pub fn newest(&self, before: Option<CallId>) -> impl Iterator<Item = (CallId, Arc<Call>)> {
         self.all.newest(before)
+    }
+
+    /// The calls of a function that wait or run, with their callbacks.
+    pub fn unfinished_of_function(&self, name: &FunctionName) -> u64 {
+        let lanes =
+            self.lanes.range(LaneKey::from(name.clone())..).take_while(|(key, _)| key.function == *name);
+        lanes.map(|(_, lane)| u64::from(lane.open)).sum()
+    }
+
+    pub fn unfinished_of_account(&self, name: &AccountName) -> u64 {
+        self.shares.get(name).map_or(0, |share| share.open.into())
     }
 
     pub fn counts(&self) -> Counts {
@@ -516,6 +528,27 @@ impl Calls {
             let call = Call { phase: Phase::Cancelled, ended_at: now, ..Arc::unwrap_or_clone(call) };
             self.replace(id, Some(call));
         }
+    }
+
+    /// Forgets the schedules of a deleted function, so that the next one with its name begins afresh.
+    pub(crate) fn end_schedules(&mut self, function: &FunctionName, now: Timestamp) {
+        let keys = self.schedules.iter().map(|(key, _)| key).filter(|key| key.function == *function);
+        for key in keys.cloned().collect::<Vec<_>>() {
+            self.cancel_runs(&key, now);
+            self.schedules.remove(&key);
+        }
+    }
+
+    pub(crate) fn readdress(&mut self, id: CallId, call: &Call, to: Owner) -> Result<(), Rejection> {
+        if call.recipient.as_deref() == Some(&to) {
+            return Ok(());
+        }
+        if matches!(call.phase, Phase::Running { .. }) {
+            return Err(Rejection::Conflict(format!("the invocation {id} is running")));
+        }
+        // The new recipient must not read the response of the former one.
+        self.replace(id, Some(Call { recipient: Some(Box::new(to)), last: None, ..call.clone() }));
+        Ok(())
     }
 
     pub(crate) fn redrive(&mut self, id: CallId, now: Timestamp) -> Result<(), Rejection> {

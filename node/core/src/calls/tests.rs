@@ -17,6 +17,7 @@ fn new(id: u128, function: &str) -> NewCall {
         worker: None,
         depth: 0,
         not_before: None,
+        recipient: None,
         order: None,
     }
 }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Callee, ResolvedCallee};
 use crate::instances::Instances;
+use crate::private::Private;
 use crate::units::{Millis, Timestamp};
 
 /// If an instance was ready for at least this long, its failure does not count as a failed launch.
@@ -19,8 +20,7 @@ pub const CRASH_LOOP_AFTER: u32 = 3;
 pub struct LaunchHealth {
     pub consecutive_failures: u32,
     pub last_failure_at: Timestamp,
-    /// May quote the output of the function.
-    pub last_reason: String,
+    pub last_reason: Private,
     /// Readable by every account that may invoke the function; see
     /// [`Instance::observed`](crate::instances::Instance::observed).
     pub last_observed: Option<String>,
@@ -31,7 +31,7 @@ impl LaunchHealth {
     pub const HEALTHY: LaunchHealth = LaunchHealth {
         consecutive_failures: 0,
         last_failure_at: Timestamp(0),
-        last_reason: String::new(),
+        last_reason: Private::EMPTY,
         last_observed: None,
     };
 
@@ -58,6 +58,19 @@ impl LaunchHealth {
         self.is_crash_loop() && self.pause(now) > Millis::ZERO
     }
 
+    /// The reason of a hold that quotes the last failure: "`what` failed`then`: …". Only this form is hidden by
+    /// [`reason_for`](crate::ClusterState::reason_for).
+    pub(crate) fn quoted(&self, what: &str, then: &str) -> String {
+        format!("{what} failed{then}: {}", self.last_reason.text())
+    }
+
+    /// Keeps only what the node has observed, for a new owner.
+    pub(crate) fn forget_output(&mut self) {
+        if self.last_reason != Private::EMPTY {
+            self.last_reason = self.last_observed.as_deref().unwrap_or("it failed before a transfer").into();
+        }
+    }
+
     /// An instance failed. `ready_for`: how long it had been ready; `None` if it never was.
     pub(crate) fn failed(
         &mut self,
@@ -69,7 +82,7 @@ impl LaunchHealth {
         let proven = ready_for.is_some_and(|span| span >= PROVEN_AFTER);
         self.consecutive_failures = if proven { 1 } else { self.consecutive_failures.saturating_add(1) };
         self.last_failure_at = now;
-        self.last_reason = reason.to_owned();
+        self.last_reason = reason.into();
         self.last_observed = observed;
     }
 

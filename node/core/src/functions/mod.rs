@@ -1,6 +1,7 @@
 //! The registered functions: owners, numbered versions with their specs, and launch health.
 
 mod alias;
+mod authors;
 mod background;
 mod callee;
 mod canary;
@@ -17,6 +18,7 @@ mod routes;
 mod scaling;
 mod settings;
 mod spec;
+mod take_routes;
 mod traffic;
 mod webhook;
 
@@ -37,6 +39,7 @@ pub use health::*;
 pub use hosting::*;
 pub use image::*;
 pub use reuse_evidence::ReuseEvidence;
+pub use rollback::ROUTES_KEPT_SINCE;
 pub use routes::*;
 pub use scaling::*;
 pub use settings::{PUBLISHED_MAX, Qualifier, Settings};
@@ -146,6 +149,12 @@ pub enum Command {
         name: FunctionName,
         version: u64,
         change: ChangeId,
+    },
+    /// Replaces the routes of the current version, and takes them from the functions that have them.
+    TakeRoutes {
+        name: FunctionName,
+        routes: Vec<Route>,
+        by: AccountName,
     },
 }
 

@@ -3,11 +3,14 @@
 use std::iter::successors;
 use std::sync::Arc;
 
-use super::{Function, Functions, ReuseEvidence, Version};
+use super::{Function, Functions, ReuseEvidence, Spec, Version};
 use crate::accounts::Limits;
 use crate::ids::{AccountName, ChangeId, FunctionName};
 use crate::rejection::Rejection;
 use crate::units::Timestamp;
+
+/// From this cluster version on, a rollback removes no route.
+pub const ROUTES_KEPT_SINCE: crate::version::Version = crate::version::Version(9);
 
 impl Function {
     /// A kept version.
@@ -28,6 +31,7 @@ impl Function {
         &self,
         name: &FunctionName,
         to: Option<u64>,
+        keeps_routes: bool,
     ) -> Result<&Version, Rejection> {
         let current = self.current().number;
         match to {
@@ -35,7 +39,7 @@ impl Function {
                 Err(Rejection::Conflict(format!("`{name}` is at version {number} already")))
             }
             Some(number) => self.find_version(name, number),
-            None => self.last_other().ok_or_else(|| {
+            None => self.last_other(keeps_routes).ok_or_else(|| {
                 let others = self.versions.iter().filter(|version| version.number != current);
                 let others: Vec<String> = others.map(|version| version.number.to_string()).collect();
                 Rejection::Conflict(match others.is_empty() {
@@ -52,10 +56,15 @@ impl Function {
 
     /// The last version with another spec or image that has worked, or the last one at all if none has. Versions from which a
     /// rollback went back do not count, so repeated rollbacks go further and further back.
-    fn last_other(&self) -> Option<&Version> {
+    fn last_other(&self, keeps_routes: bool) -> Option<&Version> {
         let current = self.current();
+        // A copy may have other routes than the version that it restores.
+        let is_same = |old: &Spec| match keeps_routes && current.restores.is_some() {
+            true => Spec { routes: current.spec.routes.clone(), ..old.clone() } == *current.spec,
+            false => *old == *current.spec,
+        };
         // A new value of a secret makes a version that is equal to the one before it.
-        let is_other = |old: &Version| old.spec != current.spec || old.image != current.image;
+        let is_other = |old: &Version| !is_same(&old.spec) || old.image != current.image;
         let earlier = successors(self.predecessor(current), |version| self.predecessor(version));
         let others: Vec<&Version> = earlier.filter(|old| is_other(old)).collect();
         others.iter().find(|old| old.has_worked).or(others.first()).copied()
@@ -69,20 +78,16 @@ impl Function {
 }
 
 impl Functions {
-    /// Returns the number of the new version. `limits`: those of the function's owner.
+    /// Adds a copy of `old`, and returns its number. `limits`: those of the function's owner.
     pub(crate) fn roll_back(
         &mut self,
         name: &FunctionName,
-        to: Option<u64>,
+        old: &Version,
         (by, change): (&AccountName, ChangeId),
         limits: &Limits,
         now: Timestamp,
     ) -> Result<u64, Rejection> {
         let mut function = self.copy_of(name)?;
-        if let Some(known) = function.versions.iter().find(|version| version.change == change) {
-            return Ok(known.number);
-        }
-        let old = function.rollback_target(name, to)?;
         let number = function.current().number + 1;
         let restored = Version {
             number,
@@ -107,7 +112,7 @@ impl Functions {
 mod tests {
     use super::super::spec::tests::spec;
     use super::super::tests::{ONE, put};
-    use super::super::{ALIASED_VERSIONS_MAX, Alias, Spec, VERSIONS_MAX};
+    use super::super::{ALIASED_VERSIONS_MAX, Alias, VERSIONS_MAX};
     use super::*;
     use crate::ids::AliasName;
 
@@ -130,7 +135,8 @@ mod tests {
 
     fn roll_back(functions: &mut Functions, to: Option<u64>, change: u64) -> Result<u64, Rejection> {
         let (name, by) = ("f".parse().unwrap(), "alice".parse().unwrap());
-        functions.roll_back(&name, to, (&by, ChangeId(change)), &Limits::default(), Timestamp(change))
+        let old = functions.get("f").unwrap().rollback_target(&name, to, true)?.clone();
+        functions.roll_back(&name, &old, (&by, ChangeId(change)), &Limits::default(), Timestamp(change))
     }
 
     fn set_alias(functions: &mut Functions, alias: &str, versions: &[u64]) -> Result<(), Rejection> {
@@ -144,7 +150,7 @@ mod tests {
         let mut functions = with_versions(3);
         // The change, the version to restore, the new version, and the memory that tells which spec it has.
         for (change, to, version, memory_mb) in
-            [(10, None, 4, 102), (10, None, 4, 102), (11, Some(3), 5, 103), (12, Some(1), 6, 101)]
+            [(10, None, 4, 102), (11, Some(3), 5, 103), (12, Some(1), 6, 101)]
         {
             assert_eq!(roll_back(&mut functions, to, change), Ok(version));
             let current = functions.get("f").unwrap().current();

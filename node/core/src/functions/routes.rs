@@ -28,6 +28,10 @@ pub struct Route {
 }
 
 impl Route {
+    fn has_address_of(&self, other: &Route) -> bool {
+        self.host == other.host && self.prefix == other.prefix
+    }
+
     pub(super) fn validate(&self) -> Result<(), InvalidSpec> {
         let problem = "must be a host name such as `shop.example.com`: no address, port, scheme or `*`";
         check(is_host_name(&self.host), "routes.host", problem)?;
@@ -113,6 +117,35 @@ impl Functions {
             }
         }
         Ok(())
+    }
+
+    /// The routes after a rollback to a version with the routes `old`. Every present address stays, because the caller may
+    /// be unable to add it again. An old one returns only if the caller may add it now.
+    pub(crate) fn routes_after_rollback(
+        &self,
+        name: &FunctionName,
+        old: &[Route],
+        caller: &AccountName,
+        is_admin: bool,
+    ) -> Vec<Route> {
+        let function = &self.by_name[name];
+        let present = &function.current().spec.routes;
+        let has_target =
+            |route: &Route| route.alias.as_ref().is_none_or(|to| function.aliases.contains_key(to));
+        let may_add = |route| self.check_routes(name, std::slice::from_ref(route), caller, is_admin).is_ok();
+        let (mut routes, mut room) = (Vec::new(), ROUTES_MAX.saturating_sub(present.len()));
+        for route in old {
+            match present.iter().find(|known| known.has_address_of(route)) {
+                Some(known) => routes.push(if has_target(route) { route } else { known }),
+                None if room > 0 && may_add(route) => {
+                    routes.push(route);
+                    room -= 1;
+                }
+                None => {}
+            }
+        }
+        let newer = present.iter().filter(|known| !old.iter().any(|route| route.has_address_of(known)));
+        routes.into_iter().chain(newer).cloned().collect()
     }
 
     /// Updates the index before a function is replaced by one with these routes.

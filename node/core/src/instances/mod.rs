@@ -1,5 +1,6 @@
 //! Instances: launched copies of functions, each on one node, from placement to end.
 
+mod callers;
 mod decision;
 mod fair_eviction;
 mod phase;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+pub use callers::{CallerActivity, Sharing};
 pub use decision::*;
 pub use phase::*;
 
@@ -18,6 +20,7 @@ use crate::functions::{Callee, EngineKind, PROVEN_AFTER, Payer};
 use crate::ids::{AccountName, FunctionName, Generation, InstanceId, NodeId, PackageDigest};
 use crate::layout::Since;
 use crate::nodes::Resources;
+use crate::private::Private;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::sleep::{Sleep, SleepState};
 use crate::units::{Millis, Timestamp};
@@ -107,14 +110,6 @@ pub enum Command {
     },
 }
 
-/// The calls of an account on one instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CallerActivity {
-    pub time: Millis,
-    /// When the first one was recorded.
-    pub since: Timestamp,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
     pub function: FunctionName,
@@ -122,9 +117,10 @@ pub struct Instance {
     pub node: NodeId,
     pub generation: Generation,
     pub phase: Phase,
+    /// Its accounts are removed when it first sleeps, because their burst is charged then.
     pub cause: LaunchCause,
     /// Why it is draining, has failed or was lost.
-    pub reason: Option<String>,
+    pub reason: Option<Private>,
     /// What its node observed while it started or when it failed, such as the ports at which it listens. Every account
     /// that may invoke the function may read it, so it never contains output of the function.
     pub observed: Option<String>,
@@ -140,7 +136,7 @@ pub struct Instance {
     pub ready_at: Option<Timestamp>,
     pub draining_at: Option<Timestamp>,
     pub ended_at: Option<Timestamp>,
-    /// How much each account has called it, to split the cost among callers.
+    /// The callers who share the time that is not in the ledger yet.
     #[serde(deserialize_with = "crate::maps::map")]
     pub busy_by: OrdMap<AccountName, CallerActivity>,
     /// The package that it runs from, which is kept while it lives.
@@ -153,6 +149,8 @@ pub struct Instance {
     pub charged_until: Option<Timestamp>,
     #[serde(with = "Since::<6>")]
     pub sleep: Sleep,
+    #[serde(with = "Since::<9>")]
+    pub sharing: Sharing,
 }
 
 impl Instance {
@@ -408,7 +406,7 @@ impl Instances {
             instance.phase = phase;
             instance.ended_at = Some(now);
             if let Some(reason) = reason {
-                instance.reason = Some(truncated(reason));
+                instance.reason = Some(truncated(reason).into());
             }
             if let Some(observed) = observed {
                 instance.observed = Some(truncated(observed));

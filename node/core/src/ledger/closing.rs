@@ -3,7 +3,11 @@
 use super::Command;
 use crate::ids::InstanceId;
 use crate::state::ClusterState;
-use crate::units::{Millis, Timestamp};
+use crate::units::{Millis, Month, Timestamp};
+use crate::version::Version;
+
+/// From this version on, an account may close a month before [`GRACE`] has passed.
+pub const CLOSING_ON_REQUEST_SINCE: Version = Version(9);
 
 /// How long after a month's end usage still counts for that month. A node that was off for longer reports its last
 /// usage too late, and it appears on the next statement.
@@ -15,7 +19,12 @@ pub const CHARGED_MAX: usize = 16;
 /// first charged until the end of those months.
 pub fn next_closing(state: &ClusterState, now: Timestamp) -> Option<Command> {
     let open = Timestamp(now.0.saturating_sub(GRACE.0)).month();
-    if open <= state.ledger.billable().open() || state.clock < open.start() {
+    closing_step(state, open).filter(|_| state.clock >= open.start())
+}
+
+/// The next command to close the months before `open`. `None` once they are closed.
+pub fn closing_step(state: &ClusterState, open: Month) -> Option<Command> {
+    if open <= state.ledger.billable().open() {
         return None;
     }
     let until = open.start();

@@ -18,6 +18,7 @@ pub struct Correction {
     /// Negative for a credit.
     pub amount: Amount,
     pub reason: String,
+    /// When it was made, or the last moment of a deleted account. It tells accounts with the same name apart.
     pub at: Timestamp,
 }
 
@@ -28,6 +29,11 @@ pub struct Corrections(
 );
 
 impl Corrections {
+    /// The account of each correction in a month.
+    pub(crate) fn accounts(&self, month: Month) -> impl Iterator<Item = &AccountName> {
+        self.0.keys().filter(move |key| key.1 == month).map(|key| &key.0)
+    }
+
     /// The corrections on one statement, in the order in which they were made.
     pub fn of(&self, account: &AccountName, month: Month) -> impl Iterator<Item = &Correction> {
         let first = |month| (account.clone(), month, Timestamp(0), ChangeId(0));
@@ -41,6 +47,7 @@ impl Corrections {
         month: Month,
         change: ChangeId,
         correction: Correction,
+        now: Timestamp,
     ) -> Result<(), Rejection> {
         let first = |month| (account.clone(), month, Timestamp(0), ChangeId(0));
         if self.0.range(first(month)..first(month.next())).any(|((.., known), _)| *known == change) {
@@ -52,7 +59,7 @@ impl Corrections {
                 max: MONTH_MAX as u64,
             });
         }
-        self.0.insert((account.clone(), month, correction.at, change), correction);
+        self.0.insert((account.clone(), month, now, change), correction);
         Ok(())
     }
 }

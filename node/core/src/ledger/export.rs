@@ -62,6 +62,17 @@ pub struct Export {
     /// When the waiting sums become events.
     due: Timestamp,
     problem: Option<String>,
+    /// Whether the account with the secrets for the headers was deleted. A later one with its name does not replace it.
+    #[serde(with = "Since::<9>")]
+    pub has_lost_secrets: bool,
+}
+
+impl super::Ledger {
+    /// After an account was deleted.
+    pub(crate) fn forget_secrets_of(&mut self, account: &AccountName) {
+        let headers = self.export.receiver.as_ref().and_then(|receiver| receiver.headers.as_ref());
+        self.export.has_lost_secrets |= headers.is_some_and(|headers| headers.owner == *account);
+    }
 }
 
 impl Export {
@@ -72,7 +83,7 @@ impl Export {
     /// Whether a header of the requests has its value from this secret.
     pub fn uses_secret(&self, owner: &AccountName, name: &SecretName) -> bool {
         let headers = self.receiver.as_ref().and_then(|receiver| receiver.headers.as_ref());
-        headers.is_some_and(|headers| {
+        headers.filter(|_| !self.has_lost_secrets).is_some_and(|headers| {
             headers.owner == *owner && headers.secrets.values().any(|used| used == name)
         })
     }
@@ -126,6 +137,7 @@ impl Export {
                 }
                 self.due = now + receiver.as_ref().map_or(Millis::ZERO, |receiver| receiver.interval);
                 self.receiver.clone_from(receiver);
+                self.has_lost_secrets = false;
                 self.problem = None;
             }
             Command::MakeEvents => {

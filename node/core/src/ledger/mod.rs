@@ -15,7 +15,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 pub use billable::{Billable, Key, Quantities, Size, StoredPackages};
-pub use closing::{CHARGED_MAX, GRACE, next_closing};
+pub use closing::{CHARGED_MAX, CLOSING_ON_REQUEST_SINCE, GRACE, closing_step, next_closing};
 pub use corrections::{Correction, Corrections, REASON_MAX};
 pub use export::Export;
 pub use period::{Granularity, Period};
@@ -26,6 +26,7 @@ pub use usage::*;
 
 use crate::ids::{AccountName, ChangeId, FunctionName, Generation, Incarnation, InstanceId, NodeId};
 use crate::plans::Amount;
+use crate::state::AccountScope;
 use crate::units::{Day, Hour, Month, Timestamp};
 
 /// Ended instances that are listed one by one. Their time stays in the rows when they are dropped from this list.
@@ -68,6 +69,15 @@ pub enum Command {
     /// Adds an amount to the account's statement of the present month.
     Correct {
         account: AccountName,
+        change: ChangeId,
+        amount: Amount,
+        reason: String,
+    },
+    /// The same for any month that is open, and for deleted accounts too.
+    CorrectMonth {
+        account: AccountName,
+        scope: AccountScope,
+        month: Month,
         change: ChangeId,
         amount: Amount,
         reason: String,

@@ -235,7 +235,7 @@ impl FunctionPlanner<'_, '_> {
     fn record(&mut self, action: DecidedAction, reason: String) {
         let id = ChangeId((self.context.ids)());
         let Callee { function, version } = self.callee.clone();
-        let decision = Decision { id, function, action, inputs: self.inputs, reason, version };
+        let decision = Decision { id, function, action, inputs: self.inputs, reason: reason.into(), version };
         self.commands.push(Command::Instances(C::Record { decision }));
     }
 }

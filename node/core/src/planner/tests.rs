@@ -389,7 +389,7 @@ fn an_instance_that_never_becomes_ready_is_marked_as_failed() {
     world.ticks(Millis::from_secs(3));
     let health = &world.state.functions.get("f").unwrap().health;
     assert_eq!(health.consecutive_failures, 1);
-    assert!(health.last_reason.contains("5000 ms"), "{}", health.last_reason);
+    assert!(health.last_reason.text().contains("5000 ms"), "{}", health.last_reason.text());
 }
 
 #[test]

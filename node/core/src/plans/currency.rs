@@ -28,12 +28,17 @@ impl Currency {
         }
     }
 
-    /// An amount as an invoice has it: rounded half away from zero to the smallest unit, with all of its decimals.
+    /// Rounds half away from zero to the smallest unit.
+    pub fn round(self, amount: Amount) -> Amount {
+        let (unit, exact) = (10_i128.pow(12 - self.decimals()), amount.trillionths());
+        Amount::from_trillionths((exact + exact.signum() * unit / 2) / unit * unit)
+    }
+
+    /// An amount as an invoice has it: [rounded](Self::round), with all of the currency's decimals.
     pub fn rounded(self, amount: Amount) -> String {
-        let (decimals, exact) = (self.decimals(), amount.trillionths());
-        let (unit, per_whole) = (10_u128.pow(12 - decimals), 10_u128.pow(decimals));
-        let units = (exact.unsigned_abs() + unit / 2) / unit;
-        let sign = if exact < 0 && units > 0 { "-" } else { "" };
+        let (decimals, rounded) = (self.decimals(), self.round(amount).trillionths());
+        let (units, per_whole) = (rounded.unsigned_abs() / 10_u128.pow(12 - decimals), 10_u128.pow(decimals));
+        let sign = if rounded < 0 { "-" } else { "" };
         match decimals as usize {
             0 => format!("{sign}{units}"),
             width => format!("{sign}{}.{:0width$}", units / per_whole, units % per_whole),

@@ -48,6 +48,10 @@ impl Decimal {
 pub struct Amount(i128);
 
 impl Amount {
+    pub(super) const fn from_trillionths(units: i128) -> Self {
+        Amount(units)
+    }
+
     /// The amount in units of 10⁻¹².
     pub const fn trillionths(self) -> i128 {
         self.0

@@ -6,6 +6,7 @@
 mod currency;
 mod decimal;
 mod prices;
+mod schedule;
 mod tenures;
 mod timeline;
 
@@ -17,6 +18,8 @@ use serde::{Deserialize, Serialize};
 pub use currency::Currency;
 pub use decimal::{Amount, Decimal, InvalidDecimal, digits};
 pub use prices::{MemorySize, Model, Prices, STEPS_MAX, Tier, TieredPrice};
+pub(crate) use schedule::Edit;
+pub use schedule::{RESCHEDULING_SINCE, Schedule};
 pub(crate) use tenures::Tenure;
 pub use timeline::Timeline;
 
@@ -42,6 +45,10 @@ pub enum Command {
     Delete { name: PlanName },
     /// Gives an account a plan. `from`: `None` for now.
     Assign { account: AccountName, plan: PlanName, from: Option<Timestamp> },
+    /// Moves a scheduled change. `from`: `None` for the only one. `to`: `None` for now.
+    Move { of: Schedule, from: Option<Timestamp>, to: Option<Timestamp> },
+    /// Cancels a scheduled change. `from`: `None` for all.
+    Cancel { of: Schedule, from: Option<Timestamp> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -200,8 +207,7 @@ impl Plans {
             return Err(past(&format!("prices of the plan `{name}`")));
         }
         if plan.prices.len() >= CHANGES_MAX {
-            let what = format!("changes of the prices of `{name}`: create another plan");
-            return Err(Rejection::Limit { what, max: CHANGES_MAX as u64 });
+            return Err(too_many_prices(name));
         }
         Arc::make_mut(plan).prices.set(from.unwrap_or(timeline::after(now)), prices.clone());
         Ok(())
@@ -287,6 +293,11 @@ impl Plans {
         let default = || Arc::new(Timeline::new(Timestamp(0), default_plan()));
         self.assigned.entry(account.clone()).or_insert_with(default)
     }
+}
+
+fn too_many_prices(name: &PlanName) -> Rejection {
+    let what = format!("changes of the prices of `{name}`: create another plan");
+    Rejection::Limit { what, max: CHANGES_MAX as u64 }
 }
 
 fn past(what: &str) -> Rejection {

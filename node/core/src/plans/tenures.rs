@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Plans;
 use crate::ids::AccountName;
+use crate::layout::Since;
 use crate::mutant;
 use crate::statement::Minimum;
 use crate::units::{Month, Timestamp};
@@ -26,6 +27,11 @@ pub(crate) struct Tenure {
 impl Tenure {
     pub(crate) const ENDLESS: Tenure = Tenure { from: Timestamp(0), until: NEVER, next: NEVER };
 
+    /// The moment of the tenure that is closest to `at`.
+    pub(crate) fn nearest(&self, at: Timestamp) -> Timestamp {
+        at.min(Timestamp(self.until.0.saturating_sub(1))).max(self.from)
+    }
+
     pub(crate) fn has_period(&self, period: Timestamp) -> bool {
         (self.from..self.next).contains(&period)
     }
@@ -38,9 +44,23 @@ pub(super) struct Proration {
     /// The deleted accounts with each name: the start of their first price period, and their end.
     #[serde(deserialize_with = "crate::maps::map")]
     deleted: OrdMap<AccountName, Vec<(Timestamp, Timestamp)>>,
+    #[serde(with = "Since::<9>")]
+    first_created: FirstCreated,
 }
 
+/// When the first account with each name was created, if it is deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct FirstCreated(#[serde(deserialize_with = "crate::maps::map")] OrdMap<AccountName, Timestamp>);
+
 impl Plans {
+    pub(crate) fn keep_first_created(&mut self, account: &AccountName, at: Timestamp) {
+        self.proration.first_created.0.insert(account.clone(), at);
+    }
+
+    pub(crate) fn first_created(&self, account: &AccountName) -> Option<Timestamp> {
+        self.proration.first_created.0.get(account).copied()
+    }
+
     pub(crate) fn prorate_from(&mut self, month: Month) {
         self.proration.from = Some(month);
     }
@@ -51,6 +71,11 @@ impl Plans {
 
     pub(crate) fn end_tenure(&mut self, account: &AccountName, from: Timestamp, now: Timestamp) {
         self.proration.deleted.entry(account.clone()).or_default().push((from, now));
+    }
+
+    /// The names of accounts that were deleted at this time or later.
+    pub(crate) fn deleted_since(&self, at: Timestamp) -> impl Iterator<Item = &AccountName> {
+        self.proration.deleted.keys().filter(move |name| self.deleted_at(name) >= Some(at))
     }
 
     /// When the last account with this name was deleted.

@@ -29,6 +29,16 @@ impl<T: PartialEq> Timeline<T> {
         self.0.get(self.position(at) + 1).map(|(from, _)| *from)
     }
 
+    /// The changes after `at`, in order.
+    pub fn changes_after(&self, at: Timestamp) -> &[(Timestamp, T)] {
+        &self.0[self.position(at) + 1..]
+    }
+
+    /// The time that was given for the first value.
+    pub(super) fn start(&self) -> Timestamp {
+        self.0[0].0
+    }
+
     fn position(&self, at: Timestamp) -> usize {
         self.0.partition_point(|(from, _)| *from <= at).saturating_sub(1)
     }
@@ -53,6 +63,26 @@ impl<T: PartialEq> Timeline<T> {
     pub(super) fn restart(&mut self, from: Timestamp, value: T) {
         self.cut(from);
         self.0.push((from, value));
+    }
+
+    /// If `value` is scheduled to hold just before `from`, removes that change and all later ones. Setting the value at
+    /// `from` then postpones it, where it would otherwise have no effect.
+    pub(super) fn withdraw(&mut self, value: &T, from: Timestamp, now: Timestamp) {
+        let position = self.position(Timestamp(from.0.saturating_sub(1)));
+        if position > self.position(after(now)) && self.0[position].1 == *value {
+            self.0.truncate(position);
+        }
+    }
+
+    /// Replaces the changes that have not begun. The new ones are in order, and later than `now`.
+    pub(super) fn replace_scheduled(&mut self, changes: Vec<(Timestamp, T)>, now: Timestamp) {
+        self.0.truncate(self.position(after(now)) + 1);
+        for (from, value) in changes {
+            match self.last_change(from) == Some(from) {
+                true => self.restart(from, value),
+                false => self.set(from, value),
+            }
+        }
     }
 
     /// The first value remains, because it also holds before its start.

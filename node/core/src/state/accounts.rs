@@ -3,6 +3,7 @@
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::{Command, Key, ROOT, Right};
 use crate::ids::AccountName;
+use crate::references::REFERENCES_SINCE;
 use crate::rejection::Rejection;
 use crate::units::Hour;
 use crate::version::Version;
@@ -21,12 +22,16 @@ impl ClusterState {
             Command::Create { name, role } => {
                 let usage_from = self.usage_from(name);
                 self.accounts.create(name, *role, usage_from, self.clock)?;
+                self.rename_former_author(name);
                 self.begin_plan_again(name, usage_from.is_some());
             }
             Command::SignIn { name, role, subject } => {
                 let is_new = self.accounts.get(name.as_str()).is_none();
                 let usage_from = self.usage_from(name);
                 self.accounts.sign_in(name, *role, subject.as_deref(), usage_from, self.clock)?;
+                if is_new {
+                    self.rename_former_author(name);
+                }
                 self.begin_plan_again(name, is_new && usage_from.is_some());
             }
             Command::Delete { name } => {
@@ -37,7 +42,18 @@ impl ClusterState {
                     )));
                 }
                 let from = self.accounts.get(name.as_str()).map(|account| account.billed_from());
+                let grants = self.accounts.get(name.as_str()).map(|account| account.grants.clone());
+                let first_created = self.first_created(name);
                 self.accounts.delete(name, self.clock)?;
+                if let Some(at) = first_created.filter(|_| self.version >= REFERENCES_SINCE) {
+                    self.plans.keep_first_created(name, at);
+                }
+                for pattern in grants.unwrap_or_default().keys() {
+                    self.forget_granted_owner(name, pattern);
+                }
+                if self.version >= REFERENCES_SINCE {
+                    self.ledger.forget_secrets_of(name);
+                }
                 if let Some(from) = from.filter(|_| self.version >= Version::THIRD) {
                     self.plans.end_tenure(name, from, self.clock);
                 }
@@ -54,7 +70,10 @@ impl ClusterState {
                     return Ok(Reply::Revoked);
                 }
             }
-            Command::SetLimits { name, limits } => self.accounts.set_limits(name, *limits)?,
+            Command::SetLimits { name, limits } => {
+                self.check_budget(name, limits)?;
+                self.accounts.set_limits(name, *limits)?;
+            }
             Command::CreateKey { account, id, hash, expires_at, name, encrypted } => {
                 let key = Key {
                     name: name.clone(),
@@ -84,12 +103,19 @@ impl ClusterState {
                 return Ok(Reply::Revoked);
             }
             Command::Grant { account, pattern, actions } => {
-                if self.accounts.grant(account, pattern, actions)? {
+                let before = self.accounts.get(account.as_str()).and_then(|known| known.grants.get(pattern));
+                let keeps_all = before.is_none_or(|before| actions.is_superset(&(*before).into()));
+                let is_narrowed = self.accounts.grant(account, pattern, actions)?;
+                if keeps_all {
+                    self.forget_granted_owner(account, pattern);
+                }
+                if is_narrowed {
                     return Ok(Reply::Revoked);
                 }
             }
             Command::Revoke { account, pattern } => {
                 self.accounts.revoke(account, pattern)?;
+                self.forget_granted_owner(account, pattern);
                 return Ok(Reply::Revoked);
             }
         }

@@ -40,6 +40,8 @@ impl ClusterState {
                 };
             }
             Some(Verdict::GiveUp) => return NextStep::Dead,
+            // Its retries would take the slots of another owner's function.
+            None if self.misdirected(call).is_some() => return NextStep::Dead,
             Some(Verdict::TryAgain) | None => {}
         }
         self.after_failure(call, Some(result), now, random)
@@ -112,6 +114,7 @@ mod tests {
             ended_at: Timestamp(0),
             not_before: Timestamp(0),
             runs_alone: false,
+            recipient: None,
         }
     }
 

@@ -20,7 +20,7 @@ impl ClusterState {
     /// Executes a command and records it, if the audit log has such changes and it was accepted.
     pub(super) fn execute_recorded(&mut self, command: &Command) -> CommandResult {
         let (by, from, change) = match command {
-            Command::By { caller, command, from } => (Some(caller), *from, &**command),
+            Command::By { caller, command, from, .. } => (Some(caller), *from, &**command),
             own => (None, None, own),
         };
         let Some(change) = self.describe(change, by.is_some()) else { return self.execute(command) };
@@ -45,6 +45,12 @@ impl ClusterState {
             Command::Accounts(command) => return self.account(command),
             Command::Rotation(command) => return self.describe_rotation(command),
             Command::Members(command) => return member(command),
+            Command::References(crate::references::Command::Retarget { function, target, owner }) => {
+                Change::new("function.retarget", function, format_args!("`{target}` of `{owner}`"))
+            }
+            Command::References(crate::references::Command::Readdress { call, owner }) => {
+                Change::new("invocation.readdress", call, format_args!("to `{owner}`"))
+            }
             Command::Secrets(secrets::Command::Set { owner, name, .. }) => {
                 Change::new("secret.set", name, format_args!("of `{owner}`"))
             }
@@ -58,6 +64,13 @@ impl ClusterState {
             Command::Services(services::Command::Delete { name }) => Change::new("service.delete", name, ""),
             Command::Plans(plans::Command::Put { name, currency, prices, from }) => {
                 Change::new("plan.put", name, format_args!("{prices} ({currency}){}", since(*from)))
+            }
+            Command::Plans(plans::Command::Move { of, from, to }) => {
+                let to = to.unwrap_or(self.clock);
+                Change::new("plan.move", of.name(), format_args!("{of}{}, to {to}", since(*from)))
+            }
+            Command::Plans(plans::Command::Cancel { of, from }) => {
+                Change::new("plan.cancel", of.name(), format_args!("{of}{}", since(*from)))
             }
             Command::Plans(plans::Command::Delete { name }) => Change::new("plan.delete", name, ""),
             Command::Plans(plans::Command::Assign { account, plan, from }) => {
@@ -78,8 +91,23 @@ impl ClusterState {
                     None => Change::new("usage.webhook_delete", "usage", ""),
                 }
             }
+            Command::Ledger(ledger::Command::CorrectMonth { account, scope, month, amount, reason, .. }) => {
+                let when = if *month == self.clock.month() { "" } else { " for last month" };
+                let whose = match scope {
+                    super::AccountScope::Deleted => " (deleted account)".to_owned(),
+                    super::AccountScope::Holder(holder) => format!(" (holder {holder})"),
+                    super::AccountScope::Present | super::AccountScope::All => String::new(),
+                };
+                Change::new("statement.correct", account, format_args!("{amount}{when}{whose}: {reason}"))
+            }
             Command::Ledger(ledger::Command::Correct { account, amount, reason, .. }) => {
                 Change::new("statement.correct", account, format_args!("{amount}: {reason}"))
+            }
+            Command::Ledger(ledger::Command::CloseMonths { open })
+                if is_requested && *open > self.ledger.billable.open() =>
+            {
+                let last = open.0 - 1;
+                Change::new("statement.close", format_args!("{}-{:02}", 1970 + last / 12, last % 12 + 1), "")
             }
             Command::Packages(packages::Command::Store { package, sizes, .. }) => {
                 Change::new("package.store", package, format_args!("{} bytes", sizes.bytes))
@@ -122,6 +150,7 @@ impl ClusterState {
             | Command::Secrets(secrets::Command::Begin { .. })
             | Command::Ledger(_)
             | Command::IdleHistogram(_)
+            | Command::Tickets(_)
             | Command::Certificates(_)
             // A request within a request is refused.
             | Command::By { .. } => return None,
@@ -192,6 +221,11 @@ fn function(command: &functions::Command) -> Option<Change> {
             "alias.take_back",
             format_args!("{name}:{alias}"),
             format_args!("version {}", calls.version),
+        ),
+        C::TakeRoutes { name, routes, .. } => Change::new(
+            "function.routes",
+            name,
+            Vec::from_iter(routes.iter().map(ToString::to_string)).join(", "),
         ),
         C::Edit { name, edit, .. } => edit_change(name, edit),
         C::DeleteVersion { name, version, .. } => {

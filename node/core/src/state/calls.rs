@@ -23,6 +23,16 @@ impl ClusterState {
                 if self.functions.get(new.function.as_str()).is_none() {
                     return Err(Rejection::missing(ResourceKind::Function, &new.function));
                 }
+                if new
+                    .recipient
+                    .as_ref()
+                    .is_some_and(|to| self.has_other_owner(&new.function, &new.account, to))
+                {
+                    return Err(Rejection::Stale(format!(
+                        "`{}` belongs to another account now",
+                        new.function
+                    )));
+                }
                 let slots = self.slots_at_once(new);
                 let is_admin = self.accounts.is_admin(&new.account);
                 let call = self.calls.accept(new, slots, is_admin, self.clock)?;
@@ -90,21 +100,6 @@ impl ClusterState {
         self.calls.running_on(node).filter(|(_, call)| call.kind != CallKind::Awaited).count()
     }
 
-    /// Why a call could never succeed if it were redriven.
-    pub fn never_runs(&self, call: &Call) -> Option<String> {
-        if self.accounts.get(call.account.as_str()).is_none() {
-            Some(format!("its account `{}` was deleted", call.account))
-        } else if self.functions.get(call.function.as_str()).is_none() && !call.is_callback() {
-            Some(format!("its function `{}` was deleted", call.function))
-        } else if !self.has_original_function_and_account(call) {
-            Some(
-                "its function or its account was deleted, and the name belongs to another one now".to_owned(),
-            )
-        } else {
-            (call.request.bytes() == 0).then(|| "its request was lost in a restore".to_owned())
-        }
-    }
-
     /// Checks whether another call of an account to a function would be accepted.
     ///
     /// # Errors
@@ -161,24 +156,6 @@ impl ClusterState {
         let mut live = self.instances.of_function(function.as_str());
         let last = || self.instances.ended(&function.clone().into()).next().map(|last| last.ready_at);
         live.any(|(_, instance)| instance.phase == instances::Phase::Ready) || last().flatten().is_some()
-    }
-
-    /// Whether an account may read, cancel and repeat a call: its own calls, and those of functions that it manages.
-    pub fn may_see_call(&self, account: &AccountName, call: &Call) -> bool {
-        let is_own = call.account == *account;
-        let since = self.accounts.get(account.as_str()).map(|account| account.created_at);
-        // An account with the name of a deleted one does not get its calls.
-        is_own && since.is_some_and(|since| since <= call.accepted_at)
-            || self.allows(account, Action::Manage, &call.function)
-                && (self.has_original_function_and_account(call) || self.accounts.is_admin(account))
-    }
-
-    /// Whether the function and the account of a call are still those that it was accepted for, and not later ones with the
-    /// same names.
-    pub fn has_original_function_and_account(&self, call: &Call) -> bool {
-        let function = self.functions.get(call.function.as_str()).map(|function| function.created_at);
-        let account = self.accounts.get(call.account.as_str()).map(|account| account.created_at);
-        [function, account].into_iter().flatten().all(|since| since <= call.accepted_at)
     }
 
     pub(super) fn may_change_call(&self, account: &AccountName, command: &Command) -> bool {

@@ -74,7 +74,7 @@ impl ClusterState {
     /// The functions whose instances hold the room on the nodes that could run `callee`, those with the most instances
     /// first. Functions that `reader` may not invoke are counted, but not named. `None` if there are no instances, or if
     /// a limit of the owner is the obstacle and not the room.
-    pub fn room_holders(&self, callee: &Callee, reader: &AccountName) -> Option<String> {
+    pub fn room_holders(&self, callee: &Callee, reader: Option<&AccountName>) -> Option<String> {
         let spec = &self.functions.called(callee)?.version.spec;
         self.check_owner_room(&callee.function, spec.resources(), InstanceTotals::default()).ok()?;
         let mut counts: BTreeMap<Option<&FunctionName>, u32> = BTreeMap::new();
@@ -85,7 +85,8 @@ impl ClusterState {
                 && spec.resources().fits(&node.profile.capacity);
             for (_, instance) in self.instances.on_node(id).filter(|_| suits) {
                 let name = &instance.function;
-                let shown = self.allows(reader, Action::Invoke, name).then_some(name);
+                let shown =
+                    reader.is_some_and(|reader| self.allows(reader, Action::Invoke, name)).then_some(name);
                 *counts.entry(shown).or_default() += 1;
             }
         }

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::ClusterState;
-use crate::billing;
+use crate::billing::{self, TIMES_AWAKE_SINCE};
 use crate::functions::Payer;
 use crate::ids::{AccountName, InstanceId};
-use crate::instances::Instance;
+use crate::instances::{CallerActivity, Instance};
 use crate::ledger::{CHARGED_MAX, Charge, Quantities, Size, StoredPackages, UsageRow};
 use crate::mutant;
 use crate::rejection::Rejection;
 use crate::statement::Rows;
-use crate::units::{Month, Timestamp};
+use crate::units::{Millis, Month, Timestamp};
 use crate::version::Version;
 
 /// How the shares of callers in running instances are computed.
@@ -61,9 +61,10 @@ impl ClusterState {
                 let own =
                     billing::charges(instance, now).into_iter().filter(|charge| charge.account == *account);
                 own.flat_map(|charge| self.charge_by_price(instance, &charge, now)).for_each(add);
-            } else if let millis @ 1.. = billing::share(instance, account, now) {
-                let from = billing::priced_from(instance, account);
-                self.time_by_price(account, from, now, millis, instance).for_each(&mut add);
+            } else {
+                for (span, millis) in billing::shares(instance, account, now) {
+                    self.time_by_price(account, span.start, span.end, millis, instance).for_each(&mut add);
+                }
             }
         }
         if let Some(stored) = billable.stored().get(account) {
@@ -128,8 +129,37 @@ impl ClusterState {
         self.time_by_price(&charge.account, from, to, millis, instance)
     }
 
+    /// Counts a row towards its caller's share of the instance. It counts as usage only if the instance or the row's day has
+    /// ended, because their cost is split already, or if the caller was deleted, because another may get its name.
+    pub(super) fn count_share(&mut self, row: &UsageRow) {
+        let (id, account, busy, now) = (row.instance, &row.account, Millis(row.usage.busy_ms), self.clock);
+        if self.version < TIMES_AWAKE_SINCE {
+            self.fix_earlier_shares(id);
+            let first = CallerActivity { time: Millis::ZERO, since: now };
+            let _ended = self.instances.update(id, None, |instance| {
+                instance.busy_by.entry(account.clone()).or_insert(first).time += busy;
+            });
+        } else if self.instances.get(id).is_some_and(|instance| instance.payer == Payer::Callers)
+            && row.hour.day() >= now.hour().day()
+            && self.accounts.get(account.as_str()).is_some()
+        {
+            self.fix_earlier_shares(id);
+            let _ended =
+                self.instances.update(id, None, |instance| instance.count_caller(account, busy, now));
+        }
+    }
+
+    /// At [`TIMES_AWAKE_SINCE`], all callers so far count as today's. So their shares end, but no earlier time changes.
+    pub(super) fn date_shares(&mut self) {
+        let today = Some(self.clock.hour().day());
+        let shared = self.instances.live().filter(|(_, instance)| instance.payer == Payer::Callers);
+        for id in shared.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.instances.update(id, None, |instance| instance.sharing.day = today).expect("it is live");
+        }
+    }
+
     /// Charges an instance that its callers share until the start of today, before a new call changes their shares.
-    pub(super) fn fix_earlier_shares(&mut self, id: InstanceId) {
+    fn fix_earlier_shares(&mut self, id: InstanceId) {
         let today = self.clock.hour().day().start();
         let is_open = |instance: &&Arc<Instance>| {
             instance.payer == Payer::Callers && !instance.phase.is_ended() && instance.charged_from() < today
@@ -145,16 +175,21 @@ impl ClusterState {
         }
     }
 
-    /// Charges the start-up of an instance that has ended, if it was launched for a burst.
-    pub(super) fn charge_burst(&mut self, ended: &Instance, now: Timestamp) {
-        let memory_mb = ended.resources.memory_mb;
-        for charge in billing::burst_charges(ended, now) {
+    /// Charges the start-up of an instance that has ended or fallen asleep, if it was launched for a burst.
+    pub(super) fn charge_burst(&mut self, instance: &Instance, now: Timestamp) {
+        let memory_mb = instance.resources.memory_mb;
+        for charge in billing::burst_charges(instance, now) {
+            let holder = self.accounts.get(charge.account.as_str());
+            let is_name_reused = holder.is_some_and(|holder| holder.created_at > instance.placed_at);
+            if is_name_reused && self.version >= TIMES_AWAKE_SINCE {
+                continue;
+            }
             let burst_mb_ms = charge.time.burst_startup_millis * memory_mb;
             let quantities = Quantities { burst_mb_ms, ..Quantities::default() };
             let period = self.plans.price_period(&charge.account, now);
-            let (function, size) = (Some(&ended.function), Size::of(memory_mb));
+            let (function, size) = (Some(&instance.function), Size::of(memory_mb));
             self.ledger.billable.add(&charge.account, period, function, size, &quantities);
-            self.ledger.add_charge(&ended.function, charge);
+            self.ledger.add_charge(&instance.function, charge);
         }
     }
 
@@ -162,7 +197,7 @@ impl ClusterState {
     pub(super) fn bill_usage(&mut self, row: &UsageRow) {
         let (first, end) = (row.hour.start(), row.hour.next().start());
         let at = self.clock.clamp(first, Timestamp(end.0 - 1));
-        let period = self.plans.price_period(&row.account, at);
+        let period = self.period_of_usage(&row.account, at);
         let usage = &row.usage;
         // All invocations of a row ran on one instance.
         let memory_mb = usage.memory_mb_ms.checked_div(usage.busy_ms).unwrap_or_default();
@@ -202,7 +237,7 @@ impl ClusterState {
     /// Charges an account that is deleted for its part of running instances. Otherwise a later account with the same name
     /// would pay it.
     pub(super) fn charge_deleted(&mut self, account: &AccountName) {
-        let called = self.instances.live().filter(|(_, instance)| instance.busy_by.contains_key(account));
+        let called = self.instances.live().filter(|(_, instance)| instance.has_caller(account));
         let called: Vec<InstanceId> = called.map(|(id, _)| id).collect();
         for id in called {
             let instance = self.instances.get(id).cloned().expect("it is live");
@@ -210,7 +245,7 @@ impl ClusterState {
             let until = self.clock;
             let charged = self.instances.update(id, None, |instance| {
                 instance.charged_until = Some(until);
-                instance.busy_by.remove(account);
+                instance.forget_caller(account);
             });
             charged.expect("it is live");
         }

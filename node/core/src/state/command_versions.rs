@@ -150,7 +150,18 @@ impl Command {
                 | rotation::Command::Reencrypt { .. },
             ) => rotation::ROTATION_SINCE,
             Command::Nodes(nodes::Command::SetImpairment { .. }) => crate::health::IMPAIRMENTS_SINCE,
-            Command::By { command, .. } => command.variant_version(),
+            Command::References(
+                crate::references::Command::Retarget { .. } | crate::references::Command::Readdress { .. },
+            ) => crate::references::REFERENCES_SINCE,
+            Command::Plans(plans::Command::Move { .. } | plans::Command::Cancel { .. })
+            | Command::Ledger(ledger::Command::CorrectMonth { .. }) => plans::RESCHEDULING_SINCE,
+            Command::Tickets(_) | Command::Functions(functions::Command::TakeRoutes { .. }) => {
+                crate::tickets::TICKETS_SINCE
+            }
+            Command::By { command, .. } => match **command {
+                Command::Ledger(ledger::Command::CloseMonths { .. }) => ledger::CLOSING_ON_REQUEST_SINCE,
+                _ => command.variant_version(),
+            },
             // Members that support version `to` may still run the previous one when this command is written.
             Command::Version(version::Command::Raise { to }) => to.previous(),
         }

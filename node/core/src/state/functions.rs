@@ -8,6 +8,23 @@ use crate::rejection::{Rejection, ResourceKind};
 
 impl ClusterState {
     pub(super) fn functions_command(&mut self, command: &Command) -> CommandResult {
+        let (Command::Put { name, .. }
+        | Command::Edit { name, .. }
+        | Command::Delete { name, .. }
+        | Command::SetOwner { name, .. }) = command
+        else {
+            return self.change_functions(command);
+        };
+        let before = self.functions.get(name.as_str()).cloned();
+        let reply = self.change_functions(command)?;
+        if let Some(before) = &before {
+            self.end_ownership(name, &before.owner);
+        }
+        self.choose_added_targets(name, before.as_deref());
+        Ok(reply)
+    }
+
+    fn change_functions(&mut self, command: &Command) -> CommandResult {
         match command {
             Command::Put { name, spec, owner, change, image, restart, if_version } => {
                 if let Some(expected) = if_version {
@@ -60,6 +77,7 @@ impl ClusterState {
             | Command::SetAlias { .. }
             | Command::DeleteAlias { .. }
             | Command::TakeBack { .. } => self.versions_command(command),
+            Command::TakeRoutes { name, routes, by } => self.take_routes(name, routes, by),
             Command::Start { name } => self.start_function(name),
             Command::Edit { name, edit, by, change } => self.edit_function(name, edit, by, *change),
             Command::DeleteVersion { name, version, change } => self.delete_version(name, *version, *change),

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{ClusterState, CommandResult, Reply};
+use crate::billing::TIMES_AWAKE_SINCE;
 use crate::functions::{Callee, EngineKind, LaunchHealth, ResolvedCallee, Source};
 use crate::ids::{AccountName, FunctionName, Generation, InstanceId, NodeId};
-use crate::instances::{Command, DrainReason, Instance, InstanceTotals, LaunchCause, Phase, truncated};
+use crate::instances::{
+    Command, DrainReason, Instance, InstanceTotals, LaunchCause, Phase, Sharing, truncated,
+};
 use crate::ledger::Interval;
 use crate::nodes::{Condition, Resources};
 use crate::rejection::{Rejection, ResourceKind};
@@ -145,6 +148,7 @@ impl ClusterState {
             by_version,
             charged_until: None,
             sleep: Sleep::default(),
+            sharing: Sharing::default(),
         };
         self.packages.replace_uses(&[], instance.package.as_slice(), self.clock);
         Ok(Reply::Placed { generation: self.instances.place(id, instance) })
@@ -209,7 +213,7 @@ impl ClusterState {
             if instance.phase != Phase::Draining {
                 instance.phase = Phase::Draining;
                 instance.draining_at = Some(now);
-                instance.reason = Some(reason.to_string());
+                instance.reason = Some(reason.to_string().into());
                 instance.drain_reason = Some(reason);
             }
         })?;
@@ -225,6 +229,12 @@ impl ClusterState {
         for (id, instance) in running {
             self.charge(&instance, self.clock);
             self.instances.give(id, owner, &accountable, self.clock);
+            // Anonymous requests counted as the previous owner's.
+            if self.version >= TIMES_AWAKE_SINCE && instance.owner != *owner {
+                self.instances
+                    .update(id, None, |given| given.forget_caller(&instance.owner))
+                    .expect("it is live");
+            }
         }
     }
 
@@ -254,8 +264,11 @@ impl ClusterState {
         observed: Option<String>,
         at: Timestamp,
     ) -> CommandResult {
-        // Its time until it last fell asleep or woke is in the ledger already.
-        let earliest = self.instances.get(id).map_or(at, |i| i.placed_at.max(i.sleep.since));
+        // It cannot end within the time that is in the ledger already.
+        let earliest = self.instances.get(id).map_or(at, |i| match self.version >= TIMES_AWAKE_SINCE {
+            true => i.charged_from().max(i.sleep.since),
+            false => i.placed_at.max(i.sleep.since),
+        });
         let now = at.max(earliest).min(self.clock);
         let had_recovered = self.has_recovered_with(id);
         let ended = self.close_instance(id, generation, phase, reason, observed, now)?;
@@ -265,7 +278,7 @@ impl ClusterState {
                 health.ended_well();
             }
             if ended.phase == Phase::Failed {
-                let reason = ended.reason.as_deref().unwrap_or("failed");
+                let reason = ended.reason.as_ref().map_or("failed", |reason| reason.text());
                 health.failed(ready_for, reason, ended.observed.clone(), now);
             }
         });

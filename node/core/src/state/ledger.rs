@@ -3,10 +3,8 @@
 use super::{ClusterState, CommandResult, Reply};
 use crate::billing;
 use crate::ids::{AccountName, FunctionName, Incarnation, NodeId};
-use crate::instances::CallerActivity;
 use crate::ledger::{Command, Period, Selection, Sums, UsageRow};
 use crate::mutant;
-use crate::units::Millis;
 
 impl ClusterState {
     pub(super) fn ledger_command(&mut self, command: &Command) -> CommandResult {
@@ -24,6 +22,9 @@ impl ClusterState {
             Command::Correct { account, change, amount, reason } => {
                 self.correct(account, *change, *amount, reason)?;
             }
+            Command::CorrectMonth { account, scope, month, change, amount, reason } => {
+                self.correct_month(account, *scope, *month, *change, *amount, reason)?;
+            }
         }
         Ok(Reply::Done)
     }
@@ -35,13 +36,7 @@ impl ClusterState {
         for row in rows {
             self.ledger.add_usage(row);
             self.bill_usage(row);
-            self.fix_earlier_shares(row.instance);
-            let first = CallerActivity { time: Millis::ZERO, since: self.clock };
-            // The cost of an instance that has ended is split already: this time counts as usage only.
-            let _ended = self.instances.update(row.instance, None, |instance| {
-                instance.busy_by.entry(row.account.clone()).or_insert(first).time +=
-                    Millis(row.usage.busy_ms);
-            });
+            self.count_share(row);
         }
     }
 

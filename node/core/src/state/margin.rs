@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::charges::Shares;
-use super::{AccountScope, ClusterState};
+use super::{ClusterState, HolderStatement};
 use crate::accounts::ROOT;
 use crate::billing;
 use crate::ids::{AccountName, FunctionName, NodeId};
 use crate::ledger::Quantities;
 use crate::nodes::Profile;
 use crate::plans::{Currency, DEFAULT_PLAN, Decimal};
+use crate::statement::Item;
 use crate::units::{Month, Timestamp};
 
 /// The label of a node with its cost per hour, in the currency of the default plan.
@@ -62,7 +63,7 @@ impl ClusterState {
                 None => without_cost.push(id),
             }
         }
-        let (mut charged, mut others) = (BTreeMap::new(), Vec::new());
+        let (mut charged, mut others) = (BTreeMap::new(), BTreeSet::new());
         let mut used: BTreeMap<FunctionName, BTreeMap<AccountName, Quantities>> = BTreeMap::new();
         for account in self.billed_accounts(month) {
             let rows = self.billable_rows(&account, month, Shares::Exact, now);
@@ -70,15 +71,16 @@ impl ClusterState {
                 let Some(function) = function else { continue };
                 used.entry(function.clone()).or_default().entry(account.clone()).or_default().add(quantities);
             }
-            let statement = self
-                .statement_of(&rows, &account, month, None, AccountScope::All, now)
-                .expect("no plan is named");
-            if statement.currency != currency {
-                others.push(account);
-                continue;
-            }
-            for line in statement.lines {
-                *charged.entry((account.clone(), line.function)).or_insert(0) += line.charge().trillionths();
+            for HolderStatement { mut statement, .. } in self.holder_statements(&account, month, now) {
+                statement.lines.retain(|line| line.item != Item::Correction);
+                if statement.currency == currency {
+                    for line in statement.lines {
+                        let amount = line.charge().trillionths();
+                        *charged.entry((account.clone(), line.function)).or_insert(0) += amount;
+                    }
+                } else if !(rows.is_empty() && statement.lines.is_empty()) {
+                    others.insert(account.clone());
+                }
             }
         }
         let capacity_mb_ms = memory_mb * length_ms;
@@ -115,21 +117,8 @@ impl ClusterState {
             idle_cost: cost.minus(Decimal::from_trillionths(used)),
             rows: keys.into_iter().map(row).collect(),
             without_cost,
-            others,
+            others: others.into_iter().collect(),
         }
-    }
-
-    /// The accounts whose statement of a month has lines, or may have some.
-    pub fn billed_accounts(&self, month: Month) -> BTreeSet<AccountName> {
-        let mut accounts: BTreeSet<AccountName> = self.ledger.billable.accounts(month).collect();
-        if month >= self.ledger.billable.open() {
-            for (_, instance) in self.instances.live() {
-                accounts.insert(instance.owner.clone());
-                accounts.extend(instance.busy_by.keys().cloned());
-            }
-            accounts.extend(self.ledger.billable.stored().keys().cloned());
-        }
-        accounts
     }
 }
 

@@ -11,6 +11,7 @@ use crate::ledger::{self, export};
 use crate::members;
 use crate::packages;
 use crate::rejection::Rejection;
+use crate::tickets::Ticket;
 use crate::units::Millis;
 
 /// The longest lifetime of a key that an account gets by signing in. The clock of the issuing node may differ.
@@ -28,7 +29,7 @@ impl Command {
     /// Like [`by`](Self::by), with the address of the client.
     #[must_use]
     pub fn by_client(self, caller: Caller, from: Option<IpAddr>) -> Command {
-        Command::By { caller, command: Box::new(self), from }
+        Command::By { caller, command: Box::new(self), from, ticket: None }
     }
 
     /// Whether the purpose of the command is to take permissions away from an account.
@@ -43,7 +44,8 @@ impl ClusterState {
     pub fn allows(&self, account: &AccountName, action: Action, function: &FunctionName) -> bool {
         let Some(known) = self.accounts.get(account.as_str()) else { return false };
         let owns = || self.functions.get(function.as_str()).is_some_and(|f| f.owner == *account);
-        known.role.may_be_granted(action) && (owns() || known.is_granted(action, function))
+        let is_suspended = || self.is_grant_suspended(account, function);
+        known.role.may_be_granted(action) && (owns() || known.is_granted(action, function, is_suspended))
     }
 
     /// Whether an account may create or change a function with this name.
@@ -92,7 +94,9 @@ impl ClusterState {
                 owner == account && self.may_put(account, name)
             }
             Command::Functions(
-                functions::Command::RollBack { name, by, .. } | functions::Command::Edit { name, by, .. },
+                functions::Command::RollBack { name, by, .. }
+                | functions::Command::Edit { name, by, .. }
+                | functions::Command::TakeRoutes { name, by, .. },
             ) => by == account && self.allows(account, Action::Manage, name),
             Command::Functions(
                 functions::Command::Delete { name, .. }
@@ -111,6 +115,7 @@ impl ClusterState {
                 true
             }
             Command::Calls(command) => self.may_change_call(account, command),
+            Command::References(command) => self.may_choose_owner(account, command),
             // A person who has signed in through an identity provider gets a key for some hours.
             Command::Accounts(accounts::Command::CreateKey {
                 account: owner, expires_at: Some(end), ..
@@ -122,11 +127,14 @@ impl ClusterState {
             Command::Plans(_)
             | Command::Ledger(
                 ledger::Command::Export(export::Command::SetReceiver { .. })
-                | ledger::Command::Correct { .. },
+                | ledger::Command::CloseMonths { .. }
+                | ledger::Command::Correct { .. }
+                | ledger::Command::CorrectMonth { .. },
             ) => self.accounts.has(account, Right::ManageBilling),
             Command::Members(_) | Command::Nodes(_) | Command::Rotation(_) | Command::SetPaused { .. } => {
                 self.accounts.has(account, Right::ManageCluster)
             }
+            Command::Tickets(_) => self.may_take_tickets(account),
             Command::By { .. } => false,
             _ => self.accounts.is_admin(account),
         };
@@ -143,11 +151,18 @@ impl ClusterState {
             Command::Accounts(accounts::Command::RevokeKey { account, id }) => {
                 !self.accounts.has_key(account, *id)
             }
+            // They have a limit of their own.
+            Command::Tickets(_) => false,
             _ => true,
         }
     }
 
-    pub(super) fn execute_by(&mut self, caller: &Caller, command: &Command) -> CommandResult {
+    pub(super) fn execute_by(
+        &mut self,
+        caller: &Caller,
+        ticket: Option<Ticket>,
+        command: &Command,
+    ) -> CommandResult {
         self.check_rights(caller, command)?;
         if self.counts_as_change(command) {
             let signs_in = self.version >= accounts::SESSIONS_SINCE
@@ -161,7 +176,7 @@ impl ClusterState {
             Command::Members(command @ members::Command::CreateToken { .. }) => {
                 self.members_command(command, Some(caller))
             }
-            command => self.execute(command),
+            command => self.execute_in_order(caller, ticket, command),
         }
     }
 }

@@ -293,6 +293,7 @@ fn later_accounts_and_functions_get_no_calls_of_earlier_ones() {
             worker: None,
             depth: 0,
             not_before: None,
+            recipient: None,
             order: None,
         };
         world.ok(Command::Calls(calls::Command::Accept(call)));
@@ -306,7 +307,7 @@ fn later_accounts_and_functions_get_no_calls_of_earlier_ones() {
             ["bob", "alice", "mallory"].map(|name| world.state.may_see_call(&account(name), call)),
             seen
         );
-        assert_eq!(world.state.has_original_function_and_account(call), !is_changed);
+        assert_eq!(world.state.misdirected(call).is_some(), is_changed);
     }
 }
 

@@ -1,9 +1,10 @@
 //! Applies the commands of [`plans`](crate::plans).
 
 use super::charges::Shares;
+use super::currency::check_start;
 use super::{AccountScope, ClusterState, CommandResult, Reply};
 use crate::ids::{AccountName, PlanName};
-use crate::plans::Command;
+use crate::plans::{Command, Edit, RESCHEDULING_SINCE, Schedule};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::{Month, Timestamp};
 use crate::version::Version;
@@ -11,6 +12,9 @@ use crate::version::Version;
 impl ClusterState {
     pub(super) fn plans_command(&mut self, command: &Command) -> CommandResult {
         match command {
+            Command::Put { name, currency, prices, from } if self.version >= RESCHEDULING_SINCE => {
+                self.plans.schedule_prices(name, *currency, prices, *from, self.clock)?;
+            }
             Command::Put { name, currency, prices, from } => {
                 self.plans.put(name, *currency, prices, *from, self.clock)?;
             }
@@ -18,8 +22,25 @@ impl ClusterState {
             Command::Assign { account, plan, from } => {
                 self.assign_plan(account, plan, *from)?;
             }
+            Command::Move { of, from, to } => self.reschedule(of, *from, Edit::Move { to: *to })?,
+            Command::Cancel { of, from } => self.reschedule(of, *from, Edit::Cancel)?,
         }
         Ok(Reply::Done)
+    }
+
+    fn reschedule(&mut self, of: &Schedule, from: Option<Timestamp>, edit: Edit) -> Result<(), Rejection> {
+        let mut changed = self.plans.clone();
+        if let Schedule::Account(name) = of {
+            self.accounts
+                .get(name.as_str())
+                .ok_or_else(|| Rejection::missing(ResourceKind::Account, name))?;
+        }
+        changed.reschedule(of, from, edit, self.clock)?;
+        if let Schedule::Account(name) = of {
+            self.check_currencies(name, &changed)?;
+        }
+        self.plans = changed;
+        Ok(())
     }
 
     fn assign_plan(
@@ -35,6 +56,14 @@ impl ClusterState {
             return self.plans.assign(name, plan, from, open, Timestamp(0), now);
         }
         let mut changed = self.plans.clone();
+        if self.version >= RESCHEDULING_SINCE
+            && let Some(from) = from.filter(|from| *from > now)
+            && let Some(terms) = self.plans.get(plan.as_str())
+        {
+            changed.withdraw(name, plan, from, now);
+            // A first plan in another currency would begin with its month, which is earlier than was asked.
+            check_start(name, changed.of(name, from).1.currency, terms.currency, from)?;
+        }
         changed.assign(name, plan, from, open, account.billed_from(), now)?;
         let is_backdated = changed.of(name, now).0 != self.plans.of(name, now).0;
         let asked = from.filter(|from| *from <= now);
@@ -46,6 +75,9 @@ impl ClusterState {
                 "`from`: the account `{name}` has usage at the prices of its present plan,{why} so the plan `{plan}` \
                  cannot apply to this month: choose the start of the next one"
             )));
+        }
+        if self.version >= RESCHEDULING_SINCE {
+            self.check_currencies(name, &changed)?;
         }
         self.plans = changed;
         Ok(())

@@ -74,6 +74,7 @@ fn run(due: u64, in_order: bool) -> NewCall {
         worker: Some(Worker { node: NodeId(1), incarnation: Incarnation(1) }),
         depth: 0,
         not_before: None,
+        recipient: None,
         order: in_order.then_some(KeyDigest(1)),
     }
 }

@@ -4,8 +4,10 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::{ClusterState, CommandResult, Reply};
+use crate::billing::TIMES_AWAKE_SINCE;
 use crate::ids::{ChangeId, InstanceId, NodeId};
 use crate::instances::{DecidedAction, Decision, Inputs, Instance, Phase};
+use crate::mutant;
 use crate::nodes::Resources;
 use crate::rejection::Rejection;
 use crate::sleep::host::has_room;
@@ -87,6 +89,21 @@ impl ClusterState {
         });
         self.nodes.release(before.node, before.reserved());
         self.nodes.reserve(before.node, reserved.expect("it is live"));
+        if !is_charged || self.version < TIMES_AWAKE_SINCE {
+            return;
+        }
+        if !sleep.is_asleep() {
+            self.instances.update(id, None, |woken| woken.restart_shares(sleep.since)).expect("it is live");
+        } else if !mutant!("sleep-ends-no-burst") {
+            self.end_burst(id);
+        }
+    }
+
+    /// Charges the accounts that caused a sleeper's launch, and forgets them so that they pay once.
+    fn end_burst(&mut self, id: InstanceId) {
+        let sleeper = self.live_instance(id).expect("it is live");
+        self.charge_burst(&sleeper, self.clock);
+        self.instances.update(id, None, |sleeper| sleeper.cause.accounts.clear()).expect("it is live");
     }
 
     /// Ends the newest instances that were placed in the room of one that has woken. Their node has not started them.
@@ -117,7 +134,7 @@ impl ClusterState {
             function: callee.function,
             action: DecidedAction::Wake { instance: id },
             inputs: Inputs { ready, desired: ready, ..Inputs::default() },
-            reason,
+            reason: reason.into(),
             version: callee.version,
         };
         self.instances.record(&decision, &function.owner, self.clock);

@@ -1,20 +1,22 @@
-//! Computes statements, and adds corrections to them.
+//! Computes statements.
+
+use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 use super::charges::Shares;
-use crate::ids::{AccountName, ChangeId, PlanName};
-use crate::ledger::Correction;
-use crate::plans::{Amount, Tenure};
-use crate::rejection::{Rejection, ResourceKind};
+use crate::ids::{AccountName, PlanName};
+use crate::plans::Tenure;
 use crate::statement::{Line, Minimum, Rows, Statement, Terms};
 use crate::units::{Month, Timestamp};
 
 /// Selects whose usage a statement includes, because an account may reuse the name of a deleted one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountScope {
     Present,
     Deleted,
     All,
+    /// One of the accounts that had the name, counted from 1.
+    Holder(usize),
 }
 
 impl ClusterState {
@@ -49,25 +51,12 @@ impl ClusterState {
         let reused = known.filter(|known| known.usage_from.is_some());
         match scope {
             AccountScope::All => true,
+            AccountScope::Holder(number) => {
+                self.holder(account, number).is_some_and(|own| own.has_period(at))
+            }
             AccountScope::Present => reused.is_none_or(|account| at > account.created_at),
             AccountScope::Deleted => reused.map_or(known.is_none(), |account| at <= account.created_at),
         }
-    }
-
-    /// Adds a correction to the account's statement of the present month.
-    pub(super) fn correct(
-        &mut self,
-        account: &AccountName,
-        change: ChangeId,
-        amount: Amount,
-        reason: &str,
-    ) -> Result<(), Rejection> {
-        if self.accounts.get(account.as_str()).is_none() {
-            return Err(Rejection::missing(ResourceKind::Account, account));
-        }
-        let month = self.ledger.billable.month_of(self.clock);
-        let correction = Correction { amount, reason: reason.to_owned(), at: self.clock };
-        self.ledger.corrections.add(account, month, change, correction)
     }
 
     /// The statement with those of these rows that are in the scope. Each account that had the name is charged on its own.
@@ -124,13 +113,14 @@ impl ClusterState {
     }
 
     /// The times of the accounts with a name that are in the scope, the oldest first.
-    fn tenures(&self, account: &AccountName, scope: AccountScope) -> Vec<Tenure> {
+    pub(super) fn tenures(&self, account: &AccountName, scope: AccountScope) -> Vec<Tenure> {
         let present = self.accounts.get(account.as_str()).map(|known| known.billed_from());
         let mut tenures = self.plans.tenures(account, present);
         let present = present.and_then(|_| tenures.pop());
         match scope {
             AccountScope::Present => present.into_iter().collect(),
             AccountScope::Deleted => tenures,
+            AccountScope::Holder(number) => self.holder(account, number).into_iter().collect(),
             AccountScope::All => tenures.into_iter().chain(present).collect(),
         }
     }

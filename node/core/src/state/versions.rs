@@ -1,8 +1,12 @@
 //! Applies the commands for earlier versions of functions: rollbacks and aliases.
 
+use std::sync::Arc;
+
 use super::instances::RECOVERY_APPLIED_FROM;
 use super::{ClusterState, CommandResult, Reply};
-use crate::functions::{Callee, CanaryCalls, Command, PutOutcome, Qualifier, Version};
+use crate::functions::{
+    Callee, CanaryCalls, Command, Function, PutOutcome, Qualifier, ROUTES_KEPT_SINCE, Version,
+};
 use crate::ids::{AccountName, AliasName, ChangeId, FunctionName, InstanceId, PackageDigest};
 use crate::instances::{DecidedAction, Decision, DrainReason, Inputs, Instance};
 use crate::rejection::{Rejection, ResourceKind};
@@ -46,18 +50,42 @@ impl ClusterState {
             .functions
             .get(name.as_str())
             .ok_or_else(|| Rejection::missing(ResourceKind::Function, name))?;
-        let is_repeated = function.versions().iter().any(|version| version.change == change);
-        if !is_repeated {
-            let old = function.rollback_target(name, to)?;
-            self.check_package(name, old)?;
-            self.check_uses(name, &old.spec, by)?;
-        }
-        let limits = self.limits_of(&function.owner);
         let before = self.packages_of(name);
-        let version = self.functions.roll_back(name, to, (by, change), &limits, self.clock)?;
+        let (version, outcome) = match function.versions().iter().find(|version| version.change == change) {
+            Some(repeated) => (repeated.number, PutOutcome::Unchanged),
+            None => {
+                let (old, limits) = (self.restored(name, function, to, by)?, self.limits_of(&function.owner));
+                (
+                    self.functions.roll_back(name, &old, (by, change), &limits, self.clock)?,
+                    PutOutcome::Changed,
+                )
+            }
+        };
         self.after_new_version(name, &before);
-        let outcome = if is_repeated { PutOutcome::Unchanged } else { PutOutcome::Changed };
         Ok(Reply::Put { version, outcome })
+    }
+
+    /// The earlier version as a rollback restores it.
+    fn restored(
+        &self,
+        name: &FunctionName,
+        function: &Function,
+        to: Option<u64>,
+        by: &AccountName,
+    ) -> Result<Version, Rejection> {
+        let keeps_routes = self.version >= ROUTES_KEPT_SINCE;
+        let mut old = function.rollback_target(name, to, keeps_routes)?.clone();
+        self.check_package(name, &old)?;
+        let routes =
+            self.functions.routes_after_rollback(name, &old.spec.routes, by, self.accounts.is_admin(by));
+        // Success would suggest that the chosen version serves its host name again. The check below says why it cannot.
+        let is_unreachable = to.is_some() && routes.is_empty();
+        if keeps_routes && !is_unreachable && routes != old.spec.routes {
+            Arc::make_mut(&mut old.spec).routes = routes;
+            old.spec.validate().map_err(Rejection::Invalid)?;
+        }
+        self.check_uses(name, &old.spec, by)?;
+        Ok(old)
     }
 
     /// Takes the newest version out of an alias, if it really fails too often, and records why.
@@ -85,7 +113,7 @@ impl ClusterState {
             function: name.clone(),
             action: DecidedAction::TakeBack,
             inputs: Inputs::default(),
-            reason,
+            reason: reason.into(),
             version: Some(calls.version),
         };
         self.instances.record(&decision, &owner, self.clock);

@@ -46,6 +46,7 @@ pub(crate) fn command(
             worker: id.is_multiple_of(2).then_some(worker),
             depth: 0,
             not_before: (is_third && id.is_multiple_of(7)).then(|| state.clock + Millis(500)),
+            recipient: None,
             order: ordering_key(call),
         }),
         CallAction::Assign => Command::Assign { to: worker, calls: state.startable_calls(state.clock, 5) },

@@ -39,6 +39,7 @@ fn job(id: u128, key: Option<u128>) -> NewCall {
         depth: 0,
         order: key.map(KeyDigest),
         not_before: None,
+        recipient: None,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Properties of the replicated state for random logs.
 #![expect(clippy::unwrap_used, reason = "a test fails if one of its assumptions is wrong")]
 
+mod billing;
 mod calls;
 mod edits;
 mod export;
@@ -8,9 +9,13 @@ mod formats;
 mod generator;
 mod hosting;
 mod jobs;
+mod month_end;
 mod oracle;
 mod past;
+mod references;
+mod rollbacks;
 mod rollup;
+mod scheduled;
 mod statements;
 mod world;
 

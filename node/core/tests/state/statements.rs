@@ -58,7 +58,7 @@ fn billionths(amount: Amount) -> u128 {
     u128::try_from(amount.trillionths() / 1000).expect("there are no credits")
 }
 
-fn check(statement: &Statement) {
+pub(crate) fn check(statement: &Statement) {
     for line in &statement.lines {
         let exact = product(&line.quantity(), &line.price());
         assert_eq!(billionths(line.amount), exact, "{line:?}");

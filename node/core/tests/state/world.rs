@@ -50,8 +50,8 @@ pub(crate) fn account(name: &str) -> AccountName {
 /// 2026-11-25T08:59:59Z.
 pub(crate) const LAUNCH: u64 = 1_795_597_199_000;
 
-/// The example of `docs/operations/billing.md`: Alice waits with three requests and Bob with one.
-pub(crate) fn example() -> World {
+/// One node, the accounts `alice`, `bob` and `owner`, and the function `f`.
+pub(crate) fn without_usage() -> World {
     // Before the first command, which would settle that there is none.
     #[cfg(feature = "mutants")]
     crate::generator::choose_mutant();
@@ -84,7 +84,7 @@ pub(crate) fn example() -> World {
     world.apply(
         at,
         Command::Functions(functions::Command::Put {
-            name: name.clone(),
+            name,
             spec,
             owner: account("owner"),
             change: ChangeId(1),
@@ -93,10 +93,16 @@ pub(crate) fn example() -> World {
             if_version: None,
         }),
     );
-    let instance = InstanceId(1);
+    world
+}
+
+/// The example of `docs/operations/billing.md`: Alice waits with three requests and Bob with one.
+pub(crate) fn example() -> World {
+    let mut world = without_usage();
+    let (node, incarnation, instance) = (NodeId(1), Incarnation(1), InstanceId(1));
     let cause =
         LaunchCause { trigger: Trigger::Queued, accounts: vec![(account("alice"), 3), (account("bob"), 1)] };
-    let (function, version) = (name.clone(), 1);
+    let (function, version) = (FunctionName::new("f").unwrap(), 1);
     let place = instances::Command::Place { instance, function, version, by_version: false, node, cause };
     let placed = world.apply(LAUNCH, Command::Instances(place));
     let Reply::Placed { generation } = placed else { panic!("{placed:?}") };

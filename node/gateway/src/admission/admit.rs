@@ -13,6 +13,7 @@ use muster_core::accounts::{Action, Role, Unauthenticated};
 use muster_core::functions::{Callee, Function, Protocol, Qualifier, Spec, Version, Webhook};
 use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
 use muster_core::instance_key::is_instance_key;
+use muster_core::references::Owner;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Rejection};
 
@@ -40,6 +41,8 @@ pub(crate) struct AdmittedRequest {
     pub(crate) callee: Callee,
     /// When the function was created.
     pub(crate) created_at: Timestamp,
+    /// Who owns the function at this moment.
+    pub(crate) owner: Owner,
     /// The alias that was called. Another of its versions can serve the request, too.
     pub(crate) alias: Option<AliasName>,
     pub(crate) spec: Arc<Spec>,
@@ -157,12 +160,14 @@ pub(crate) fn admit(
         return Err(unsigned(webhook.scheme));
     }
     if let Some(error) = crash_loop(state, &callee, now) {
-        return Err(error.disclosed(manages(state, caller, &callee.function)));
+        let reader = caller.filter(|_| !key.is_some_and(is_instance_key));
+        return Err(error.disclosed(reader.and_then(|reader| state.clearance(reader, &callee.function))));
     }
     // A caller with a key needs no signature, but an invalid signature is still refused.
     let webhook = webhook.filter(|webhook| caller.is_none() || is_signed(webhook.scheme, &head.headers));
     Ok(AdmittedRequest {
         created_at: known.created_at,
+        owner: state.as_owner(&known.owner),
         unverified: webhook
             .map(|webhook| SignatureCheck { owner: known.owner.clone(), webhook: Webhook::clone(webhook) }),
         key: key.map(str::to_owned),
@@ -221,8 +226,7 @@ pub(crate) fn still_admitted(
     check_calls(state, key, &callee.function)
 }
 
-/// Whether the caller may read why the function fails. An anonymous caller never may.
-pub(crate) fn manages(state: &ClusterState, caller: Option<&AccountName>, function: &FunctionName) -> bool {
+fn manages(state: &ClusterState, caller: Option<&AccountName>, function: &FunctionName) -> bool {
     caller.is_some_and(|account| state.allows(account, Action::Manage, function))
 }
 
@@ -274,12 +278,30 @@ fn check_calls(
 ) -> Result<(), InvocationError> {
     let Some(key) = key.filter(|key| is_instance_key(key)) else { return Ok(()) };
     let instance = state.calling_instance(key);
-    if instance.is_ok_and(|instance| instance.calls.contains(function)) {
-        return Ok(());
+    if let Some(instance) = instance.ok().filter(|instance| instance.calls.contains(function)) {
+        return state.target_problem(instance.function, function).map(owner_changed).map_or(Ok(()), Err);
     }
     let detail =
         format!("the instance may not invoke `{function}`: name it in `calls` of the instance's function");
     Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_code(ErrorCode::NotDeclared))
+}
+
+/// Refuses a request that was admitted when the function's name belonged to another account.
+pub(crate) fn check_owner(
+    state: &ClusterState,
+    function: &FunctionName,
+    admitted_for: &Owner,
+) -> Result<(), InvocationError> {
+    if state.owner_of(function).is_some_and(|owner| owner != *admitted_for) {
+        return Err(owner_changed(format!(
+            "`{function}` passed to another account while the request waited"
+        )));
+    }
+    Ok(())
+}
+
+fn owner_changed(detail: String) -> InvocationError {
+    InvocationError::not_started(ErrorKind::Forbidden, detail).with_code(ErrorCode::OwnerChanged)
 }
 
 /// The account of a key, or `None` without a key. The key of an instance belongs to the owner of its function.
@@ -328,7 +350,12 @@ fn permitted_as<'a>(
         None => Err(no_key(&HeaderMap::new())),
         Some(account) if !state.allows(account, Action::Invoke, function) => {
             let role = role_of(state, account);
-            let no_grant = || format!("the account `{account}` has no grant to invoke `{function}`");
+            let no_grant = || match state.is_grant_suspended(account, function) {
+                true => format!(
+                    "the grant of `{account}` on `{function}` was for a deleted function of another owner"
+                ),
+                false => format!("the account `{account}` has no grant to invoke `{function}`"),
+            };
             let detail = role.excludes(Action::Invoke, account).unwrap_or_else(no_grant);
             let cause = Refusal::of_action(account, role, Action::Invoke, Some(function));
             Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_cause(cause))

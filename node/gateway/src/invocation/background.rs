@@ -18,7 +18,7 @@ use super::payload::Payload;
 use super::permits::{RequestPermits, not_reserved, too_many_connections};
 use super::stages::headers_for_function;
 use super::{Caller, FunctionRequest, Invocation, Origin};
-use crate::admission::admit::{crash_loop, manages, no_key, permitted};
+use crate::admission::admit::{check_owner, crash_loop, no_key, permitted};
 use crate::admission::anonymous::{Permit, UnverifiedMemory};
 use crate::admission::fresh::admit_fresh;
 use crate::admission::lease::Needs;
@@ -115,6 +115,7 @@ impl Gateway {
         let request = BackgroundRequest {
             account: admitted.account,
             callee: admitted.callee,
+            recipient: admitted.owner,
             method: head.method,
             target: admitted.target,
             headers,
@@ -191,11 +192,13 @@ async fn invoke_in_background(
     timer: &mut InvocationTimer,
 ) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
     gateway.renew_lease(Needs::Quorum).await?;
-    let BackgroundRequest { account, mut callee, method, target, mut headers, is_anonymous } = request;
+    let BackgroundRequest { account, mut callee, recipient, method, target, mut headers, is_anonymous } =
+        request;
     timer.recording =
         gateway.tracer.get().and_then(|tracer| tracer.record(&mut headers, id, &callee, timer.arrived));
     let state = gateway.control.state();
     let function = permitted(&state, Some(&account), &callee)?;
+    check_owner(&state, &callee.function, &recipient)?;
     let version = match function.called(callee.version) {
         Some(called) => called.version,
         // The version was removed since the invocation was accepted.
@@ -212,7 +215,7 @@ async fn invoke_in_background(
     if let Some(reserving) = gateway.control.reserve(&account, &callee.function) {
         held.limited = Some(reserving.await.map_err(|why| not_reserved(why, is_anonymous))?);
     }
-    let caller = Caller { account, origin: Origin::Background { is_anonymous, waiter } };
+    let caller = Caller { account, recipient, origin: Origin::Background { is_anonymous, waiter } };
     let request =
         FunctionRequest { headers, payload: Payload::Whole(body), ..FunctionRequest::new(method, target) };
     let mut invocation = Invocation::new(gateway, id, caller, callee, spec, request, timer.arrived);
@@ -221,11 +224,7 @@ async fn invoke_in_background(
         invocation.deadline =
             timer.arrived + invocation.spec.startup_timeout.to_duration() + job.limit.min(QUEUED_MAX);
     }
-    let served = invocation.serve(&mut held, &mut timer.wait).await.map_err(|error| {
-        let may_read = error.reason.is_some()
-            && manages(&state, Some(&invocation.caller.account), &invocation.callee.function);
-        error.disclosed(may_read)
-    });
+    let served = invocation.serve(&mut held, &mut timer.wait).await;
     served.map(|response| (response, held))
 }
 

@@ -6,6 +6,7 @@ use futures_util::future::{BoxFuture, Shared};
 use http::{HeaderMap, Method, Uri};
 use muster_core::functions::Callee;
 use muster_core::ids::AccountName;
+use muster_core::references::Owner;
 
 use crate::instance::jobs::Job;
 
@@ -16,6 +17,8 @@ pub struct BackgroundRequest {
     pub account: AccountName,
     /// Requests for an alias name one of its versions.
     pub callee: Callee,
+    /// The owner of the function whom the request is for. No other owner's function gets it.
+    pub recipient: Owner,
     pub method: Method,
     /// Path and query, as the function sees them.
     pub target: Uri,

@@ -21,6 +21,8 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
 use muster_core::functions::{Callee, Spec};
 use muster_core::ids::AccountName;
+use muster_core::instance_key::is_instance_key;
+use muster_core::references::Owner;
 use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
 use tokio::time::Instant;
@@ -54,6 +56,8 @@ struct Invocation<'a> {
 struct Caller {
     /// The account that is billed.
     account: AccountName,
+    /// The owner of the function whom the request is for.
+    recipient: Owner,
     origin: Origin,
 }
 
@@ -122,6 +126,12 @@ impl Caller {
             Origin::Client { key, .. } => key.as_deref(),
             Origin::Background { .. } => None,
         }
+    }
+
+    /// The account whose rights decide what an error may say. Anonymous callers and instances only run at the owner's
+    /// expense, and the error of a stored invocation reaches other accounts and destinations.
+    fn reader(&self) -> Option<&AccountName> {
+        self.key().filter(|key| !is_instance_key(key)).map(|_| &self.account)
     }
 
     fn connection(&self) -> Option<&Arc<ClientConnection>> {

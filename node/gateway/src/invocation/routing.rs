@@ -7,7 +7,7 @@ use muster_core::ids::{AliasName, NodeId};
 use tokio::time::Instant;
 
 use super::{Invocation, Origin};
-use crate::admission::admit::{other_version, permitted, still_admitted};
+use crate::admission::admit::{check_owner, other_version, permitted, still_admitted};
 use crate::admission::fresh::permissions;
 use crate::admission::lease::Needs;
 use crate::error::InvocationError;
@@ -64,10 +64,11 @@ impl Invocation<'_> {
         let state = permissions(self.gateway, self.caller.key());
         let (callee, now) = (&self.callee, self.gateway.control.now());
         match &self.caller.origin {
-            Origin::Background { .. } => permitted(&state, Some(&self.caller.account), callee).map(drop),
-            Origin::Client { checked, .. } if checked.is_for(&state, now) => Ok(()),
-            Origin::Client { .. } => still_admitted(&state, now, self.caller.key(), callee),
+            Origin::Background { .. } => permitted(&state, Some(&self.caller.account), callee).map(drop)?,
+            Origin::Client { checked, .. } if checked.is_for(&state, now) => return Ok(()),
+            Origin::Client { .. } => still_admitted(&state, now, self.caller.key(), callee)?,
         }
+        check_owner(&state, &callee.function, &self.caller.recipient)
     }
 
     /// The best target that probably has a free slot, else the first slot that becomes free on any node.

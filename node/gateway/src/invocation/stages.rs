@@ -15,7 +15,7 @@ use muster_net::ClientConnection;
 use super::payload::{Payload, UnreadBody};
 use super::permits::{RequestPermits, not_reserved, too_many_connections};
 use super::{Caller, FunctionRequest, Invocation, Origin};
-use crate::admission::admit::{AdmittedRequest, called, called_name, manages, permitted_function};
+use crate::admission::admit::{AdmittedRequest, called, called_name, permitted_function};
 use crate::admission::fresh::admit_fresh;
 use crate::admission::lease::Needs;
 use crate::admission::webhook::{BODY_MAX_BYTES, SignatureCheck};
@@ -40,7 +40,7 @@ pub(super) async fn admit<'a>(
 ) -> Result<(Invocation<'a>, Option<AliasName>, Option<SignatureCheck>), InvocationError> {
     let admitted =
         admit_fresh(gateway, head, Some(address), Needs::Instance(called_name(head.uri.path()))).await;
-    let AdmittedRequest { key, account, callee, created_at, alias, spec, target, unverified, checked } =
+    let AdmittedRequest { key, account, callee, created_at, owner, alias, spec, target, unverified, checked } =
         admitted.inspect_err(|error| {
             let state = gateway.control.state();
             timer.function = counted_function(&state, called_name(head.uri.path()));
@@ -48,7 +48,7 @@ pub(super) async fn admit<'a>(
             timer.pool = function.map(|function| gateway.instances.pool(&function.into()));
         })?;
     timer.function = Some((callee.function.clone(), created_at));
-    let caller = Caller { account, origin: Origin::Client { key, checked, connection } };
+    let caller = Caller { account, recipient: owner, origin: Origin::Client { key, checked, connection } };
     let request = FunctionRequest::new(head.method.clone(), target);
     let invocation = Invocation::new(gateway, id, caller, callee, spec, request, timer.arrived);
     if let Some(key) = invocation.caller.key() {
@@ -168,9 +168,8 @@ pub(super) async fn run(
     }
     served.map_err(|error| {
         let Invocation { gateway, caller, callee, .. } = invocation;
-        let account = caller.key().map(|_| &caller.account);
-        let may_read = error.reason.is_some() && manages(&gateway.control.state(), account, &callee.function);
-        error.disclosed(may_read)
+        let reader = caller.reader().filter(|_| error.reason.is_some());
+        error.disclosed(reader.and_then(|reader| gateway.control.state().clearance(reader, &callee.function)))
     })
 }
 

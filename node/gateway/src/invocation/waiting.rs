@@ -144,7 +144,7 @@ impl Invocation<'_> {
             }
             Err(_elapsed) => {
                 let control = &self.gateway.control;
-                Err(queue_timeout(&control.state(), control.now(), &self.callee, &self.caller.account))
+                Err(queue_timeout(&control.state(), control.now(), &self.callee, self.caller.reader()))
             }
         }
     }

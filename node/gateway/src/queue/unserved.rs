@@ -32,21 +32,12 @@ pub(crate) fn fails_to_start(
         if health.consecutive_failures == 1 { "failure" } else { "failures" },
         seconds(pause),
     );
-    let (observed, reason) = (health.last_observed.as_deref(), health.last_reason.as_str());
+    let observed = health.last_observed.as_deref();
     if let Some(observed) = observed {
         detail = format!("{detail}: {observed}");
     }
-    // The part of the reason that `observed` does not contain.
-    let rest = match observed {
-        Some(observed) => match reason.strip_prefix(observed) {
-            Some(rest) => rest.trim_start_matches(": "),
-            None if reason.contains(observed) => "",
-            None => reason,
-        },
-        None => reason,
-    };
     let error = InvocationError::not_started(ErrorKind::CrashLoop, detail);
-    let error = if rest.is_empty() { error } else { error.with_reason(rest) };
+    let error = error.with_reason(health.last_reason.beyond(observed));
     Some(error.retry_after(pause.0.div_ceil(1000).max(1)))
 }
 
@@ -60,16 +51,16 @@ pub(crate) fn never_fits(state: &ClusterState, callee: &Callee, now: Timestamp) 
     Some(InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(NEVER_FITS_RETRY_S))
 }
 
-/// The error for a request of `account` that was still queued at its deadline.
+/// The error for a request that was still queued at its deadline, with what `reader` may know.
 pub(crate) fn queue_timeout(
     state: &ClusterState,
     now: Timestamp,
     callee: &Callee,
-    account: &AccountName,
+    reader: Option<&AccountName>,
 ) -> InvocationError {
     let known = fails_to_start(state, callee, now)
         .or_else(|| never_fits(state, callee, now))
-        .or_else(|| no_room(state, callee, account));
+        .or_else(|| no_room(state, callee, reader));
     known.unwrap_or_else(|| {
         let detail = still_starting(state, now, callee)
             .unwrap_or_else(|| format!("no instance of `{callee}` was free before the deadline"));
@@ -78,16 +69,16 @@ pub(crate) fn queue_timeout(
 }
 
 /// The error for a function that the leader did not launch.
-fn no_room(state: &ClusterState, callee: &Callee, account: &AccountName) -> Option<InvocationError> {
-    // Decisions about earlier versions are skipped: they may quote output that this caller may not read.
+fn no_room(state: &ClusterState, callee: &Callee, reader: Option<&AccountName>) -> Option<InvocationError> {
     let since = state.functions.called(callee)?.version.created_at;
     let mut decisions = state.instances.decisions().iter().rev();
-    let (_, last) = decisions.find(|(at, decision)| *at >= since && decision.is_about(callee))?;
+    let (at, last) = decisions.find(|(at, decision)| *at >= since && decision.is_about(callee))?;
     if last.action != DecidedAction::Hold || has_wanted(state, callee) {
         return None;
     }
-    let mut detail = format!("no instance of `{callee}` could be launched: {}", last.reason);
-    if let Some(holders) = state.room_holders(callee, account) {
+    let reason = state.reason_for(reader, at, last);
+    let mut detail = format!("no instance of `{callee}` could be launched: {reason}");
+    if let Some(holders) = state.room_holders(callee, reader) {
         detail = format!("{detail}; the room is held by {holders}");
     }
     Some(InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(NO_CAPACITY_RETRY_S))

@@ -255,7 +255,7 @@ async fn the_error_explains_why_no_instance_is_available() {
     assert_eq!(head.status, 503);
     assert!(found.detail.contains("needs 100001 MB of memory, and the largest node has 100000 MB"));
     // Other functions are counted, but named only if the caller may invoke them.
-    cluster.deploy("full", |spec| spec.timeout = Millis(100));
+    cluster.deploy("full", |spec| (spec.timeout, spec.public) = (Millis(100), true));
     cluster.deploy("secret", |_| ());
     cluster.place(cluster.nodes[0].id, "alpha");
     cluster.place(cluster.nodes[0].id, "secret");
@@ -272,4 +272,9 @@ async fn the_error_explains_why_no_instance_is_available() {
     assert_eq!(head.status, 503);
     let holders = "held by 1 instance of `alpha`, 1 instance of other functions";
     assert!(found.detail.ends_with(holders), "{}", found.detail);
+    // The owner pays for an anonymous request, but lends it no rights.
+    let mut anonymous = request(&cluster.url(0, "full"), "");
+    anonymous.headers_mut().remove("authorization");
+    let (_, found) = problem(call(anonymous).await).await;
+    assert!(found.detail.ends_with("held by 2 instances of other functions"), "{}", found.detail);
 }

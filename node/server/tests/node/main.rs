@@ -3,6 +3,10 @@
 
 mod admin_api;
 mod common;
+mod dry_runs;
 mod listeners;
 mod oidc;
+mod owners_grants;
+mod private_text;
 mod rights;
+mod transfers;

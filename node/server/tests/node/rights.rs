@@ -39,6 +39,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("*", "/function/f/path", "", "admin"),
     ("GET", "/v1/functions", "", ALL),
     ("GET", "/v1/domains", "", ALL),
+    ("GET", "/v1/grants", "", ALL),
+    ("GET", "/v1/functions/f/grants", "", "billing auditor admin"),
     ("POST", "/v1/domains/a.example/retry", "", "admin"),
     ("POST", "/v1/sessions", "", ALL),
     ("GET", "/v1/sessions/current", "", ALL),
@@ -47,6 +49,11 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("DELETE", "/v1/accounts/nobody/sessions/0000000000000001", "", "admin"),
     ("GET", "/v1/platform", "", ALL),
     ("POST", "/v1/dry-run", "{}", "developer billing admin"),
+    ("POST", "/v1/tickets", "", "developer billing admin"),
+    ("POST", "/v1/tickets/claim", "{}", "developer billing admin"),
+    ("GET", "/v1/functions/f/uses", "", "admin"),
+    ("GET", "/v1/accounts/root/uses", "", "billing auditor admin"),
+    ("PUT", "/v1/functions/f/routes", r#"{"routes":[]}"#, "admin"),
     ("GET", "/v1/functions/f", "", "operator auditor admin"),
     ("PUT", "/v1/functions/f", FUNCTION, "admin"),
     ("PUT", "/v1/functions/free", FUNCTION, "developer admin"),
@@ -90,6 +97,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/invocations/0000000000000001/request", "", ALL),
     ("GET", "/v1/invocations/0000000000000001/result", "", ALL),
     ("POST", "/v1/invocations/0000000000000001/redrive", "", ALL),
+    ("PUT", "/v1/invocations/0000000000000001/recipient", r#"{"account":"root"}"#, ALL),
+    ("PUT", "/v1/functions/f/targets/g", r#"{"account":"root"}"#, "admin"),
     ("DELETE", INVOCATION, "", ALL),
     ("GET", "/v1/functions/f/versions", "", "admin"),
     ("DELETE", "/v1/functions/f/versions/99", "", "admin"),
@@ -118,10 +127,17 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/plans", "", ALL),
     ("GET", "/v1/plans/instance-time", "", ALL),
     ("PUT", "/v1/plans/p", r#"{"model":"per_invocation","currency":"EUR","prices":{}}"#, "billing admin"),
+    ("GET", "/v1/plan-changes", "", ALL),
+    ("POST", "/v1/plan-changes/move", r#"{"plan":"none","to":"now"}"#, "billing admin"),
+    ("POST", "/v1/plan-changes/cancel", r#"{"plan":"none"}"#, "billing admin"),
     ("DELETE", "/v1/plans/p", "", "billing admin"),
     ("PUT", "/v1/accounts/nobody/plan", r#"{"plan":"instance-time"}"#, "billing admin"),
     ("GET", "/v1/statements/root", "", "billing auditor admin"),
     ("POST", "/v1/statements/nobody/corrections", r#"{"amount":"1","reason":"x"}"#, "billing admin"),
+    ("GET", "/v1/statements", "", ALL),
+    ("GET", "/v1/statements?account=root", "", "billing auditor admin"),
+    ("GET", "/v1/months/current", "", ALL),
+    ("POST", "/v1/months/2020-01/close", "", "billing admin"),
     ("GET", "/v1/margin", "", "billing auditor admin"),
     ("GET", PACKAGE, "", "developer admin"),
     ("GET", PACKAGE_CONTENT, "", ALL),
@@ -154,7 +170,7 @@ fn is_operation(template: &str, path: &str) -> bool {
 }
 
 /// A node, its URL, a client with the root key, and one for plain HTTP.
-async fn start(dir: &Path) -> (Node, String, Client, reqwest::Client) {
+pub(crate) async fn start(dir: &Path) -> (Node, String, Client, reqwest::Client) {
     let (file, public, _) = crate::common::configure(dir, "", "");
     let node = Node::start(Config::load(&file).unwrap()).await.unwrap();
     let url = format!("http://{public}");

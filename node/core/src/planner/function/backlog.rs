@@ -35,8 +35,8 @@ impl FunctionPlanner<'_, '_> {
 
     fn has_recorded_backlog(&self) -> bool {
         let decisions = self.context.state.instances.decisions().numbered().rev();
-        decisions
-            .take_while(|(_, at, _)| self.context.now.since(*at) < RECORD_EVERY)
-            .any(|(.., decision)| decision.is_about(self.callee) && decision.reason.starts_with(REASON))
+        decisions.take_while(|(_, at, _)| self.context.now.since(*at) < RECORD_EVERY).any(|(.., decision)| {
+            decision.is_about(self.callee) && decision.reason.text().starts_with(REASON)
+        })
     }
 }

@@ -38,10 +38,7 @@ impl FunctionPlanner<'_, '_> {
         let health = self.called.health;
         if health.pause(self.context.now) > Millis::ZERO {
             let failures = health.consecutive_failures;
-            let reason = format!(
-                "{failures} launches in a row failed; the next one is delayed: {}",
-                health.last_reason
-            );
+            let reason = health.quoted(&format!("{failures} launches in a row"), "; the next one is delayed");
             self.record_hold(known, reason);
             return 0;
         }

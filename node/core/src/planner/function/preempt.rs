@@ -265,10 +265,8 @@ impl<'a> FunctionPlanner<'_, 'a> {
         let Some(serving) = old.first().map(|m| m.instance.version) else { return Ok(Vec::new()) };
         let current = self.called.version.number;
         if self.fails_to_start() {
-            let why = &self.called.health.last_reason;
-            return Err(format!(
-                "version {serving} continues to serve, because version {current} failed to start: {why}"
-            ));
+            let what = format!("version {serving} continues to serve, because version {current}");
+            return Err(self.called.health.quoted(&what, " to start"));
         }
         let has_image =
             |m: &WantedInstance<'a>| nodes.iter().any(|node| node.node == m.instance.node && node.has_image);

@@ -49,7 +49,7 @@ fn reserved(world: &World) -> Resources {
 
 fn reasons(world: &World, name: &str) -> String {
     let all = world.state.instances.decisions().iter().filter(|(_, d)| d.function.as_str() == name);
-    all.map(|(_, decision)| format!("{}\n", decision.reason)).collect()
+    all.map(|(_, decision)| format!("{}\n", decision.reason.text())).collect()
 }
 
 #[test]

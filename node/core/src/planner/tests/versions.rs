@@ -104,7 +104,7 @@ fn a_canary_that_fails_too_often_is_taken_back() {
     assert_eq!((decision.action, decision.version), (DecidedAction::TakeBack, Some(2)));
     let described = "10 of 20 calls of version 2 failed, but only 0 of 180 calls of the others: alias `live` does not use \
                 it any more";
-    assert_eq!(decision.reason, described);
+    assert_eq!(decision.reason.text(), described);
     // With new weights, counting begins again.
     set_alias(&mut world, &[(1, 90), (2, 10)], 2);
     assert_eq!(report(&mut world, (1080, 0), (120, 100)), []);

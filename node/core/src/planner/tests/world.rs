@@ -362,7 +362,7 @@ pub(super) fn drains(commands: &[Command]) -> Vec<(InstanceId, instances::DrainR
 pub(super) fn holds(commands: &[Command]) -> Vec<String> {
     let hold = |command: &Command| match command {
         Command::Instances(instances::Command::Record { decision }) => {
-            (decision.action == DecidedAction::Hold).then(|| decision.reason.clone())
+            (decision.action == DecidedAction::Hold).then(|| decision.reason.text().to_owned())
         }
         _ => None,
     };

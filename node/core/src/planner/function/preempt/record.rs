@@ -75,7 +75,7 @@ impl FunctionPlanner<'_, '_> {
         inputs.desired = (inputs.ready + inputs.launching).saturating_sub(1);
         inputs.waiting = self.context.queues.get(&callee).map_or(0, |queue| queue.waiting);
         let (id, Callee { function, version }) = (ChangeId((self.context.ids)()), callee);
-        let decision = Decision { id, function, action, inputs, reason, version };
+        let decision = Decision { id, function, action, inputs, reason: reason.into(), version };
         self.commands.push(Command::Instances(C::Record { decision }));
     }
 }

@@ -60,8 +60,15 @@ fn decisions_give_the_shares_and_name_only_functions_of_the_same_owner() {
         assert!(gave.contains(&format!("stopped to make room for {shown_taker}: {shares}")), "{gave}");
         assert!(took.contains(&format!("{shown_giver} gave the room, with {shares}")), "{took}");
         let mut decisions = world.state.instances.decisions().iter();
-        let (_, drain) = decisions.find(|(_, decision)| decision.reason.contains("to make room")).unwrap();
+        let (_, drain) =
+            decisions.find(|(_, decision)| decision.reason.text().contains("to make room")).unwrap();
         assert_eq!(drain.inputs.utilization_permille, 1000);
+        let (state, outsider) = (&world.state, "outsider".parse().unwrap());
+        for (at, decision) in state.instances.decisions().iter() {
+            let owner = &state.functions.get(decision.function.as_str()).unwrap().owner;
+            assert_eq!(state.reason_for(Some(owner), at, decision), decision.reason.text());
+            assert!(!state.reason_for(Some(&outsider), at, decision).contains("`a"));
+        }
     }
 }
 

@@ -1,0 +1,82 @@
+//! The response of a dry run, which grows in proportion to the request.
+//!
+//! A thousand changes of one account must not return the account two thousand times. Clients show the difference between
+//! `before` of a resource's first effect and `after` of its last, so only the effects in between are abridged.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::response::IntoResponse;
+use muster_api as api;
+use muster_core::{ClusterState, Command, Rejection};
+use muster_problem::ApiError;
+use serde_json::json;
+
+use super::views::Subject;
+use super::{attempt, commands};
+use crate::app::App;
+use crate::extract::Caller;
+
+/// No effect is abridged until the response has this size.
+const UNABRIDGED_BYTES: usize = 128 << 10;
+/// A small change can be about a large resource that exists already.
+const RESPONSE_MAX: usize = 64 << 20;
+
+type Prepared = Result<(Command, Subject), ApiError>;
+
+/// An [`api::DryRunResult`] as JSON. Each effect is written at once, because a tree of values is many times larger.
+pub(super) fn of(app: &App, caller: &Caller, changes: Vec<api::Change>) -> Result<Vec<u8>, ApiError> {
+    let mut state = ClusterState::clone(&app.consensus.cluster_state());
+    state.clock = state.clock.max(app.consensus.now());
+    let changes: Vec<Prepared> =
+        changes.into_iter().map(|change| commands::of(app, caller, change)).collect();
+    let ends = first_and_last_effects(app, caller, state.clone(), &changes);
+    let mut body = format!(r#"{{"account":{},"effects":["#, json!(caller.account.as_str())).into_bytes();
+    for (change, sequence) in changes.into_iter().zip(1..) {
+        let is_whole = body.len() < UNABRIDGED_BYTES || ends.contains(&sequence);
+        let effect = change.and_then(|(command, subject)| {
+            let old = state.clone();
+            attempt(app, caller, &mut state, command.clone(), sequence)?;
+            let [before, after] = match subject.difference(&command, [&old, &state]) {
+                None => [None, None],
+                Some(_) if is_whole => [subject.view(&old), subject.view(&state)],
+                Some(abridged) => abridged,
+            };
+            Ok(api::Effect { before, after, refused: None })
+        });
+        body.extend((sequence > 1).then_some(b','));
+        serde_json::to_writer(&mut body, &effect.unwrap_or_else(refusal)).expect("an effect is JSON");
+        if body.len() > RESPONSE_MAX {
+            let what = "bytes in the response of one dry run".into();
+            return Err(Rejection::Limit { what, max: RESPONSE_MAX as u64 }.into());
+        }
+    }
+    body.extend(b"]}");
+    Ok(body)
+}
+
+/// The numbers of the first and the last change that have an effect on each resource. Only a run can tell.
+fn first_and_last_effects(
+    app: &App,
+    caller: &Caller,
+    mut state: ClusterState,
+    changes: &[Prepared],
+) -> BTreeSet<u64> {
+    let mut ends = BTreeMap::new();
+    for (change, sequence) in changes.iter().zip(1..) {
+        let Ok((command, subject)) = change else { continue };
+        let old = state.clone();
+        if attempt(app, caller, &mut state, command.clone(), sequence).is_ok()
+            // Functions are never abridged.
+            && !matches!(subject, Subject::Function(_))
+            && subject.difference(command, [&old, &state]).is_some()
+        {
+            ends.entry(subject).or_insert([sequence; 2])[1] = sequence;
+        }
+    }
+    ends.into_values().flatten().collect()
+}
+
+fn refusal(error: ApiError) -> api::Effect {
+    let (detail, status) = (error.to_string(), error.into_response().status().as_u16());
+    api::Effect { refused: Some(api::RefusedChange { status, detail }), ..api::Effect::default() }
+}

@@ -1,0 +1,58 @@
+//! The statements of all accounts for a month.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Statement;
+
+/// A statement with the account that it belongs to. It succeeds `Statement`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct AccountStatement {
+    #[serde(flatten)]
+    pub statement: Statement,
+    /// 1 for the first account with this name, 2 for the one that was created after its deletion, and so on.
+    pub holder: usize,
+    /// Present and `true` if the account is deleted by now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deleted: bool,
+}
+
+impl AccountStatement {
+    pub fn new(statement: Statement, holder: usize, deleted: bool) -> Self {
+        AccountStatement { statement, holder, deleted }
+    }
+}
+
+/// The state of a month, and the sums of the statements that the caller may read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct MonthSummary {
+    /// The month, such as `2026-11`, in UTC.
+    pub period: String,
+    /// Whether the month is over, so that it can be closed.
+    pub ended: bool,
+    /// When the month closes automatically. Absent once it is closed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(format = DateTime))]
+    pub closes_at: Option<String>,
+    /// Whether its statements are final.
+    pub closed: bool,
+    /// Sorted by currency.
+    pub totals: Vec<CurrencyTotal>,
+}
+
+/// The statements with lines in one currency.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct CurrencyTotal {
+    pub currency: String,
+    /// Their number.
+    pub statements: u64,
+    /// The sum of their exact totals.
+    pub total: String,
+    /// The sum of their rounded totals, which is what the invoices add up to.
+    pub total_rounded: String,
+}

@@ -1,0 +1,192 @@
+//! Applies the commands of [`references`](crate::references), and keeps the chosen owners as functions change.
+
+use super::{ClusterState, CommandResult, Reply};
+use crate::accounts::{Action, Pattern};
+use crate::functions::{Function, LaunchHealth};
+use crate::ids::{AccountName, FunctionName};
+use crate::references::{Command, Owner, REFERENCES_SINCE};
+use crate::rejection::{Rejection, ResourceKind};
+
+impl ClusterState {
+    /// The account that has this name now.
+    pub fn as_owner(&self, account: &AccountName) -> Owner {
+        let created_at = self.accounts.get(account.as_str()).map(|known| known.created_at);
+        Owner { account: account.clone(), created_at: created_at.unwrap_or_default() }
+    }
+
+    /// The owner of the function that has this name now.
+    pub fn owner_of(&self, function: &FunctionName) -> Option<Owner> {
+        self.functions.get(function.as_str()).map(|function| self.as_owner(&function.owner))
+    }
+
+    /// Whether the name belongs to neither the sending account nor the one that it has chosen. A free name does not.
+    pub fn has_other_owner(&self, function: &FunctionName, sender: &AccountName, chosen: &Owner) -> bool {
+        self.owner_of(function).is_some_and(|owner| owner.account != *sender && owner != *chosen)
+    }
+
+    /// The owner that the function `sender` means by `target`. `None` without that sender, or before [`REFERENCES_SINCE`].
+    pub fn chosen_owner(&self, sender: &FunctionName, target: &FunctionName) -> Option<Owner> {
+        let own = self.owner_of(sender).filter(|_| self.version >= REFERENCES_SINCE)?;
+        let chosen = self.references.targets.get(sender).and_then(|targets| targets.get(target));
+        Some(chosen.filter(|_| self.owner_of(target).as_ref() != Some(&own)).cloned().unwrap_or(own))
+    }
+
+    /// Why `sender` must not send to the function that has the name `target` now.
+    pub fn target_problem(&self, sender: &FunctionName, target: &FunctionName) -> Option<String> {
+        (self.chosen_owner(sender, target)? != self.owner_of(target)?).then(|| {
+            format!(
+                "`{target}` belongs to an account that `{sender}` has not chosen, and gets nothing from it: to \
+                 choose that account, run `muster retarget {sender} {target} --owner ACCOUNT`"
+            )
+        })
+    }
+
+    /// The first [`target_problem`](Self::target_problem) of the versions that are served.
+    pub fn first_target_problem(&self, sender: &FunctionName) -> Option<String> {
+        let function = self.functions.get(sender.as_str())?;
+        let targets = function.targets_in(function.served_versions());
+        targets.into_iter().find_map(|target| self.target_problem(sender, target))
+    }
+
+    /// Whether an account's grant on exactly this name has no effect, because it was for another owner's function.
+    pub fn is_grant_suspended(&self, account: &AccountName, function: &FunctionName) -> bool {
+        let grants = &self.references.grants;
+        // Each invocation asks, and the key costs two shared counters.
+        !grants.is_empty()
+            && grants
+                .get(&(account.clone(), function.clone()))
+                .is_some_and(|former| self.has_other_owner(function, account, former))
+    }
+
+    /// Whether a function may subscribe to an account's events. Their sender names no function, so neither `public` nor a
+    /// grant that has followed a transfer is enough.
+    pub fn may_get_events(&self, function: &FunctionName, sender: &AccountName) -> bool {
+        let chosen = self.references.subscribers.get(&(sender.clone(), function.clone()));
+        let account = self.accounts.get(sender.as_str());
+        self.allows(sender, Action::Invoke, function)
+            && (chosen.is_none_or(|chosen| !self.has_other_owner(function, sender, chosen))
+                || account.is_some_and(|known| known.is_granted(Action::Invoke, function, || true)))
+    }
+
+    pub(super) fn references_command(&mut self, command: &Command) -> CommandResult {
+        match command {
+            Command::Retarget { function, target, owner } => {
+                let sender = self.functions.get(function.as_str());
+                let sender = sender.ok_or_else(|| Rejection::missing(ResourceKind::Function, function))?;
+                if !sender.targets_in(sender.versions()).contains(target) {
+                    return Err(Rejection::Conflict(format!(
+                        "`{function}` has `{target}` in none of `calls`, `sends_events_to`, `on_success` and `on_failure`"
+                    )));
+                }
+                let owner = self.confirmed_owner(&sender.owner, target, owner)?;
+                self.references.targets.entry(function.clone()).or_default().insert(target.clone(), owner);
+            }
+            Command::Readdress { call: id, owner } => {
+                let call = self.calls.get(*id).filter(|call| call.is_job());
+                let call = call.ok_or_else(|| Rejection::missing(ResourceKind::Invocation, id))?;
+                let owner = self.confirmed_owner(&call.account, &call.function, owner)?;
+                self.calls.readdress(*id, &call, owner)?;
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Only the sender and admins choose. An account that manages the sender's function cannot add a target either.
+    pub(super) fn may_choose_owner(&self, account: &AccountName, command: &Command) -> bool {
+        self.accounts.is_admin(account)
+            || match command {
+                Command::Retarget { function, .. } => {
+                    self.may_put(account, function)
+                        && self.owner_of(function).is_none_or(|owner| owner.account == *account)
+                }
+                Command::Readdress { call, .. } => {
+                    self.calls.get(*call).is_none_or(|call| self.is_sender(account, &call))
+                }
+            }
+    }
+
+    fn confirmed_owner(
+        &self,
+        sender: &AccountName,
+        target: &FunctionName,
+        expected: &AccountName,
+    ) -> Result<Owner, Rejection> {
+        match self.owner_of(target).filter(|_| self.may_invoke(sender, target)) {
+            Some(owner) if owner.account == *expected => Ok(owner),
+            Some(_) => {
+                Err(Rejection::Conflict(format!("`{target}` does not belong to the account `{expected}`")))
+            }
+            None => Err(Rejection::Forbidden(format!(
+                "the account `{sender}` may not invoke `{target}`, or there is no such function"
+            ))),
+        }
+    }
+
+    /// After a deployment or an edit: chooses the present owners of the targets that it has added. Earlier choices stay
+    /// while a kept version has their target, so a rollback needs none.
+    pub(super) fn choose_added_targets(&mut self, name: &FunctionName, before: Option<&Function>) {
+        let function = self.functions.get(name.as_str());
+        let Some(function) = function.filter(|_| self.version >= REFERENCES_SINCE) else { return };
+        let known = before.map(|before| before.targets_in(before.versions())).unwrap_or_default();
+        let mut chosen = self.references.targets.remove(name).unwrap_or_default();
+        for &added in function.targets_in([function.current()]).difference(&known) {
+            match self.owner_of(added).filter(|owner| owner.account != function.owner) {
+                Some(owner) => chosen.insert(added.clone(), owner),
+                None => chosen.remove(added),
+            };
+        }
+        if !chosen.is_empty() {
+            let kept = function.targets_in(function.versions());
+            chosen.retain(|target, _| kept.contains(target));
+            self.references.targets.insert(name.clone(), chosen);
+        }
+    }
+
+    /// When the cluster reaches [`REFERENCES_SINCE`], each target means its owner of that moment.
+    pub(super) fn choose_all_targets(&mut self) {
+        for (name, function) in self.functions.iter() {
+            for target in function.targets_in(function.versions()) {
+                if let Some(owner) = self.owner_of(target).filter(|owner| owner.account != function.owner) {
+                    self.references.targets.entry(name.clone()).or_default().insert(target.clone(), owner);
+                }
+            }
+        }
+    }
+
+    /// After a function was deleted or transferred: leaves nothing of `former` to the next owner of the name.
+    pub(super) fn end_ownership(&mut self, name: &FunctionName, former: &AccountName) {
+        let (former, present) = (self.as_owner(former), self.owner_of(name));
+        if self.version < REFERENCES_SINCE || present.as_ref() == Some(&former) {
+            return;
+        }
+        let (references, pattern) = (&mut self.references, Pattern::exact(name));
+        references.targets.remove(name);
+        for (account, _) in self.accounts.iter().filter(|(_, known)| known.grants.contains_key(&pattern)) {
+            let grant = (account.clone(), name.clone());
+            if present.is_none() {
+                references.grants.entry(grant).or_insert_with(|| former.clone());
+            } else if references.grants.get(&grant).is_none_or(|meant| *meant == former) {
+                // Admins make both grants and transfers, so a grant follows its function.
+                references.grants.remove(&grant);
+                references.subscribers.entry(grant).or_insert_with(|| former.clone());
+            }
+        }
+        if present.is_some() {
+            references.transferred_at.insert(name.clone(), self.clock);
+            self.functions.update_health(&name.clone().into(), LaunchHealth::forget_output);
+            self.functions.update_fallback(name, LaunchHealth::forget_output);
+        } else {
+            references.transferred_at.remove(name);
+            self.calls.end_schedules(name, self.clock);
+        }
+    }
+
+    /// After a grant was given again or removed.
+    pub(super) fn forget_granted_owner(&mut self, account: &AccountName, pattern: &Pattern) {
+        if let Ok(function) = FunctionName::new(pattern.as_str()) {
+            let grant = (account.clone(), function);
+            self.references.grants.remove(&grant);
+            self.references.subscribers.remove(&grant);
+        }
+    }
+}

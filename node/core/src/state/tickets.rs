@@ -1,0 +1,156 @@
+//! Refuses the changes of a deployment that was overtaken, by its [ticket](crate::tickets).
+
+use super::{ClusterState, Command, CommandResult, Reply};
+use crate::accounts::{self, Action, Caller, Right};
+use crate::functions::{self, PutOutcome};
+use crate::ids::AccountName;
+use crate::plans;
+use crate::rejection::Rejection;
+use crate::tickets::{self, Subject, Ticket};
+
+impl Command {
+    /// Adds a ticket to a [request](Self::by).
+    #[must_use]
+    pub fn with_ticket(mut self, given: Option<Ticket>) -> Command {
+        if let Command::By { ticket, .. } = &mut self {
+            *ticket = given;
+        }
+        self
+    }
+}
+
+impl ClusterState {
+    pub fn may_take_tickets(&self, account: &AccountName) -> bool {
+        self.may_deploy(account) || self.accounts.has(account, Right::ManageBilling)
+    }
+
+    /// Executes a request that the caller has the right to make.
+    pub(super) fn execute_in_order(
+        &mut self,
+        Caller { account, .. }: &Caller,
+        ticket: Option<Ticket>,
+        command: &Command,
+    ) -> CommandResult {
+        let is_claim = matches!(command, Command::Tickets(_));
+        let mut subjects = self.subjects(command);
+        if is_claim {
+            self.tickets.count(account, self.clock)?;
+            subjects.retain(|subject| self.may_change(account, subject));
+        }
+        if let Some(ticket) = ticket {
+            // Two deployments of the same code do not conflict.
+            let changed = if self.repeats_spec(command) { &[] } else { subjects.as_slice() };
+            self.tickets.check(ticket.id, changed, self.clock)?;
+            changed.iter().try_for_each(|subject| self.check_not_taken(subject, account, ticket))?;
+            if !ticket.force {
+                self.check_nothing_unfinished(command)?;
+            }
+        }
+        // A claim of a free name would let one tenant stop the deployments of another.
+        subjects.retain(|subject| !is_claim || self.has(subject));
+        let reply = self.execute(command)?;
+        if ticket.is_some() || !matches!(reply, Reply::Put { outcome: PutOutcome::Unchanged, .. }) {
+            for subject in subjects {
+                self.tickets.mark(subject, ticket.map(|ticket| ticket.id), self.clock);
+            }
+        }
+        Ok(reply)
+    }
+
+    pub(super) fn tickets_command(&mut self, command: &tickets::Command) -> Reply {
+        match command {
+            tickets::Command::Issue => Reply::Issued { ticket: self.tickets.issue(self.clock) },
+            tickets::Command::Claim { .. } => Reply::Done,
+        }
+    }
+
+    /// What a command changes, of that which files describe.
+    fn subjects(&self, command: &Command) -> Vec<Subject> {
+        use accounts::Command as A;
+        use functions::Command as F;
+        match command {
+            Command::Tickets(tickets::Command::Claim { subjects }) => subjects.clone(),
+            Command::Functions(F::TakeRoutes { name, routes, .. }) => {
+                let holders = routes.iter().filter_map(|route| self.functions.holder_of(route));
+                holders.chain([name]).cloned().map(Subject::Function).collect()
+            }
+            Command::Functions(
+                F::Put { name, .. }
+                | F::Delete { name, .. }
+                | F::SetOwner { name, .. }
+                | F::RollBack { name, .. }
+                | F::Edit { name, .. },
+            ) => vec![Subject::Function(name.clone())],
+            Command::Plans(plans::Command::Put { name, .. } | plans::Command::Delete { name }) => {
+                vec![Subject::Plan(name.clone())]
+            }
+            Command::Plans(plans::Command::Move { of, .. } | plans::Command::Cancel { of, .. }) => match of {
+                plans::Schedule::Prices(name) => vec![Subject::Plan(name.clone())],
+                plans::Schedule::Account(name) => vec![Subject::Account(name.clone())],
+            },
+            Command::Plans(plans::Command::Assign { account: name, .. })
+            | Command::Accounts(
+                A::Create { name, .. }
+                | A::Delete { name }
+                | A::SetRole { name, .. }
+                | A::SetLimits { name, .. }
+                | A::Grant { account: name, .. }
+                | A::Revoke { account: name, .. },
+            ) => vec![Subject::Account(name.clone())],
+            _ => Vec::new(),
+        }
+    }
+
+    fn has(&self, subject: &Subject) -> bool {
+        match subject {
+            Subject::Function(name) => self.functions.get(name.as_str()).is_some(),
+            Subject::Plan(name) => self.plans.get(name.as_str()).is_some(),
+            Subject::Account(name) => self.accounts.get(name.as_str()).is_some(),
+        }
+    }
+
+    fn may_change(&self, account: &AccountName, subject: &Subject) -> bool {
+        match subject {
+            Subject::Function(name) => !self.has(subject) || self.allows(account, Action::Manage, name),
+            Subject::Plan(_) | Subject::Account(_) => self.accounts.has(account, Right::ManageBilling),
+        }
+    }
+
+    fn repeats_spec(&self, command: &Command) -> bool {
+        let Command::Functions(functions::Command::Put { name, spec, restart: false, .. }) = command else {
+            return false;
+        };
+        self.functions.get(name.as_str()).is_some_and(|function| *function.current().spec == *spec)
+    }
+
+    /// Another account may have taken a free name with an earlier ticket, which the mark does not show.
+    fn check_not_taken(&self, subject: &Subject, by: &AccountName, ticket: Ticket) -> Result<(), Rejection> {
+        let Subject::Function(name) = subject else { return Ok(()) };
+        match self.functions.get(name.as_str()) {
+            Some(found) if found.owner != *by && found.created_at >= ticket.id.issued_at() => {
+                Err(subject.overtaken())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_nothing_unfinished(&self, command: &Command) -> Result<(), Rejection> {
+        let (name, count) = match command {
+            Command::Functions(functions::Command::Delete { name, .. }) => {
+                (name.as_str(), self.calls.unfinished_of_function(name))
+            }
+            Command::Accounts(accounts::Command::Delete { name }) => {
+                (name.as_str(), self.calls.unfinished_of_account(name))
+            }
+            _ => return Ok(()),
+        };
+        match count {
+            0 => Ok(()),
+            _ => Err(Rejection::Conflict(format!("`{name}` has unfinished invocations ({count})"))),
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "tickets_tests.rs"]
+mod tests;

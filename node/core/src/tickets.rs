@@ -1,0 +1,155 @@
+//! Tickets put deployments that overlap in time into the order in which they began.
+//!
+//! A client takes a ticket before it builds, and sends it with each change. A change marks its function, plan or account with
+//! the ticket, and is refused if that has a later mark. A change without a ticket counts as later than all tickets so far. Marks
+//! outlive a deletion.
+
+use std::fmt;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{AccountName, FunctionName, PlanName};
+use crate::rejection::Rejection;
+use crate::units::{Millis, Timestamp};
+use crate::version::Version;
+
+pub const TICKETS_SINCE: Version = Version(9);
+/// Names in one [`Command::Claim`], which must fit into a log entry.
+pub const CLAIMED_MAX: usize = 400;
+/// Longer than CI systems let a job run.
+pub(crate) const LIFETIME: Millis = Millis::from_secs(24 * 3600);
+/// Commands of one account in a minute. They have a limit of their own, so that a deployment needs no more of the account's
+/// changes than it makes.
+pub(crate) const PER_MINUTE_MAX: u64 = 600;
+/// More than a full cluster has resources. Beyond it, all tickets expire.
+const MARKS_MAX: usize = 300_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Command {
+    Issue,
+    /// Counts as a change of these resources, but leaves them as they are.
+    Claim {
+        subjects: Vec<Subject>,
+    },
+}
+
+/// The time of issue in microseconds, made unique. Tickets are even, and the marks of changes without a ticket odd.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TicketId(pub u64);
+
+/// What a client sends with a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ticket {
+    pub id: TicketId,
+    /// Whether a function or account with unfinished invocations may be deleted.
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Subject {
+    Function(FunctionName),
+    Plan(PlanName),
+    Account(AccountName),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tickets {
+    last: Option<TicketId>,
+    /// Earlier marks are forgotten.
+    floor: TicketId,
+    #[serde(deserialize_with = "crate::maps::map")]
+    marks: OrdMap<Subject, TicketId>,
+    /// The minute since 1970 that `commands` counts.
+    minute: u64,
+    #[serde(deserialize_with = "crate::maps::map")]
+    commands: OrdMap<AccountName, u64>,
+}
+
+impl TicketId {
+    pub(crate) fn issued_at(self) -> Timestamp {
+        Timestamp(self.0 / 1000)
+    }
+
+    fn first_at(time: Timestamp) -> TicketId {
+        TicketId(time.0.saturating_mul(1000))
+    }
+
+    fn has_expired(self, now: Timestamp) -> bool {
+        self.issued_at() + LIFETIME < now
+    }
+}
+
+impl Tickets {
+    /// # Errors
+    /// [`Rejection::Rate`], if the account may send no more [`Command`]s in this minute.
+    pub fn check_rate(&self, account: &AccountName, now: Timestamp) -> Result<(), Rejection> {
+        match self.minute == now.0 / 60_000 && self.commands.get(account) >= Some(&PER_MINUTE_MAX) {
+            true => {
+                Err(Rejection::Rate { max: PER_MINUTE_MAX, retry_after: Millis(60_000 - now.0 % 60_000) })
+            }
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn count(&mut self, account: &AccountName, now: Timestamp) -> Result<(), Rejection> {
+        self.check_rate(account, now)?;
+        if self.minute != now.0 / 60_000 {
+            (self.minute, self.commands) = (now.0 / 60_000, OrdMap::new());
+        }
+        *self.commands.entry(account.clone()).or_default() += 1;
+        Ok(())
+    }
+
+    pub(crate) fn issue(&mut self, now: Timestamp) -> TicketId {
+        // At most once in a lifetime, because it reads all marks.
+        if self.floor.issued_at() + LIFETIME + LIFETIME < now {
+            self.forget_before(TicketId::first_at(Timestamp(now.0 - LIFETIME.0)));
+        }
+        let next = TicketId(self.last.unwrap_or_default().0.saturating_add(2));
+        *self.last.insert(next.max(TicketId::first_at(now)))
+    }
+
+    pub(crate) fn check(&self, id: TicketId, subjects: &[Subject], now: Timestamp) -> Result<(), Rejection> {
+        if id < self.floor || Some(id) > self.last || id.has_expired(now) {
+            return Err(Rejection::Stale("the ticket is unknown or has expired: deploy again".into()));
+        }
+        let later = subjects.iter().find(|subject| self.marks.get(*subject) > Some(&id));
+        later.map_or(Ok(()), |subject| Err(subject.overtaken()))
+    }
+
+    /// `by`: `None` for a change without a ticket.
+    pub(crate) fn mark(&mut self, subject: Subject, by: Option<TicketId>, now: Timestamp) {
+        // Without a valid ticket, nobody can be overtaken.
+        let Some(last) = self.last.filter(|last| !last.has_expired(now)) else { return };
+        let latest = TicketId(last.0.saturating_add(1));
+        let mark = self.marks.entry(subject).or_default();
+        *mark = by.unwrap_or(latest).max(*mark);
+        if self.marks.len() > MARKS_MAX {
+            self.forget_before(TicketId(latest.0.saturating_add(1)));
+        }
+    }
+
+    fn forget_before(&mut self, floor: TicketId) {
+        self.marks = std::mem::take(&mut self.marks).into_iter().filter(|(_, mark)| *mark >= floor).collect();
+        self.floor = floor;
+    }
+}
+
+impl Subject {
+    pub(crate) fn overtaken(&self) -> Rejection {
+        Rejection::Stale(format!(
+            "this deployment was overtaken: {self} was applied or changed after it began"
+        ))
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Subject::Function(name) => write!(f, "function `{name}`"),
+            Subject::Plan(name) => write!(f, "plan `{name}`"),
+            Subject::Account(name) => write!(f, "account `{name}`"),
+        }
+    }
+}
