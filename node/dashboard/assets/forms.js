@@ -63,6 +63,8 @@ addEventListener("click", async (event) => {
   }
 });
 
+addEventListener("click", (event) => event.target.matches("[data-print]") && print());
+
 function show(text) {
   document.getElementById("notice")?.remove();
   const notice = html("p", { id: "notice", role: "status" }, text);

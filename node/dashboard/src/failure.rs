@@ -37,6 +37,10 @@ impl Failure {
         Failure::new(ErrorCode::Forbidden, why)
     }
 
+    pub(crate) fn not_found(why: impl Display) -> Self {
+        Failure::new(ErrorCode::NotFound, why)
+    }
+
     pub(crate) fn conflict(why: impl Display) -> Self {
         Failure::new(ErrorCode::Conflict, why)
     }

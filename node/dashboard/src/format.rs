@@ -60,23 +60,17 @@ pub(crate) fn amount(exact: &str) -> String {
     }
 }
 
-/// Like an amount, but a whole number has no decimals.
-pub(crate) fn quantity(exact: &str) -> String {
-    amount(exact).trim_end_matches(".00").to_owned()
+/// An exact decimal number of the API, with its digits grouped.
+pub(crate) fn grouped(exact: &str) -> String {
+    let (sign, digits) = exact.split_at(usize::from(exact.starts_with('-')));
+    let (whole, fraction) = digits.split_at(digits.find('.').unwrap_or(digits.len()));
+    format!("{sign}{}{fraction}", whole.parse().map_or_else(|_| whole.to_owned(), number))
 }
 
-/// The price of one unit, or of a million if that of one is too small to read.
-pub(crate) fn price(exact: &str) -> String {
-    match exact.parse::<f64>() {
-        Ok(value) if value > 0.0 && value < 0.01 => {
-            format!("{} per million", amount(&(value * 1e6).to_string()))
-        }
-        Ok(value) if value > 0.0 && value < 1.0 => {
-            let digits = format!("{value:.4}");
-            format!("{:0<4}", digits.trim_end_matches('0'))
-        }
-        _ => amount(exact),
-    }
+/// The same with at least two decimals.
+pub(crate) fn exact_amount(exact: &str) -> String {
+    let (whole, fraction) = exact.split_once('.').unwrap_or((exact, ""));
+    grouped(&format!("{whole}.{fraction:0<2}"))
 }
 
 /// A time of the API in seconds since 1970.
@@ -122,10 +116,9 @@ mod tests {
             ["0", "0.000000123", "0.125", "1234.567891", "-12.5", "-0.001"].map(amount),
             ["0.00", "< 0.01", "0.13", "1\u{202f}234.57", "-12.50", "> -0.01"]
         );
-        assert_eq!(["100", "0.251953125"].map(quantity), ["100", "0.25"]);
         assert_eq!(
-            ["0.0000166667", "0.023", "0.1", "5"].map(price),
-            ["16.67 per million", "0.023", "0.10", "5.00"]
+            ["-0.5", "1234", "0.000014062"].map(exact_amount),
+            ["-0.50", "1\u{202f}234.00", "0.000014062"]
         );
         assert_eq!([0.44, 12.6, 999.9].map(Some).map(latency), ["0.4 ms", "13 ms", "1.0 s"]);
     }

@@ -7,12 +7,13 @@ use crate::frame::frame;
 use crate::status::banner;
 use crate::visitor::Visitor;
 
-const PAGES: [(&str, &str); 6] = [
+const PAGES: [(&str, &str); 7] = [
     ("/ui/", "Overview"),
     ("/ui/calls", "Async invocations"),
     ("/ui/nodes", "Nodes"),
     ("/ui/secrets", "Secrets"),
     ("/ui/usage", "Usage"),
+    ("/ui/statements", "Statements"),
     ("/ui/accounts", "Accounts"),
 ];
 
@@ -76,7 +77,7 @@ pub(crate) fn copyable(label: &str, text: &str) -> Markup {
 /// A state as a colored label.
 pub(crate) fn badge(state: &str) -> Markup {
     let kind = match state {
-        "ready" | "ok" | "current" | "succeeded" | "leader" => "good",
+        "ready" | "ok" | "current" | "succeeded" | "leader" | "closed" => "good",
         "dead" | "failed" | "failing" | "down" | "silent" | "blocked" | "crash_loop" => "bad",
         "degraded" | "draining" | "retrying" | "slower" => "warn",
         _ => "plain",

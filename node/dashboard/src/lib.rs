@@ -28,6 +28,7 @@ mod paging;
 mod secrets;
 mod sign_in;
 mod state;
+mod statements;
 mod status;
 mod topology;
 mod usage;
@@ -80,6 +81,7 @@ fn pages() -> Router<Dashboard> {
         .merge(accounts::routes())
         .merge(functions::routes())
         .merge(secrets::routes())
+        .merge(statements::routes())
         .route_layer(from_fn(sign_in::remember_link))
         .merge(assets::routes())
         .merge(sign_in::routes())

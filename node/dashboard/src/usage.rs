@@ -9,9 +9,10 @@ use muster_api::{Statement, Usage};
 use serde::Deserialize;
 
 use crate::failure::Failure;
-use crate::format::{amount, duration, hours_ago, number, percent, price, quantity};
+use crate::format::{duration, hours_ago, number, percent};
 use crate::layout::{bars, meter, page, table};
 use crate::paging::{BATCH, Page, ROWS, links};
+use crate::statements::sheet;
 use crate::visitor::{Visitor, name};
 
 #[derive(Default, Deserialize)]
@@ -63,7 +64,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
     let total: u64 = users.iter().map(|row| row.busy_ms).sum();
     let row = |row: &&Usage| {
         html! {
-            th scope="row" { a href={ "/ui/usage?day=" (day) "&account=" (row.account) } { (row.account) } }
+            th scope="row" { a href={ "/ui/statements?month=" (from.strftime("%Y-%m").to_string()) "&account=" (row.account) } { (row.account) } }
             td { a href={ "/ui/functions/" (row.function) } { (row.function) } }
             td.number { (number(row.invocations)) }
             td.number { (percent(row.failures + row.errors, row.invocations)) }
@@ -93,7 +94,9 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
         @if month.next.is_none() { (bars("Total busy time in the last 30 days", &days)) }
         @if let Some(account) = account {
             h2 { "Statement of " (account) }
-            (statement(&visitor.get(&format!("/v1/statements/{}", name(&account)?)).await?))
+            @let statement = visitor.get::<Statement>(&format!("/v1/statements/{}", name(&account)?)).await?;
+            p { (statement.period) " until now, plan " (statement.plan) ". " a href={ "/ui/statements/" (account) } { "Open the statement" } }
+            (sheet::lines(&statement))
         }
     };
     Ok(page(&visitor, "/ui/usage", "Usage", content).await)
@@ -133,25 +136,4 @@ async fn account(visitor: &Visitor, chosen: &str) -> Result<Option<String>, Fail
         return Ok(Some(chosen.to_owned()));
     }
     visitor.find_account().await
-}
-
-fn statement(statement: &Statement) -> Markup {
-    let Statement { period, plan, currency, lines, total, total_rounded, closed, .. } = statement;
-    let row = |line: &muster_api::StatementLine| {
-        html! {
-            th scope="row" { (line.item.replace('_', " ")) }
-            td { (line.function.as_deref().or(line.reason.as_deref()).unwrap_or_default()) }
-            td.number title=(line.quantity) { (quantity(&line.quantity)) " " (line.unit) }
-            td.number title=(line.price) { (price(&line.price)) }
-            td.number title=(line.amount) { (amount(&line.amount)) }
-        }
-    };
-    let rows = lines.iter().map(row).collect();
-    html! {
-        p {
-            (period) @if !closed { ", until now" } ", plan " (plan) ": "
-            strong title=(total) { (total_rounded.clone().unwrap_or_else(|| amount(total))) " " (currency) }
-        }
-        (table("Statement", &["Item", "Function", "Quantity", "Price", "Amount"], rows, "Nothing was charged."))
-    }
 }

@@ -6,12 +6,12 @@ from playwright.sync_api import expect
 PORT_BASE = 25100
 
 
-def dashboard(path, node=1):
-    return f"http://dashboard.localhost:{PORT_BASE + node}{path}"
+def dashboard(path, node=1, base=PORT_BASE):
+    return f"http://dashboard.localhost:{base + node}{path}"
 
 
-def sign_in(page, key, path="/ui/"):
-    page.goto(dashboard(path))
+def sign_in(page, key, path="/ui/", base=PORT_BASE):
+    page.goto(dashboard(path, base=base))
     page.get_by_label("API key").fill(key)
     page.get_by_role("button", name="Sign in").click()
     expect(page.get_by_role("button", name="Sign out")).to_be_visible()

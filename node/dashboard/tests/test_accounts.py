@@ -39,6 +39,31 @@ def test_an_account_gets_a_key_a_grant_and_a_budget_and_is_deleted(cluster, page
     assert cluster.http("GET", "/v1/accounts/team").status_code == 404
 
 
+def test_a_plan_is_scheduled_moved_and_cancelled(cluster, page):
+    cluster.account("later")
+    page.goto(dashboard("/ui/accounts/later"))
+    page.locator("select[name=plan]").select_option("per-invocation")
+    page.get_by_label("if not now").fill("2091-01-01")
+    press(page, "Assign plan", "from 2091-01-01")
+    page.get_by_label("New date").fill("2092-03-01")
+    press(page, "Reschedule", "is moved")
+    expect(page.locator("time[datetime^='2092-03-01']")).to_be_visible()
+    page.once("dialog", lambda question: question.accept())
+    press(page, "Cancel", "is cancelled")
+    assert cluster.api("GET", "/v1/plan-changes?account=later") == []
+
+
+def test_an_owner_sees_the_grants_that_cover_its_function(cluster, stranger):
+    key = cluster.account("baker", "developer")["key"]
+    cluster.account("taster")
+    for pattern in ("bake*", "unrelated"):
+        cluster.api("PUT", f"/v1/accounts/taster/grants/{pattern}", {"actions": ["invoke"]})
+    cluster.api("PUT", "/v1/functions/bakery", {"command": ["true"]}, key=key)
+    sign_in(stranger, key, "/ui/functions/bakery")
+    expect(stranger.get_by_role("row", name="taster")).to_contain_text("bake*")
+    assert "unrelated" not in stranger.content()
+
+
 def test_the_sign_in_returns_to_the_link_and_its_session_can_be_revoked(cluster, stranger):
     page, key = stranger, cluster.account("guest")["key"]
     sign_in(page, key, "/ui/calls?state=dead")

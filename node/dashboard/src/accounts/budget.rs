@@ -1,4 +1,4 @@
-//! An account's plan and budget.
+//! An account's budget.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -16,9 +16,13 @@ use crate::visitor::{VerifiedForm, Visitor, name};
 const AT_END: [(&str, &str); 3] =
     [("stop", "refuse invocations"), ("throttle", "admit one a second"), ("warn", "only warn")];
 
-pub(super) async fn section(visitor: &Visitor, account: &Account, role: Role) -> Result<Markup, Failure> {
+pub(super) async fn section(
+    visitor: &Visitor,
+    account: &Account,
+    plans: &[NamedPlan],
+    role: Role,
+) -> Result<Markup, Failure> {
     let limits: AccountLimits = visitor.get(&format!("/v1/accounts/{}/limits", account.name)).await?;
-    let plans: Vec<NamedPlan> = visitor.get_all("/v1/plans").await?;
     let own = plans.iter().find(|plan| plan.name == account.plan);
     let currency = own.map_or("", |plan| plan.plan.currency.as_str());
     let (path, budget) = (path_of(&account.name), limits.set.budget.as_ref());
@@ -48,10 +52,6 @@ pub(super) async fn section(visitor: &Visitor, account: &Account, role: Role) ->
                 label { "When it is used up" (select("at_end", AT_END, at_end)) }
                 div.actions { button { "Set budget" } }
             }))
-            (form(visitor, &format!("{path}/plan"), html! {
-                label { "Plan" (select("plan", plans.iter().map(|plan| (&plan.name, &plan.name)), &account.plan)) }
-                div.actions { button { "Assign plan" } }
-            }))
         }
     })
 }
@@ -71,13 +71,4 @@ pub(super) async fn set(
     body["budget"] = budget;
     visitor.send(Method::PUT, &path, body).await?;
     Ok(done(&visitor, &path_of(&account), notice))
-}
-
-pub(super) async fn assign_plan(
-    Path(account): Path<String>,
-    VerifiedForm { visitor, fields }: VerifiedForm,
-) -> Result<Response, Failure> {
-    let path = format!("/v1/accounts/{}/plan", name(&account)?);
-    visitor.send(Method::PUT, &path, json!({ "plan": fields.text("plan") })).await?;
-    Ok(done(&visitor, &path_of(&account), "The plan is assigned."))
 }

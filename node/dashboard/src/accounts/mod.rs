@@ -3,6 +3,7 @@
 mod budget;
 mod grants;
 mod keys;
+mod plan;
 
 use axum::Router;
 use axum::extract::{Path, Query};
@@ -10,7 +11,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, Role};
+use muster_api::{Account, NamedPlan, Role};
 use serde_json::json;
 
 use crate::failure::Failure;
@@ -35,7 +36,9 @@ pub(crate) fn routes() -> Router<Dashboard> {
         .route("/ui/accounts/{name}/grants", post(grants::put))
         .route("/ui/accounts/{name}/grants/delete", post(grants::delete))
         .route("/ui/accounts/{name}/budget", post(budget::set))
-        .route("/ui/accounts/{name}/plan", post(budget::assign_plan))
+        .route("/ui/accounts/{name}/plan", post(plan::assign))
+        .route("/ui/accounts/{name}/plan/move", post(plan::move_change))
+        .route("/ui/accounts/{name}/plan/cancel", post(plan::cancel_change))
 }
 
 async fn list(visitor: Visitor, Query(position): Query<Position>) -> Result<Markup, Failure> {
@@ -79,15 +82,18 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
     let account: Account = visitor.get(&format!("/v1/accounts/{}", name(&account)?)).await?;
     let (role, name, path) = (visitor.role().await?, &account.name, path_of(&account.name));
     let keys = keys::section(&visitor, &account, role).await?;
-    let budget = budget::section(&visitor, &account, role).await?;
+    let plans: Vec<NamedPlan> = visitor.get_all("/v1/plans").await?;
+    let plan = plan::section(&visitor, &account, &plans, role).await?;
+    let budget = budget::section(&visitor, &account, &plans, role).await?;
     let content = html! {
         h1 { (name) }
         p.quiet {
             "Role " strong { (account.role) } ", plan " strong { (account.plan) } ", created " (time(&account.created_at)) ". "
-            a href={ "/ui/usage?account=" (name) } { "Statement" }
+            a href={ "/ui/statements/" (name) } { "Statement" }
         }
         (keys)
         (grants::section(&visitor, &account, role))
+        (plan)
         (budget)
         @if role == Role::Admin {
             h2 { "Role" }

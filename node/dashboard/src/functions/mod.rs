@@ -1,5 +1,6 @@
 //! The pages of a function. This file has the first one, which says how the function is doing.
 
+mod access;
 mod address;
 mod aliases;
 mod archive;
@@ -92,6 +93,7 @@ async fn show(
     let versions: Option<Vec<Version>> = visitor.get_if_allowed(&format!("{path}/versions")).await?;
     let schedules: Option<Vec<ScheduleStatus>> = visitor.get_if_allowed(&format!("{path}/schedules")).await?;
     let origin = address::origin(&dashboard, &visitor, &request).await?;
+    let grants = access::section(&visitor, name).await?;
     let may_manage = versions.is_some();
     let (instances, versions) = (instances.unwrap_or_default(), versions.unwrap_or_default());
     let impacts = impact::of_versions(&versions, traffic.as_ref().ok());
@@ -106,6 +108,7 @@ async fn show(
     let content = html! {
         (live("state", html! {
             p { (health.badge()) " " (health.reasons.join(" ")) }
+            @if let Some(warning) = &function.warning { p.problem { (warning) } }
             @if let Some(reason) = &function.blocked { p.problem { "No more instances can start: " (reason) } }
             @if let Some(failure) = &function.last_failure { pre.problem { (failure) } }
             (versions::suspect(&impacts))
@@ -124,6 +127,7 @@ async fn show(
             h2 { "Schedules" }
             (live("schedules", invoke::schedules_table(&visitor, name, &schedules)))
         }
+        (live("grant-list", grants))
         div.heading { h2 { "Invoke" } a href={ "/ui/calls?function=" (name) } { "Async invocations of this function" } }
         (invoke::invoke_form(&visitor, name))
         @if may_manage { h2 { "Log" } (log::view(name, &log::Filter::default())) }
