@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Subcommand, ValueEnum};
-use muster_client::api::{Account, CreateKey, Grant, Role};
+use muster_client::api::{Account, AssignedPlan, CreateKey, Grant, Role};
 use muster_client::{Client, Error, List};
 
 use super::completion;
@@ -118,14 +118,14 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             output.list(&accounts, "accounts", || table(&accounts))
         }
         Command::Show { name } => {
-            let account = client.account(&name).await.doing(format_args!("show account `{name}`"))?;
-            output.show(&account, || details(&account))
+            let found = client.account_details(&name).await.doing(format_args!("show account `{name}`"))?;
+            output.show(&found, || details(&found.account, &found.scheduled_plans))
         }
         Command::Create(creation) => create(context, &creation).await,
         Command::Role { name, role } => {
             let changed = client.set_role(&name, role.into()).await;
             let account = changed.changing(format_args!("change the role of account `{name}`"))?;
-            output.show(&account, || details(&account))
+            output.show(&account, || details(&account, &[]))
         }
         Command::Delete { name, confirmation } => {
             confirmation.require(&format!("delete account `{name}` with its keys and grants"))?;
@@ -184,12 +184,14 @@ fn table(accounts: &[Account]) -> Table {
     table
 }
 
-fn details(account: &Account) -> String {
+fn details(account: &Account, scheduled: &[AssignedPlan]) -> String {
+    let later: Vec<_> = scheduled.iter().map(|later| format!("{} from {}", later.plan, later.from)).collect();
     let key_ids: Vec<&str> = account.keys.iter().map(|key| key.id.as_str()).collect();
     Table::of_fields(&[
         ("Name", account.name.clone()),
         ("Role", account.role.to_string()),
         ("Plan", account.plan.clone()),
+        ("Scheduled", later.join(", ")),
         ("Created", moment(&account.created_at)),
         ("Keys", key_ids.join(", ")),
         ("Grants", list(&account.grants)),

@@ -66,6 +66,9 @@ pub(super) struct RedriveArguments {
     /// An invocation id, or a function name to retry all of its dead letters, the oldest first
     #[arg(value_name = "ID|NAME")]
     target: String,
+    /// Send them to this account, which owns the function now, even if they were meant for an earlier owner
+    #[arg(long, value_name = "ACCOUNT")]
+    owner: Option<String>,
 }
 
 /// Cancel async invocations
@@ -162,8 +165,14 @@ async fn print(mut answer: Invocation, doing: &str) -> Result<(), Failure> {
 pub(super) async fn redrive(context: &Context, arguments: RedriveArguments) -> Result<(), Failure> {
     let (client, target) = (&context.client, arguments.target);
     let doing = format!("redrive `{target}`");
+    let redrive = async |id: &str| {
+        if let Some(owner) = &arguments.owner {
+            client.readdress(id, owner).await?;
+        }
+        client.redrive(id).await
+    };
     if is_id(&target) {
-        client.redrive(&target).await.changing(&doing)?;
+        redrive(&target).await.changing(&doing)?;
         note(&format!("invocation `{target}` will be retried"));
         return Ok(());
     }
@@ -184,9 +193,9 @@ pub(super) async fn redrive(context: &Context, arguments: RedriveArguments) -> R
     dead.sort_unstable();
     let (mut count, mut refusal) = (0, None);
     for (_, id) in &dead {
-        match client.redrive(id).await {
+        match redrive(id).await {
             Ok(_) => count += 1,
-            Err(error) if error.status() == Some(409) => refusal = refusal.or(Some(error)),
+            Err(error) if matches!(error.status(), Some(403 | 409)) => refusal = refusal.or(Some(error)),
             Err(error) => return Err(error).changing(&doing),
         }
     }

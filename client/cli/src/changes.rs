@@ -6,6 +6,8 @@ use muster_client::api::FunctionSpec;
 use serde_json::{Map, Value};
 
 use super::functions::first_words;
+use super::output::escaped;
+use super::redact;
 
 /// The most characters of a value.
 const VALUE_WIDTH: usize = 24;
@@ -14,7 +16,7 @@ const VALUE_WIDTH: usize = 24;
 pub(super) fn changes(before: &FunctionSpec, after: &FunctionSpec) -> Vec<String> {
     let mut changes = Vec::new();
     compare("", &fields(before), &fields(after), &mut changes);
-    changes
+    changes.iter().map(|change| escaped(change)).collect()
 }
 
 /// The image or command, in the same form.
@@ -55,9 +57,9 @@ fn compare(path: &str, before: &Value, after: &Value, changes: &mut Vec<String>)
 }
 
 fn shown(path: &str, value: &Value) -> Option<String> {
-    match value {
-        // The values of variables may be secrets, and the digest of a package says little.
-        _ if path.starts_with("env.") || path == "package" => None,
+    match &redact::value(path, value) {
+        // The digest of a package says little.
+        _ if path == "package" || redact::is_private(path) && path != "command" => None,
         Value::String(image) if path == "image" => image.rsplit('/').next().map(str::to_owned),
         Value::String(text) => Some(text.clone()),
         Value::Array(words) if path == "command" => {
@@ -88,6 +90,10 @@ mod tests {
         assert_eq!(changes(&before, &after), [&changed[..], &removed].concat());
         assert_eq!(changes(&after, &before)[5..], ["schedules.nightly", "webhook"]);
         assert!(changes(&before, &before).is_empty());
+        let private =
+            spec(r#"{"command":["a","pw"],"on_success":"http://a:pw@h","annotations":{"a\n":"pw"}}"#);
+        let shown = ["annotations.a\\n", "command a (hidden)", "on_success http://(hidden)@h"];
+        assert_eq!(changes(&spec("{}"), &private), shown);
         assert_eq!(program(&before), "image a:1");
     }
 }

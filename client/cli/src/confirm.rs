@@ -27,7 +27,7 @@ impl Confirmation {
             return Ok(());
         }
         let mut stderr = io::stderr();
-        write!(stderr, "{what}? [y/N] ")?;
+        write!(stderr, "{}? [y/N] ", super::output::message(what))?;
         stderr.flush()?;
         let mut answer = String::new();
         io::stdin().read_line(&mut answer)?;

@@ -1,28 +1,51 @@
 //! `muster correct`: add an amount to a statement, or take it off.
 
-use muster_client::api::Correction;
+use muster_client::api::NewCorrection;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 
-/// Add a charge or a credit to an account's statement for the current month
+/// Add a charge or a credit to an account's statement for a month that is still open
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// The account
     account: String,
-    /// In the currency of the account's plan. Negative for a credit, such as -12.50
+    /// In the currency of the statement. Negative for a credit, such as -12.50
     #[arg(allow_negative_numbers = true)]
     amount: String,
     /// The reason, which the statement shows
     #[arg(long, value_name = "TEXT")]
     reason: String,
+    /// The month in UTC, such as 2026-11 [default: the current month]
+    #[arg(long, value_name = "MONTH")]
+    month: Option<String>,
+    /// Correct the last deleted account with this name, in place of the present one
+    #[arg(long)]
+    deleted: bool,
+    /// Correct the n-th account that had this name
+    #[arg(long, value_name = "N", conflicts_with = "deleted")]
+    holder: Option<usize>,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { account, amount, reason } = arguments;
-    let correction = Correction { amount, reason };
-    let statement = context.client.correct(&account, &correction).await;
+    let Arguments { account, amount, reason, month, deleted, holder } = arguments;
+    let mut correction = NewCorrection::new(amount, reason);
+    (correction.period, correction.deleted, correction.holder) = (month, deleted, holder);
+    let statement = context.client.add_correction(&account, &correction).await;
+    let chosen = match (holder, deleted) {
+        (Some(holder), _) => Some(format!("holder {holder} of the name")),
+        (None, true) => Some("deleted account".to_owned()),
+        (None, false) => correction.period.as_ref().map(|_| "account".to_owned()),
+    };
+    if let Some(chosen) = chosen
+        && statement.as_ref().is_err_and(|error| error.status() == Some(404))
+    {
+        let month = correction.period.as_deref().unwrap_or("this month");
+        return Err(Failure::failed(format!(
+            "there is no {chosen} `{account}` with a statement for {month}\n  `muster statement list` shows the statements"
+        )));
+    }
     let statement = statement.changing(format_args!("correct the statement of account `{account}`"))?;
     let (period, total, currency) = (&statement.period, &statement.total, &statement.currency);
     note(&format!(

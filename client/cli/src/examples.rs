@@ -49,6 +49,10 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("grant", &["muster grant dave hello", "muster grant dave 'team-*' --action manage"]),
     ("revoke", &["muster revoke dave hello", "muster revoke dave 'team-*'"]),
     ("limit", &["muster limit dave", "muster limit dave --instances 20 --functions default"]),
+    (
+        "retarget",
+        &["muster retarget orders-feed orders --owner shop", "muster retarget web resize --owner media"],
+    ),
     ("owner", &["muster owner hello dave", "muster owner hello root"]),
     ("usage", &["muster usage --by day --from 7d", "muster usage --account dave --by month"]),
     (

@@ -8,7 +8,7 @@ use muster_client::api::{ErrorCode, InvocationState, ProblemDetails, ProblemSubj
 use muster_client::{Client, DetailedError, Error};
 use muster_core::with_causes;
 
-use super::output::printable;
+use super::output;
 use super::similar;
 
 const UNKNOWN_OUTCOME: &str = "it may have taken effect: check before you retry the command";
@@ -31,10 +31,23 @@ impl Failure {
         Failure::Failed(message.into())
     }
 
+    /// Whether a node has answered with this HTTP status.
+    pub(super) fn has_status(&self, status: u16) -> bool {
+        matches!(self, Failure::Request { error, .. } if error.status() == Some(status))
+    }
+
     /// Adds the hint that the code of the error allows: how to get a permission, or the name that was probably meant.
     pub(super) async fn with_suggestion(failed: DetailedError<Failure>, client: &Client) -> Self {
         let Some(problem) = failed.problem else { return failed.error };
         let hint = match permitting_command(&problem) {
+            Some(_) if failed.error.to_string().contains("has the role `auditor`") => {
+                "an auditor cannot be allowed this: use the key of another account".to_owned()
+            }
+            Some(command) if problem.code == ErrorCode::RoleRequired => {
+                format!(
+                    "an administrator can allow it with `muster {command}`, which replaces the present role"
+                )
+            }
             Some(command) => format!("an administrator can allow it with `muster {command}`"),
             None => match similar::of_missing(client, &problem).await {
                 Some(meant) => format!("did you mean `{meant}`?"),
@@ -106,7 +119,7 @@ pub(super) fn exit(result: Result<(), Failure>, with_key: bool) -> ExitCode {
         }
     };
     // If standard error is closed, the exit status has to suffice.
-    let _ = writeln!(io::stderr(), "error: {}", printable(&message));
+    let _ = writeln!(io::stderr(), "error: {}", output::message(&message));
     ExitCode::from(code)
 }
 

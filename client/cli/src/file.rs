@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
 use super::failure::Failure;
+use super::redact;
 use super::similar::closest;
 
 /// Muster accepts specs of up to 24 KiB; the rest may be comments.
@@ -33,7 +34,7 @@ pub(super) fn from_toml<T: DeserializeOwned>(
     prepare: impl Fn(&mut DeTable<'_>),
 ) -> Result<T, String> {
     let parsed = units::parse(text, |text| {
-        let mut table = DeTable::parse(text).map_err(|error| (Mistake::Syntax(error.to_string()), None))?;
+        let mut table = DeTable::parse(text).map_err(|error| (syntax_mistake(&error), None))?;
         prepare(table.get_mut());
         serde_path_to_error::deserialize(toml::Deserializer::from(table)).map_err(|error| {
             let end = error.inner().span().map(|span| span.end);
@@ -60,6 +61,12 @@ pub(super) fn from_json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 enum Mistake {
     Syntax(String),
     Field(serde_path_to_error::Path, String),
+}
+
+/// With the position, but without the line itself, which may hold a secret.
+fn syntax_mistake(error: &toml::de::Error) -> Mistake {
+    let whole = error.to_string();
+    Mistake::Syntax(format!("{}: {}", whole.lines().next().unwrap_or_default(), error.message()))
 }
 
 fn explain(toml: Option<&str>, Refused { error, why }: Refused<Mistake>) -> String {
@@ -104,7 +111,10 @@ fn mistake(toml: Option<&str>, path: &serde_path_to_error::Path, message: &str) 
             unknown_field(&field, expected)
         }
         None if field.is_empty() => message.to_owned(),
-        None => format!("field `{field}`: {message}"),
+        None => match message.rsplit_once(", expected ").filter(|_| redact::is_private(&field)) {
+            Some((_value, expected)) => format!("field `{field}`: expected {expected}"),
+            None => format!("field `{field}`: {message}"),
+        },
     };
     match toml.and_then(|text| line_of(text, &field)) {
         Some((line, text)) => format!(", line {line}: {explained}\n  {line} | {text}"),
@@ -133,8 +143,8 @@ fn in_section(name: &str) -> Option<String> {
     Some(format!("{section}.{name}"))
 }
 
-/// The number and the text of the line that sets a field, such as `scaling.max` or `schedules[0].cron`.
-pub(super) fn line_of<'a>(text: &'a str, field: &str) -> Option<(usize, &'a str)> {
+/// The number and the redacted text of the line that sets a field, such as `scaling.max` or `schedules[0].cron`.
+pub(super) fn line_of(text: &str, field: &str) -> Option<(usize, String)> {
     let file = DeTable::parse(text).ok()?;
     let mut at = None;
     let mut table = Some(file.get_ref());
@@ -157,5 +167,5 @@ pub(super) fn line_of<'a>(text: &'a str, field: &str) -> Option<(usize, &'a str)
         };
     }
     let line = text.get(..at?)?.matches('\n').count();
-    Some((line + 1, text.lines().nth(line)?))
+    Some((line + 1, redact::line(field, text.lines().nth(line)?)))
 }

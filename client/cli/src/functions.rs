@@ -4,6 +4,7 @@ use muster_client::List;
 use muster_client::api::{
     Affinity, Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, ReuseConnections,
 };
+use muster_outbound::redact;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -53,7 +54,11 @@ impl Verb {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     if let Some(name) = arguments.name {
         let function = context.client.function(&name).await.doing(format_args!("show function `{name}`"))?;
-        return context.output.show(&function, || details(&function));
+        let grants = match context.output.is_for_people() {
+            true => super::grants::section(&context.client, &name).await?,
+            false => String::new(),
+        };
+        return context.output.show(&function, || details(&function) + &grants);
     }
     let functions =
         arguments.paging.read(&context.client, List::functions()).await.doing("list functions")?;
@@ -109,7 +114,7 @@ pub(super) fn source(spec: &FunctionSpec) -> String {
 fn whole_source(spec: &FunctionSpec) -> String {
     match (&spec.image, &spec.command) {
         (Some(image), _) => image.clone(),
-        (None, Some(command)) => command.join(" "),
+        (None, Some(command)) => redact::tokens(&command.join(" ")),
         (None, None) => String::new(),
     }
 }
@@ -170,6 +175,7 @@ fn details(function: &Function) -> String {
         ("Changed", moment(&function.changed_at)),
         ("Health", function.health.clone()),
         ("Last failure", function.last_failure.clone().unwrap_or_default()),
+        ("Warning", function.warning.clone().unwrap_or_default()),
         ("Next launch", moment_or_none(function.retry_at.as_ref())),
         ("Instances", instances),
         ("Source", whole_source(spec)),
@@ -202,8 +208,8 @@ fn details(function: &Function) -> String {
         ("May invoke", spec.calls.join(", ")),
         ("Sends events to", spec.sends_events_to.clone().unwrap_or_default()),
         ("Schedules", schedules.collect::<Vec<_>>().join(", ")),
-        ("On success", spec.on_success.clone().unwrap_or_default()),
-        ("On failure", spec.on_failure.clone().unwrap_or_default()),
+        ("On success", spec.on_success.as_deref().map(redact::tokens).unwrap_or_default()),
+        ("On failure", spec.on_failure.as_deref().map(redact::tokens).unwrap_or_default()),
         ("Web pages", spec.cors.origins.join(", ")),
     ])
 }

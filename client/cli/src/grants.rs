@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use clap::ValueEnum;
-use muster_client::api::{Account, Action, Grant};
-use serde::Serialize;
+use muster_client::api::{Account, AccountGrant, Action, Grant};
+use muster_client::{Client, Error};
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -38,11 +38,14 @@ pub(super) struct RevokeArguments {
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// List grants
+    /// List grants. An owner also sees those of other accounts that cover its functions
     List {
         /// Only the grants of this account
         #[arg(add = completion::accounts())]
         account: Option<String>,
+        /// Only the grants that cover this function, by its name or by a pattern
+        #[arg(long, value_name = "NAME", add = completion::functions())]
+        function: Option<String>,
     },
     /// Show a grant
     Show(RevokeArguments),
@@ -50,25 +53,18 @@ pub(super) enum Verb {
     Delete(RevokeArguments),
 }
 
-#[derive(Serialize)]
-struct Row {
-    account: String,
-    #[serde(flatten)]
-    grant: Grant,
-}
-
 impl Verb {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
-            Verb::List { account } => {
-                let rows = rows(context, account.as_deref()).await?;
+            Verb::List { account, function } => {
+                let rows = rows(&context.client, account.as_deref(), function.as_deref()).await;
+                let rows = rows.doing("list grants")?;
                 context.output.list(&rows, "grants", || table(&rows))
             }
             Verb::Show(RevokeArguments { account, function }) => {
                 let what = format!("grant `{function}` of account `{account}`");
-                let row = nouns::find(rows(context, Some(&account)).await?, &what, |row| {
-                    row.grant.pattern == function
-                })?;
+                let rows = rows(&context.client, Some(&account), None).await.doing("list grants")?;
+                let row = nouns::find(rows, &what, |row| row.pattern == function)?;
                 context.output.show(&row, || table(std::slice::from_ref(&row)).to_string())
             }
             Verb::Delete(arguments) => revoke(context, arguments).await,
@@ -76,19 +72,54 @@ impl Verb {
     }
 }
 
-async fn rows(context: &Context, account: Option<&str>) -> Result<Vec<Row>, Failure> {
-    let accounts = accounts::one_or_all(&context.client, account).await.doing("list grants")?;
+async fn rows(
+    client: &Client,
+    account: Option<&str>,
+    function: Option<&str>,
+) -> Result<Vec<AccountGrant>, Error> {
+    let chosen = |mut rows: Vec<AccountGrant>| {
+        rows.retain(|row| account.is_none_or(|account| row.account == account));
+        rows
+    };
+    match (function, account) {
+        (Some(function), _) => client.function_grants(function).await.map(chosen),
+        (None, Some(_)) => match of_accounts(client, account).await {
+            // An owner may not read the account, but those of its grants that cover the owner's functions.
+            Err(refused) if refused.status() == Some(403) => {
+                client.grants().await.ok().map(chosen).filter(|rows| !rows.is_empty()).ok_or(refused)
+            }
+            rows => rows,
+        },
+        (None, None) => match client.grants().await {
+            // A node of an earlier release.
+            Err(error) if error.status() == Some(404) => of_accounts(client, None).await,
+            rows => rows,
+        },
+    }
+}
+
+async fn of_accounts(client: &Client, account: Option<&str>) -> Result<Vec<AccountGrant>, Error> {
+    let accounts = accounts::one_or_all(client, account).await?;
     let rows = accounts.into_iter().flat_map(|Account { name, grants, .. }| {
-        grants.into_iter().map(move |grant| Row { account: name.clone(), grant })
+        grants.into_iter().map(move |grant| AccountGrant::new(&name, grant))
     });
     Ok(rows.collect())
 }
 
-fn table(rows: &[Row]) -> Table {
+/// The grants that cover a function, as a table below its details. Empty if the caller may not read them.
+pub(super) async fn section(client: &Client, function: &str) -> Result<String, Failure> {
+    let rows = match client.function_grants(function).await {
+        Err(error) if matches!(error.status(), Some(403 | 404)) => Vec::new(),
+        rows => rows.doing(format_args!("list the grants of function `{function}`"))?,
+    };
+    Ok(if rows.is_empty() { String::new() } else { format!("\n\nGrants:\n{}", table(&rows)) })
+}
+
+fn table(rows: &[AccountGrant]) -> Table {
     let mut table = Table::new(&["ACCOUNT", "FUNCTION", "ACTIONS"]);
-    for Row { account, grant } in rows {
+    for grant in rows {
         let actions: Vec<&str> = grant.actions.iter().copied().map(action_name).collect();
-        table.row([account.clone(), grant.pattern.clone(), actions.join(", ")]);
+        table.row([grant.account.clone(), grant.pattern.clone(), actions.join(", ")]);
     }
     table
 }
@@ -105,7 +136,7 @@ pub(super) async fn grant(context: &Context, arguments: GrantArguments) -> Resul
     let doing = format!("grant account `{account}` function `{function}`");
     let grant = context.client.extend_grant(&account, &function, &actions(&action)).await.changing(doing)?;
     warn_if_missing(context, &function).await;
-    context.output.show(&grant, || table(&[Row { account, grant: grant.clone() }]).to_string())
+    context.output.show(&grant, || table(&[AccountGrant::new(account, grant.clone())]).to_string())
 }
 
 fn actions(names: &[ActionName]) -> Vec<Action> {

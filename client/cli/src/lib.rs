@@ -50,11 +50,14 @@ mod nouns;
 mod oidc;
 mod output;
 mod owner;
+mod ownership;
 mod packages;
 mod paging;
 mod plans;
 mod private;
 mod project;
+mod redact;
+mod retarget;
 mod rollback;
 #[cfg(target_os = "linux")]
 mod run;
@@ -67,6 +70,7 @@ mod similar;
 mod statement;
 mod status;
 mod terminal;
+mod ticket;
 mod top;
 mod unknown;
 mod up;
@@ -128,6 +132,7 @@ enum Command {
     Revoke(grants::RevokeArguments),
     Limit(limit::Arguments),
     Owner(owner::Arguments),
+    Retarget(retarget::Arguments),
     Usage(usage::Arguments),
     Plans(plans::Arguments),
     Statement(statement::Arguments),
@@ -261,6 +266,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Revoke(arguments) => grants::revoke(context, arguments).await,
         Command::Limit(arguments) => limit::run(context, arguments).await,
         Command::Owner(arguments) => owner::run(context, arguments).await,
+        Command::Retarget(arguments) => retarget::run(context, arguments).await,
         Command::Usage(arguments) => usage::run(context, arguments).await,
         Command::Plans(arguments) => plans::run(context, arguments).await,
         Command::Statement(arguments) => statement::run(context, arguments).await,

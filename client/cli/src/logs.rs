@@ -12,7 +12,7 @@ use super::completion;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::parse_time;
-use super::output::{Format, note, printable};
+use super::output::{Format, is_unprintable, note, printable};
 
 /// The API's name for the stream of Muster's own messages.
 const REMARKS: &str = "muster";
@@ -197,7 +197,7 @@ fn row(line: LogLine, escapes: Escapes) -> String {
         Escapes::Defused => plain(&text),
         Escapes::Removed => plain(&without_escapes(&text, false)),
         Escapes::Colours => {
-            let text = without_escapes(&text, true).replace(|c: char| c.is_control() && c != '\x1b', " ");
+            let text = without_escapes(&text, true).replace(|c| is_unprintable(c) && c != '\x1b', " ");
             // Green to cyan tell the instances apart. Red is for stderr.
             let of_instance = 32 + instance.bytes().map(u32::from).sum::<u32>() % 5;
             let of_stream = if stream == "stderr" { 31 } else { 2 };

@@ -1,5 +1,7 @@
 //! Output of data: tables for people, JSON or YAML for programs.
 
+mod text;
+
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
@@ -7,6 +9,7 @@ use clap::ValueEnum;
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width, presets};
 use serde::Serialize;
 
+pub(super) use self::text::{escaped, is_unprintable, message, printable};
 use super::failure::Failure;
 
 const WIDTH_DEFAULT: usize = 80;
@@ -49,8 +52,8 @@ impl Output {
     /// Prints one value; `text` is its form in the table format.
     pub(super) fn show<T: Serialize>(&self, value: &T, text: impl FnOnce() -> String) -> Result<(), Failure> {
         let text = match self.format {
-            Format::Table => text(),
-            Format::Json => serde_json::to_string_pretty(value).map_err(io::Error::from)?,
+            Format::Table => printable(&text()),
+            Format::Json => text::json(&serde_json::to_string_pretty(value).map_err(io::Error::from)?),
             Format::Yaml => serde_norway::to_string(value).map_err(io::Error::other)?,
         };
         let mut stdout = io::stdout().lock();
@@ -106,14 +109,9 @@ impl Terminal {
 }
 
 /// Prints a message to standard error.
-pub(super) fn note(message: &str) {
+pub(super) fn note(text: &str) {
     // If standard error is closed, the command continues.
-    let _ = writeln!(io::stderr(), "{}", printable(message));
-}
-
-/// Replaces control characters, which could change the terminal, but keeps line breaks.
-pub(super) fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect()
+    let _ = writeln!(io::stderr(), "{}", message(text));
 }
 
 /// A table whose columns are aligned with spaces. Headers that start with `>` belong to right-aligned columns. If the
@@ -236,7 +234,7 @@ impl std::fmt::Display for Table {
 }
 
 fn one_line(text: &str) -> String {
-    printable(&text.replace('\n', " "))
+    message(&text.replace('\n', " "))
 }
 
 #[cfg(test)]

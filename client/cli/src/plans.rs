@@ -1,12 +1,15 @@
 //! `muster plans`: what usage costs, and which account has which plan.
 
+pub(super) mod files;
+mod scheduled;
+
 use std::path::PathBuf;
 
 use clap::Subcommand;
 use muster_client::List;
 use muster_client::api::{Model, NamedPlan, Plan};
 use serde::Deserialize;
-use toml::de::DeValue;
+use toml::de::{DeTable, DeValue};
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -50,6 +53,22 @@ enum Command {
         #[arg(long, value_parser = parse_time, value_name = "TIME")]
         from: Option<String>,
     },
+    /// List the changes of prices and of accounts' plans that have not begun
+    Scheduled {
+        /// Only those that concern this account
+        #[arg(long, value_name = "NAME")]
+        account: Option<String>,
+    },
+    /// Move a scheduled change to an earlier or a later time
+    Move {
+        #[command(flatten)]
+        choice: scheduled::Choice,
+        /// The new time: 2026-12-01, 2026-12-01T00:00:00Z, or now
+        #[arg(long, value_parser = scheduled::parse_time_or_now, value_name = "TIME")]
+        to: String,
+    },
+    /// Cancel the scheduled changes of a plan or an account
+    Cancel(scheduled::Choice),
     /// Delete a plan that no account has had
     Delete {
         /// The plan
@@ -81,6 +100,14 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 format!("account `{account}` has the plan `{plan}` from {}", assigned.from)
             })
         }
+        Command::Scheduled { account } => {
+            let mut changes =
+                client.plan_changes(account.as_deref()).await.doing("list scheduled changes")?;
+            changes.sort_by(|one, other| one.from.cmp(&other.from));
+            output.list(&changes, "scheduled changes", || scheduled::table(&changes))
+        }
+        Command::Move { choice, to } => choice.move_to(context, to).await,
+        Command::Cancel(choice) => choice.cancel(context).await,
         Command::Delete { name } => {
             client.delete_plan(&name).await.changing(format_args!("delete plan `{name}`"))?;
             note(&format!("plan `{name}` deleted"));
@@ -101,8 +128,9 @@ fn table(plans: &[NamedPlan]) -> Table {
         "?>PACKAGE GIB-MONTH",
         "?>MINIMUM",
         "SINCE",
+        "NEXT CHANGE",
     ]);
-    for NamedPlan { name, plan, .. } in plans {
+    for named @ NamedPlan { name, plan, .. } in plans {
         let model = match plan.model {
             Model::InstanceTime => "instance time",
             Model::PerInvocation => "per invocation",
@@ -118,18 +146,32 @@ fn table(plans: &[NamedPlan]) -> Table {
             plan.prices.package_gib_month.clone(),
             plan.minimum.clone(),
             moment_or_none(plan.from.as_ref()),
+            moment_or_none(later(named).next().and_then(|next| next.from.as_ref())),
         ]);
     }
     table.omit_if_empty("SLEEP GIB-SECOND");
+    table.omit_if_empty("NEXT CHANGE");
     table
 }
 
-/// The plan as TOML. `from` is a comment, so that the edited file changes the prices from now on.
+/// The scheduled prices. Nodes write all times in one format, so they sort as strings.
+fn later(plan: &NamedPlan) -> impl Iterator<Item = &Plan> {
+    plan.others.iter().filter(|other| other.from > plan.plan.from)
+}
+
+/// The plan as TOML. `from` and the scheduled prices are comments, so that the edited file changes the prices from now on.
 fn as_file(plan: &NamedPlan) -> String {
+    let as_toml = |plan: &Plan| toml::to_string(plan).expect("a plan consists of texts, numbers and lists");
     let since = plan.plan.from.clone().unwrap_or_default();
-    let prices = Plan { from: None, ..plan.plan.clone() };
-    let prices = toml::to_string(&prices).expect("a plan consists of texts, numbers and lists");
-    format!("# These prices hold since {since}.\nname = \"{}\"\n{prices}", plan.name)
+    let prices = as_toml(&Plan { from: None, ..plan.plan.clone() });
+    let mut text = format!("# These prices hold since {since}.\nname = \"{}\"\n{prices}", plan.name);
+    for later in later(plan) {
+        text += "\n# Scheduled. Setting this file without a later `from` cancels these prices:\n";
+        text.extend(
+            as_toml(later).lines().filter(|line| !line.is_empty()).flat_map(|line| ["# ", line, "\n"]),
+        );
+    }
+    text
 }
 
 /// A plan file. The caller appends the error text to "in FILE".
@@ -139,16 +181,36 @@ pub(super) fn parse(text: &str) -> Result<(String, Plan), String> {
         name: String,
     }
     let Named { name } = file::from_toml(text, |_| ())?;
-    let plan = file::from_toml(text, |table| {
+    let mut plan: Plan = file::from_toml(text, |table| {
         table.remove("name");
-        // TOML has a datetime type, but the API expects a string.
-        if let Some(from) = table.get_mut("from")
-            && let DeValue::Datetime(time) = from.get_ref()
-        {
-            *from.get_mut() = DeValue::String(time.to_string().into());
-        }
+        time_as_string(table, "from");
     })?;
+    check_start("from", plan.from.as_deref())?;
+    plan.from.take_if(|from| from == "now");
     Ok((name, plan))
+}
+
+/// Checks a file's `from` or `plan_from`.
+pub(super) fn check_start(key: &str, start: Option<&str>) -> Result<(), String> {
+    match start.is_none_or(|start| start == "now" || start_millis(start).is_some()) {
+        true => Ok(()),
+        false => Err(format!(": `{key}` must be a date, an RFC 3339 time or \"now\"")),
+    }
+}
+
+/// A date or an RFC 3339 time, as nodes read it.
+fn start_millis(text: &str) -> Option<i64> {
+    let time = text.parse::<jiff::Timestamp>().or_else(|_| format!("{text}T00:00:00Z").parse());
+    Some(time.ok()?.as_millisecond())
+}
+
+/// TOML has a datetime type, but the API expects a string.
+pub(super) fn time_as_string(table: &mut DeTable<'_>, key: &str) {
+    if let Some(value) = table.get_mut(key)
+        && let DeValue::Datetime(time) = value.get_ref()
+    {
+        *value.get_mut() = DeValue::String(time.to_string().into());
+    }
 }
 
 #[cfg(test)]

@@ -31,6 +31,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if !changes.is_empty() {
         note(&format!("  changed: {}", changes.join(", ")));
     }
+    let routes = function.spec.routes.iter().map(|route| format!("{}{}", route.host, route.path));
+    if !function.spec.routes.is_empty() {
+        note(&format!("  routes: {}", Vec::from_iter(routes).join(", ")));
+    }
     if let Some(warning) = &function.warning {
         note(&format!("warning: {warning}"));
     }

@@ -33,7 +33,7 @@ pub(super) async fn of_missing(client: &Client, problem: &ProblemDetails) -> Opt
         ),
         _ => return None,
     };
-    closest(wanted, names.iter().map(String::as_str)).map(str::to_owned)
+    closest(wanted, names.iter().map(String::as_str)).map(str::to_owned).filter(|meant| meant != wanted)
 }
 
 #[cfg(test)]

@@ -1,11 +1,14 @@
 //! `muster statement`: what an account pays for a month.
 
-use muster_client::api::Statement;
+use muster_client::List;
+use muster_client::api::{AccountStatement, CurrencyTotal, MonthSummary, Statement};
 
+use super::confirm::Confirmation;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::nouns;
 use super::output::{Table, note};
+use super::paging::Paging;
 
 /// Show what an account pays for a month
 #[derive(clap::Args)]
@@ -28,21 +31,46 @@ pub(super) struct Arguments {
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// List what each account pays for a month
-    List {
-        /// The month in UTC, such as 2026-11 [default: the current month]
-        #[arg(long, value_name = "MONTH")]
-        month: Option<String>,
-    },
+    /// List what each account pays for a month, including deleted accounts
+    List(ListArguments),
     Show(Arguments),
+    /// Make the statements of a month that has ended final
+    Close {
+        /// The month in UTC, such as 2026-11
+        month: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
     #[command(hide = true)]
     Delete(nouns::Ignored),
+}
+
+#[derive(clap::Args)]
+pub(super) struct ListArguments {
+    /// The month in UTC, such as 2026-11 [default: the current month]
+    #[arg(long, value_name = "MONTH")]
+    month: Option<String>,
+    /// Only the accounts that have or had this name
+    #[arg(long, value_name = "NAME")]
+    account: Option<String>,
+    /// Print all lines as one CSV file: for an accounting system, or in the columns of FOCUS
+    #[arg(long, value_enum, num_args = 0..=1, default_missing_value = "lines", value_name = "COLUMNS")]
+    #[arg(conflicts_with_all = ["limit", "after"])]
+    csv: Option<Columns>,
+    #[command(flatten)]
+    paging: Paging,
 }
 
 impl Verb {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
-            Verb::List { month } => list(context, month.as_deref()).await,
+            Verb::List(arguments) => list(context, arguments).await,
+            Verb::Close { month, confirmation } => {
+                let close = format!("close the statements of {month}");
+                confirmation.require(&close)?;
+                let closed = context.client.close_month(&month).await.changing(&close)?;
+                context.output.show(&closed, || summary(&closed))
+            }
             Verb::Show(arguments) => run(context, arguments).await,
             Verb::Delete(_) => {
                 Err(Failure::Usage("statements cannot be deleted: `muster correct` adds a correction".into()))
@@ -51,21 +79,60 @@ impl Verb {
     }
 }
 
-async fn list(context: &Context, month: Option<&str>) -> Result<(), Failure> {
+async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure> {
+    let Context { client, output, .. } = context;
+    let (month, account) = (arguments.month.as_deref(), arguments.account.as_deref());
+    if let Some(columns) = arguments.csv {
+        return output.print(
+            &client.statements_csv(month, account, columns.format()).await.doing("export statements")?,
+        );
+    }
+    let all = match arguments.paging.read(client, List::statements(month, account, true)).await {
+        Err(error) if error.status() == Some(404) && account.is_none() => {
+            return list_existing(context, month).await;
+        }
+        all => all.doing("list statements")?,
+    };
+    output.list(&all, "statements", || table(all.iter().map(|one| (&one.statement, remark(one)))))?;
+    if output.is_for_people() && account.is_none() {
+        note(&summary(&client.month(month).await.doing("add up the statements")?));
+    }
+    Ok(())
+}
+
+/// For a node of an earlier release, which has no list of statements.
+async fn list_existing(context: &Context, month: Option<&str>) -> Result<(), Failure> {
     let mut all = Vec::new();
     for account in context.client.accounts().await.doing("list statements")? {
         let statement = context.client.statement(&account.name, month, None).await;
         all.push(statement.doing(format_args!("read the statement of account `{}`", account.name))?);
     }
-    context.output.list(&all, "statements", || {
-        let mut table = Table::new(&["ACCOUNT", "MONTH", "PLAN", ">TOTAL", "CURRENCY"]);
-        for Statement { account, period, plan, currency, total, total_rounded, .. } in &all {
-            table.row(
-                [account, period, plan, total_rounded.as_ref().unwrap_or(total), currency].map(String::clone),
-            );
-        }
-        table
-    })
+    note("deleted accounts are missing, because the node runs an earlier release");
+    context.output.list(&all, "statements", || table(all.iter().map(|statement| (statement, String::new()))))
+}
+
+fn table<'a>(rows: impl Iterator<Item = (&'a Statement, String)>) -> Table {
+    let mut table = Table::new(&["ACCOUNT", "MONTH", "PLAN", ">TOTAL", "CURRENCY", "NOTE"]);
+    for (Statement { account, period, plan, currency, total, total_rounded, .. }, remark) in rows {
+        table.row(
+            [account, period, plan, total_rounded.as_ref().unwrap_or(total), currency, &remark]
+                .map(String::clone),
+        );
+    }
+    table.omit_if_empty("NOTE");
+    table
+}
+
+fn remark(one: &AccountStatement) -> String {
+    let holder = (one.holder > 1).then(|| format!("holder {}", one.holder));
+    Vec::from_iter(holder.into_iter().chain(one.deleted.then(|| "deleted".to_owned()))).join(", ")
+}
+
+fn summary(month: &MonthSummary) -> String {
+    let total = |sum: &CurrencyTotal| format!("{} {}", sum.total_rounded, sum.currency);
+    let totals = Vec::from_iter(month.totals.iter().map(total)).join(", ");
+    let totals = if totals.is_empty() { "nothing" } else { &totals };
+    format!("{} is {}; charged: {totals}", month.period, if month.closed { "closed" } else { "open" })
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
@@ -77,17 +144,23 @@ enum Columns {
     FocusPreview,
 }
 
+impl Columns {
+    fn format(self) -> &'static str {
+        match self {
+            Columns::Lines => "csv",
+            Columns::Focus => "focus",
+            Columns::Focus1_2 => "focus-1.2",
+            Columns::FocusPreview => "focus-preview",
+        }
+    }
+}
+
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
     let Arguments { account, month, compare, deleted, csv } = arguments;
     let read = format!("read the statement of account `{account}`");
     if let Some(columns) = csv {
-        let format = match columns {
-            Columns::Lines => "csv",
-            Columns::Focus => "focus",
-            Columns::Focus1_2 => "focus-1.2",
-            Columns::FocusPreview => "focus-preview",
-        };
+        let format = columns.format();
         let text = match deleted {
             true => client.deleted_statement_csv(&account, month.as_deref(), format).await,
             false => client.statement_csv(&account, month.as_deref(), format).await,

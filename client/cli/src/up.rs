@@ -14,9 +14,11 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::function_file;
 use super::output::note;
+use super::ownership::Owners;
 use super::packages::PackageFile;
 use super::project::{self, Project};
 use super::shell::quoted;
+use super::ticket::Ticket;
 
 /// Wait this much longer than the function's own start-up timeout.
 const WAIT_MARGIN: Duration = Duration::from_secs(30);
@@ -31,6 +33,8 @@ pub(super) struct Arguments {
     /// The directory of the function or project
     #[arg(default_value = ".", value_name = "DIR")]
     dir: PathBuf,
+    #[command(flatten)]
+    owners: Owners,
 }
 
 #[derive(Serialize)]
@@ -54,7 +58,7 @@ pub(super) struct Packed {
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let deployed = deploy(context, &arguments.dir).await?;
+    let deployed = deploy(context, &arguments.dir, &arguments.owners).await?;
     let text = how_to_call(context, &deployed.name, &deployed.url, deployed.is_public);
     if context.access.lacks_key {
         note("for the next commands, set MUSTER_KEY to your API key:");
@@ -63,22 +67,32 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 }
 
 /// Builds and deploys a project, and waits until it is ready.
-pub(super) async fn deploy(context: &Context, dir: &Path) -> Result<DeployedFunction, Failure> {
+pub(super) async fn deploy(
+    context: &Context,
+    dir: &Path,
+    owners: &Owners,
+) -> Result<DeployedFunction, Failure> {
     let dir = project::folder(dir)?;
     // Mistakes in the folder are reported without a cluster too.
     function_file::read(&project::ensure_function_file(&dir)?, false)?;
+    let ticket = Ticket::take(&context.client, false).await?;
     let Packed { name, spec, packages } = pack(context, &dir).await?;
     let before = match context.client.function(&name).await {
         Err(error) if error.status() == Some(404) => None,
-        found => Some(found.doing(format_args!("look up function `{name}`"))?.version),
+        found => Some(found.doing(format_args!("look up function `{name}`"))?),
     };
+    if let Some(before) = &before
+        && let Some(caller) = ticket.account().await?
+    {
+        owners.check(&context.client, &caller, before).await?;
+    }
     for package in packages {
         package.upload(&context.client).await?;
     }
     super::unknown::warn_of_reset(&context.client);
-    let put = context.client.put_function(&name, &spec).await;
+    let put = ticket.client.put_function(&name, &spec).await;
     let (_, function) = put.changing(format_args!("deploy function `{name}`"))?;
-    let unchanged = before == Some(function.version);
+    let unchanged = before.is_some_and(|before| before.version == function.version);
     if let Some(warning) = &function.warning {
         note(&format!("warning: {warning}"));
     }

@@ -61,7 +61,8 @@ impl Verb {
                 let what = format!("version {number} of function `{name}`");
                 let all = context.client.versions(&name).await.doing(format_args!("show {what}"))?;
                 let version = nouns::find(all, &what, |version| version.version == number)?;
-                context.output.show(&version, || table(std::slice::from_ref(&version)).only_row())
+                let public = public_by_settings(context, &name).await?;
+                context.output.show(&version, || table(std::slice::from_ref(&version), &public).only_row())
             }
             Verb::Delete { chosen: Chosen { name, number }, confirmation } => {
                 let what = format!("version {number} of function `{name}`");
@@ -78,10 +79,21 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let name = arguments.name;
     let versions = arguments.paging.read(&context.client, List::versions(&name)).await;
     let versions = versions.doing(format_args!("list the versions of function `{name}`"))?;
-    context.output.list(&versions, &format!("versions of function `{name}`"), || table(&versions))
+    let public = public_by_settings(context, &name).await?;
+    context.output.list(&versions, &format!("versions of function `{name}`"), || table(&versions, &public))
 }
 
-fn table(versions: &[Version]) -> Table {
+/// The versions and aliases that their own settings make public.
+async fn public_by_settings(context: &Context, name: &str) -> Result<Vec<String>, Failure> {
+    let found = match context.client.function_settings(name).await {
+        // A node of an earlier release.
+        Err(error) if error.status() == Some(404) => return Ok(Vec::new()),
+        found => found.doing(format_args!("read the settings of function `{name}`"))?,
+    };
+    Ok(found.settings.into_iter().filter(|(_, own)| own.public == Some(true)).map(|(of, _)| of).collect())
+}
+
+fn table(versions: &[Version], public: &[String]) -> Table {
     let mut table = Table::new(&[">VERSION", "ALIASES", "?BY", "CREATED", "CODE", "STATE", "CHANGES"]);
     for (at, version) in versions.iter().enumerate() {
         let aliases = version.aliases.iter().map(|(alias, weight)| format!("{alias}={weight}"));
@@ -95,13 +107,15 @@ fn table(versions: &[Version]) -> Table {
             (None, Some(before)) => changes(&before.spec, &version.spec).join(", "),
             (None, None) => program(&version.spec),
         };
+        let is_public =
+            public.iter().any(|of| *of == version.version.to_string() || version.aliases.contains_key(of));
         table.row([
             version.version.to_string(),
             aliases.collect::<Vec<_>>().join(", "),
             version.by.clone(),
             moment(&version.created_at),
             code(version),
-            state.to_owned(),
+            if is_public { format!("{state}, public") } else { state.to_owned() },
             changed,
         ]);
     }

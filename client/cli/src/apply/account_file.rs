@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_client::api::{Account, Action, Change, Limits, Role};
 use serde::Deserialize;
 
+use crate::plans::files::Scheduled;
+use crate::{file, plans};
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AccountFile {
@@ -13,6 +16,8 @@ pub(super) struct AccountFile {
     pub(super) role: Role,
     /// If absent, the account keeps its plan.
     plan: Option<String>,
+    /// A time, or `now`.
+    plan_from: Option<String>,
     #[serde(default)]
     limits: Limits,
     /// By function name or pattern.
@@ -21,17 +26,42 @@ pub(super) struct AccountFile {
 }
 
 impl AccountFile {
-    /// The requests that give the account these settings. Only the node can tell whether the limits differ.
-    pub(super) fn changes(&self, present: Option<&Account>) -> Vec<Change> {
+    /// The caller appends the error text to "in FILE".
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let account: Self = file::from_toml(text, |table| plans::time_as_string(table, "plan_from"))?;
+        match account.plan_from.as_deref() {
+            Some(_) if account.plan.is_none() => Err(": `plan_from` needs `plan`".into()),
+            from => plans::check_start("plan_from", from).map(|()| account),
+        }
+    }
+
+    /// Whether it is granted to invoke exactly this name.
+    pub(super) fn invokes(&self, function: &str) -> bool {
+        self.grants.get(function).is_some_and(|actions| actions.contains(&Action::Invoke))
+    }
+
+    /// The requests that give the account these settings, and a note for the user. Only the node can tell whether the limits differ.
+    pub(super) fn changes(
+        &self,
+        present: Option<&Account>,
+        scheduled: &Scheduled,
+    ) -> (Vec<Change>, Option<String>) {
         let (name, role) = (|| self.name.clone(), self.role);
         let mut changes = match present {
             None => vec![Change::CreateAccount { name: name(), role }],
             Some(present) if present.role != role => vec![Change::SetRole { name: name(), role }],
             Some(_) => Vec::new(),
         };
-        let plan = self.plan.clone().filter(|plan| present.is_none_or(|present| present.plan != *plan));
-        changes.extend(plan.map(|plan| Change::AssignPlan { name: name(), plan }));
-        changes.push(Change::SetLimits { name: name(), limits: Box::new(self.limits.clone()) });
+        let before_plan = changes.len();
+        let assigned = self.plan.as_ref().map(|plan| {
+            let present = present.map(|present| present.plan.as_str());
+            scheduled.assign(&self.name, plan, self.plan_from.as_deref(), present)
+        });
+        let (of_plan, note) = assigned.unwrap_or_default();
+        changes.extend(of_plan);
+        // A budget is in the currency of the new plan, and the old one must be gone before that changes.
+        let position = if self.limits.budget.is_some() { changes.len() } else { before_plan };
+        changes.insert(position, Change::SetLimits { name: name(), limits: Box::new(self.limits.clone()) });
         let granted = present.map_or(&[][..], |present| &present.grants);
         // New grants come first, so that a renamed pattern never leaves a caller without its permission.
         for (pattern, actions) in &self.grants {
@@ -44,6 +74,6 @@ impl AccountFile {
         changes.extend(
             unlisted.map(|grant| Change::DeleteGrant { name: name(), pattern: grant.pattern.clone() }),
         );
-        changes
+        (changes, note)
     }
 }

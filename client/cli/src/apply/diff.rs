@@ -9,12 +9,11 @@ use serde_json::{Value, json};
 
 use super::steps::{Kind, Step};
 use crate::functions::first_words;
-use crate::output::printable;
+use crate::output::escaped;
+use crate::redact;
 
 /// The most characters of a value in the text. The JSON has all of them.
 const VALUE_WIDTH: usize = 100;
-/// In place of the values of variables, which may be secrets, while the output of CI is often public.
-const HIDDEN: &str = "(hidden)";
 
 #[derive(Serialize)]
 pub(super) struct Difference {
@@ -60,16 +59,17 @@ impl Difference {
             Action::Update => '~',
             Action::Delete => '-',
         };
-        let mut text = format!("{sign} {} {}\n", self.kind, self.name);
-        let shown = |value: &Value| first_words(value.to_string(), VALUE_WIDTH);
+        let mut text = format!("{sign} {} {}\n", self.kind, escaped(&self.name));
+        let shown = |value: &Value| first_words(escaped(&value.to_string()), VALUE_WIDTH);
         for Field { field, before, after } in &self.fields {
+            let field = escaped(field);
             text += &match (before.as_ref().map(shown), after.as_ref().map(shown)) {
                 (Some(before), Some(after)) => format!("    ~ {field} = {before} -> {after}\n"),
                 (Some(before), None) => format!("    - {field} = {before}\n"),
                 (None, after) => format!("    + {field} = {}\n", after.unwrap_or_default()),
             };
         }
-        printable(&text)
+        text
     }
 }
 
@@ -77,7 +77,7 @@ fn compare(before: &Value, after: &Value) -> Vec<Field> {
     let (before, after) = (leaves(String::new(), before), leaves(String::new(), after));
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name)).map(|name| {
-        let shown = |value: &&Value| if name.starts_with("env.") { HIDDEN.into() } else { (*value).clone() };
+        let shown = |value: &&Value| redact::value(name, value);
         Field { field: name.clone(), before: before.get(name).map(shown), after: after.get(name).map(shown) }
     });
     changed.collect()
@@ -106,5 +106,40 @@ impl fmt::Display for Action {
             Action::Update => "update",
             Action::Delete => "delete",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_diff_has_one_line_for_each_field_and_no_private_value() {
+        let spec = |word: &str| {
+            json!({
+                "annotations": {"a": word},
+                "command": ["app", word],
+                "container": {"args": [word]},
+                "env": {"A": word},
+                "labels": {"env": word.len(), "x\n- function \u{202e}b": word.len()},
+                "on_failure": format!("https://me:{word}@h/{word}?t={word}"),
+                "schedules": [{"body": {"token": word}}],
+            })
+        };
+        let fields = compare(&spec("hunter2"), &spec("hunter22"));
+        assert!(!json!(fields).to_string().contains("hunter2"));
+        let text =
+            Difference { action: Action::Update, kind: Kind::Function, name: "a".into(), fields }.text();
+        let expected = r#"~ function a
+    ~ annotations.a = "*" -> "*"
+    ~ command = ["app","*"] -> ["app","*"]
+    ~ container.args = "*" -> "*"
+    ~ env.A = "*" -> "*"
+    ~ labels.env = 7 -> 8
+    ~ labels.x\n- function \u{202e}b = 7 -> 8
+    ~ on_failure = "https://*@h/*" -> "https://*@h/*"
+    ~ schedules[0].body.token = "*" -> "*"
+"#;
+        assert_eq!(text.replace("(hidden)", "*"), expected);
     }
 }

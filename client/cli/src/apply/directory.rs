@@ -161,7 +161,7 @@ fn read(path: &Path) -> Result<Option<(String, Content)>, Failure> {
             file::read(path, plans::parse).map(|(name, plan)| (name, Content::Plan(Box::new(plan))))?
         }
         Kind::Account => {
-            let account: AccountFile = file::read(path, |text| file::from_toml(text, |_| ()))?;
+            let account = file::read(path, AccountFile::parse)?;
             (account.name.clone(), Content::Account(Box::new(account)))
         }
     }))

@@ -1,13 +1,14 @@
 //! Sorts steps so that each comes after those that it needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use muster_client::api::{Function, FunctionSpec, Route};
+use muster_client::api::{Function, FunctionSpec};
 
+use super::routes::{address, wanted};
 use super::steps::{Kind, Step};
 
 /// Plans, accounts, functions and connectors, then the deletions in the opposite order. A function comes after the new
-/// functions that it invokes, and after the change or deletion of a function whose route it takes over. A cycle is broken
+/// functions that it invokes, and after those that take over its routes, which its new code may not serve. A cycle is broken
 /// anywhere, and the dry run decides whether that works.
 pub(super) fn sorted(mut steps: Vec<Step>, present: &[Function]) -> Vec<Step> {
     steps.sort_by(|a, b| match (a.file.is_none(), b.file.is_none()) {
@@ -16,19 +17,19 @@ pub(super) fn sorted(mut steps: Vec<Step>, present: &[Function]) -> Vec<Step> {
     });
     let functions = steps.iter().enumerate().filter(|(_, step)| step.kind.namespace() == Kind::Function);
     let places: BTreeMap<&str, usize> = functions.map(|(at, step)| (step.name.as_str(), at)).collect();
-    let existing: BTreeSet<&str> = present.iter().map(|function| function.name.as_str()).collect();
-    let holders: BTreeMap<String, &str> = (present.iter())
-        .flat_map(|function| {
-            function.spec.routes.iter().map(|route| (address(route), function.name.as_str()))
-        })
+    let existing: BTreeMap<&str, _> =
+        present.iter().map(|found| (found.name.as_str(), &found.spec.routes)).collect();
+    let takers: BTreeMap<_, usize> = (steps.iter().enumerate())
+        .flat_map(|(at, step)| wanted(step).iter().map(move |route| (address(route), at)))
         .collect();
-    let needs = |spec: &FunctionSpec| -> Vec<usize> {
-        let new = invoked(spec).filter(|name| !existing.contains(name));
-        let holders = spec.routes.iter().filter_map(|route| holders.get(&address(route)).copied());
-        new.chain(holders).filter_map(|name| places.get(name).copied()).collect()
+    let needs = |step: &Step| -> Vec<usize> {
+        let Some(spec) = step.spec() else { return Vec::new() };
+        let new =
+            invoked(spec).filter(|name| !existing.contains_key(name)).filter_map(|name| places.get(name));
+        let held = existing.get(step.name.as_str()).copied().into_iter().flatten();
+        new.chain(held.filter_map(|route| takers.get(&address(route)))).copied().collect()
     };
-    let mut needs: Vec<_> =
-        steps.iter().map(|step| Some(step.spec().map(needs).unwrap_or_default())).collect();
+    let mut needs: Vec<_> = steps.iter().map(needs).map(Some).collect();
     let mut order = Vec::new();
     (0..steps.len()).for_each(|at| visit(at, &mut needs, &mut order));
     let mut steps: Vec<_> = steps.into_iter().map(Some).collect();
@@ -47,9 +48,4 @@ fn visit(at: usize, needs: &mut [Option<Vec<usize>>], order: &mut Vec<usize>) {
         needed.into_iter().for_each(|other| visit(other, needs, order));
         order.push(at);
     }
-}
-
-/// As nodes compare routes.
-fn address(route: &Route) -> String {
-    format!("{}{}", route.host.trim_end_matches('.').to_ascii_lowercase(), route.path.trim_end_matches('/'))
 }

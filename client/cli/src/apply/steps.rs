@@ -1,60 +1,107 @@
 //! A step has the requests that bring one function, plan or account into line with its file.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
 use muster_client::api::{Change, Function, FunctionSpec};
 use muster_client::{Client, Error};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::Present;
 use super::directory::{Content, Directory, Resource};
 use crate::context::Context;
-use crate::failure::{ErrorContext, Failure};
+use crate::failure::Failure;
 use crate::output::note;
 use crate::packages::PackageFile;
 use crate::up::{self, Packed};
 use crate::{deploy, project};
 
-/// How often one request waits for the caller's limit of changes per minute.
-const WAITS_MAX: usize = 2;
-
 /// In the order of creation: each kind may refer to those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Kind {
     Plan,
     Account,
+    #[default]
     Function,
     Connector,
 }
 
+#[derive(Default)]
 pub(super) struct Step {
     pub(super) kind: Kind,
     pub(super) name: String,
     /// `None` for a deletion.
     pub(super) file: Option<PathBuf>,
     pub(super) changes: Vec<Change>,
-    packages: Vec<PackageFile>,
-    /// The generated project of a connector, which has its packages.
-    project: Option<tempfile::TempDir>,
+    /// Sent once the function is ready: they give it routes that others serve until then.
+    pub(super) handover: Vec<Change>,
+    /// The routes before and after the run, if the handover of another step takes some.
+    pub(super) lost_routes: Option<(Value, Value)>,
+    /// The resource before and after the run, if it changes.
+    pub(super) views: Option<(Option<Value>, Option<Value>)>,
+    /// Whether settings of the function must be reset.
+    pub(super) has_drift: bool,
+    /// What was set outside the file, and stays.
+    pub(super) unmanaged: Vec<String>,
+    /// Why a resource without a file is not deleted.
+    pub(super) kept: Option<String>,
+    /// About when a plan or its prices begin.
+    pub(super) note: Option<String>,
+    spec: Option<FunctionSpec>,
+    uploads: bool,
 }
 
-/// One step for each file. This builds the projects.
-pub(super) async fn of(
-    context: &Context,
+/// The built projects and connectors.
+#[derive(Default)]
+pub(super) struct Builds {
+    by_name: BTreeMap<String, Packed>,
+    /// The generated projects of connectors, which have their packages.
+    generated: Vec<tempfile::TempDir>,
+}
+
+impl Builds {
+    pub(super) async fn of(context: &Context, directory: &Directory) -> Result<Builds, Failure> {
+        let mut builds = Builds::default();
+        for Resource { name, file, content } in &directory.resources {
+            let dir = match content {
+                Content::Project(dir) => dir.clone(),
+                Content::Connector(connector) => {
+                    let generated = connector.write_project()?;
+                    let dir = project::folder(generated.path())?;
+                    builds.generated.push(generated);
+                    dir
+                }
+                _ => continue,
+            };
+            let failed = |_: &Failure| {
+                note(&format!("nothing was changed, because {} cannot be built", file.display()))
+            };
+            builds.by_name.insert(name.clone(), up::pack(context, &dir).await.inspect_err(failed)?);
+        }
+        Ok(builds)
+    }
+
+    /// The packages that a step must upload.
+    pub(super) fn take_packages(&mut self, step: &Step) -> Vec<PackageFile> {
+        let built = self.by_name.get_mut(&step.name).filter(|_| step.uploads);
+        built.map(|built| std::mem::take(&mut built.packages)).unwrap_or_default()
+    }
+}
+
+/// One step for each file.
+pub(super) fn of(
     directory: &Directory,
+    builds: &mut Builds,
     present: &Present,
 ) -> Result<Vec<Step>, Failure> {
     let mut steps = Vec::new();
     for resource @ Resource { name, file, content } in &directory.resources {
         let mut step = Step { file: Some(file.clone()), ..Step::new(resource.kind(), name, Vec::new()) };
-        let failed =
-            |_: &Failure| note(&format!("nothing was changed, because {} cannot be built", file.display()));
         match content {
-            Content::Plan(plan) => {
-                step.changes.push(Change::PutPlan { name: name.clone(), plan: plan.clone() })
-            }
+            Content::Plan(plan) => (step.changes, step.note) = present.scheduled.put_plan(name, plan),
             Content::Account(account) => {
                 let known = present.accounts.iter().find(|known| known.name == *name);
                 if let Some(own) = known.filter(|known| *name == present.caller && known.role != account.role)
@@ -65,17 +112,12 @@ pub(super) async fn of(
                         own.role
                     )));
                 }
-                step.changes = account.changes(known);
+                (step.changes, step.note) = account.changes(known, &present.scheduled);
             }
-            Content::Function(spec) => step.put_function((**spec).clone(), Vec::new(), present)?,
-            Content::Project(dir) => {
-                let Packed { spec, packages, .. } = up::pack(context, dir).await.inspect_err(failed)?;
-                step.put_function(spec, packages, present)?;
-            }
-            Content::Connector(connector) => {
-                let dir = project::folder(step.project.insert(connector.write_project()?).path())?;
-                let Packed { spec, packages, .. } = up::pack(context, &dir).await.inspect_err(failed)?;
-                step.put_function(spec, packages, present)?;
+            Content::Function(spec) => step.put_function((**spec).clone(), &mut [], present)?,
+            Content::Project(_) | Content::Connector(_) => {
+                let Packed { spec, packages, .. } = builds.by_name.get_mut(name).expect("all are built");
+                step.put_function(spec.clone(), packages, present)?;
             }
         }
         steps.push(step);
@@ -85,73 +127,65 @@ pub(super) async fn of(
 
 impl Step {
     pub(super) fn new(kind: Kind, name: &str, changes: Vec<Change>) -> Step {
-        Step { kind, name: name.to_owned(), file: None, changes, packages: Vec::new(), project: None }
+        Step { kind, name: name.to_owned(), changes, ..Step::default() }
     }
 
     fn put_function(
         &mut self,
         mut spec: FunctionSpec,
-        mut packages: Vec<PackageFile>,
+        packages: &mut [PackageFile],
         present: &Present,
     ) -> Result<(), Failure> {
-        if let Some(known) = present.functions.iter().find(|known| known.name == self.name) {
+        let known = present.function(self);
+        if let Some(known) = known {
             deploy::keep_package(&known.spec, &mut spec);
-            if known.spec.package == spec.package {
-                packages.clear();
-            }
         }
-        for package in &mut packages {
+        self.uploads = known.is_none_or(|known| known.spec.package != spec.package);
+        for package in packages.iter_mut().filter(|_| self.uploads) {
             let (digest, bytes) = package.measure()?;
             self.changes.push(Change::PutPackage { digest, bytes });
         }
-        self.changes.push(Change::PutFunction { name: self.name.clone(), spec: Box::new(spec) });
-        self.packages = packages;
+        self.changes.push(Change::PutFunction { name: self.name.clone(), spec: Box::new(spec.clone()) });
+        self.spec = Some(spec);
         Ok(())
     }
 
-    /// The spec that it deploys.
+    /// The spec in its file.
     pub(super) fn spec(&self) -> Option<&FunctionSpec> {
-        match self.changes.last()? {
-            Change::PutFunction { spec, .. } => Some(spec),
-            _ => None,
-        }
+        self.spec.as_ref()
     }
 
-    /// Returns the function that it has deployed.
-    pub(super) async fn perform(self, client: &Client) -> Result<Option<Function>, Failure> {
-        for package in self.packages {
-            package.upload(client).await?;
-        }
-        let mut deployed = None;
-        for change in &self.changes {
-            let verb = if self.file.is_some() { "apply" } else { "delete" };
-            deployed = send_patiently(client, change)
-                .await
-                .changing(format_args!("{verb} {} `{}`", self.kind, self.name))?;
-        }
-        if let Some(warning) = deployed.as_ref().and_then(|function| function.warning.as_ref()) {
-            note(&format!("warning: function `{}`: {warning}", self.name));
-        }
-        Ok(deployed)
+    pub(super) fn requests(&self) -> impl Iterator<Item = &Change> {
+        self.changes.iter().chain(&self.handover)
+    }
+
+    pub(super) fn has_effect(&self) -> bool {
+        self.views.is_some()
+    }
+
+    pub(super) fn deletes(&self) -> bool {
+        self.file.is_none() && self.has_effect()
+    }
+
+    /// Adds a field to the diff.
+    pub(super) fn show(&mut self, field: &str, before: Value, after: Value) {
+        let views = self.views.get_or_insert_default();
+        views.0.get_or_insert_with(|| json!({}))[field] = before;
+        views.1.get_or_insert_with(|| json!({}))[field] = after;
     }
 }
 
-async fn send_patiently(client: &Client, change: &Change) -> Result<Option<Function>, Error> {
-    for _ in 0..WAITS_MAX {
-        match send(client, change).await {
-            Err(Error::Problem { problem, retry_after: Some(wait) }) if problem.status == 429 => {
-                note(&format!("waiting {} s: {}", wait.as_secs(), problem.detail));
-                tokio::time::sleep(wait).await;
-            }
-            result => return result,
-        }
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} `{}`", self.kind, self.name)
     }
-    send(client, change).await
 }
 
-async fn send(client: &Client, change: &Change) -> Result<Option<Function>, Error> {
+/// Returns the function that it has deployed.
+pub(super) async fn send(client: &Client, change: &Change) -> Result<Option<Function>, Error> {
     match change {
         Change::PutFunction { name, spec } => return Ok(Some(client.put_function(name, spec).await?.1)),
+        Change::TakeRoutes { name, routes, .. } => client.take_routes(name, routes).await?,
         Change::DeleteFunction { name } => client.delete_function(name, true).await?,
         Change::PutPlan { name, plan } => drop(client.put_plan(name, plan).await?),
         Change::DeletePlan { name } => client.delete_plan(name).await?,
@@ -159,6 +193,10 @@ async fn send(client: &Client, change: &Change) -> Result<Option<Function>, Erro
         Change::SetRole { name, role } => drop(client.set_role(name, *role).await?),
         Change::SetLimits { name, limits } => drop(client.set_limits(name, limits).await?),
         Change::AssignPlan { name, plan } => drop(client.assign_plan(name, plan, None).await?),
+        Change::SchedulePlan(new) => {
+            client.assign_plan(&new.account, &new.plan, Some(new.from.clone())).await?;
+        }
+        Change::CancelPlanChanges(chosen) => client.cancel_plan_changes(chosen).await?,
         Change::PutGrant { name, pattern, actions } => drop(client.put_grant(name, pattern, actions).await?),
         Change::DeleteGrant { name, pattern } => client.delete_grant(name, pattern).await?,
         Change::DeleteAccount { name } => client.delete_account(name).await?,

@@ -20,6 +20,8 @@ use super::confirm::Confirmation;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
+use super::ownership::Owners;
+use super::ticket::Ticket;
 use super::{completion, up};
 use connector::{Settings, own_secret};
 
@@ -68,6 +70,8 @@ pub(super) struct Arguments {
     /// Its memory in MiB; 256 unless given
     #[arg(long, value_name = "MIB")]
     memory_mb: Option<u32>,
+    #[command(flatten)]
+    owners: Owners,
 }
 
 #[derive(Subcommand)]
@@ -113,7 +117,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 placement: BTreeMap::from_iter(arguments.placement),
                 memory_mb: arguments.memory_mb,
             };
-            deploy(context, &Connector::new(name, settings).map_err(Failure::Usage)?).await
+            deploy(context, &Connector::new(name, settings).map_err(Failure::Usage)?, &arguments.owners).await
         }
         _ => {
             Err(Failure::Usage("`list`, `show` and `delete` take no NAME before them, --from or --to".into()))
@@ -121,13 +125,18 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
 }
 
-async fn deploy(context: &Context, connector: &Connector) -> Result<(), Failure> {
+async fn deploy(context: &Context, connector: &Connector, owners: &Owners) -> Result<(), Failure> {
     let (client, name, target) = (&context.client, connector.name(), connector.target());
     // The likely mistakes are found before a library is installed or a secret is stored.
     match client.function(name).await {
         Ok(function) if !is_connector(&function.spec) => return Err(no_connector(name)),
         Err(error) if error.status() == Some(404) => {}
-        found => drop(found.doing(format_args!("look up connector `{name}`"))?),
+        found => {
+            let found = found.doing(format_args!("look up connector `{name}`"))?;
+            if let Some(caller) = Ticket::take(client, false).await?.account().await? {
+                owners.check(client, &caller, &found).await?;
+            }
+        }
     }
     match client.function(target).await {
         // Invoking needs less permission than reading.
@@ -140,7 +149,7 @@ async fn deploy(context: &Context, connector: &Connector) -> Result<(), Failure>
         note(&format!("the password is in the secret `{secret}`"));
     }
     let project = connector.write_project()?;
-    up::deploy(context, project.path()).await?;
+    up::deploy(context, project.path(), owners).await?;
     let status = status::ask(context, find(context, name).await?).await;
     status.warn();
     status.show(context)

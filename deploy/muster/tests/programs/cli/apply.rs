@@ -130,16 +130,20 @@ fn dependencies_come_first() {
     live.write("dev/b.toml", &function("b", ""));
     assert_eq!(changes(&live, "apply dev --key-file dev.key"), "create function b, create function a");
 
-    let route = |host: &str| format!("routes = [{{ host = '{host}' }}]");
+    let route = |host: &str| format!("protocol = 'stdio'\nroutes = [{{ host = '{host}' }}]");
     live.write("c/x.toml", &function("x", &route("x.test")));
     live.write("c/y.toml", &function("y", &route("y.test")));
     live.ok("apply c");
     live.write("c/m.toml", &function("m", &route("x.test")));
     live.write("c/n.toml", &function("n", &route("y.test")));
-    live.write("c/x.toml", &function("x", ""));
+    live.write("c/x.toml", &function("x", "protocol = 'stdio'"));
     live.remove("c/y.toml");
-    let moved = "update function x, create function m, delete function y, create function n";
+    let moved = "create function m, create function n, update function x, delete function y";
     assert_eq!(changes(&live, "apply c --prune"), moved);
+    live.write("c/m.toml", &function("m", &route("y.test")));
+    live.write("c/n.toml", &function("n", &route("x.test")));
+    assert_eq!(changes(&live, "apply c"), "update function n, update function m");
+    assert_eq!(changes(&live, "apply c"), "");
 }
 
 #[test]

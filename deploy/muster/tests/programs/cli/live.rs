@@ -22,6 +22,10 @@ impl Live {
         Live { _node: node, url, key, dir: tempfile::tempdir().unwrap() }
     }
 
+    pub(super) fn client(&self) -> muster_client::Client {
+        muster_client::Client::new([&self.url], Some(muster_client::Key::new(&self.key).unwrap())).unwrap()
+    }
+
     pub(super) fn write(&self, path: &str, text: &str) {
         let path = self.dir.path().join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -33,8 +37,13 @@ impl Live {
     }
 
     pub(super) fn run(&self, line: &str) -> Run {
+        self.spawn(line).join().unwrap()
+    }
+
+    pub(super) fn spawn(&self, line: &str) -> std::thread::JoinHandle<Run> {
         let mut command = muster(&self.url);
-        finish(command.env("MUSTER_KEY", &self.key).current_dir(&self.dir).args(line.split_whitespace()))
+        command.env("MUSTER_KEY", &self.key).current_dir(&self.dir).args(line.split_whitespace());
+        std::thread::spawn(move || finish(&mut command))
     }
 
     pub(super) fn set_secret(&self, name: &str, value: &str) {

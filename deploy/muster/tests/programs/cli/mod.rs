@@ -1,6 +1,7 @@
 //! The `muster` binary, run against a fake node: output, exit status and error messages.
 
 mod apply;
+mod apply_safety;
 mod backup;
 #[path = "../../../../../client/tests/fake/mod.rs"]
 mod fake;
@@ -11,6 +12,7 @@ mod live;
 mod logs;
 mod newer_node;
 mod nouns;
+mod plans;
 mod status;
 mod tables;
 mod versions;

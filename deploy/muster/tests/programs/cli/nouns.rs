@@ -100,3 +100,37 @@ fn a_verb_can_still_be_a_name() {
     live.ok("functions delete list");
     assert_eq!(live.names("functions list"), "delete help show");
 }
+
+#[test]
+fn an_owner_sees_its_grants_and_keeps_its_host_name() {
+    let live = Live::start();
+    let as_owner = |line: &str| live.ok(&format!("{line} --key-file dev.key"));
+    live.write("first.toml", "name = 'shop'\ncommand = ['cat']\nprotocol = 'stdio'");
+    live.write("shop.toml", SHOP);
+    live.ok("accounts create dev --role developer --key-file dev.key");
+    live.ok("accounts create dave --grant sh* --grant unrelated");
+    as_owner("deploy first.toml");
+    for line in [
+        "grants list",
+        "grants list dave",
+        "grants list --function shop",
+        "grants show dave sh*",
+        "functions shop",
+    ] {
+        let shown = as_owner(line);
+        assert!(
+            shown.contains("dave") && shown.contains("sh*") && !shown.contains("unrelated"),
+            "{line}: {shown}"
+        );
+    }
+    live.fails("grants list root --key-file dev.key", 1, "may not read the account");
+
+    live.ok("deploy shop.toml");
+    as_owner("rollback shop");
+    assert!(as_owner("domains").contains("shop.test"));
+    live.ok("domains delete shop.test");
+    live.fails("rollback shop --to 3 --key-file dev.key", 1, "ask an admin");
+    let ran = live.run("rollback shop --key-file dev.key");
+    assert!(ran.stderr.contains("the route `shop.test` is not restored"), "{}", ran.stderr);
+    assert!(!live.ok("domains").contains("shop.test"));
+}

@@ -1,0 +1,84 @@
+//! A route that moves stays with its function until the next one is ready.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_client::api::{Change, FunctionSpec, Route};
+use serde_json::json;
+
+use super::Present;
+use super::steps::Step;
+
+/// As nodes compare routes: the host and the prefix.
+pub(super) type Address = (String, String);
+
+pub(super) fn address(route: &Route) -> Address {
+    (route.host.trim_end_matches('.').to_ascii_lowercase(), route.path.trim_end_matches('/').to_owned())
+}
+
+/// The routes in the step's file.
+pub(super) fn wanted(step: &Step) -> &[Route] {
+    step.spec().map_or(&[], |spec| &spec.routes)
+}
+
+/// Takes the routes that move out of the deployments, and into their handovers. `steps`: in their final order.
+pub(super) fn postpone(steps: &mut [Step], present: &Present) {
+    let held = |step: &Step| present.function(step).map_or(&[][..], |function| &function.spec.routes);
+    let listed: BTreeSet<_> = steps.iter().flat_map(wanted).map(address).collect();
+    let given_up = |step: &Step| -> Vec<Route> {
+        let routes = held(step).iter().filter(|route| step.kept.is_none() && !has(wanted(step), route));
+        routes.filter(|route| step.file.is_none() || listed.contains(&address(route))).cloned().collect()
+    };
+    let mut free: BTreeSet<_> = steps.iter().flat_map(given_up).map(|route| address(&route)).collect();
+    let hosts: BTreeSet<_> = free.iter().map(|(host, _)| host.clone()).collect();
+    let all: BTreeSet<_> =
+        present.functions.iter().flat_map(|function| &function.spec.routes).map(address).collect();
+    for step in steps {
+        let (lost, held, mut routes) = (given_up(step), held(step), wanted(step).to_vec());
+        let Some(Change::PutFunction { spec, .. }) = step.changes.last_mut() else { continue };
+        if !lost.is_empty() {
+            step.lost_routes = Some((json!(held), json!(routes)));
+        }
+        // A new path on such a host would take requests away as well.
+        spec.routes.retain(|route| {
+            let at = address(route);
+            !free.remove(&at) && (all.contains(&at) || !hosts.contains(&at.0))
+        });
+        // What a later step takes, as when two functions swap their routes.
+        for route in lost.into_iter().filter(|route| free.contains(&address(route))) {
+            spec.routes.push(route.clone());
+            routes.push(route);
+        }
+        if spec.routes != routes {
+            step.handover.push(Change::take_routes(step.name.clone(), routes));
+        }
+    }
+}
+
+/// For clusters below version 9: deploys one function without the route, and then the other with it.
+pub(super) fn by_deployments(steps: &mut [Step], present: &Present) {
+    let mut specs: BTreeMap<_, _> =
+        present.functions.iter().map(|found| (found.name.clone(), found.spec.clone())).collect();
+    let named: BTreeSet<_> = steps.iter().filter_map(|step| Some(&present.function(step)?.name)).collect();
+    specs.retain(|name, _| named.contains(name));
+    let put = |name: &str, spec: &FunctionSpec| Change::PutFunction {
+        name: name.to_owned(),
+        spec: Box::new(spec.clone()),
+    };
+    for step in steps {
+        let Some(Change::PutFunction { mut spec, .. }) = step.changes.last().cloned() else { continue };
+        if let Some(Change::TakeRoutes { routes, .. }) = step.handover.pop() {
+            for (name, other) in specs.iter_mut().filter(|(name, _)| **name != step.name) {
+                if other.routes.extract_if(.., |route| has(&routes, route)).count() > 0 {
+                    step.handover.push(put(name, other));
+                }
+            }
+            spec.routes = routes;
+            step.handover.push(put(&step.name, &spec));
+        }
+        specs.insert(step.name.clone(), *spec);
+    }
+}
+
+fn has(routes: &[Route], route: &Route) -> bool {
+    routes.iter().any(|other| address(other) == address(route))
+}

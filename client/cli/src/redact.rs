@@ -1,0 +1,61 @@
+//! What diffs and messages leave out of a spec, because many people can read the logs of CI.
+
+use muster_outbound::redact::{HIDDEN, tokens};
+use serde_json::Value;
+
+/// Fields whose values may be secrets, at any depth.
+const PRIVATE: [&str; 6] = ["env", "annotations", "command", "entrypoint", "args", "body"];
+
+/// Whether a path such as `schedules[0].body.token` leads to or through a private field.
+pub(super) fn is_private(path: &str) -> bool {
+    let fields = path.split(['.', '[']);
+    // The keys of these are chosen by users.
+    fields
+        .take_while(|field| !matches!(*field, "labels" | "placement" | "grants"))
+        .any(|field| PRIVATE.contains(&field))
+}
+
+/// The value at `path` as it may be printed. A command keeps its executable.
+pub(super) fn value(path: &str, given: &Value) -> Value {
+    match given {
+        Value::Array(words) if path == "command" => {
+            words.iter().take(1).cloned().chain(words.get(1).map(|_| HIDDEN.into())).collect()
+        }
+        _ if is_private(path) => HIDDEN.into(),
+        Value::String(text) => tokens(text).into(),
+        Value::Array(items) => items.iter().map(|item| value(path, item)).collect(),
+        _ => given.clone(),
+    }
+}
+
+/// The line of a TOML file that sets `path`, as it may be printed.
+pub(super) fn line(path: &str, line: &str) -> String {
+    let Some((key, given)) = line.split_once('=') else { return line.to_owned() };
+    // An inline table may hold a private field beside the one in question, and a list may be a misspelled `command`.
+    let is_nested = given.trim_start().starts_with(['{', '[']) || key.contains('{');
+    let has_login = path == "image" && given.replace("@sha256:", "").contains('@');
+    if is_private(path) || is_nested || has_login { format!("{key}= {HIDDEN}") } else { tokens(line) }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_client::api::FunctionSpec;
+
+    use crate::file::from_toml;
+
+    #[test]
+    fn a_mistake_in_a_file_names_the_line_but_no_private_value() {
+        for text in [
+            "[env]\nPIN = 4711",
+            "[env]\nPIN = '4711",
+            "\nenvs = { PIN = '4711' }",
+            "\ncommand = 'app --pin 4711'",
+            "\ncomand = ['app', '4711']",
+            "\nschedules = [{ name = 1, body = '4711' }]",
+            "\non_sucess = 'https://a:4711@h/4711'",
+        ] {
+            let message = from_toml::<FunctionSpec>(text, |_| ()).unwrap_err();
+            assert!(message.contains("line 2") && !message.contains("4711"), "{message}");
+        }
+    }
+}
