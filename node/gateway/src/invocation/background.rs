@@ -225,7 +225,10 @@ async fn invoke_in_background(
             timer.arrived + invocation.spec.startup_timeout.to_duration() + job.limit.min(QUEUED_MAX);
     }
     let served = invocation.serve(&mut held, &mut timer.wait).await;
-    served.map(|response| (response, held))
+    served.map(|response| (response, held)).map_err(|error| {
+        let (reader, function) = (invocation.caller.reader(), &invocation.callee.function);
+        error.disclosed(reader.and_then(|reader| gateway.control.state().clearance(reader, function)))
+    })
 }
 
 async fn let_callers_go_first(pool: &Pool) {

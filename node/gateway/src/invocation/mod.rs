@@ -129,9 +129,15 @@ impl Caller {
     }
 
     /// The account whose rights decide what an error may say. Anonymous callers and instances only run at the owner's
-    /// expense, and the error of a stored invocation reaches other accounts and destinations.
+    /// expense, and the error of an async invocation reaches other accounts and destinations.
     fn reader(&self) -> Option<&AccountName> {
-        self.key().filter(|key| !is_instance_key(key)).map(|_| &self.account)
+        let reads_itself = match &self.origin {
+            Origin::Client { key, .. } => key.as_deref().is_some_and(|key| !is_instance_key(key)),
+            Origin::Background { is_anonymous, waiter } => {
+                !is_anonymous && matches!(waiter, Waiter::Client(_))
+            }
+        };
+        reads_itself.then_some(&self.account)
     }
 
     fn connection(&self) -> Option<&Arc<ClientConnection>> {
