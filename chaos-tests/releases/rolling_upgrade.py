@@ -23,7 +23,7 @@ from nodes import ROOT, TARGET, Failure, Node, build, check, until
 # The newest cluster version of each release.
 RELEASES = {"d51ae4f": 1, "3cc5843": 7}
 LAST_RELEASE = list(RELEASES)[-1]
-NEW_VERSION = 9
+NEW_VERSION = 10
 # Frequent snapshots and a short log, so that each release has to read snapshots of the other.
 SETTINGS = ["raft.snapshot_after_entries = 100", "raft.keep_entries = 20"]
 HOLD = "raft.hold_version = true"

@@ -2,12 +2,16 @@
 
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
+mod commands;
+mod configuration;
 pub(crate) mod guides;
 mod hosting;
+mod kinds;
 mod links;
 mod projects;
 mod reuse;
 mod sleep;
+mod up;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -47,6 +51,7 @@ fn shell(dir: &Path, line: &str) -> Command {
         ("GOTOOLCHAIN", "local"),
         ("PIP_NO_INDEX", "1"),
         ("UV_NO_INDEX", "1"),
+        ("UV_PYTHON_DOWNLOADS", "never"),
         ("npm_config_offline", "true"),
         ("npm_config_update_notifier", "false"),
     ]);

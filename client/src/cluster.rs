@@ -38,6 +38,11 @@ impl Client {
         self.get(&["v1", "platform"], &[]).await
     }
 
+    /// The [`platform`](Self::platform) with the versions of its interpreters.
+    pub async fn platform_details(&self) -> Result<muster_api::PlatformDetails, Error> {
+        self.get(&["v1", "platform"], &[]).await
+    }
+
     /// Streams a backup of the whole state, the bodies of async invocations, and the packages unless `packages` is false. It
     /// is complete only if [`muster_archive::Decoder`] accepts its end. The node aborts it if a file is lost.
     ///

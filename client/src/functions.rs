@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
-use muster_api::{ChangeOwner, Decision, Function, FunctionSpec, Instance, InstanceCounts};
+use muster_api::{
+    ChangeOwner, Decision, FullFunction, FullSpec, Function, FunctionSpec, Instance, InstanceCounts,
+};
 use serde_json::Value;
 
 use crate::client::route;
@@ -18,14 +20,46 @@ impl Client {
     /// Creates or changes a function. The `bool` is true if it was created. It is false if an earlier attempt
     /// created it and the response was lost.
     pub async fn put_function(&self, name: &str, spec: &FunctionSpec) -> Result<(bool, Function), Error> {
-        let (status, function) = self.put(&["v1", "functions", name], &[], spec).await?;
-        Ok((status == StatusCode::CREATED, function))
+        self.put_full_function(name, &spec.clone().into()).await
+    }
+
+    /// As [`Client::put_function`], with all settings. [`Client::full_function`] reads them.
+    pub async fn put_full_function(&self, name: &str, spec: &FullSpec) -> Result<(bool, Function), Error> {
+        self.put_spec(name, &[], spec).await
+    }
+
+    /// As [`Client::put_full_function`], but fails with 409 unless `version` is the current one. 0: the function must not exist.
+    pub async fn put_full_function_if(
+        &self,
+        name: &str,
+        spec: &FullSpec,
+        version: u64,
+    ) -> Result<(bool, Function), Error> {
+        self.put_spec(name, &[("if_version", &version.to_string())], spec).await
     }
 
     /// As [`Client::put_function`], and replaces all instances even if the spec is unchanged.
     pub async fn restart_function(&self, name: &str, spec: &FunctionSpec) -> Result<(bool, Function), Error> {
-        let (status, function) = self.put(&["v1", "functions", name], &[("restart", "true")], spec).await?;
-        Ok((status == StatusCode::CREATED, function))
+        self.restart_full_function(name, &spec.clone().into()).await
+    }
+
+    /// As [`Client::restart_function`], with all settings.
+    pub async fn restart_full_function(
+        &self,
+        name: &str,
+        spec: &FullSpec,
+    ) -> Result<(bool, Function), Error> {
+        self.put_spec(name, &[("restart", "true")], spec).await
+    }
+
+    async fn put_spec(
+        &self,
+        name: &str,
+        query: &[(&str, &str)],
+        spec: &FullSpec,
+    ) -> Result<(bool, Function), Error> {
+        let (status, function) = self.put(&["v1", "functions", name], query, spec).await?;
+        Ok((status == StatusCode::CREATED, FullFunction::into_base(function)))
     }
 
     /// Reads a function's spec, changes it and writes it back. Unlike [`function`](Self::function) followed by
@@ -38,16 +72,29 @@ impl Client {
     ) -> Result<Function, Error> {
         let path = ["v1", "functions", name];
         let present = self.get_for_update(&path).await?;
-        let spec =
-            updated(present.json::<Value>()?["spec"].clone(), present.json::<Function>()?.spec, change)?;
-        Ok(self.put(&path, &[], &spec).await?.1)
+        let spec = updated(
+            present.json::<Value>()?["spec"].clone(),
+            present.json::<FullFunction>()?.spec.into_base(),
+            change,
+        )?;
+        Ok(FullFunction::into_base(self.put(&path, &[], &spec).await?.1))
     }
 
     pub async fn functions(&self) -> Result<Vec<Function>, Error> {
+        Ok(self.full_functions().await?.into_iter().map(FullFunction::into_base).collect())
+    }
+
+    /// As [`Client::functions`], with all settings.
+    pub async fn full_functions(&self) -> Result<Vec<FullFunction>, Error> {
         self.get(&["v1", "functions"], &[]).await
     }
 
     pub async fn function(&self, name: &str) -> Result<Function, Error> {
+        self.full_function(name).await.map(FullFunction::into_base)
+    }
+
+    /// As [`Client::function`], with all settings and the URL.
+    pub async fn full_function(&self, name: &str) -> Result<FullFunction, Error> {
         self.get(&["v1", "functions", name], &[]).await
     }
 
@@ -55,7 +102,7 @@ impl Client {
     pub async fn set_owner(&self, name: &str, account: &str) -> Result<Function, Error> {
         let body = ChangeOwner { account: account.to_owned() };
         let (_, function) = self.put(&["v1", "functions", name, "owner"], &[], &body).await?;
-        Ok(function)
+        Ok(FullFunction::into_base(function))
     }
 
     /// Deletes a function. Without `force`, a function with live instances is refused (409).
@@ -85,11 +132,14 @@ impl Client {
     /// This does not wait for it: see [`wait_ready`](Self::wait_ready).
     pub async fn start_function(&self, name: &str) -> Result<Function, Error> {
         let path = route(&["v1", "functions", name, "start"], &[])?;
-        self.call(Method::POST, path, Body::empty(), RetryRule::Harmless).await?.json()
+        self.call(Method::POST, path, Body::empty(), RetryRule::Harmless)
+            .await?
+            .json()
+            .map(FullFunction::into_base)
     }
 
     /// Waits until `scaling.min` instances of the function's current version are ready, and at least one. If the
-    /// minimum is zero, one is started for this.
+    /// minimum is zero, one is started for this. A release command has its own time limit, and `within` counts from its end.
     ///
     /// # Errors
     /// At once with status 409, if no node could ever run the function, for example because none has its engine.
@@ -110,11 +160,18 @@ impl Client {
         within: Duration,
         mut observed: impl FnMut(&str),
     ) -> Result<Function, Error> {
-        let began = Instant::now();
+        let mut began = Instant::now();
         let (mut started, mut last) = (false, None);
         loop {
             let mut function = self.function(name).await?;
             let mut instances = self.instances(Some(name)).await?;
+            let release = instances.iter().find(|instance| instance.cause == "release");
+            let release =
+                release.map(|it| format!("the release command of version {} is running", it.version));
+            if release.is_some() {
+                began = Instant::now();
+            }
+            instances.retain(|instance| instance.cause != "exec");
             // The list is newer than the function's own counts, and the result must agree with it.
             function.instances = by_phase(&instances);
             // Calls that name a version have instances of their own, which say nothing about the current version.
@@ -133,12 +190,15 @@ impl Client {
             if counts.ready >= wanted && counts.outdated == 0 {
                 return Ok(function);
             }
+            if function.health == "release_failed" {
+                return gave_up(function.last_failure.unwrap_or_default());
+            }
             if !started {
                 self.start_function(name).await?;
                 started = true;
             }
             let cause = instances.iter().filter(|i| matches!(i.phase.as_str(), "placed" | "starting"));
-            let cause = cause.filter_map(|instance| instance.reason.clone()).next();
+            let cause = cause.filter_map(|instance| instance.reason.clone()).next().or(release);
             // Without an instance: why none can be placed.
             let cause = cause.or_else(|| function.blocked.clone().filter(|_| counts.starting == 0));
             if let Some(cause) = cause.as_ref().filter(|cause| last.as_ref() != Some(*cause)) {

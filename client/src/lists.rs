@@ -61,6 +61,14 @@ impl List<()> {
         list(&["functions"], &[])
     }
 
+    pub fn full_functions() -> List<api::FullFunction> {
+        list(&["functions"], &[])
+    }
+
+    pub fn full_versions(function: &str) -> List<api::FullVersion> {
+        list(&["functions", function, "versions"], &[])
+    }
+
     pub fn instances(function: Option<&str>, with_ended: bool) -> List<api::Instance> {
         list(&["instances"], &[("function", function), ("all", with_ended.then_some("true"))])
     }

@@ -1,18 +1,30 @@
 //! Versions of functions, rollbacks and aliases.
 
-use muster_api::{Alias, EditFunction, Function, FunctionSettings, PutAlias, Rollback, Version};
+use muster_api::{
+    Alias, EditFunction, FullFunction, FullVersion, Function, FunctionSettings, PutAlias, Rollback, Version,
+};
 
 use crate::{Client, Error};
 
 impl Client {
     /// The kept versions of a function, the newest first.
     pub async fn versions(&self, function: &str) -> Result<Vec<Version>, Error> {
+        Ok(self.full_versions(function).await?.into_iter().map(FullVersion::into_base).collect())
+    }
+
+    /// As [`Client::versions`], with all settings.
+    pub async fn full_versions(&self, function: &str) -> Result<Vec<FullVersion>, Error> {
         self.get(&["v1", "functions", function, "versions"], &[]).await
     }
 
     /// Goes back to an earlier version; `None`: the last other one that worked. The client never retries this after sending
     /// it, because a second rollback would go back further.
     pub async fn roll_back(&self, function: &str, to: Option<u64>) -> Result<Function, Error> {
+        self.roll_back_full(function, to).await.map(FullFunction::into_base)
+    }
+
+    /// As [`Client::roll_back`], and returns all settings.
+    pub async fn roll_back_full(&self, function: &str, to: Option<u64>) -> Result<FullFunction, Error> {
         self.post(&["v1", "functions", function, "rollback"], &Rollback { to }).await
     }
 

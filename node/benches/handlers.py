@@ -107,11 +107,11 @@ class Project:
             began = time.perf_counter()
             subprocess.run([self.interpreter, command[-1]], cwd=self.folder, env=env, check=True)
             return time.perf_counter() - began
-        words = [word.replace("$MUSTER_BIND_ADDRESS", "127.0.0.1").replace("$PORT", str(port)) for word in command[2:]]
-        env["PYTHONPATH"] = str(built / "packages")
+        words = [word.replace("$MUSTER_BIND_ADDRESS", "127.0.0.1").replace("$PORT", str(port)) for word in command[1:]]
+        env["PYTHONPATH"], script = str(built / "packages"), built / "packages/bin" / command[0]
         began, quiet = time.perf_counter(), subprocess.DEVNULL
         with subprocess.Popen(
-            [self.interpreter, built / command[1], *words], cwd=self.folder, env=env, stdout=quiet, stderr=quiet
+            [self.interpreter, script, *words], cwd=self.folder, env=env, stdout=quiet, stderr=quiet
         ) as server:
             try:
                 wait_for(f"{self.name} responds", lambda: responds(port), 30, 0.002)

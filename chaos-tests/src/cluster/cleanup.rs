@@ -29,6 +29,7 @@ if [ -s "$dir/cluster_id" ] && command -v docker >/dev/null; then
     docker ps --all --quiet --filter "$label" | xargs -r docker rm --force --volumes
     docker images --format '{{.Repository}}:{{.Tag}}' | grep "^muster-package/$(cat "$dir/cluster_id")-" | xargs -r docker rmi
     docker network ls --quiet --filter "$label" | xargs -r docker network rm
+    rm -rf "/dev/shm/muster-$(cat "$dir/cluster_id")"-*-changes
 fi >/dev/null 2>&1
 while read -r _ mounted _; do
     case $mounted in "$dir"/*) umount -l "$mounted" 2>/dev/null ;; esac

@@ -15,7 +15,7 @@ use super::{done, shell};
 /// A page, and for each of its blocks a part of the last line that it prints.
 type Page = (&'static str, &'static [&'static str]);
 
-const PAGES: [Page; 8] = [
+const PAGES: [Page; 10] = [
     ("README.md", &["Hello, Ada!"]),
     ("docs/guides/functions.md", &["HELLO", "olleh"]),
     ("docs/guides/web-app.md", &["You asked for /cart"]),
@@ -24,7 +24,9 @@ const PAGES: [Page; 8] = [
     ("docs/guides/versions.md", &["Hello, Ada!", ", Ada!", "Hello, Ada!"]),
     ("docs/guides/from-openfaas.md", &[r#""provider":"muster""#]),
     ("docs/guides/apply.md", &["Hello, Ada!", "no changes, 3 unchanged", "to delete, 3 unchanged"]),
+    ("docs/guides/configuration.md", &["first-token", "second-token"]),
     ("docs/guides/owners.md", &["`orders` belongs to", "no warning"]),
+    ("docs/guides/commands.md", &["HELLO", "the old version serves", "looking for mail"]),
 ];
 const FROM_LAMBDA: Page = ("docs/guides/from-lambda.md", &[r#"{"got": {"name": "Ada"}}"#]);
 /// It needs a broker, so its test is in `chaos-tests/interop/test_connectors.py`.

@@ -114,6 +114,21 @@ async fn python_dependencies_work_as_in_a_virtual_environment() {
     assert_eq!(desk.up("b", &[("function.toml", settings)]).0, "tool 2\ntool 2");
 }
 
+#[test(needs(PYTHON))]
+async fn a_project_without_dependencies_is_installed_too() {
+    let desk = Desk::shared().await;
+    let code = "import importlib.metadata as m, sys\ndef main(): print(m.version('shop'), sys.prefix != sys.base_prefix)";
+    let files = [
+        (
+            "function.toml",
+            "command = ['sh', '-c', 'cd / && shop && python -c \"import shop\"']\nprotocol = 'stdio'",
+        ),
+        ("pyproject.toml", "[project]\nname = 'shop'\nversion = '3'\nscripts.shop = 'shop:main'"),
+        ("src/shop.py", code),
+    ];
+    assert_eq!(desk.up(desk.cluster.name("shop"), &files).0, "3 True");
+}
+
 fn deploy_procfile(desk: &Desk<impl Deref<Target = Access>>) {
     let shop = desk.cluster.name("shop");
     let files = [

@@ -29,5 +29,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
     result.changing(format_args!("delete function `{name}`"))?;
     note(&format!("function `{name}` deleted"));
+    // The function is deleted, whether or not they can be listed.
+    for worker in super::up::workers::deployed(&context.client, &name).await.unwrap_or_default() {
+        note(&format!("its worker still runs: `muster delete {} --force` stops it", worker.name));
+    }
     Ok(())
 }

@@ -1,11 +1,15 @@
 //! `muster deploy`: create or change a function from a file.
 
+mod resolved;
+
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::Error;
-use muster_client::api::{Function, FunctionSpec};
+use muster_client::api::{FullFunction, Function, FunctionSpec};
 use muster_client::detailed;
+use muster_core::functions::ImageRef;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -54,14 +58,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return Err(Failure::Usage("the function file and its package cannot both be standard input".into()));
     }
     let mut file = function_file::read(&path, true)?;
-    for variable in &arguments.env {
-        let (name, value) = variable_of(variable)?;
-        file.spec.env.insert(name, value);
-    }
+    let variables: Vec<_> = arguments.env.iter().map(|text| variable_of(text)).collect::<Result<_, _>>()?;
     if archive.is_some() {
         pack(context, &arguments, &file.name, &mut file.spec).await?;
     }
-    let name = &file.name;
+    let name = &file.name.clone();
     let before = match context.client.function(name).await {
         // An account that may not see the function gets the reason from the attempt to change it.
         Err(error) if matches!(error.status(), Some(403 | 404)) => None,
@@ -72,11 +73,23 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     {
         keep_package(&before.spec, &mut file.spec);
     }
+    if let Some(before) = &before {
+        super::up::overrides::keep(&before.spec, &mut file);
+    }
+    file.spec.env.extend(variables);
+    if let Some(before) = &before {
+        resolved::keep(&before.spec, &mut file.spec);
+    }
     file.check_source()?;
+    if !file.workers.is_empty() {
+        note(
+            "warning: the file's `workers` are left as they are: `muster up` and `muster apply` deploy them",
+        );
+    }
     super::unknown::warn_of_reset(&context.client);
     let put = match arguments.restart {
-        true => detailed(context.client.restart_function(name, &file.spec)).await,
-        false => detailed(context.client.put_function(name, &file.spec)).await,
+        true => detailed(context.client.restart_full_function(name, &file.spec)).await,
+        false => detailed(context.client.put_full_function(name, &file.spec)).await,
     };
     if let Err(error) = &put
         && let Some(field) = error.problem.as_ref().and_then(|problem| problem.subject.field.as_ref())
@@ -103,7 +116,14 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if arguments.wait {
         function = wait(context, &function).await?;
     }
-    context.output.show(&function, || functions::table([&function]).to_string())
+    let mut shown = FullFunction::from(function);
+    // The deployment has succeeded, even if this read does not.
+    if let Ok(full) = context.client.full_function(name).await
+        && full.version == shown.version
+    {
+        (shown.spec, shown.url) = (full.spec, full.url);
+    }
+    context.output.show(&shown, || functions::table([&shown]).to_string())
 }
 
 /// Waits until the current version serves.
@@ -125,7 +145,7 @@ pub(super) async fn wait(context: &Context, function: &Function) -> Result<Funct
 }
 
 /// `NAME=VALUE`, or a `NAME` whose value is in this program's environment, where other users cannot read it.
-fn variable_of(text: &str) -> Result<(String, String), Failure> {
+pub(super) fn variable_of(text: &str) -> Result<(String, String), Failure> {
     let (name, value) = match text.split_once('=') {
         Some((name, value)) => (name, Some(value.to_owned())),
         None => (text, std::env::var(text).ok()),
@@ -164,7 +184,7 @@ async fn pack(
                     format!("the function has no `image`, and {shown} has {}: {}", images.len(), list());
                 return Err(Failure::Usage(why));
             }
-            Some(image) if images.contains(image) || images.contains(&format!("{image}:latest")) => {}
+            Some(image) if has_image(&images, image) => {}
             Some(image) => {
                 return Err(Failure::Usage(format!(
                     "{shown} does not contain image `{image}`, only {}",
@@ -182,6 +202,13 @@ async fn pack(
         spec.package = Some(packages::upload(&context.client, package).await?);
     }
     Ok(())
+}
+
+/// As nodes select an image: by its exact name, or else by the only name that adds a host to it, as Podman's `localhost/` does.
+fn has_image(names: &BTreeSet<String>, image: &str) -> bool {
+    let Ok(wanted) = image.parse::<ImageRef>() else { return names.contains(image) };
+    let names = Vec::from_iter(names.iter().filter_map(|name| name.parse::<ImageRef>().ok()));
+    names.contains(&wanted) || names.iter().filter(|name| name.in_default_registry() == wanted).count() == 1
 }
 
 /// Without a new package, a function keeps the present one, and with it the image that it contains. A function with
@@ -207,6 +234,16 @@ pub(super) fn keep_package(before: &FunctionSpec, spec: &mut FunctionSpec) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_short_name_matches_one_that_podman_has_qualified() {
+        let names = ["localhost/shop:latest", "a.test/b:1", "c.test/b:1"].map(str::to_owned).into();
+        for (image, found) in
+            [("shop", true), ("shop:2", false), ("a.test/shop", false), ("b:1", false), ("a.test/b:1", true)]
+        {
+            assert_eq!(has_image(&names, image), found, "{image}");
+        }
+    }
 
     #[test]
     fn a_package_is_kept_until_the_program_changes() {

@@ -32,6 +32,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
             "muster invoke report --async --delay 90s",
         ],
     ),
+    ("exec", &["muster exec shop -- python manage.py migrate", "muster exec shop:3 -- ls -l"]),
     ("instances", &["muster instances hello", "muster instances --all"]),
     ("logs", &["muster logs hello --tail 20 -f", "muster logs hello --since 10m"]),
     ("domains", &["muster domains", "muster domains -o json"]),

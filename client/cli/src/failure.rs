@@ -24,6 +24,8 @@ pub(super) enum Failure {
     Request { what: String, changes: bool, error: Error },
     /// The program that reads the output has closed it.
     PipeClosed,
+    /// A command in the cluster ended with this code, and has printed its own error.
+    Exited(u8),
 }
 
 impl Failure {
@@ -102,6 +104,7 @@ impl Display for Failure {
             Failure::Usage(message) | Failure::Failed(message) => f.write_str(message),
             Failure::Request { what, error, .. } => write!(f, "cannot {what}: {}", with_causes(error)),
             Failure::PipeClosed => f.write_str("the output was closed"),
+            Failure::Exited(code) => write!(f, "the command exited with code {code}"),
         }
     }
 }
@@ -110,6 +113,7 @@ impl Display for Failure {
 pub(super) fn exit(result: Result<(), Failure>, with_key: bool) -> ExitCode {
     let (message, code) = match result {
         Ok(()) | Err(Failure::PipeClosed) => return ExitCode::SUCCESS,
+        Err(Failure::Exited(code)) => return ExitCode::from(code),
         Err(Failure::Usage(message)) => (message, 2),
         Err(Failure::Failed(message)) => (message, 1),
         Err(Failure::Request { what, changes, error }) => {

@@ -1,9 +1,11 @@
 //! Function files: a function's name and spec, as TOML or JSON.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use muster_client::api::FunctionSpec;
+use muster_client::api::FullSpec;
+use muster_core::ids::FunctionName;
 use serde::Deserialize;
 use serde::de::value::{MapAccessDeserializer, StringDeserializer};
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, Visitor};
@@ -14,7 +16,7 @@ use super::file::{self, line_of};
 /// The function file in a folder.
 pub(super) const NAME: &str = "function.toml";
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct FunctionFile {
     /// The function's name: 1 to 64 of `A-Z`, `a-z`, `0-9`, `-` and `_`, case-sensitive. Only the file has this key;
     /// the HTTP API takes the name from the path.
@@ -22,7 +24,13 @@ pub(super) struct FunctionFile {
     /// A shell command, such as `npm run build`, that runs in the function's directory after the dependencies are installed
     /// and before the files are packed. Only the file has this key, and `muster deploy` ignores it.
     pub(super) build: Option<String>,
-    pub(super) spec: FunctionSpec,
+    /// Commands that run beside the function, such as `workers.mail = ["celery", "worker"]`. `muster up` and `muster apply` deploy
+    /// each as the worker `FUNCTION-NAME`, with the same code and environment. Only the file has this key.
+    pub(super) workers: BTreeMap<String, Vec<String>>,
+    /// The Python and Node to run, such as `interpreters.python = "3.13"`: a version, a range, or the directory of an installation.
+    /// It overrides what the project's own files declare. Only the file has this key, and `muster deploy` ignores it.
+    pub(super) interpreters: super::project::Interpreters,
+    pub(super) spec: FullSpec,
     /// The file's path, for messages.
     shown: String,
     text: String,
@@ -84,6 +92,12 @@ impl FunctionFile {
 /// The caller appends the error text to "in FILE".
 pub(super) fn parse(text: &str, is_json: bool) -> Result<FunctionFile, String> {
     let file: FunctionFile = if is_json { file::from_json(text)? } else { file::from_toml(text, |_| ())? };
+    for (key, command) in &file.workers {
+        FunctionName::new(key).map_err(|why| format!(": field `workers`: {why}"))?;
+        if command.first().is_none_or(String::is_empty) {
+            return Err(format!(": field `workers.{key}`: the command must begin with an executable"));
+        }
+    }
     match file.spec.image.is_some() && file.spec.command.is_some() {
         true => Err(": give `image` or `command`, not both".to_owned()),
         false => Ok(file),
@@ -106,22 +120,22 @@ impl<'de> Visitor<'de> for FileVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<FunctionFile, A::Error> {
-        let (mut name, mut build) = (None, None);
-        let spec = FunctionSpec::deserialize(MapAccessDeserializer::new(OnlySpec {
+        let (mut name, mut file) = (None, FunctionFile::default());
+        let spec = FullSpec::deserialize(MapAccessDeserializer::new(OnlySpec {
             map,
             name: &mut name,
-            build: &mut build,
+            file: &mut file,
         }))?;
         let name = name.ok_or_else(|| A::Error::missing_field("name"))?;
-        Ok(FunctionFile { name, build, spec, shown: String::new(), text: String::new() })
+        Ok(FunctionFile { name, spec, ..file })
     }
 }
 
-/// Removes `name` and `build` from a map. The rest is a spec, which refuses unknown fields.
+/// Removes the keys that only the file has from a map. The rest is a spec, which refuses unknown fields.
 struct OnlySpec<'a, A> {
     map: A,
     name: &'a mut Option<String>,
-    build: &'a mut Option<String>,
+    file: &'a mut FunctionFile,
 }
 
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for OnlySpec<'_, A> {
@@ -131,7 +145,9 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for OnlySpec<'_, A> {
         while let Some(key) = self.map.next_key::<String>()? {
             match key.as_str() {
                 "name" => *self.name = Some(self.map.next_value()?),
-                "build" => *self.build = Some(self.map.next_value()?),
+                "build" => self.file.build = Some(self.map.next_value()?),
+                "interpreters" => self.file.interpreters = self.map.next_value()?,
+                "workers" => self.file.workers = self.map.next_value()?,
                 _ => return seed.deserialize(StringDeserializer::new(key)).map(Some),
             }
         }
@@ -211,6 +227,10 @@ mod tests {
             (true, r#"{"memory_mb":"4096TiB"}"#, "\"4096TiB\" is too large"),
             (false, "name = 1\nimage = 'b'", "`name`"),
             (false, "image = 'b'", "`name`"),
+            (false, "name = 'a'\nworkers.b = []", "`workers.b`"),
+            (false, "name = 'a'\nworkers.'b c' = ['d']", "`workers`"),
+            (false, "name = 'a'\nrelese = 'b'", "did you mean `release`?"),
+            (false, "name = 'a'\nrelease_timeout_ms = '1GiB'", "line 2: field `release_timeout_ms`"),
             (false, "name = 'a'\nimage = 'b'\ncommand = ['c']", "`command`"),
             (false, "name = 'a'\nimage = ", "line 2"),
             (true, r#"{"name":"a","image":"b","queue":{"max_waiting":"x"}}"#, "`queue.max_waiting`"),

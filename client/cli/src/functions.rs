@@ -2,7 +2,7 @@
 
 use muster_client::List;
 use muster_client::api::{
-    Affinity, Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, ReuseConnections,
+    Affinity, FullFunction, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, ReuseConnections,
 };
 use muster_outbound::redact;
 
@@ -53,7 +53,8 @@ impl Verb {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     if let Some(name) = arguments.name {
-        let function = context.client.function(&name).await.doing(format_args!("show function `{name}`"))?;
+        let function =
+            context.client.full_function(&name).await.doing(format_args!("show function `{name}`"))?;
         let grants = match context.output.is_for_people() {
             true => super::grants::section(&context.client, &name).await?,
             false => String::new(),
@@ -61,11 +62,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return context.output.show(&function, || details(&function) + &grants);
     }
     let functions =
-        arguments.paging.read(&context.client, List::functions()).await.doing("list functions")?;
+        arguments.paging.read(&context.client, List::full_functions()).await.doing("list functions")?;
     context.output.list(&functions, "functions", || table(&functions))
 }
 
-pub(super) fn table<'a>(functions: impl IntoIterator<Item = &'a Function>) -> Table {
+pub(super) fn table<'a>(functions: impl IntoIterator<Item = &'a FullFunction>) -> Table {
     let mut table = Table::new(&[
         "NAME",
         "?OWNER",
@@ -119,7 +120,7 @@ fn whole_source(spec: &FunctionSpec) -> String {
     }
 }
 
-fn details(function: &Function) -> String {
+fn details(function: &FullFunction) -> String {
     let (spec, counts) = (&function.spec, function.instances);
     let scaling = &spec.scaling;
     let payer = match spec.payer {
@@ -178,7 +179,10 @@ fn details(function: &Function) -> String {
         ("Warning", function.warning.clone().unwrap_or_default()),
         ("Next launch", moment_or_none(function.retry_at.as_ref())),
         ("Instances", instances),
+        ("URL", function.url.clone().unwrap_or_default()),
         ("Source", whole_source(spec)),
+        ("Protocol", if spec.is_worker() { "none (a worker)".to_owned() } else { String::new() }),
+        ("Release", spec.release.as_deref().map(redact::tokens).unwrap_or_default()),
         // Only names, because values may be secrets. `-o json` shows them.
         ("Environment", spec.env.keys().map(String::as_str).collect::<Vec<_>>().join(", ")),
         ("Readiness", spec.readiness_path.clone().unwrap_or_default()),
@@ -199,6 +203,11 @@ fn details(function: &Function) -> String {
         ("Affinity", affinity),
         ("Connections", reuse.to_owned()),
         ("Secrets", spec.secrets.join(", ")),
+        (
+            "Secret variables",
+            Vec::from_iter(spec.secret_env.iter().map(|(name, secret)| format!("{name} from {secret}")))
+                .join(", "),
+        ),
         ("Services", spec.services.join(", ")),
         ("Egress", spec.egress.as_ref().map_or(String::new(), |to| format!("only [{}]", to.join(", ")))),
         (

@@ -9,7 +9,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["login", "logout", "new", "run", "dev", "completion"]),
     ("Deploy", &["up", "apply", "deploy", "build", "functions", "versions", "rollback", "alias", "delete"]),
     ("Configure", &["secret", "service", "connect", "retarget", "domains", "packages"]),
-    ("Invoke", &["invoke", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
+    ("Invoke", &["invoke", "exec", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
     ("Observe", &["status", "top", "logs", "instances", "decisions"]),
     ("Manage access", &["accounts", "keys", "sessions", "grant", "revoke", "limit", "owner", "audit"]),
     ("Bill", &["usage", "plans", "statement", "correct", "margin"]),

@@ -27,6 +27,7 @@ mod deploy;
 mod dev;
 mod domains;
 mod examples;
+mod exec;
 mod failure;
 mod file;
 mod function_file;
@@ -112,6 +113,7 @@ enum Command {
     Rollback(rollback::Arguments),
     Alias(alias::Arguments),
     Invoke(invoke::Arguments),
+    Exec(exec::Arguments),
     Calls(calls::ListArguments),
     Result(calls::ResultArguments),
     Redrive(calls::RedriveArguments),
@@ -248,6 +250,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Rollback(arguments) => rollback::run(context, arguments).await,
         Command::Alias(arguments) => alias::run(context, arguments).await,
         Command::Invoke(arguments) => invoke::run(context, arguments).await,
+        Command::Exec(arguments) => exec::run(context, arguments).await,
         Command::Calls(arguments) => calls::list(context, arguments).await,
         Command::Result(arguments) => calls::result(context, arguments).await,
         Command::Redrive(arguments) => calls::redrive(context, arguments).await,

@@ -4,7 +4,8 @@ use muster_outbound::redact::{HIDDEN, tokens};
 use serde_json::Value;
 
 /// Fields whose values may be secrets, at any depth.
-const PRIVATE: [&str; 6] = ["env", "annotations", "command", "entrypoint", "args", "body"];
+const PRIVATE: [&str; 8] =
+    ["env", "release", "workers", "annotations", "command", "entrypoint", "args", "body"];
 
 /// Whether a path such as `schedules[0].body.token` leads to or through a private field.
 pub(super) fn is_private(path: &str) -> bool {
@@ -34,7 +35,12 @@ pub(super) fn line(path: &str, line: &str) -> String {
     // An inline table may hold a private field beside the one in question, and a list may be a misspelled `command`.
     let is_nested = given.trim_start().starts_with(['{', '[']) || key.contains('{');
     let has_login = path == "image" && given.replace("@sha256:", "").contains('@');
-    if is_private(path) || is_nested || has_login { format!("{key}= {HIDDEN}") } else { tokens(line) }
+    // A wrong entry of `secret_env` is probably the value instead of the secret's name.
+    if is_private(path) || path.starts_with("secret_env") || is_nested || has_login {
+        format!("{key}= {HIDDEN}")
+    } else {
+        tokens(line)
+    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,13 @@
 //! `muster secret`: set, list and delete secrets.
 
+mod dotenv;
+mod import;
+
 use std::io::{self, IsTerminal, Read};
 
 use clap::Subcommand;
-use muster_client::List;
 use muster_client::api::Secret;
+use muster_client::{Client, List};
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -12,14 +15,17 @@ use super::human::moment;
 use super::nouns;
 use super::output::{Table, note};
 use super::paging::Paging;
+use super::ticket::patiently;
+pub(super) use dotenv::Dotenv;
 
 /// The cluster accepts 64 KiB. More is read so that the cluster can reject the value with its own message.
 const VALUE_MAX: u64 = 128 * 1024;
 
-/// Set, list and delete secrets, which functions read from files
+/// Set, list and delete secrets, which functions get as files or variables
 #[derive(clap::Args)]
 #[command(after_help = "A function with `secrets = [\"db-password\"]` finds the value in the file
-db-password, in the directory that MUSTER_SECRETS_DIR names.")]
+db-password, in the directory that MUSTER_SECRETS_DIR names. With
+`secret_env = { PASSWORD = \"db-password\" }`, it is in the variable PASSWORD.")]
 pub(super) struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
@@ -32,6 +38,8 @@ enum Command {
         /// The name of the secret: 1 to 64 of A-Z, a-z, 0-9, `-`, `_` and `.`, starting with a letter or digit
         name: String,
     },
+    /// Store each variable of a `.env` file as a secret of the same name, and print the `secret_env` for them
+    Import(import::Arguments),
     /// List your secrets. Their values are never shown
     List(Paging),
     /// Show when a secret was changed and which functions use it, but not its value
@@ -52,17 +60,8 @@ enum Command {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
     match arguments.command.unwrap_or(Command::List(Paging::default())) {
-        Command::Set { name } => {
-            let value = read()?;
-            let set = client.set_secret(&name, value).await;
-            let (is_new, secret) = set.changing(format_args!("set secret `{name}`"))?;
-            let users = match secret.functions.as_slice() {
-                [] => String::new(),
-                functions => format!("; new instances of {} get it", functions.join(", ")),
-            };
-            note(&format!("secret `{name}` {}{users}", if is_new { "created" } else { "replaced" }));
-            Ok(())
-        }
+        Command::Set { name } => set(client, &name, &read()?).await,
+        Command::Import(arguments) => import::run(context, arguments).await,
         Command::List(paging) => {
             let secrets =
                 paging.read(client, List::secrets()).await.doing(format_args!("list the secrets"))?;
@@ -81,6 +80,17 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             Ok(())
         }
     }
+}
+
+async fn set(client: &Client, name: &str, value: &[u8]) -> Result<(), Failure> {
+    let set = patiently(|| client.set_secret(name, value.to_vec())).await;
+    let (is_new, secret) = set.changing(format_args!("set secret `{name}`"))?;
+    let users = match secret.functions.as_slice() {
+        [] => String::new(),
+        functions => format!("; new instances of {} get it", functions.join(", ")),
+    };
+    note(&format!("secret `{name}` {}{users}", if is_new { "created" } else { "replaced" }));
+    Ok(())
 }
 
 /// Arguments would be visible to other users of this machine, so values come from standard input alone.

@@ -1,24 +1,35 @@
 //! `muster up`: from a function's folder to a running function.
 
+mod address;
+pub(super) mod chosen_name;
+pub(super) mod overrides;
+mod preview;
+mod targets;
+pub(super) mod workers;
+
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::Error;
-use muster_client::api::FunctionSpec;
+use muster_client::api::{FullSpec, Function, FunctionSpec};
+use muster_core::ids::FunctionName;
 use serde::Serialize;
 use tokio::process::Command;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
-use super::function_file;
+use super::function_file::{self, FunctionFile};
 use super::output::note;
 use super::ownership::Owners;
 use super::packages::PackageFile;
 use super::project::{self, Project};
-use super::shell::quoted;
 use super::ticket::Ticket;
+use overrides::Overrides;
+use preview::Preview;
+use targets::{Targets, Version};
 
 /// Wait this much longer than the function's own start-up timeout.
 const WAIT_MARGIN: Duration = Duration::from_secs(30);
@@ -28,11 +39,17 @@ const WAIT_MARGIN: Duration = Duration::from_secs(30);
 /// Installs the function's dependencies, compiles it if needed, and stores the directory as a package in the cluster. Files
 /// that `.musterignore` lists are left out. Without a `function.toml`, it recognizes common kinds of projects and writes one.
 #[derive(clap::Args)]
-#[command(after_help = "Examples:\n  muster up\n  muster up hello")]
+#[command(
+    after_help = "Examples:\n  muster up\n  muster up shop --public --env TZ=UTC\n  muster up shop --public --name shop-pr-12"
+)]
 pub(super) struct Arguments {
     /// The directory of the function or project
     #[arg(default_value = ".", value_name = "DIR")]
     dir: PathBuf,
+    #[command(flatten)]
+    overrides: Overrides,
+    #[command(flatten)]
+    preview: Preview,
     #[command(flatten)]
     owners: Owners,
 }
@@ -44,26 +61,34 @@ pub(super) struct DeployedFunction {
     /// Whether the cluster had this version already.
     pub(super) unchanged: bool,
     url: String,
+    /// With the function's own host name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    app_url: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    workers: Vec<String>,
     #[serde(skip)]
-    is_public: bool,
+    spec: FullSpec,
 }
 
 /// A project that is built and packed, but not uploaded.
 pub(super) struct Packed {
     pub(super) name: String,
     /// Names the last of `packages`.
-    pub(super) spec: FunctionSpec,
+    pub(super) spec: FullSpec,
+    /// The command of each worker.
+    pub(super) workers: BTreeMap<String, Vec<String>>,
     /// In the order of their upload.
     pub(super) packages: Vec<PackageFile>,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let deployed = deploy(context, &arguments.dir, &arguments.owners).await?;
-    let text = how_to_call(context, &deployed.name, &deployed.url, deployed.is_public);
+    let Arguments { dir, overrides, preview, owners } = arguments;
+    let deployed = deploy_with(context, &dir, &owners, &overrides, &preview).await?;
+    address::announce(&context.client, &deployed).await;
     if context.access.lacks_key {
         note("for the next commands, set MUSTER_KEY to your API key:");
     }
-    context.output.show(&deployed, || text)
+    context.output.show(&deployed, || address::how_to_call(context, &deployed))
 }
 
 /// Builds and deploys a project, and waits until it is ready.
@@ -72,55 +97,99 @@ pub(super) async fn deploy(
     dir: &Path,
     owners: &Owners,
 ) -> Result<DeployedFunction, Failure> {
-    let dir = project::folder(dir)?;
-    // Mistakes in the folder are reported without a cluster too.
-    function_file::read(&project::ensure_function_file(&dir)?, false)?;
-    let ticket = Ticket::take(&context.client, false).await?;
-    let Packed { name, spec, packages } = pack(context, &dir).await?;
-    let before = match context.client.function(&name).await {
-        Err(error) if error.status() == Some(404) => None,
-        found => Some(found.doing(format_args!("look up function `{name}`"))?),
-    };
-    if let Some(before) = &before
-        && let Some(caller) = ticket.account().await?
-    {
-        owners.check(&context.client, &caller, before).await?;
-    }
-    for package in packages {
-        package.upload(&context.client).await?;
-    }
-    super::unknown::warn_of_reset(&context.client);
-    let put = ticket.client.put_function(&name, &spec).await;
-    let (_, function) = put.changing(format_args!("deploy function `{name}`"))?;
-    let unchanged = before.is_some_and(|before| before.version == function.version);
-    if let Some(warning) = &function.warning {
-        note(&format!("warning: {warning}"));
-    }
+    deploy_with(context, dir, owners, &Overrides::default(), &Preview::default()).await
+}
 
-    let startup = Duration::from_millis(function.spec.startup_timeout_ms);
-    match context.client.wait_ready(&name, context.timeout.unwrap_or(startup + WAIT_MARGIN)).await {
-        Err(error @ Error::NotReady { .. }) => return Err(Failure::failed(error.to_string())),
-        ready => drop(ready.doing(format_args!("wait for function `{name}`"))?),
+async fn deploy_with(
+    context: &Context,
+    dir: &Path,
+    owners: &Owners,
+    overrides: &Overrides,
+    preview: &Preview,
+) -> Result<DeployedFunction, Failure> {
+    let (client, dir) = (&context.client, project::locate(&project::folder(dir)?)?);
+    if let Some(name) = &preview.name {
+        FunctionName::new(name).map_err(|why| Failure::Usage(format!("--name: {why}")))?;
     }
-    note(&match unchanged {
-        true => format!("`{name}` is unchanged: version {} is ready", function.version),
-        false => format!("`{name}` is ready, version {}", function.version),
+    // Mistakes in the folder are reported without a cluster too.
+    let mut file = function_file::read(&project::ensure_function_file(&dir)?, false)?;
+    let ticket = Ticket::take(client, false).await?;
+    let mut targets = Targets::find(client, &file, preview.name.as_deref()).await?;
+    overrides.apply(targets.app.as_ref().map(|before| &before.spec), &mut file)?;
+    preview.apply(client, &mut file).await?;
+    targets.find_workers(client, &file).await?;
+    targets.check_owners(&ticket, owners, &file).await?;
+
+    let Packed { name, spec, workers, packages } = pack_file(context, &dir, file).await?;
+    for package in packages {
+        package.upload(client).await?;
+    }
+    super::unknown::warn_of_reset(client);
+    let version = targets.put(&ticket, &name, &spec).await?;
+    let app = wait(context, &name, &spec, &version).await?;
+
+    // Only now, because their code may need what `release` has migrated. All are replaced, even if one then fails to start.
+    let mut started = Vec::new();
+    for (key, command) in &workers {
+        let (worker, spec) = (workers::name_of(&name, key), workers::spec_of(&name, &spec, command));
+        started.push((targets.put(&ticket, &worker, &spec).await?, worker, spec));
+    }
+    let workers: Vec<String> = started.iter().map(|(_, worker, _)| worker.clone()).collect();
+    workers::remove_others(&ticket.client, &app, &workers).await?;
+    let found = client.full_function(&name).await.doing(format_args!("look up function `{name}`"))?;
+    let deployed = DeployedFunction {
+        url: format!("{}/function/{name}", client.node()),
+        app_url: found.url.map(|url| address::as_reached(client, url)),
+        name,
+        version: version.number,
+        unchanged: version.unchanged,
+        workers,
+        spec,
+    };
+    for (version, worker, spec) in &started {
+        if let Err(failure) = wait(context, worker, spec, version).await {
+            note(&format!("`{}` stays deployed, although a worker fails", deployed.name));
+            address::announce(client, &deployed).await;
+            return Err(failure);
+        }
+    }
+    Ok(deployed)
+}
+
+async fn wait(
+    context: &Context,
+    name: &str,
+    spec: &FullSpec,
+    version: &Version,
+) -> Result<Function, Failure> {
+    let within = context.timeout.unwrap_or(Duration::from_millis(spec.startup_timeout_ms) + WAIT_MARGIN);
+    let observed = |why: &str| note(&format!("not ready yet: {why}"));
+    let function = match context.client.wait_ready_observed(name, within, observed).await {
+        Err(error @ Error::NotReady { .. }) => return Err(Failure::failed(error.to_string())),
+        ready => ready.doing(format_args!("wait for function `{name}`"))?,
+    };
+    note(&match version.unchanged {
+        true => format!("`{name}` is unchanged: version {} is ready", version.number),
+        false => format!("`{name}` is ready, version {}", version.number),
     });
-    let url = format!("{}/function/{name}", context.client.node());
-    Ok(DeployedFunction { name, version: function.version, unchanged, url, is_public: function.spec.public })
+    Ok(function)
 }
 
 /// Builds the project in `dir`, an absolute path, for the cluster's nodes. The cluster is not changed.
 pub(super) async fn pack(context: &Context, dir: &Path) -> Result<Packed, Failure> {
-    let nodes = match context.client.platform().await {
+    pack_file(context, dir, function_file::read(&project::ensure_function_file(dir)?, false)?).await
+}
+
+async fn pack_file(context: &Context, dir: &Path, file: FunctionFile) -> Result<Packed, Failure> {
+    let nodes = match context.client.platform_details().await {
         // A node of an earlier release.
-        Err(error) if error.status() == Some(404) => None,
+        Err(error) if error.status() == Some(404) => Some(muster_client::api::PlatformDetails::default()),
         found => Some(found.doing("ask for the nodes' platform")?),
     };
-    let shares_dependencies = nodes.as_ref().is_some_and(|nodes| nodes.shares_dependencies);
-    let project = Project::build(dir, nodes).await?;
+    let shares_dependencies = nodes.as_ref().is_some_and(|nodes| nodes.platform.shares_dependencies);
+    let project = Project::build_file(dir, file, nodes).await?;
     project.warn();
-    let Project { name, mut spec, mut files, .. } = project;
+    let Project { name, mut spec, mut files, workers, .. } = project;
     let mut packages = Vec::new();
     if let Some(files) = files.as_mut().filter(|_| shares_dependencies) {
         packages.extend(project::layer::split_off(files).await?);
@@ -130,7 +199,7 @@ pub(super) async fn pack(context: &Context, dir: &Path) -> Result<Packed, Failur
         spec.package = Some(package.measure()?.0);
         packages.push(package);
     }
-    Ok(Packed { name, spec, packages })
+    Ok(Packed { name, spec, workers, packages })
 }
 
 /// The file to store in the cluster. `None` if the function needs none.
@@ -155,17 +224,4 @@ async fn package(
     }
     package.seek(SeekFrom::Start(0)).map_err(cannot)?;
     Ok(Some(package))
-}
-
-/// Commands that call the function, to paste into a shell.
-fn how_to_call(context: &Context, name: &str, url: &str, is_public: bool) -> String {
-    let invoke = context.access.muster(&format!("invoke {name} -d Ada"));
-    let mut curl = format!("curl {} -d Ada", quoted(url));
-    if !is_public {
-        curl = format!("{curl} {}", context.access.curl_key());
-    }
-    if let Some(file) = &context.options.ca_file {
-        curl = format!("{curl} --cacert {}", quoted(file));
-    }
-    format!("{invoke}\n{curl}")
 }

@@ -1,7 +1,7 @@
 //! `muster versions`: the versions of a function.
 
 use muster_client::List;
-use muster_client::api::Version;
+use muster_client::api::FullVersion;
 
 use super::changes::{changes, program};
 use super::confirm::Confirmation;
@@ -59,10 +59,13 @@ impl Verb {
             Verb::List(arguments) => run(context, arguments).await,
             Verb::Show(Chosen { name, number }) => {
                 let what = format!("version {number} of function `{name}`");
-                let all = context.client.versions(&name).await.doing(format_args!("show {what}"))?;
+                let all = context.client.full_versions(&name).await.doing(format_args!("show {what}"))?;
                 let version = nouns::find(all, &what, |version| version.version == number)?;
                 let public = public_by_settings(context, &name).await?;
-                context.output.show(&version, || table(std::slice::from_ref(&version), &public).only_row())
+                let health = health(context, &name).await?;
+                context
+                    .output
+                    .show(&version, || table(std::slice::from_ref(&version), &public, &health).only_row())
             }
             Verb::Delete { chosen: Chosen { name, number }, confirmation } => {
                 let what = format!("version {number} of function `{name}`");
@@ -77,10 +80,13 @@ impl Verb {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let name = arguments.name;
-    let versions = arguments.paging.read(&context.client, List::versions(&name)).await;
+    let versions = arguments.paging.read(&context.client, List::full_versions(&name)).await;
     let versions = versions.doing(format_args!("list the versions of function `{name}`"))?;
     let public = public_by_settings(context, &name).await?;
-    context.output.list(&versions, &format!("versions of function `{name}`"), || table(&versions, &public))
+    let health = health(context, &name).await?;
+    context
+        .output
+        .list(&versions, &format!("versions of function `{name}`"), || table(&versions, &public, &health))
 }
 
 /// The versions and aliases that their own settings make public.
@@ -93,15 +99,26 @@ async fn public_by_settings(context: &Context, name: &str) -> Result<Vec<String>
     Ok(found.settings.into_iter().filter(|(_, own)| own.public == Some(true)).map(|(of, _)| of).collect())
 }
 
-fn table(versions: &[Version], public: &[String]) -> Table {
+async fn health(context: &Context, name: &str) -> Result<String, Failure> {
+    let function = context.client.full_function(name).await;
+    Ok(function.doing(format_args!("read function `{name}`"))?.health)
+}
+
+/// `health` is the function's, so it describes only the current version.
+fn state(current: bool, worked: bool, health: &str) -> &'static str {
+    match (current, worked) {
+        (true, _) if health == "release_failed" => "current, release failed",
+        (true, _) => "current",
+        (false, true) => "worked",
+        (false, false) => "never ready",
+    }
+}
+
+fn table(versions: &[FullVersion], public: &[String], health: &str) -> Table {
     let mut table = Table::new(&[">VERSION", "ALIASES", "?BY", "CREATED", "CODE", "STATE", "CHANGES"]);
     for (at, version) in versions.iter().enumerate() {
         let aliases = version.aliases.iter().map(|(alias, weight)| format!("{alias}={weight}"));
-        let state = match (version.current, version.worked) {
-            (true, _) => "current",
-            (false, true) => "worked",
-            (false, false) => "never ready",
-        };
+        let state = state(version.current, version.worked, health);
         let changed = match (version.restores, versions.get(at + 1)) {
             (Some(restored), _) => format!("restores {restored}"),
             (None, Some(before)) => changes(&before.spec, &version.spec).join(", "),
@@ -123,8 +140,20 @@ fn table(versions: &[Version], public: &[String]) -> Table {
 }
 
 /// The beginning of the digest of the version's package or image, which tells it apart from other versions.
-fn code(version: &Version) -> String {
+fn code(version: &FullVersion) -> String {
     let digest = version.spec.package.as_ref().or(version.image_id.as_ref());
     let digits = digest.map(|digest| digest.trim_start_matches("sha256:").chars().take(DIGITS));
     digits.map(Iterator::collect).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::state;
+
+    #[test]
+    fn a_failed_release_marks_only_the_current_version() {
+        assert_eq!(state(true, false, "release_failed"), "current, release failed");
+        assert_eq!(state(false, true, "release_failed"), "worked");
+        assert_eq!(state(true, true, "ok"), "current");
+    }
 }

@@ -304,6 +304,7 @@ impl Cluster {
         };
         let members: Vec<Address> = self.numbers().map(address).collect();
         let mut config = config::founding(&address(n), &members, self.settings.engine, &data_dir(n));
+        config::merge(&mut config, &config::local_apps());
         if self.folder.file(OVERRIDES_FILE).exists() {
             let overrides = config::read(&self.folder.file(OVERRIDES_FILE));
             config::merge(&mut config, &overrides.map_err(Error::Refused)?);

@@ -87,6 +87,11 @@ pub fn founding(address: &Address, members: &[Address], engine: Engine, data_dir
     config
 }
 
+/// Browsers connect to their own machine for every name below `localhost`.
+pub(crate) fn local_apps() -> Table {
+    Table::from_iter([("http".to_owned(), table([("apps_domain", "localhost")]))])
+}
+
 /// Puts the values of `from` into `into`, table by table.
 pub fn merge(into: &mut Table, from: &Table) {
     for (name, value) in from {

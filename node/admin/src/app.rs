@@ -62,6 +62,7 @@ pub struct Handles {
     pub peers: muster_net::PeerClient,
     pub dashboard: muster_dashboard::Settings,
     pub logs: Logs,
+    pub commands: muster_agent::commands::Commands,
     pub series: Arc<muster_series::Recorder>,
     pub telemetry: Telemetry,
     pub acme: Option<AcmeConfig>,
@@ -73,6 +74,8 @@ pub struct Handles {
     pub pools: crate::Pools,
     /// The disk with the node's own data.
     pub disk: Disk,
+    /// `engine.disk_max_mb`.
+    pub disk_max_mb: u32,
     /// False on a founding node until it knows that the cluster was created.
     pub is_cluster_created: Arc<AtomicBool>,
     /// Whether this node has started its engines and registered as a host. Not set while it tries.

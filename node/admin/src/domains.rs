@@ -24,7 +24,8 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 
 /// The host names of the functions that the caller may see, with the state of their certificates.
 ///
-/// Admins, operators and auditors also see the names in `acme.hosts`.
+/// Admins, operators and auditors also see the names in `acme.hosts`. Names below `http.apps_domain` are listed if the cluster
+/// orders their certificates.
 #[utoipa::path(
     get,
     path = "/v1/domains",
@@ -41,24 +42,37 @@ async fn list_domains(
     let state = &published.state;
     let own = app.acme.iter().filter(|_| caller.has(Right::ReadFunctions)).flat_map(|acme| &acme.hosts);
     let mut hosts: BTreeMap<_, _> = own.map(|host| (host.clone(), BTreeMap::new())).collect();
+    let certified_apps =
+        app.acme.as_ref().filter(|acme| acme.apps_per_week > 0).and_then(|acme| acme.apps.as_ref());
     for (name, function) in state.functions.iter() {
         for route in
             function.current().spec.routes.iter().filter(|_| may_see(state, &caller, name)).map(route_to_api)
         {
             hosts.entry(route.host).or_default().insert(route.path, name.to_string());
         }
+        if let Some(host) = certified_apps.and_then(|apps| apps.host_of(state, name))
+            && may_see(state, &caller, name)
+        {
+            hosts.entry(host).or_default().entry("/".to_owned()).or_insert_with(|| name.to_string());
+        }
     }
+    let ordered =
+        app.acme.as_ref().map(|acme| (acme.wanted(state), acme.new_app_hosts(state, app.consensus.now())));
     let domains = paging.by_name(hosts, |(host, _)| host.as_str()).map(|(host, routes)| {
         let known = state.certificates.hosts.get(&host).cloned().unwrap_or_default();
+        let waits =
+            ordered.as_ref().is_some_and(|(old, new)| !old.contains(host.as_str()) && !new.contains(&host));
+        let why = waits.then(|| "its order waits, because `acme.apps_per_week` is used up".to_owned());
         api::Domain {
             host,
             routes,
             next_order_at: app
                 .acme
                 .as_ref()
+                .filter(|_| !waits)
                 .map(|acme| time(known.order_at(&acme.directory).max(app.consensus.now()))),
             expires_at: known.certificate.map(|certificate| time(certificate.expires_at)),
-            problem: known.failure.map(|failure| failure.reason),
+            problem: known.failure.map(|failure| failure.reason).or(why),
         }
     });
     Ok(domains)

@@ -52,6 +52,7 @@ impl Caller {
         if app.consensus.with_state(|state| state.counts_as_change(&command)) {
             self.must_have_changes_left(app)?;
         }
+        crate::app_hosts::check_routes(app, &command).await?;
         let takes_away = command.takes_rights_away();
         let answer =
             app.consensus.propose(command.by_client(by, self.address).with_ticket(self.ticket)).await?;

@@ -57,7 +57,7 @@ async fn get_function_settings(
 #[utoipa::path(
     patch,
     path = "/v1/functions/{name}/settings",
-    request_body(content = api::EditFunction, description = "The changes."),
+    request_body(content = api::FullEdit, description = "The changes."),
     responses(
         (status = 200, description = "The settings after the edit.", body = api::FunctionSettings),
         (status = 404),
@@ -70,7 +70,7 @@ async fn edit_function(
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::EditFunction>,
+    JsonBody(body): JsonBody<api::FullEdit>,
 ) -> Result<Json<api::FunctionSettings>, ApiError> {
     let name = FunctionName::new(&name)?;
     let mut edit = Edit { if_revision: body.if_revision, ..Edit::default() };

@@ -1,5 +1,6 @@
 //! Functions: create, change, read, delete.
 
+pub(super) mod launchable;
 pub(super) mod spec;
 mod traffic;
 
@@ -26,6 +27,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
+use super::app_hosts::Origin;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::paging::{Page, PageParams, Paged};
 
@@ -55,10 +57,10 @@ struct PutParams {
     put,
     path = "/v1/functions/{name}",
     params(PutParams),
-    request_body(content = api::FunctionSpec, description = "The whole spec. An omitted field gets its default."),
+    request_body(content = api::FullSpec, description = "The whole spec. An omitted field gets its default."),
     responses(
-        (status = 200, description = "The function was updated, or is unchanged.", body = api::Function),
-        (status = 201, description = "The function is new.", body = api::Function),
+        (status = 200, description = "The function was updated, or is unchanged.", body = api::FullFunction),
+        (status = 201, description = "The function is new.", body = api::FullFunction),
         (status = 404),
         (status = 409),
         (status = 507),
@@ -69,8 +71,9 @@ async fn put_function(
     caller: Caller,
     Path(name): Path<String>,
     Params(params): Params<PutParams>,
-    JsonBody(spec): JsonBody<api::FunctionSpec>,
-) -> Result<(StatusCode, Json<api::Function>), ApiError> {
+    origin: Origin,
+    JsonBody(spec): JsonBody<api::FullSpec>,
+) -> Result<(StatusCode, Json<api::FullFunction>), ApiError> {
     let name = FunctionName::new(&name)?;
     let spec = checked(&app, spec)?;
     let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
@@ -78,6 +81,7 @@ async fn put_function(
     // Before the image is looked up: that may take seconds and ask a registry.
     caller.must_have_changes_left(&app)?;
     app.disk.room_for_change()?;
+    launchable::check_secret_env(&app, &name, &spec, &caller.account).await?;
     let looked_up = app.images.look_up(&name, &spec, &caller.account).await;
     let (given, source) = (spec::to_api(&spec), spec.source.clone());
     let events = spec.background.events_to.iter().map(|to| ("sends_events_to", to.clone()));
@@ -107,7 +111,8 @@ async fn put_function(
     if app.consensus.with_state(|state| was_public(state, &name)) {
         app.consensus.wait_for_revocations().await;
     }
-    let warning = looked_up.warning.or(app.packages.check_usable(&source).await);
+    let warning =
+        looked_up.warning.or(app.packages.check_usable(&source).await).or_else(|| ignored_by_worker(&given));
     let published = app.consensus.state();
     let mut function =
         find(&published.state, &caller, &name, app.consensus.now()).unwrap_or_else(|_deleted| {
@@ -116,7 +121,15 @@ async fn put_function(
         });
     function.warning =
         function.warning.take().into_iter().chain(warning).reduce(|first, next| format!("{first}; {next}"));
+    function.url = origin.url_of(&app, &name).filter(|_| !function.spec.is_worker());
     Ok((status, Json(function)))
+}
+
+/// These settings do no harm, and often come from a template or an option that was meant for the app.
+fn ignored_by_worker(spec: &api::FullSpec) -> Option<String> {
+    let is_set = spec.public || spec.scaling.sleep_after_ms.is_some();
+    (spec.is_worker() && is_set)
+        .then(|| "`public` and `scaling.sleep_after_ms` have no effect on a worker".to_owned())
 }
 
 /// The error for a target that the owner may not invoke. The rejection does not say which grant is missing.
@@ -140,9 +153,10 @@ fn ungranted_call(
 }
 
 /// The spec of a request, if it is valid on this node.
-pub(super) fn checked(app: &App, spec: api::FunctionSpec) -> Result<Spec, ApiError> {
+pub(super) fn checked(app: &App, spec: api::FullSpec) -> Result<Spec, ApiError> {
     let spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
     must_be_understood(app, &spec)?;
+    launchable::check_disk(app, &spec)?;
     app.gateway.check_body_limit(&spec).map_err(Rejection::Invalid)?;
     Ok(spec)
 }
@@ -169,27 +183,29 @@ fn must_be_understood(app: &App, spec: &Spec) -> Result<(), ApiError> {
 
 /// A function.
 ///
-/// For accounts that may invoke or manage the function, operators and auditors. Accounts that may not manage it see an empty `env`, no
+/// For accounts that may invoke or manage the function, operators and auditors. Accounts that may not manage it see an empty `env`, no `secret_env` or `release`, no
 /// arguments of its command and no reason of a failure.
 #[utoipa::path(
     get,
     path = "/v1/functions/{name}",
     params(Read),
-    responses((status = 200, description = "The function.", body = api::Function), (status = 403), (status = 404))
+    responses((status = 200, description = "The function.", body = api::FullFunction), (status = 403), (status = 404))
 )]
 async fn get_function(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Params(read): Params<Read>,
-) -> Result<Json<api::Function>, ApiError> {
+    origin: Origin,
+) -> Result<Json<api::FullFunction>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
-    let function = find(&published.state, &caller, &name, app.consensus.now())?;
+    let mut function = find(&published.state, &caller, &name, app.consensus.now())?;
     if !may_see(&published.state, &caller, &name) {
         return Err(forbidden(&caller, Action::Invoke, &name));
     }
+    function.url = origin.url_of(&app, &name).filter(|_| !function.spec.is_worker());
     Ok(Json(function))
 }
 
@@ -198,13 +214,13 @@ async fn get_function(
     get,
     path = "/v1/functions",
     params(Read, PageParams),
-    responses((status = 200, description = "The functions, by name.", body = [api::Function]))
+    responses((status = 200, description = "The functions, by name.", body = [api::FullFunction]))
 )]
 async fn list_functions(
     State(app): State<App>,
     caller: Caller,
     Paged(read, paging): Paged<Read>,
-) -> Result<Page<api::Function>, ApiError> {
+) -> Result<Page<api::FullFunction>, ApiError> {
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
@@ -259,7 +275,7 @@ async fn delete_function(
     put,
     path = "/v1/functions/{name}/owner",
     request_body(content = api::ChangeOwner, description = "The new owner."),
-    responses((status = 200, description = "The function.", body = api::Function), (status = 404), (status = 409))
+    responses((status = 200, description = "The function.", body = api::FullFunction), (status = 404), (status = 409))
 )]
 async fn set_owner(
     State(app): State<App>,
@@ -267,7 +283,7 @@ async fn set_owner(
     Path(name): Path<String>,
     _: Params<NoParams>,
     JsonBody(body): JsonBody<api::ChangeOwner>,
-) -> Result<Json<api::Function>, ApiError> {
+) -> Result<Json<api::FullFunction>, ApiError> {
     caller.must_be_admin()?;
     let name = FunctionName::new(&name)?;
     let command = Command::SetOwner { name: name.clone(), owner: AccountName::new(&body.account)? };
@@ -321,12 +337,13 @@ pub(super) fn find(
     caller: &Caller,
     name: &FunctionName,
     now: Timestamp,
-) -> Result<api::Function, ApiError> {
+) -> Result<api::FullFunction, ApiError> {
     let found = state.functions.get(name.as_str());
     let found =
         found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
-    let blocked = blocked(state, caller, name);
-    Ok(redacted(state, caller, name, api::Function { blocked, ..function(state, caller, name, found, now) }))
+    let mut shown = function(state, caller, name, found, now);
+    shown.blocked = blocked(state, caller, name);
+    Ok(redacted(state, caller, name, shown))
 }
 
 /// Removes what may contain secrets from the spec, unless the caller may manage the function.
@@ -334,10 +351,12 @@ fn redacted(
     state: &ClusterState,
     caller: &Caller,
     name: &FunctionName,
-    mut function: api::Function,
-) -> api::Function {
+    mut function: api::FullFunction,
+) -> api::FullFunction {
     if !state.allows(&caller.account, Action::Manage, name) {
         function.spec.env.clear();
+        function.spec.secret_env.clear();
+        (function.spec.release, function.spec.release_timeout_ms) = (None, None);
         function.spec.annotations.clear();
         function.spec.container = api::Container::default();
         function.spec.schedules.clear();
@@ -369,10 +388,13 @@ fn function(
     name: &FunctionName,
     function: &Function,
     now: Timestamp,
-) -> api::Function {
+) -> api::FullFunction {
     let mut instances = api::InstanceCounts::default();
     for (_, instance) in state.instances.of_function(name.as_str()) {
         match instance.phase {
+            _ if instance.cause.trigger == muster_core::instances::Trigger::Exec => {}
+            // A release command is a part of its version's start.
+            Phase::Ready if instance.is_one_off() => instances.launching += 1,
             Phase::Placed | Phase::Starting => instances.launching += 1,
             Phase::Ready => instances.ready += 1,
             _ => instances.draining += 1,
@@ -382,28 +404,33 @@ fn function(
     let clearance = state.clearance(&caller.account, name);
     let failing = health.consecutive_failures > 0;
     let current = function.current();
-    api::Function {
+    let mut shown = api::FullFunction::from(api::Function {
         name: name.to_string(),
         owner: function.owner.to_string(),
         version: current.number,
         restores: current.restores,
         created_at: time(function.created_at),
         changed_at: time(current.created_at),
-        spec: spec::to_api(&current.spec),
+        spec: api::FunctionSpec::default(),
         instances,
         health: match (health.is_crash_loop(), failing) {
+            _ if current.release.has_failed() => "release_failed".to_owned(),
             (true, _) => "crash_loop".to_owned(),
             (false, true) => "failing".to_owned(),
             (false, false) => "ok".to_owned(),
         },
-        last_failure: failing.then(|| health.last_reason.shown(clearance, health.last_observed.as_deref())),
+        last_failure: failing
+            .then(|| health.last_reason.shown(clearance, health.last_observed.as_deref()))
+            .or_else(|| super::release::failure(state, caller, name)),
         retry_at: failing.then(|| time(health.retry_at())),
         blocked: None,
         fallback_version: state.serving_fallback(name),
         warning: (state.first_target_problem(name).into_iter())
             .chain(super::function_settings::public_warning(name, function))
             .reduce(|first, next| format!("{first}; {next}")),
-    }
+    });
+    shown.spec = spec::to_api(&current.spec);
+    shown
 }
 
 /// A function that was deleted right after it was put. Made from what the request contained.
@@ -412,16 +439,16 @@ fn deleted_function(
     owner: &AccountName,
     version: u64,
     put_at: Timestamp,
-    spec: api::FunctionSpec,
-) -> api::Function {
-    api::Function {
+    spec: api::FullSpec,
+) -> api::FullFunction {
+    let mut shown = api::FullFunction::from(api::Function {
         name: name.to_string(),
         owner: owner.to_string(),
         version,
         restores: None,
         created_at: time(put_at),
         changed_at: time(put_at),
-        spec,
+        spec: api::FunctionSpec::default(),
         instances: api::InstanceCounts::default(),
         health: "ok".to_owned(),
         last_failure: None,
@@ -429,5 +456,7 @@ fn deleted_function(
         blocked: None,
         fallback_version: None,
         warning: None,
-    }
+    });
+    shown.spec = spec;
+    shown
 }

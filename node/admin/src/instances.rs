@@ -123,13 +123,16 @@ fn instance(
             Trigger::Rollout | Trigger::Move { .. } => "rollout",
             Trigger::Prewarm => "prewarm",
             Trigger::Deployment => "deployment",
+            Trigger::Release => "release",
+            Trigger::Exec => "exec",
         }
         .to_owned(),
         reason: reason.or_else(|| instance.observed.clone()),
         launched_at: time(instance.placed_at),
         ready_at: instance.ready_at.map(time),
         ended_at: instance.ended_at.map(time),
-        by_version: instance.by_version,
+        // Clients skip these when they wait for a deployment.
+        by_version: instance.by_version || instance.is_one_off(),
         sleeping,
     }
 }

@@ -8,6 +8,7 @@ mod account_limits;
 mod accounts;
 mod aliases;
 mod app;
+mod app_hosts;
 mod applied;
 mod audit;
 mod backup;
@@ -17,6 +18,7 @@ mod decisions;
 mod domains;
 mod dry_run;
 mod events;
+mod exec;
 mod extract;
 mod function_settings;
 mod functions;
@@ -41,6 +43,7 @@ mod pools;
 mod problems;
 mod redundancy;
 mod references;
+mod release;
 mod resume;
 mod rotation;
 mod schedules;
@@ -89,6 +92,7 @@ const ADMIN: &[Resource] = &[
     decisions::routes,
     domains::routes,
     dry_run::routes,
+    exec::routes,
     function_settings::routes,
     functions::routes,
     grants::routes,

@@ -1,5 +1,6 @@
 //! What this node's host offers to the programs of functions.
 
+use std::ops::RangeInclusive;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -18,44 +19,67 @@ use super::extract::Caller;
 /// How long an answer is reused, so that callers cannot make the node start many processes.
 const FRESH_FOR: Duration = Duration::from_secs(60);
 const PROGRAM_LIMIT: Duration = Duration::from_secs(5);
+/// The minor versions of Python 3 that are looked for.
+const PYTHONS: RangeInclusive<u32> = 6..=30;
+/// Earlier nodes ignore the environment that a package describes.
+const ENVIRONMENTS_SINCE: Version = Version(10);
 
 pub(super) fn routes() -> OpenApiRouter<super::App> {
     OpenApiRouter::new().routes(routes!(get_platform))
 }
 
-/// The architecture, Python and C library of the responding node.
+/// The architecture, interpreters and C library of the responding node.
 ///
 /// `muster up` installs dependencies for them.
 #[utoipa::path(
     get,
     path = "/v1/platform",
-    responses((status = 200, description = "The platform.", body = api::Platform))
+    responses((status = 200, description = "The platform.", body = api::PlatformDetails))
 )]
-async fn get_platform(State(app): State<super::App>, _caller: Caller) -> Json<api::Platform> {
-    Json(api::Platform { shares_dependencies: app.consensus.version() >= Version::FOURTH, ..of_host().await })
+async fn get_platform(State(app): State<super::App>, _caller: Caller) -> Json<api::PlatformDetails> {
+    let mut details = of_host().await;
+    details.platform.shares_dependencies = app.consensus.version() >= Version::FOURTH;
+    details.creates_environments = app.consensus.version() >= ENVIRONMENTS_SINCE;
+    Json(details)
 }
 
-async fn of_host() -> api::Platform {
-    static KNOWN: Mutex<Option<(Instant, api::Platform)>> = Mutex::const_new(None);
+async fn of_host() -> api::PlatformDetails {
+    static KNOWN: Mutex<Option<(Instant, api::PlatformDetails)>> = Mutex::const_new(None);
     let mut known = KNOWN.lock().await;
-    if let Some((_, platform)) = known.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
-        return platform.clone();
+    if let Some((_, details)) = known.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
+        return details.clone();
     }
-    let platform = api::Platform {
+    let mut details = api::PlatformDetails::default();
+    let others = PYTHONS.map(|minor| format!("python3.{minor}")).filter(|name| is_installed(name));
+    let names = Vec::from_iter(["python3", "node"].map(str::to_owned).into_iter().chain(others));
+    for name in names {
+        let found = version(&name, "--version").await;
+        details.interpreters.extend(found.map(|version| (name, version)));
+    }
+    let without_patch = |version: &String| Vec::from_iter(version.split('.').take(2)).join(".");
+    let glibc = version("getconf", "GNU_LIBC_VERSION").await;
+    details.platform = api::Platform {
         architecture: std::env::consts::ARCH.to_owned(),
-        python: version("python3", "--version").await,
-        glibc: version("getconf", "GNU_LIBC_VERSION").await,
+        python: details.interpreters.get("python3").map(without_patch),
+        glibc: glibc.as_ref().map(without_patch),
         ..api::Platform::default()
     };
-    *known = Some((Instant::now(), platform.clone()));
-    platform
+    *known = Some((Instant::now(), details.clone()));
+    details
 }
 
-/// The major and minor version from output such as `Python 3.11.7`.
+/// Version managers such as pyenv have a shim for every version, which takes long to say that it is not selected.
+fn is_installed(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folder = std::env::split_paths(&path).find(|folder| folder.join(program).is_file());
+    folder.is_some_and(|folder| !folder.ends_with("shims"))
+}
+
+/// The version from output such as `Python 3.11.7` or `v22.1.0`.
 async fn version(program: &str, argument: &str) -> Option<String> {
     let mut command = Command::new(program);
     let running = command.arg(argument).stdin(Stdio::null()).kill_on_drop(true).output();
     let text = String::from_utf8(timeout(PROGRAM_LIMIT, running).await.ok()?.ok()?.stdout).ok()?;
-    let mut numbers = text.split_whitespace().nth(1)?.split('.');
-    Some(format!("{}.{}", numbers.next()?, numbers.next()?))
+    let mut words = text.split_whitespace().map(|word| word.trim_start_matches('v'));
+    words.find(|word| word.starts_with(char::is_numeric)).map(str::to_owned)
 }

@@ -58,6 +58,7 @@ async fn put_secret(
         return Err(ApiError::BadRequest("the body is empty: send the value of the secret".into()));
     }
     let owner = caller.account.clone();
+    super::functions::launchable::check_new_value(&app, &owner, &name, &value)?;
     let sealed = app.secrets.seal(&owner, &name, &value).await;
     let (key, sealed) = sealed.map_err(|error| ApiError::Unavailable(error.to_string()))?;
     let existed = app.consensus.with_state(|state| state.secrets.get(&owner, &name).is_some());

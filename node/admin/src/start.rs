@@ -27,14 +27,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/start",
-    responses((status = 200, description = "The function.", body = api::Function), (status = 403), (status = 404), (status = 409))
+    responses((status = 200, description = "The function.", body = api::FullFunction), (status = 403), (status = 404), (status = 409))
 )]
 async fn start_function(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-) -> Result<Json<api::Function>, ApiError> {
+) -> Result<Json<api::FullFunction>, ApiError> {
     let name = FunctionName::new(&name)?;
     must_manage(&app, &caller, &name).await?;
     caller.change(&app, Any::Functions(Command::Start { name: name.clone() })).await?;

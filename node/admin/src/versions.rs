@@ -35,14 +35,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/functions/{name}/versions",
     params(Read, PageParams),
-    responses((status = 200, description = "The versions, the newest first.", body = [api::Version]), (status = 403), (status = 404))
+    responses((status = 200, description = "The versions, the newest first.", body = [api::FullVersion]), (status = 403), (status = 404))
 )]
 async fn list_versions(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Paged(read, paging): Paged<Read>,
-) -> Result<Page<api::Version>, ApiError> {
+) -> Result<Page<api::FullVersion>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -89,7 +89,7 @@ async fn delete_version(
     path = "/v1/functions/{name}/rollback",
     request_body(content = api::Rollback, description = "The version to restore."),
     responses(
-        (status = 200, description = "The function with its new version.", body = api::Function),
+        (status = 200, description = "The function with its new version.", body = api::FullFunction),
         (status = 404),
         (status = 409),
     )
@@ -100,7 +100,7 @@ async fn roll_back(
     Path(name): Path<String>,
     _: Params<NoParams>,
     JsonBody(body): JsonBody<api::Rollback>,
-) -> Result<Json<api::Function>, ApiError> {
+) -> Result<Json<api::FullFunction>, ApiError> {
     let name = FunctionName::new(&name)?;
     must_manage(&app, &caller, &name).await?;
     app.disk.room_for_change()?;
@@ -117,7 +117,7 @@ async fn roll_back(
 }
 
 /// What a rollback has done that its caller may not expect.
-fn warning(before: &Function, after: &api::Function) -> Option<String> {
+fn warning(before: &Function, after: &api::FullFunction) -> Option<String> {
     let mut warnings = Vec::from_iter(after.warning.clone());
     if before.current().spec.webhook.is_some() && after.spec.webhook.is_none() {
         warnings.push(unchecked(after.spec.public).to_owned());
@@ -147,13 +147,13 @@ fn unchecked(is_public: bool) -> &'static str {
     }
 }
 
-fn version(function: &Function, version: &Version) -> api::Version {
+fn version(function: &Function, version: &Version) -> api::FullVersion {
     let number = version.number;
     let weight = |weights: &BTreeMap<u64, u32>| weights.get(&number).copied();
     let aliases = function.aliases().iter();
     let aliases = aliases.filter_map(|(name, alias)| Some((name.to_string(), weight(&alias.weights)?)));
     let public = function.settings(&Qualifier::Version(number)).and_then(|own| own.public);
-    api::Version {
+    let mut shown = api::FullVersion::from(api::Version {
         version: number,
         current: number == function.current().number,
         created_at: time(version.created_at),
@@ -162,9 +162,9 @@ fn version(function: &Function, version: &Version) -> api::Version {
         worked: version.has_worked,
         image_id: version.image.map(|image| image.id.to_string()),
         aliases: aliases.collect(),
-        spec: api::FunctionSpec {
-            public: public.unwrap_or(version.spec.public),
-            ..spec::to_api(&version.spec)
-        },
-    }
+        spec: api::FunctionSpec::default(),
+    });
+    shown.spec = spec::to_api(&version.spec);
+    shown.spec.public = public.unwrap_or(version.spec.public);
+    shown
 }

@@ -130,7 +130,7 @@ pub struct Agent {
     /// it has none. After three failures it is replaced. 0 turns the probes off.
     pub probe_every_ms: u64,
     /// Pauses an instance that has been idle for this long, until the next request. It keeps its memory and gets no
-    /// CPU, so this does not suit functions that work between requests. Those with `sends_events_to`, such as connectors,
+    /// CPU. From 100 ms on, the node first waits for background work, as it does before sleep. Functions with `sends_events_to`, such as connectors,
     /// are exempt. 0 never pauses.
     pub pause_idle_after_ms: u64,
 }

@@ -82,6 +82,7 @@ impl EngineConnector for HostEngines {
             let engine = engine.prepare_namespaces(self.engine.prepared_namespaces);
             let engine = if self.engine.firewall { engine } else { engine.without_firewall() };
             let engine = engine.with_image_rules(self.engine.image_rules());
+            let engine = engine.with_seeds(&self.data_dir.join("seeds"));
             let engine = match &self.engine.adapter {
                 Some(path) => engine.with_adapter(path.clone()),
                 None => engine,

@@ -2,15 +2,18 @@
 //!
 //! * [`Agent`] makes the instances on this host match the replicated assignment.
 //! * [`images`] and [`packages`] provide what functions are deployed from; [`logs`] reads what instances write.
+//! * [`commands`] reaches the commands that run in one-off instances.
 //! * [`host`] describes the host to the cluster, and [`HostEngines`] connects to its [`engines`].
 //! * [`sleep_storage`] sets up the swap for sleeping instances.
 //! * [`last_alive`] records when the node last ran.
 
+pub mod commands;
 pub mod config;
 pub mod engines;
 mod environment;
 pub mod host;
 mod host_engines;
+mod host_names;
 pub mod images;
 mod instances;
 pub mod last_alive;
@@ -18,6 +21,7 @@ mod listeners;
 pub mod logs;
 pub mod packages;
 pub mod sleep_storage;
+mod work;
 
 pub use environment::Environment;
 pub use host_engines::{HostEngines, SANDBOX_DIR};

@@ -1,9 +1,9 @@
 //! Dry runs: what a sequence of changes would do.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::{Action, FunctionSpec, Limits, Plan, Role};
+use crate::{Action, FullSpec, FunctionSpec, Limits, Plan, Role};
 
 /// `POST /v1/dry-run`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub struct DryRun {
 /// A request that changes a function, a plan or an account, with the name from its path.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[serde(remote = "Self", rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Change {
     /// Assumes that a package of this size is uploaded, so that later changes can use it.
@@ -26,6 +26,7 @@ pub enum Change {
         bytes: u64,
     },
     /// An image's tag is not looked up.
+    #[serde(skip_deserializing)]
     PutFunction {
         name: String,
         spec: Box<FunctionSpec>,
@@ -78,6 +79,38 @@ pub enum Change {
         name: String,
         routes: Vec<crate::Route>,
     },
+    /// An image's tag is not looked up.
+    #[serde(rename = "put_function")]
+    #[non_exhaustive]
+    PutFullFunction {
+        name: String,
+        spec: Box<FullSpec>,
+    },
+}
+
+impl Change {
+    /// A [`Change::PutFullFunction`].
+    pub fn put_function(name: &str, spec: FullSpec) -> Self {
+        Change::PutFullFunction { name: name.to_owned(), spec: Box::new(spec) }
+    }
+}
+
+impl Serialize for Change {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Change::serialize(self, serializer)
+    }
+}
+
+/// `put_function` is read as [`Change::PutFunction`] if that loses nothing.
+impl<'de> Deserialize<'de> for Change {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(match Change::deserialize(deserializer)? {
+            Change::PutFullFunction { name, spec } if *spec == FullSpec::from(FunctionSpec::clone(&spec)) => {
+                Change::PutFunction { name, spec: Box::new(spec.into_base()) }
+            }
+            change => change,
+        })
+    }
 }
 
 /// The result of a dry run.

@@ -38,6 +38,7 @@ error_codes! {
     400 BodyTruncated "body_truncated" "The request body ended early.",
     400 DigestMismatch "digest_mismatch" "The uploaded package does not have the given digest.",
     400 InvalidPackage "invalid_package" "The uploaded package cannot be used.",
+    400 NotInvocable "not_invocable" "The function is a worker, which takes no requests.",
     401 Unauthenticated "unauthenticated" "The credentials are not accepted.",
     401 NoKey "no_key" "The request has no API key.",
     401 InvalidKey "invalid_key" "The API key is malformed, unknown or revoked, or expired more than a day ago.",
@@ -102,6 +103,8 @@ error_codes! {
     502 NoResponse "no_response"
         "There is no response to return, for example of an earlier request with the same idempotency key.",
     502 CrashLoop "crash_loop" "The function keeps failing to start.",
+    502 NotReleased "not_released"
+        "The release command of the version has failed, or was skipped for a newer version.",
     502 FunctionAborted "function_aborted"
         "The instance or its node closed the connection, or sent an invalid response.",
     503 Unavailable "unavailable" "The node cannot serve the request now.",

@@ -145,7 +145,7 @@ pub struct FunctionSpec {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub placement: BTreeMap<String, String>,
     /// Scratch space on disk for each instance, in MiB, up to the node's `engine.disk_max_mb`. It holds `/tmp` and the
-    /// writable layer of an image, and ends with the instance. If absent, these are in memory. Not for the Docker engine.
+    /// changes to the package or image, and ends with the instance. If absent, these are in memory. Not for the Docker engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_mb: Option<u32>,
     /// The largest request body, up to the node's `gateway.function_body_max_bytes`. If absent, the node's
@@ -485,7 +485,7 @@ pub struct Function {
     pub changed_at: String,
     pub spec: FunctionSpec,
     pub instances: InstanceCounts,
-    /// `ok`, `failing` (backing off) or `crash_loop`.
+    /// `ok`, `failing` (backing off), `crash_loop` or `release_failed`.
     pub health: String,
     /// Why the last launch failed. Absent if the function is healthy.
     pub last_failure: Option<String>,
@@ -534,7 +534,7 @@ pub struct Instance {
     pub in_flight: Option<u32>,
     /// The memory that is reserved for it while it is awake, in mebibytes.
     pub memory_mb: u64,
-    /// Why it was launched: `minimum`, `queued`, `utilization`, `rollout`, `prewarm` or `deployment`.
+    /// Why it was launched: `minimum`, `queued`, `utilization`, `rollout`, `prewarm`, `deployment`, `release` or `exec`.
     pub cause: String,
     /// Why it is draining, failed or lost, or what keeps it from being ready.
     pub reason: Option<String>,
@@ -544,7 +544,7 @@ pub struct Instance {
     pub ready_at: Option<String>,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub ended_at: Option<String>,
-    /// Whether it serves only invocations that name its version, by its number or an alias.
+    /// Whether it serves only invocations that name its version, by its number or an alias, or runs a command and serves none.
     #[serde(default)]
     pub by_version: bool,
     /// Whether it sleeps. Its phase stays `ready`. Omitted if false.

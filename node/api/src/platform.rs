@@ -1,5 +1,7 @@
 //! What a node's host offers to the programs of functions.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The platform for which the dependencies of a package must be installed.
@@ -17,4 +19,20 @@ pub struct Platform {
     /// Whether a package may name another one with its dependencies. It needs cluster version 4.
     #[serde(default)]
     pub shares_dependencies: bool,
+}
+
+/// A platform with its interpreters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct PlatformDetails {
+    /// The architecture, Python and C library.
+    #[serde(flatten)]
+    pub platform: Platform,
+    /// The full versions of `node`, `python3` and programs such as `python3.13`, by their names in the node's PATH.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub interpreters: BTreeMap<String, String>,
+    /// Whether the nodes create the virtual environment and the PATH that a package describes. It needs cluster version 10.
+    #[serde(default)]
+    pub creates_environments: bool,
 }

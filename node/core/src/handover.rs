@@ -50,7 +50,8 @@ impl Handover<'_> {
     }
 
     pub fn progress(&self) -> Progress {
-        let here = self.state.instances.on_node(self.node).map(|(_, instance)| instance);
+        let here =
+            self.state.instances.on_node(self.node).map(|(_, instance)| instance).filter(|i| !i.is_one_off());
         let serving: Vec<_> =
             here.filter(|instance| instance.phase == Phase::Ready && !instance.sleep.is_asleep()).collect();
         if serving.is_empty() || !self.is_possible() {

@@ -35,6 +35,7 @@ mod margin;
 mod members;
 mod month_end;
 mod nodes;
+mod one_offs;
 mod packages;
 mod permissions;
 mod plans;
@@ -53,6 +54,7 @@ mod tickets;
 mod uses;
 mod versions;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -66,7 +68,7 @@ use crate::calls::{CallId, Calls};
 use crate::certificates::Certificates;
 use crate::functions::{Functions, PutOutcome};
 use crate::idle_histogram::IdleHistories;
-use crate::ids::{AccountName, ClusterId, Generation, Incarnation, KeyId, NodeId};
+use crate::ids::{AccountName, ClusterId, FunctionName, Generation, Incarnation, KeyId, NodeId};
 use crate::instances::Instances;
 use crate::layout::Since;
 use crate::ledger::Ledger;
@@ -85,6 +87,7 @@ use crate::version::{self, Version};
 pub use abandoned::SilentHost;
 pub use margin::{COST_LABEL, Margin, Row as MarginRow};
 pub use month_end::HolderStatement;
+pub(crate) use one_offs::ReleaseObstacle;
 pub use recipients::Delivery;
 pub use statements::AccountScope;
 
@@ -245,6 +248,9 @@ pub struct ClusterState {
     pub(crate) references: References,
     #[serde(with = "Since::<9>")]
     pub tickets: crate::tickets::Tickets,
+    /// Until when an interrupted release command may still run.
+    #[serde(with = "Since::<10>")]
+    release_fences: BTreeMap<FunctionName, Timestamp>,
 }
 
 impl ClusterState {

@@ -60,8 +60,8 @@ pub struct Range {
 /// Version 6 adds sleep. Version 7 adds published versions and the settings of versions and aliases, sessions, the renewal
 /// information of certificates, headers of the usage webhook, and the events of connectors. Version 8 adds what the
 /// cluster needs to repair itself, and the rotation of keys. Version 9 adds references to owners, tickets of deployments, shares
-/// for each time awake, and the rescheduling of plans.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(9) };
+/// for each time awake, and the rescheduling of plans. Version 10 adds secrets as variables, commands, releases and workers.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(10) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

@@ -30,6 +30,9 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The host name that always works.
+    pub const LOCAL_HOST: &str = LOCAL_HOST;
+
     /// Whether a request is for the host of the dashboard, so that no function may answer it.
     pub fn is_own_host(&self, uri: &Uri, headers: &HeaderMap) -> bool {
         let name = name_of(host_of(uri, headers));

@@ -13,6 +13,7 @@ use muster_hostnet::Reach;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::activity::Activity;
 use crate::cpu::CpuSource;
 use crate::error::EngineError;
 use crate::images::WantedImage;
@@ -101,6 +102,11 @@ pub trait Engine: Send + Sync + Debug {
     /// The processes of an instance. `None` if the engine cannot find them.
     async fn processes(&self, _instance: InstanceId) -> Option<Processes> {
         None
+    }
+
+    /// What an instance is doing. `None` if that is unknown.
+    async fn activity(&self, instance: InstanceId) -> Option<Activity> {
+        Activity::of(self.processes(instance).await?).await
     }
 
     /// How long an instance has run and waited for a core. `None` if that is unknown.

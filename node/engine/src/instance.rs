@@ -32,6 +32,7 @@ pub struct Launch {
     pub connection_token: Option<ConnectionToken>,
     /// The secrets that the instance gets as files.
     pub secrets: SecretValues,
+    pub secret_env: crate::SecretEnv,
     /// How the instance invokes other functions, if it may.
     pub calls: Option<CallCredentials>,
     /// Whether an admin has chosen the program. Then it may be any file of the host.

@@ -8,6 +8,7 @@
 //! [`listening`] finds out why one does not,
 //! `adapter` starts programs that are not servers, [`logs`] keeps the output of instances, [`images`] has the rules for
 //! images, [`Reach`] says which services and hosts an instance may connect to, [`package`] unpacks uploaded packages, and [`disk`] reserves disk space for the node.
+//! [`activity`] shows whether an instance still works, and `waking` resumes it without alarming its supervisor.
 //! [`paging`] moves the memory of sleeping instances to swap and back. The network of instances is in
 //! [`muster_hostnet`], and the client for registries in [`muster_registry`].
 //!
@@ -15,6 +16,7 @@
 //! can be rebuilt from the host by [`Engine::list`]. So after a lost reply or a restart of the node, the agent simply
 //! repeats its calls.
 
+pub mod activity;
 mod adapter;
 mod cgroup;
 mod cpu;
@@ -29,10 +31,13 @@ mod output;
 pub mod package;
 pub mod paging;
 mod process;
+mod procfs;
 pub mod readiness;
 mod reuse_probe;
 mod sandbox;
+mod secret_env;
 mod secrets;
+mod waking;
 pub mod watchdog;
 
 pub use cgroup::{CgroupLimits, cgroup_limits};
@@ -50,4 +55,5 @@ pub use muster_image::build_image;
 pub use muster_util::disk;
 pub use process::ProcessEngine;
 pub use sandbox::{Diagnosis, Probes, SandboxEngine, SandboxSettings, blocked_ports};
+pub use secret_env::SecretEnv;
 pub use secrets::{SecretValue, SecretValues};

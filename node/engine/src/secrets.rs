@@ -20,6 +20,7 @@ use nix::unistd::{AccessFlags, access, geteuid};
 use parking_lot::Mutex;
 
 use crate::error::EngineError;
+use crate::secret_env::{self, SecretEnv};
 
 /// The environment variable that names the folder to an instance.
 pub(crate) const VARIABLE: &str = "MUSTER_SECRETS_DIR";
@@ -101,17 +102,30 @@ impl Folders {
         instance: InstanceId,
         secrets: &SecretValues,
     ) -> Result<Option<PathBuf>, EngineError> {
-        if secrets.is_empty() {
+        self.write_with(instance, secrets, &SecretEnv::default())
+    }
+
+    /// As [`write`](Self::write), and with a file for these variables.
+    pub(crate) fn write_with(
+        &self,
+        instance: InstanceId,
+        secrets: &SecretValues,
+        variables: &SecretEnv,
+    ) -> Result<Option<PathBuf>, EngineError> {
+        let variables = variables.to_file();
+        let mut files = Vec::from_iter(secrets.iter().map(|(name, value)| (name.as_str(), value.reveal())));
+        files.extend((!variables.is_empty()).then_some((secret_env::FILE, variables.as_bytes())));
+        if files.is_empty() {
             return Ok(None);
         }
-        let written = self.try_write(instance, secrets);
+        let written = self.try_write(instance, &files);
         written.map(Some).map_err(|error| EngineError::Refused {
             operation: "write the secrets of the instance",
             source: error.into(),
         })
     }
 
-    fn try_write(&self, instance: InstanceId, secrets: &SecretValues) -> io::Result<PathBuf> {
+    fn try_write(&self, instance: InstanceId, files: &[(&str, &[u8])]) -> io::Result<PathBuf> {
         let mut guard = self.guard.lock();
         let folder = self.folder(instance);
         if folder.is_dir() {
@@ -129,10 +143,10 @@ impl Folders {
         let partial = self.root.join(format!("{instance}{PARTIAL}"));
         remove(&partial)?;
         DirBuilder::new().mode(0o700).create(&partial)?;
-        for (name, value) in secrets {
-            let path = partial.join(name.as_str());
+        for (name, value) in files {
+            let path = partial.join(name);
             let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-            file.write_all(value.reveal())?;
+            file.write_all(value)?;
             file.set_permissions(Permissions::from_mode(file_mode))?;
         }
         fs::set_permissions(&partial, Permissions::from_mode(folder_mode))?;
@@ -177,7 +191,7 @@ fn parent() -> PathBuf {
 }
 
 /// Creates a folder that only this user can open. Other users may write to its parent, so an existing one is checked.
-fn make_private(path: &Path) -> io::Result<()> {
+pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         made => return made,

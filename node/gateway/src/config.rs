@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_core::functions::Spec;
+use muster_core::functions::{AppHosts, Spec};
 use muster_core::ids::NodeId;
 use muster_net::PeerClient;
 use muster_net::peers::Medium;
@@ -23,6 +23,9 @@ pub struct Config {
     /// Whether clients use TLS. Set by the node.
     #[serde(skip)]
     pub is_https: bool,
+    /// From `http.apps_domain`. Set by the node.
+    #[serde(skip)]
+    pub apps: Option<AppHosts>,
     /// The networks (`"10.0.0.0/8"`) or addresses of proxies and load balancers in front of this node. Their
     /// `Forwarded` and `X-Forwarded-…` headers reach functions, and limits per address count the client behind them.
     /// List only proxies that set these headers themselves.
@@ -71,6 +74,7 @@ impl Default for Config {
         Config {
             node: NodeId::default(),
             is_https: false,
+            apps: None,
             trusted_proxies: Vec::new(),
             anonymous_requests_per_second: 0,
             anonymous_in_flight: 0,

@@ -90,7 +90,7 @@ pub trait InstancePauser: Send + Sync + 'static {
     /// Also succeeds for an instance that is running.
     fn resume(&self, instance: InstanceId) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Whether an instance does its work without requests, so that it is never idle.
+    /// Whether an instance works without requests, so that it is not idle. Asked again at each check.
     fn works_alone(&self, _instance: InstanceId) -> bool {
         false
     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
+use muster_files::environment::Environment;
 use tar::{Builder, EntryType, Header};
 
 /// Programs that scripts use. Those that the host does not have are left out.
@@ -67,19 +68,33 @@ const TOOLS: [&str; 52] = [
     "xargs",
 ];
 /// Data of the C library, and the certificates of public authorities.
-const DATA: [&str; 3] = ["/etc/ld.so.cache", "/etc/nsswitch.conf", "/etc/ssl/certs/ca-certificates.crt"];
+const DATA: [&str; 4] =
+    ["/etc/ld.so.cache", "/etc/mime.types", "/etc/nsswitch.conf", "/etc/ssl/certs/ca-certificates.crt"];
+const TIME_ZONES: &str = "/usr/share/zoneinfo";
+/// Libraries that the binaries of dependencies expect of a system: those of the manylinux platforms, those of an interpreter that
+/// was compiled from source, and the clients of databases.
+const COMMON_LIBRARIES: &str = "libatomic.so.1 libcrypt.so.1 libdl.so.2 libexpat.so.1 libgomp.so.1 libm.so.6 libpthread.so.0 \
+    libresolv.so.2 librt.so.1 libstdc++.so.6 libutil.so.1 libz.so.1 \
+    libbz2.so.1.0 libffi.so.8 liblzma.so.5 libsqlite3.so.0 libssl.so.3 libuuid.so.1 \
+    libmariadb.so.3 libpq.so.5";
 /// Folders that are links to folders in `/usr` on most systems.
 const LINKED: [&str; 4] = ["/bin", "/lib", "/lib64", "/sbin"];
 /// Gets a link to the program, because the program's own folder may not be in the container's PATH.
 const BIN: &str = "/usr/local/bin";
 /// Interpreters with a standard library: how their names begin, and the arguments with which they print their own path and
 /// the folders of the library, without what was installed besides it.
-const INTERPRETERS: [(&str, &[&str]); 3] = [
+const INTERPRETERS: [(&str, &[&str]); 4] = [
+    ("php", &["-r", ASK_PHP]),
     ("python", &["-I", "-c", ASK_PYTHON]),
     ("perl", &["-MConfig", "-e", ASK_PERL]),
     // The system may keep RubyGems, which loads libraries, among its own packages.
-    ("ruby", &["-e", "puts RbConfig.ruby, $LOAD_PATH.grep_v(/site_ruby|gems/)"]),
+    ("ruby", &["-e", ASK_RUBY]),
 ];
+/// With the gems that come with Ruby, such as Bundler.
+const ASK_RUBY: &str = "puts RbConfig.ruby, $LOAD_PATH.grep_v(/site_ruby|gems/), \
+    File.expand_path('../..', Gem.default_specifications_dir)";
+/// With its extensions, and the settings that load them.
+const ASK_PHP: &str = "echo implode(PHP_EOL, [PHP_BINARY, PHP_EXTENSION_DIR, PHP_CONFIG_FILE_SCAN_DIR]);";
 const ASK_PYTHON: &str = "import os, sys, sysconfig as s; \
     print(os.path.realpath(sys.executable), s.get_path('stdlib'), s.get_path('platstdlib'), sep='\\n')";
 const ASK_PERL: &str = "my %other = map { $_ => 1 } @Config{qw(sitelibexp sitearchexp vendorlibexp vendorarchexp)}; \
@@ -100,8 +115,12 @@ enum Content {
 
 impl HostRuntime {
     /// Collects what a program needs. It may be the name of one of the host's programs, or a path in a package. `extra` is
-    /// a program that is put at the path given with it.
-    pub(crate) fn collect(program: &str, extra: (&Path, &str)) -> io::Result<HostRuntime> {
+    /// a program that is put at the path given with it. Also returns the paths of the programs that `environment` wants.
+    pub(crate) fn collect<'e>(
+        program: &str,
+        environment: &'e Environment,
+        extra: (&Path, &str),
+    ) -> io::Result<(HostRuntime, BTreeMap<&'e str, PathBuf>)> {
         let mut runtime = HostRuntime::default();
         for folder in LINKED {
             if let Ok(target) = std::fs::read_link(folder) {
@@ -112,14 +131,25 @@ impl HostRuntime {
             runtime.add(file);
         }
         let mut binaries: Vec<PathBuf> = TOOLS.iter().filter_map(|tool| find(tool)).collect();
-        if let Some(found) = find(program).filter(|_| !program.contains('/')) {
-            let known = INTERPRETERS.iter().find(|(name, _)| program.starts_with(name));
-            let found = match known {
+        let mut provided = BTreeMap::new();
+        let has_own_python = environment.python.is_some() && program.starts_with("python");
+        let first = Some(program).filter(|_| !program.contains('/') && !has_own_python);
+        for name in BTreeSet::from_iter(environment.wanted().chain(first)) {
+            let Some(found) = find(name) else { continue };
+            let found = match INTERPRETERS.iter().find(|(known, _)| name.starts_with(known)) {
                 Some((_, question)) => runtime.add_interpreter(&found, question, &mut binaries)?,
                 None => found.canonicalize()?,
             };
-            runtime.0.insert(Path::new(BIN).join(program), Content::Link(found.clone()));
+            node_package(&found).map(|folder| runtime.add_library(folder, &mut binaries)).transpose()?;
+            runtime.add(&found);
+            runtime.0.entry(Path::new(BIN).join(name)).or_insert_with(|| Content::Link(found.clone()));
+            provided.extend(
+                environment.wanted().find(|wanted| *wanted == name).map(|name| (name, found.clone())),
+            );
             binaries.push(found);
+        }
+        if *environment != Environment::default() {
+            runtime.add_for_dependencies(&mut binaries)?;
         }
         binaries.iter().for_each(|binary| runtime.add(binary));
         binaries.push(extra.0.to_owned());
@@ -127,7 +157,25 @@ impl HostRuntime {
             runtime.add(&library);
         }
         runtime.0.insert(extra.1.into(), Content::File(extra.0.to_owned()));
-        Ok(runtime)
+        Ok((runtime, provided))
+    }
+
+    fn add_for_dependencies(&mut self, binaries: &mut Vec<PathBuf>) -> io::Result<()> {
+        let of_shell = libraries(&Vec::from_iter(find("sh")))?;
+        if let Some(libc) = of_shell.iter().find(|library| library.ends_with("libc.so.6")) {
+            let common = COMMON_LIBRARIES.split_whitespace().map(|name| libc.with_file_name(name));
+            binaries.extend(common.filter(|library| library.is_file()));
+        }
+        for entry in std::fs::read_dir(TIME_ZONES).into_iter().flatten() {
+            match entry?.path() {
+                // These repeat all zones.
+                path if path.ends_with("posix") || path.ends_with("right") => {}
+                path if path.is_dir() => self.add_library(&path, binaries)?,
+                path if path.is_file() => self.add(&path),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// Adds a file at its own path. Links to it are followed.
@@ -221,10 +269,19 @@ impl HostProgram {
             Some((_, question)) => ask_interpreter(program, question)?,
             None => (program.canonicalize()?, BTreeSet::new()),
         };
+        needs.extend(node_package(&path).map(Path::to_owned));
         let plain = |file: PathBuf| Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?));
         needs.extend(libraries(std::slice::from_ref(&path))?.into_iter().filter_map(plain));
         Ok(HostProgram { needs: needs.into_iter().chain([path.clone()]).collect(), path })
     }
+}
+
+/// The package of a program such as `npm`, which is one of many scripts.
+fn node_package(program: &Path) -> Option<&Path> {
+    program
+        .ancestors()
+        .skip(1)
+        .find(|folder| folder.parent().is_some_and(|all| all.ends_with("lib/node_modules")))
 }
 
 /// The path of an interpreter, and the folders of its standard library.

@@ -202,6 +202,12 @@ impl ImageArchive {
         let mut images = self.images.iter();
         let image =
             images.find(|image| image.has_any_name || image.repo_tags.iter().flatten().any(is_wanted));
+        // Podman puts a host before every name: `shop` is saved as `localhost/shop`.
+        let is_qualified =
+            |tag: &String| tag.parse::<ImageRef>().is_ok_and(|tag| tag.in_default_registry() == *wanted);
+        let mut qualified =
+            self.images.iter().filter(|image| image.repo_tags.iter().flatten().any(is_qualified));
+        let image = image.or_else(|| qualified.next().filter(|_| qualified.next().is_none()));
         let Some(image) = image else { return Ok(None) };
         let parts = self.parts(&[image])?;
         let config = parts.configs.get(self.target(&image.config)).ok_or_else(|| missing(&image.config))?;

@@ -2,11 +2,12 @@
 //!
 //! [`tarball`] reads untrusted tar files within limits, and [`image_archive`] finds and checks the images in one.
 //! [`program_image`] builds an image from a [`package`], the [`adapter`], and the interpreter and libraries that
-//! [`host_runtime`] collects. [`start`] has what a program gets at its start.
+//! [`host_runtime`] collects. [`start`] and [`environment`] have what a program gets at its start.
 //!
 //! **Invariant.** This crate starts no container and depends on no engine, async runtime or Linux-only crate.
 
 pub mod adapter;
+pub mod environment;
 pub mod host_runtime;
 pub mod image_archive;
 pub mod package;

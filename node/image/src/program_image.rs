@@ -1,29 +1,33 @@
 //! Makes an image of a package that has a program, for hosts that run only containers. One layer has the host's runtime, and
 //! is the same for all packages with the same interpreter. The others have the dependencies and the package.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Component, Path};
 
 use muster_core::functions::Spec;
+use muster_files::environment::Layout;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
-use crate::adapter;
 use crate::host_runtime::{HostRuntime, LayerWriter};
 use crate::package::{StoredPackage, file_time};
 use crate::start;
 use crate::tarball::{self, PackageError};
+use crate::{adapter, environment};
 
 /// The folder with the package.
 pub const FOLDER: &str = "/function";
 const ADAPTER: &str = "/usr/local/bin/muster-adapter";
 /// A name is first looked up in the package, as the process engine does it.
-const PATH: &str = "PATH=/function:/usr/local/bin:/usr/bin:/bin";
+const PATH: &str = "/function:/usr/local/bin:/usr/bin:/bin";
 
 #[derive(Debug)]
 pub struct ProgramImage {
     runtime: HostRuntime,
+    /// It is part of the last layer, so that the others stay the same for many packages.
+    layout: Layout,
     packages: Vec<StoredPackage>,
     /// That of the runtime, then those of the packages.
     layers: Vec<Layer>,
@@ -85,10 +89,12 @@ impl ProgramImage {
         if !adapter.is_file() {
             return Err(io::Error::other(adapter::missing(adapter)).into());
         }
-        let runtime = HostRuntime::collect(program, (adapter, ADAPTER))?;
+        let described = environment::of_archive(&package.file)?;
+        let (runtime, provided) = HostRuntime::collect(program, &described, (adapter, ADAPTER))?;
+        let layout = described.layout(Path::new(environment::ROOT), Path::new(FOLDER), &provided);
         let dependencies = package.dependencies.iter().map(|(_, dependencies)| &**dependencies);
         let packages: Vec<StoredPackage> = dependencies.chain([package]).cloned().collect();
-        let mut image = ProgramImage { runtime, packages, layers: Vec::new(), entrypoint: None };
+        let mut image = ProgramImage { runtime, layout, packages, layers: Vec::new(), entrypoint: None };
         for number in 0..=image.packages.len() {
             let mut measured = LayerHasher::default();
             image.write_layer(number, &mut measured)?;
@@ -100,7 +106,13 @@ impl ProgramImage {
     fn write_layer(&self, number: usize, to: impl Write) -> Result<(), PackageError> {
         match number.checked_sub(1) {
             None => Ok(self.runtime.write(to)?),
-            Some(package) => write_package(&self.packages[package], to),
+            Some(package) => {
+                let mut layer = LayerWriter::new(to);
+                if number == self.packages.len() {
+                    write_layout(&self.layout, &mut layer)?;
+                }
+                write_package(&self.packages[package], layer)
+            }
         }
     }
 
@@ -110,10 +122,13 @@ impl ProgramImage {
 
     /// Writes an archive for `docker load`, in which the image has the name `name`.
     pub fn write(self, name: &str, to: impl Write) -> Result<(), PackageError> {
+        let mut variables = BTreeMap::from([("PATH".to_owned(), PATH.to_owned())]);
+        variables.extend(self.layout.variables(|name| variables.get(name).cloned()));
+        let variables = Vec::from_iter(variables.iter().map(|(name, value)| format!("{name}={value}")));
         let config = json!({
             "architecture": architecture(),
             "os": "linux",
-            "config": { "Env": [PATH], "WorkingDir": FOLDER, "Entrypoint": self.entrypoint },
+            "config": { "Env": variables, "WorkingDir": FOLDER, "Entrypoint": self.entrypoint },
             "rootfs": { "type": "layers", "diff_ids": Vec::from_iter(self.layers.iter().map(|layer| &layer.digest)) },
         });
         let files: Vec<String> = (0..self.layers.len()).map(|number| format!("layer-{number}.tar")).collect();
@@ -154,11 +169,17 @@ fn end(archive: &mut Builder<impl Write>, layer: &Layer) -> io::Result<()> {
     archive.get_mut().write_all(&[0; 512][..rest])
 }
 
+fn write_layout(layout: &Layout, layer: &mut LayerWriter<impl Write>) -> io::Result<()> {
+    for (path, content) in &layout.files {
+        layer.add(path, &mut header(content.len() as u64), &content[..])?;
+    }
+    layout.links.iter().try_for_each(|(path, target)| layer.link(path, EntryType::Symlink, target))
+}
+
 /// Writes the package as a layer. The rules are those of the engines' `package::unpack`; links cannot lead out
 /// of the container.
-fn write_package(package: &StoredPackage, to: impl Write) -> Result<(), PackageError> {
+fn write_package(package: &StoredPackage, mut layer: LayerWriter<impl Write>) -> Result<(), PackageError> {
     let packed = tarball::open(&package.file, tarball::unpacked_max(&package.file)?)?;
-    let mut layer = LayerWriter::new(to);
     layer.folder(Path::new(FOLDER))?;
     // Functions for AWS Lambda expect their files there.
     layer.link(Path::new("/var/task"), EntryType::Symlink, Path::new(FOLDER))?;

@@ -1,7 +1,7 @@
 //! What a program gets at its start, with each engine and with `muster run`.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// The size of `/tmp`, `/dev/shm` and each volume in MiB. Files there count as memory. With half of it, a program that fills one
 /// gets an error and is not killed.
@@ -26,6 +26,15 @@ pub fn default_variables(memory_mb: u32, cpu_millis: u32) -> BTreeMap<String, St
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value.to_owned()))
     .collect()
+}
+
+/// The default variable with which gunicorn and uvicorn believe the forwarding headers of a node that connects from `node`.
+///
+/// With `*`, uvicorn would take the first entry of `X-Forwarded-For`, which the client chooses. An image may have a proxy of its
+/// own, so it keeps its trust in loopback.
+pub fn trust_in_node(node: IpAddr, is_image: bool) -> (String, String) {
+    let own_proxy = if is_image { ",127.0.0.1,::1" } else { "" };
+    ("FORWARDED_ALLOW_IPS".to_owned(), format!("{node}{own_proxy}"))
 }
 
 /// Replaces `$PORT` and `$MUSTER_BIND_ADDRESS`, also with braces, in the arguments of a server. A script after `-c` or `-e` is

@@ -30,6 +30,13 @@ pub fn is_of_engine(name: &str) -> bool {
         || name.strip_prefix("mu").is_some_and(|rest| is_hex(rest, 13))
 }
 
+/// Whether it begins like the bridges of Docker, but is the host's own, such as `br-lan`. Docker appends 12 digits of
+/// a network's id. The name is safe to use in a firewall rule.
+pub fn is_own_bridge(name: &str) -> bool {
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    is_plain && name.strip_prefix("br-").is_some_and(|rest| !is_hex(rest, 12))
+}
+
 fn is_hex(text: &str, digits: usize) -> bool {
     text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -39,7 +39,7 @@ use seccompiler::BpfProgram;
 
 pub use protocol::*;
 pub use spawner::Spawner;
-pub use sys::{Advice, advise};
+pub use sys::{Advice, TcpInfo, advise, tcp_info};
 
 /// Builds sandboxes and never returns, if this process was started as [`PROGRAM`]. Call it first in `main`: it forks, so the
 /// process must have no other threads.

@@ -77,8 +77,10 @@ pub struct Plan {
     pub volume_mb: Option<u32>,
     /// Paths at which files and folders of the host can be read, each with its path on the host.
     pub shared: BTreeMap<PathBuf, PathBuf>,
-    /// The same for several folders of the host that are stacked, lowest first.
+    /// Paths at which the layers of a package are stacked, lowest first, below a writable one. All layers are in the same folder.
     pub stacked: BTreeMap<PathBuf, Vec<PathBuf>>,
+    /// Whether the function owns the files of these layers. Otherwise their modes must let it write.
+    pub owns_stacked: bool,
     pub host_name: String,
     /// `USER[:GROUP]`, as numbers or names.
     pub user: String,

@@ -11,6 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use anyhow::Context;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::unistd::pivot_root;
+use rustix::fs::XattrFlags;
 
 use crate::protocol::Plan;
 use crate::users::Users;
@@ -79,13 +80,13 @@ pub(crate) fn prepare() -> anyhow::Result<()> {
     Ok(symlink("pts/ptmx", "dev/ptmx")?)
 }
 
-/// Builds the root, and leaves the host's file system.
-pub(crate) fn enter(plan: &Plan, users: Option<&Users>) -> anyhow::Result<()> {
+/// Builds the root, and leaves the host's file system. `owner`: the only user of a package, if the node is root.
+pub(crate) fn enter(plan: &Plan, users: Option<&Users>, owner: Option<&Users>) -> anyhow::Result<()> {
     fill_top(plan).context("cannot create the mount points")?;
     let size = plan.volume_mb.unwrap_or(VOLUME_MB);
     match &plan.disk {
         Some(file) => disk::mount_at(file, Path::new(SCRATCH)).context("cannot mount the disk")?,
-        None if plan.layers.is_empty() => {}
+        None if plan.layers.is_empty() && plan.stacked.is_empty() => {}
         None => volume(Path::new(SCRATCH), size, PLAIN).context("cannot mount the writable layer")?,
     }
     match plan.layers.is_empty() {
@@ -105,8 +106,16 @@ pub(crate) fn enter(plan: &Plan, users: Option<&Users>) -> anyhow::Result<()> {
         mounted.and_then(|()| give(&path, users)).context("cannot mount a volume")?;
     }
     for (number, (path, layers)) in plan.stacked.iter().enumerate() {
-        let mounted = lower_folders(&format!("s{number}-"), layers)
-            .and_then(|lower| overlay(&below(ROOT, path), &format!("lowerdir={lower}"), MsFlags::MS_RDONLY));
+        let (name, target) = (format!("s{number}-"), below(ROOT, path));
+        let mounted = mount_package(&name, layers, &target, owner, plan.owns_stacked).or_else(|error| {
+            // Some file systems cannot be a layer, and most programs never write there.
+            let [layer] = &layers[..] else { return Err(error) };
+            eprintln!(
+                "muster: {} is read-only, because this host cannot mount an overlay: {error}",
+                path.display()
+            );
+            share(layer, &target)
+        });
         mounted.with_context(|| format!("cannot mount {}", path.display()))?;
     }
     for (path, source) in &plan.shared {
@@ -149,22 +158,44 @@ fn mount_image(Plan { layers, working_dir, .. }: &Plan, users: Option<&Users>) -
     for folder in [below(BOTTOM, &names), upper.clone().into(), work.clone().into()] {
         fs::create_dir_all(folder)?;
     }
-    let mut layers = layers.clone();
-    if let Some((users, store)) = users.zip(layers[0].parent()) {
-        fs::create_dir(MAPPED)?;
-        sys::mount_mapped(store, Path::new(MAPPED), &users.namespace)?;
-        layers = layers
-            .iter()
-            .map(|layer| Path::new(MAPPED).join(layer.file_name().unwrap_or_default()))
-            .collect();
-    }
+    let layers = with_owners(MAPPED, layers, users)?;
     [TOP, BOTTOM, &upper].into_iter().try_for_each(|folder| give(Path::new(folder), users))?;
     // It fails now if the node may give files away, but not change them afterwards.
     fs::set_permissions(&upper, Permissions::from_mode(0o755))?;
     let lower = lower_folders("", &layers)?;
     // Nothing needs to be synced, because the layer ends with the sandbox.
-    let options = format!("volatile,upperdir={upper},workdir={work},lowerdir={TOP}:{lower}:{BOTTOM}");
-    overlay(Path::new(ROOT), &options, MsFlags::empty())
+    let options =
+        format!("userxattr,volatile,upperdir={upper},workdir={work},lowerdir={TOP}:{lower}:{BOTTOM}");
+    overlay(Path::new(ROOT), &options)
+}
+
+/// The names of the folders that this creates begin with `name`.
+fn mount_package(
+    name: &str,
+    layers: &[PathBuf],
+    target: &Path,
+    owner: Option<&Users>,
+    is_mapped: bool,
+) -> io::Result<()> {
+    let [upper, work] = ["upper", "work"].map(|part| format!("{SCRATCH}/{name}{part}"));
+    fs::create_dir(&upper).and_then(|()| fs::create_dir(&work))?;
+    if give(Path::new(&upper), owner).is_err() {
+        fs::set_permissions(&upper, Permissions::from_mode(0o777))?;
+    }
+    let layers = with_owners(&format!("{name}{MAPPED}"), layers, owner.filter(|_| is_mapped))?;
+    let lower = lower_folders(name, &layers)?;
+    // Only with redirects can a folder of a lower layer be renamed. They are attributes that only the host's root may set.
+    let is_trusted = rustix::fs::setxattr(&work, "trusted.muster", b"", XattrFlags::empty()).is_ok();
+    let attributes = if is_trusted { "redirect_dir=on" } else { "userxattr" };
+    overlay(target, &format!("{attributes},volatile,upperdir={upper},workdir={work},lowerdir={lower}"))
+}
+
+/// Paths in the new folder `at` under which the files of the layers belong to `users`.
+fn with_owners(at: &str, layers: &[PathBuf], users: Option<&Users>) -> io::Result<Vec<PathBuf>> {
+    let Some((users, store)) = users.zip(layers[0].parent()) else { return Ok(layers.to_vec()) };
+    fs::create_dir(at)?;
+    sys::mount_mapped(store, Path::new(at), &users.namespace)?;
+    Ok(layers.iter().map(|layer| Path::new(at).join(layer.file_name().unwrap_or_default())).collect())
 }
 
 /// Links to the layers with short names, because all options of a mount must fit one page. A folder must not be named twice.
@@ -177,9 +208,8 @@ fn lower_folders(prefix: &str, layers: &[PathBuf]) -> io::Result<String> {
     Ok(distinct.map(link).collect::<io::Result<Vec<_>>>()?.join(":"))
 }
 
-fn overlay(target: &Path, options: &str, flags: MsFlags) -> io::Result<()> {
-    let options = format!("userxattr,{options}");
-    Ok(mount(Some("overlay"), target, Some("overlay"), PLAIN | flags, Some(options.as_str()))?)
+fn overlay(target: &Path, options: &str) -> io::Result<()> {
+    Ok(mount(Some("overlay"), target, Some("overlay"), PLAIN, Some(options))?)
 }
 
 /// Gives files that this process has created to the sandbox's root.

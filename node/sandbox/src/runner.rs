@@ -44,6 +44,8 @@ pub(crate) fn run(
     mut node: &UnixStream,
 ) -> anyhow::Result<Infallible> {
     root::prepare().context("cannot prepare the mounts (sandboxes need Linux 5.12)")?;
+    // Only a package needs it, but now no request waits.
+    let owner = setup.host_user.map(|user| Users::mapped(user, 1)).transpose()?;
     for mut cgroup in cgroups {
         cgroup.write_all(b"0").context("cannot join a cgroup")?;
     }
@@ -54,7 +56,7 @@ pub(crate) fn run(
     sethostname(&plan.host_name)?;
     let many = plan.has_many_users.then(move || Users::create(&ranges?, setup.host_user.unwrap_or_default()));
     let many = many.transpose().context("cannot reserve user ids")?;
-    root::enter(&plan, many.as_ref())?;
+    root::enter(&plan, many.as_ref(), owner.as_ref())?;
     let account = Account::find(&plan.user)?;
     let open_files = plan.open_files_max.min(getrlimit(Resource::RLIMIT_NOFILE)?.1);
     setrlimit(Resource::RLIMIT_NOFILE, open_files, open_files)?;

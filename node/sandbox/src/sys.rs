@@ -146,6 +146,44 @@ pub fn advise(process: BorrowedFd<'_>, ranges: &[[usize; 2]], advice: Advice) ->
     Ok(Errno::result(result).map(drop)?)
 }
 
+/// A part of the kernel's `struct tcp_info`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TcpInfo {
+    pub is_established: bool,
+    /// Since the last data. Acknowledgements and keep-alive probes do not count.
+    pub sent_ago_ms: u32,
+    pub received_ago_ms: u32,
+    /// What the peer has acknowledged, with one byte for the handshake.
+    pub sent_bytes: u64,
+    pub received_bytes: u64,
+}
+
+/// # Errors
+/// If it is not a TCP socket.
+pub fn tcp_info(socket: BorrowedFd<'_>) -> std::io::Result<TcpInfo> {
+    const BYTES: libc::socklen_t = 136;
+    const TCP_ESTABLISHED: u8 = 1;
+    let (mut info, mut length) = ([0_u8; BYTES as usize], BYTES);
+    // SAFETY: the kernel writes at most `length` bytes, which is the size of the array.
+    Errno::result(unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            info.as_mut_ptr().cast(),
+            &raw mut length,
+        )
+    })?;
+    let (words, longs) = (info.as_chunks::<4>().0, info.as_chunks::<8>().0);
+    Ok(TcpInfo {
+        is_established: info[0] == TCP_ESTABLISHED,
+        sent_ago_ms: u32::from_ne_bytes(words[11]),
+        received_ago_ms: u32::from_ne_bytes(words[13]),
+        sent_bytes: u64::from_ne_bytes(longs[15]),
+        received_bytes: u64::from_ne_bytes(longs[16]),
+    })
+}
+
 /// `attributes` is a `struct mount_attr`: what is set, what is cleared, the propagation, a user namespace.
 fn mount_setattr(dir: BorrowedFd<'_>, path: &Path, flags: libc::c_int, attributes: [u64; 4]) -> Result<()> {
     let (dir, size) = (dir.as_raw_fd(), size_of_val(&attributes));

@@ -61,7 +61,11 @@ impl Users {
     /// Needs the sandbox's `proc` in the current folder. The namespace must exist before the mounts do, and this process
     /// cannot mount once it has entered it. So a child creates it.
     pub(crate) fn create(ranges: &Ranges, start: u32) -> anyhow::Result<Users> {
-        let root = ranges.reserve(start)?;
+        Users::mapped(ranges.reserve(start)?, IMAGE_USERS)
+    }
+
+    /// A namespace in which `count` ids, starting with root's, are those of the host from `root` on.
+    pub(crate) fn mapped(root: u32, count: u32) -> anyhow::Result<Users> {
         let (mut parent, mut child) = UnixStream::pair()?;
         let Some(pid) = sys::fork()? else {
             drop(parent);
@@ -73,7 +77,7 @@ impl Users {
         drop(child);
         parent.read_exact(&mut [0]).context("cannot create a user namespace")?;
         for file in ["uid_map", "gid_map"] {
-            fs::write(format!("proc/{pid}/{file}"), format!("0 {root} {IMAGE_USERS}")).context(file)?;
+            fs::write(format!("proc/{pid}/{file}"), format!("0 {root} {count}")).context(file)?;
         }
         let namespace = File::open(format!("proc/{pid}/ns/user"))?;
         drop(parent);

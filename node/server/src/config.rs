@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use muster_agent::config::{Agent, Capacity, Disk, Engine, Logs, Packages, Sleep};
 use muster_controller::config::{Controller, Ledger};
+use muster_core::functions::{AppHosts, is_host_name};
 use muster_core::ids::NodeId;
 use muster_core::plans::Decimal;
 use muster_identity::acme::AcmeConfig;
@@ -114,6 +115,13 @@ pub struct Http {
     /// The host name of the dashboard, optionally with a port. It needs HTTPS, from this node or a trusted proxy. No
     /// function is served under this name. `dashboard.localhost` always works too.
     pub dashboard_host: Option<String>,
+    /// Each function is also served at `NAME.DOMAIN`, such as `shop.apps.example.com` for `apps.example.com`. Point `*.DOMAIN`
+    /// at the nodes, and give all of them the same value.
+    pub apps_domain: Option<String>,
+    /// Host names below `apps_domain` that serve the API, and that no function gets. `dashboard_host`, `acme.hosts` and the
+    /// nodes' advertised names need no entry.
+    #[serde(default)]
+    pub api_hosts: Vec<String>,
 }
 
 impl Http {
@@ -332,6 +340,14 @@ impl Config {
         }
         self.raft.validate().map_err(anyhow::Error::msg)?;
         self.gateway.validate().context("`gateway`")?;
+        ensure!(
+            self.http.apps_domain.is_none() || self.app_hosts().is_some(),
+            "`http.apps_domain` must be a domain such as `apps.example.com`: at most 189 characters, and no address, port, scheme or `*`"
+        );
+        ensure!(
+            self.http.api_hosts.iter().all(|host| is_host_name(host)),
+            "`http.api_hosts` must contain host names in lower case, without a port or `*`"
+        );
         self.acme.iter().try_for_each(|acme| acme.validate(self.http.tls.is_some()))?;
         self.oidc.iter().try_for_each(ProviderConfig::validate).context("`oidc`")?;
         for (name, value) in [
@@ -408,6 +424,14 @@ impl Config {
         [self.data_dir.join("format"), self.credentials_dir(), crate::rebuild::member_file::path(self)]
             .iter()
             .all(|path| matches!(path.try_exists(), Ok(false)))
+    }
+
+    /// `None` without a valid `http.apps_domain`.
+    pub(crate) fn app_hosts(&self) -> Option<AppHosts> {
+        let Http { apps_domain, api_hosts, dashboard_host, advertise, .. } = &self.http;
+        let certified = self.acme.iter().flat_map(|acme| &acme.hosts);
+        let own = certified.chain(api_hosts).chain(dashboard_host).chain(advertise).map(String::as_str);
+        AppHosts::new(apps_domain.as_ref()?, own.chain([muster_dashboard::Settings::LOCAL_HOST]))
     }
 
     /// Whether the public listener speaks TLS.

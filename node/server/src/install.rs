@@ -61,6 +61,9 @@ pub(crate) struct Install {
     /// The failure domain of this host, such as its rack or data center. Voters and instances spread over the zones
     #[arg(long, value_name = "NAME", conflicts_with = "keep_config", value_parser = NonEmptyStringValueParser::new())]
     zone: Option<String>,
+    /// Serve each function at NAME.DOMAIN. Give all hosts the same, and point `*.DOMAIN` at them
+    #[arg(long, value_name = "DOMAIN", conflicts_with = "keep_config")]
+    apps_domain: Option<String>,
     /// The port for clients
     #[arg(long, default_value_t = 8081, value_name = "PORT")]
     http_port: u16,
@@ -180,9 +183,11 @@ impl Install {
         let data_dir = toml::Value::from(data_dir.to_string_lossy().into_owned());
         let zone = self.zone.as_deref().map(toml::Value::from);
         let labels = zone.map(|zone| format!("labels = {{ zone = {zone} }}\n")).unwrap_or_default();
+        let domain = self.apps_domain.as_deref().map(toml::Value::from);
+        let apps = domain.map(|domain| format!("apps_domain = {domain}\n")).unwrap_or_default();
         let common = format!(
             "data_dir = {data_dir}\n{labels}\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n\n\
-             [http]\n{http}\n[peer]\n{peer}"
+             [http]\n{http}{apps}\n[peer]\n{peer}"
         );
         if !self.join.is_empty() {
             let addresses: Vec<String> = self.join.iter().map(|host| at(host, peer_port)).collect();

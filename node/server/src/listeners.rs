@@ -106,7 +106,7 @@ impl PublicService {
         let (is_call, is_invocation) = (is_call(&request), muster_gateway::is_invocation(&request));
         caller.connection.choose_thread(is_invocation && !is_call).await;
         let refuse = |error: ApiError| error.into_response().map(Body::stream);
-        let response = if let Err(error) = identified {
+        let mut response = if let Err(error) = identified {
             let response = refuse(error.into());
             if is_call || is_invocation {
                 gateway.count_unattempted(uri.path(), response.status(), Duration::ZERO);
@@ -125,6 +125,9 @@ impl PublicService {
             // Boxed, so that invocations do not copy its large future.
             Box::pin(self.answer(request, caller)).await
         };
+        if routing == Routing::App {
+            muster_gateway::confine_cookies(response.headers_mut());
+        }
         if !response.status().is_success() {
             self.note_refusal(&response, &uri, remote);
         }

@@ -16,6 +16,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, Response};
 use muster_admin::{App, Handles};
+use muster_agent::commands::Commands;
 use muster_agent::engines::EngineConnector;
 use muster_agent::images::Images;
 use muster_agent::logs::Logs;
@@ -97,6 +98,7 @@ impl std::fmt::Debug for Dependencies {
 pub struct Services {
     dashboard: muster_dashboard::Settings,
     pub(crate) acme: Option<AcmeConfig>,
+    disk_max_mb: u32,
     pub(crate) telemetry: Telemetry,
     pub consensus: Consensus,
     /// The members that do not respond to this node.
@@ -109,6 +111,7 @@ pub struct Services {
     pub(crate) store: Store,
     peers: PeerClient,
     pub(crate) logs: Logs,
+    commands: Commands,
     series: Arc<Recorder>,
     pub(crate) packages: Packages,
     pub(crate) calls: Calls,
@@ -157,8 +160,8 @@ impl Services {
         let cluster = store.identity().cluster;
         let tasks = Tasks::default();
         let meter = Meter::spawn(node, incarnation, store.journal(), consensus.clone(), &tasks);
-        let gateway_config =
-            muster_gateway::Config { node, is_https: config.is_https(), ..config.gateway.clone() };
+        let (is_https, apps) = (config.is_https(), config.app_hosts());
+        let gateway_config = muster_gateway::Config { node, is_https, apps, ..config.gateway.clone() };
         let dashboard = muster_dashboard::Settings {
             host: config.http.dashboard_host.clone(),
             is_https: gateway_config.is_https,
@@ -209,6 +212,8 @@ impl Services {
         readmission::register(&consensus, &mut router);
         logs.register(&mut router, tasks.stop_token());
         series.register(&mut router);
+        let commands = Commands::new(consensus.clone(), peers.clone());
+        commands.register(&mut router);
         packages.register(&mut router);
         calls.register(&mut router);
         let preparer = Preparer::new(Duration::from_millis(config.controller.down_after_ms));
@@ -227,7 +232,8 @@ impl Services {
             silent,
             stopping: CancellationToken::new(),
             dashboard,
-            acme: config.acme.clone(),
+            disk_max_mb: config.engine.disk_max_mb,
+            acme: config.acme.clone().map(|acme| AcmeConfig { apps: config.app_hosts(), ..acme }),
             telemetry: Telemetry::default(),
             secrets,
             function_calls,
@@ -240,6 +246,7 @@ impl Services {
             store: store.clone(),
             peers,
             logs,
+            commands,
             series,
             packages,
             calls,
@@ -317,8 +324,10 @@ impl Services {
             peers: self.peers.clone(),
             dashboard: self.dashboard.clone(),
             acme: self.acme.clone(),
+            disk_max_mb: self.disk_max_mb,
             telemetry: self.telemetry.clone(),
             logs: self.logs.clone(),
+            commands: self.commands.clone(),
             series: Arc::clone(&self.series),
             packages: self.packages.clone(),
             calls: self.calls.clone(),
@@ -422,6 +431,7 @@ async fn host_instances(
         meter: services.meter.clone(),
         packages: services.packages.clone(),
         images: services.images.clone(),
+        commands: services.commands.clone(),
         secrets: services.secrets.clone(),
         environment: Box::new(NodeEnvironment {
             function_calls: services.function_calls.clone(),
@@ -431,6 +441,7 @@ async fn host_instances(
         sleepers: Sleepers::new(config.sleep),
         launches: Launches::default(),
         settings: config.agent.clone(),
+        apps: config.app_hosts(),
     };
     Agent::new(context).run(tasks).await;
     match consensus.is_removed() {

@@ -5,6 +5,7 @@
 //!   their form.
 //! * [`lambda`] serves the Runtime API of AWS Lambda to the program.
 //! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
+//! * [`exec`] runs one command of a user or a release, and not the program.
 //! * [`process`] starts and ends processes.
 //!
 //! `docs/guides/functions.md` describes the protocols. The node starts the adapter with these environment variables, which the
@@ -15,7 +16,9 @@
 //! | `PORT`, `MUSTER_BIND_ADDRESS` | 8080, 0.0.0.0 | where it listens |
 //! | `MUSTER_CONCURRENCY` | 1 | requests at the same time; the program gets this one, too |
 //! | `MUSTER_TIMEOUT_MS` | 30000 | how long the program may take for a request |
+//! | `MUSTER_EXEC_LEASE_MS` | | selects [`exec`], whatever the protocol is |
 
+mod exec;
 mod handlers;
 mod lambda;
 mod lines;
@@ -57,11 +60,19 @@ pub async fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let protocol = arguments.next().unwrap_or_default();
     let command: Vec<String> = arguments.collect();
+    if let ("env", [file, program, arguments @ ..]) = (protocol.as_str(), command.as_slice()) {
+        let Err(error) = replace_with(program, arguments, file);
+        eprintln!("muster-adapter: cannot start `{program}`: {error}");
+        return CANNOT_START.into();
+    }
     if command.is_empty() || !matches!(protocol.as_str(), "stdio" | "lines" | "lambda") {
         eprintln!("{USAGE}");
         return BAD_USAGE.into();
     }
     let result = match protocol.as_str() {
+        _ if std::env::var_os(muster_api::ExecMessage::LEASE_VARIABLE).is_some() => {
+            exec::serve(&command[0]).await
+        }
         "stdio" => serve_stdio(command).await,
         "lambda" => serve_lambda(command).await,
         _ => serve_lines(command).await,
@@ -72,6 +83,19 @@ pub async fn main() -> ExitCode {
         }
         stop.status.into()
     })
+}
+
+/// `muster-adapter env FILE COMMAND…` becomes the command, with the variables of a file like `/proc/PID/environ`. This keeps secrets
+/// out of a container's configuration.
+fn replace_with(
+    program: &str,
+    arguments: &[String],
+    file: &str,
+) -> std::io::Result<std::convert::Infallible> {
+    use std::os::unix::process::CommandExt;
+    let text = std::fs::read_to_string(file)?;
+    let variables = text.split('\0').filter_map(|variable| variable.split_once('='));
+    Err(std::process::Command::new(program).args(arguments).envs(variables).exec())
 }
 
 /// Why the adapter cannot serve.

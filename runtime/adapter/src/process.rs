@@ -14,7 +14,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::{Pid, getppid};
-use tokio::process::{ChildStdin, ChildStdout};
+use tokio::process::{ChildStderr, ChildStdin, ChildStdout};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Variables for the adapter alone. The token would let the program speak to the node in the adapter's name.
@@ -44,7 +44,7 @@ pub(crate) struct Process {
     pid: Pid,
     group: Group,
     /// The value of [`MARK`].
-    mark: String,
+    pub(crate) mark: String,
     /// Some child has ended.
     ends: tokio::signal::unix::Signal,
 }
@@ -110,7 +110,13 @@ impl Process {
         self.signal(Signal::SIGTERM);
     }
 
-    fn signal(&self, signal: Signal) {
+    /// For a command whose stderr is piped.
+    pub(crate) fn stderr(&mut self) -> io::Result<ChildStderr> {
+        let pipe = self.child.as_mut().and_then(|child| child.stderr.take());
+        ChildStderr::from_std(pipe.ok_or(io::ErrorKind::NotConnected)?)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
         if self.child.is_some() {
             // This fails only if the process has just ended.
             let _ended = match self.group {
@@ -145,7 +151,7 @@ impl Drop for Process {
 }
 
 /// Kills all processes with a mark, also those in other groups and sessions.
-fn kill_marked(mark: &str) {
+pub(crate) fn kill_marked(mark: &str) {
     let variable = format!("{MARK}={mark}");
     let is_marked = |pid: &Pid| {
         let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();

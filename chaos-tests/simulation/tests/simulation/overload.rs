@@ -162,9 +162,15 @@ fn the_queues_of_other_nodes_count_against_the_deadline() {
         let host = cluster.ready("f")[0];
         let others = cluster.others(host);
         cluster.burst(&[host; 4], request("f?work_ms=500"));
-        let fitting: Vec<_> =
-            others.repeat(7).into_iter().map(|node| cluster.send(node, request("f?work_ms=500"))).collect();
-        cluster.pass(1200);
+        // A node reports its queue anew only when its poll returns, so each must have its turn among the first requests.
+        let mut fitting = Vec::new();
+        for node in others.repeat(7) {
+            fitting.push(cluster.send(node, request("f?work_ms=500")));
+            if fitting.len() <= 3 {
+                cluster.pass(100);
+            }
+        }
+        cluster.pass(900);
         let excess = cluster.burst(&[host; 12], request("f?work_ms=500"));
         assert_within(excess.iter().filter(|r| r.status == 429 && r.took_ms() < 50).count() as u64, 7..=10);
         assert!(fitting.into_iter().all(|pending| cluster.wait(pending).status == 200));

@@ -24,7 +24,7 @@ pub(super) async fn all(context: &Context, steps: &mut [Step]) -> Result<(), Fai
             continue;
         }
         let is_of_other =
-            |change: &Change| matches!(change, Change::PutFunction { name, .. } if *name != step.name);
+            |change: &Change| matches!(change, Change::PutFullFunction { name, .. } if *name != step.name);
         let shown = own.iter().zip(step.requests()).filter(|(_, change)| !is_of_other(change));
         let shown: Vec<_> =
             shown.map(|(effect, _)| effect).filter(|effect| effect.before != effect.after).collect();
@@ -32,6 +32,10 @@ pub(super) async fn all(context: &Context, steps: &mut [Step]) -> Result<(), Fai
             shown.first().zip(shown.last()).map(|(first, last)| (first.before.clone(), last.after.clone()));
         if let Some((before, after)) = step.lost_routes.take() {
             step.show("routes", before, after);
+        }
+        if step.retries_release && step.views.is_none() {
+            step.show("health", "release_failed".into(), "ok".into());
+            continue;
         }
         let mut has_effect = own.iter().map(|effect| effect.before != effect.after);
         step.changes.retain(|_| has_effect.next().unwrap_or_default());

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_client::api::{FunctionSpec, Plan};
+use muster_client::api::Plan;
 
 use super::account_file::AccountFile;
 use super::steps::Kind;
@@ -38,7 +38,7 @@ pub(super) struct Resource {
 
 pub(super) enum Content {
     /// A function file without code.
-    Function(Box<FunctionSpec>),
+    Function(Box<function_file::FunctionFile>),
     /// The absolute path of a directory with a `function.toml`.
     Project(PathBuf),
     Connector(Box<Connector>),
@@ -151,7 +151,7 @@ fn read(path: &Path) -> Result<Option<(String, Content)>, Failure> {
     Ok(Some(match kind {
         Kind::Function => {
             let function = function_file::read(path, false)?;
-            (function.name, Content::Function(Box::new(function.spec)))
+            (function.name.clone(), Content::Function(Box::new(function)))
         }
         Kind::Connector => {
             let connector = Connector::read(path)?;

@@ -16,6 +16,7 @@ pub(super) async fn check(run: &Run<'_>, present: &Present, steps: &[Step]) -> R
     for function in changed.filter_map(|step| present.function(step)) {
         run.arguments.owners.check(&run.context.client, &run.caller, function).await?;
     }
+    super::workers::check_owners(steps, present)?;
     check_deletions(run, present, steps, "nothing was changed").await
 }
 

@@ -20,6 +20,7 @@ mod prune;
 mod report;
 mod routes;
 mod steps;
+mod workers;
 
 use std::path::PathBuf;
 

@@ -5,7 +5,7 @@ use muster_client::{Client, Error};
 use muster_core::tickets::CLAIMED_MAX;
 
 use super::steps::{Builds, Kind, Step, send};
-use super::{Present, Run, drift, guards};
+use super::{Present, Run, drift, guards, workers};
 use crate::context::Context;
 use crate::deploy;
 use crate::failure::{ErrorContext, Failure};
@@ -43,6 +43,7 @@ pub(super) async fn all(
     let stopped = |done: usize| note(&format!("{done} of {total} changes were completed"));
     let mut awaited = Vec::new();
     for (done, step) in updates.iter().enumerate() {
+        workers::await_release(context, step, steps).await.inspect_err(|_| stopped(done))?;
         let deployed = one(context, client, step, &mut builds).await.inspect_err(|_| stopped(done))?;
         if deployed.is_some() && prunes {
             // Now, so that a repeated run finds it starting or failing. The wait below reports an error.

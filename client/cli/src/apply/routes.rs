@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_client::api::{Change, FunctionSpec, Route};
+use muster_client::api::{Change, FullSpec, Route};
 use serde_json::json;
 
 use super::Present;
@@ -34,7 +34,7 @@ pub(super) fn postpone(steps: &mut [Step], present: &Present) {
         present.functions.iter().flat_map(|function| &function.spec.routes).map(address).collect();
     for step in steps {
         let (lost, held, mut routes) = (given_up(step), held(step), wanted(step).to_vec());
-        let Some(Change::PutFunction { spec, .. }) = step.changes.last_mut() else { continue };
+        let Some(Change::PutFullFunction { spec, .. }) = step.changes.last_mut() else { continue };
         if !lost.is_empty() {
             step.lost_routes = Some((json!(held), json!(routes)));
         }
@@ -56,16 +56,16 @@ pub(super) fn postpone(steps: &mut [Step], present: &Present) {
 
 /// For clusters below version 9: deploys one function without the route, and then the other with it.
 pub(super) fn by_deployments(steps: &mut [Step], present: &Present) {
-    let mut specs: BTreeMap<_, _> =
-        present.functions.iter().map(|found| (found.name.clone(), found.spec.clone())).collect();
+    let mut specs: BTreeMap<_, _> = present
+        .functions
+        .iter()
+        .map(|found| (found.name.clone(), FullSpec::from(found.spec.clone())))
+        .collect();
     let named: BTreeSet<_> = steps.iter().filter_map(|step| Some(&present.function(step)?.name)).collect();
     specs.retain(|name, _| named.contains(name));
-    let put = |name: &str, spec: &FunctionSpec| Change::PutFunction {
-        name: name.to_owned(),
-        spec: Box::new(spec.clone()),
-    };
+    let put = |name: &str, spec: &FullSpec| Change::put_function(name, spec.clone());
     for step in steps {
-        let Some(Change::PutFunction { mut spec, .. }) = step.changes.last().cloned() else { continue };
+        let Some(Change::PutFullFunction { mut spec, .. }) = step.changes.last().cloned() else { continue };
         if let Some(Change::TakeRoutes { routes, .. }) = step.handover.pop() {
             for (name, other) in specs.iter_mut().filter(|(name, _)| **name != step.name) {
                 if other.routes.extract_if(.., |route| has(&routes, route)).count() > 0 {

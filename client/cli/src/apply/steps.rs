@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use muster_client::api::{Change, Function, FunctionSpec};
+use muster_client::api::{Change, FullSpec, Function};
 use muster_client::{Client, Error};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -50,7 +50,11 @@ pub(super) struct Step {
     pub(super) kept: Option<String>,
     /// About when a plan or its prices begin.
     pub(super) note: Option<String>,
-    spec: Option<FunctionSpec>,
+    /// The app whose file has this function among its `workers`.
+    pub(super) worker_of: Option<String>,
+    /// Whether the function's release has failed. Deploying the same spec runs it again.
+    pub(super) retries_release: bool,
+    spec: Option<FullSpec>,
     uploads: bool,
 }
 
@@ -91,13 +95,13 @@ impl Builds {
     }
 }
 
-/// One step for each file.
+/// One step for each file and each worker.
 pub(super) fn of(
     directory: &Directory,
     builds: &mut Builds,
     present: &Present,
 ) -> Result<Vec<Step>, Failure> {
-    let mut steps = Vec::new();
+    let (mut steps, mut added) = (Vec::new(), Vec::new());
     for resource @ Resource { name, file, content } in &directory.resources {
         let mut step = Step { file: Some(file.clone()), ..Step::new(resource.kind(), name, Vec::new()) };
         match content {
@@ -114,14 +118,20 @@ pub(super) fn of(
                 }
                 (step.changes, step.note) = account.changes(known, &present.scheduled);
             }
-            Content::Function(spec) => step.put_function((**spec).clone(), &mut [], present)?,
+            Content::Function(function) => {
+                step.put_function(function.spec.clone(), &mut [], present)?;
+                added.extend(super::workers::of(&step, &function.workers, present)?);
+            }
             Content::Project(_) | Content::Connector(_) => {
-                let Packed { spec, packages, .. } = builds.by_name.get_mut(name).expect("all are built");
+                let Packed { spec, packages, workers, .. } =
+                    builds.by_name.get_mut(name).expect("all are built");
                 step.put_function(spec.clone(), packages, present)?;
+                added.extend(super::workers::of(&step, workers, present)?);
             }
         }
         steps.push(step);
     }
+    super::workers::append(&mut steps, added)?;
     Ok(steps)
 }
 
@@ -130,28 +140,29 @@ impl Step {
         Step { kind, name: name.to_owned(), changes, ..Step::default() }
     }
 
-    fn put_function(
+    pub(super) fn put_function(
         &mut self,
-        mut spec: FunctionSpec,
+        mut spec: FullSpec,
         packages: &mut [PackageFile],
         present: &Present,
     ) -> Result<(), Failure> {
         let known = present.function(self);
         if let Some(known) = known {
             deploy::keep_package(&known.spec, &mut spec);
+            self.retries_release = known.health == "release_failed";
         }
         self.uploads = known.is_none_or(|known| known.spec.package != spec.package);
         for package in packages.iter_mut().filter(|_| self.uploads) {
             let (digest, bytes) = package.measure()?;
             self.changes.push(Change::PutPackage { digest, bytes });
         }
-        self.changes.push(Change::PutFunction { name: self.name.clone(), spec: Box::new(spec.clone()) });
+        self.changes.push(Change::put_function(&self.name, spec.clone()));
         self.spec = Some(spec);
         Ok(())
     }
 
     /// The spec in its file.
-    pub(super) fn spec(&self) -> Option<&FunctionSpec> {
+    pub(super) fn spec(&self) -> Option<&FullSpec> {
         self.spec.as_ref()
     }
 
@@ -184,7 +195,9 @@ impl fmt::Display for Step {
 /// Returns the function that it has deployed.
 pub(super) async fn send(client: &Client, change: &Change) -> Result<Option<Function>, Error> {
     match change {
-        Change::PutFunction { name, spec } => return Ok(Some(client.put_function(name, spec).await?.1)),
+        Change::PutFullFunction { name, spec, .. } => {
+            return Ok(Some(client.put_full_function(name, spec).await?.1));
+        }
         Change::TakeRoutes { name, routes, .. } => client.take_routes(name, routes).await?,
         Change::DeleteFunction { name } => client.delete_function(name, true).await?,
         Change::PutPlan { name, plan } => drop(client.put_plan(name, plan).await?),

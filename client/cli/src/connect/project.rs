@@ -117,7 +117,7 @@ mod tests {
             let spec = function_file::read(&path, false).unwrap().spec;
             assert!(is_connector(&spec) && spec.calls.is_empty() && spec.scaling.sleep_after_ms.is_none());
             assert_eq!((spec.scaling.min, spec.scaling.max), (1, 1));
-            assert_eq!([spec.secrets, spec.services], [["feed.password"], ["my-bus"]]);
+            assert_eq!([spec.secrets.clone(), spec.services.clone()], [["feed.password"], ["my-bus"]]);
             assert!(dir.path().join(format!("connector/sources/{}.py", broker.scheme)).is_file());
         }
     }

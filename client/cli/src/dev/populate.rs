@@ -58,10 +58,10 @@ pub(super) async fn populate(
         specs.insert(file.name, file.spec);
     }
     if with_example && let Some(spec) = example(&client).await? {
-        specs.insert(EXAMPLE.to_owned(), spec);
+        specs.insert(EXAMPLE.to_owned(), spec.into());
     }
     for (name, spec) in &specs {
-        client.put_function(name, spec).await.changing(format_args!("deploy function `{name}`"))?;
+        client.put_full_function(name, spec).await.changing(format_args!("deploy function `{name}`"))?;
     }
     if cluster.settings().engine == Engine::Sandbox {
         super::super::nodes::note_limitations(&client.nodes().await.doing("list the nodes")?);

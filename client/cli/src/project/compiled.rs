@@ -15,19 +15,20 @@ pub(super) async fn build(dir: &Path, target: &Target, built: &mut Built) -> Res
         let to = cargo(dir, &built.lock(dir).await?, target).await?;
         built.folders.insert("bin", to);
     }
-    if dir.join("go.mod").is_file() {
+    let programs = super::detect::go::targets(dir)?;
+    if !programs.is_empty() {
         // Beside the output of cargo, if there is any.
         let own = built.lock(dir).await?.join("go");
         let to = built.folders.entry("bin").or_insert(own);
         prepare(to).map_err(|why| cannot_write(to, &why))?;
         let mut go = Command::new("go");
-        go.args(["build", "-trimpath", "-o"]).arg(&to).arg(".").current_dir(dir);
+        go.args(["build", "-trimpath", "-o"]).arg(&to).args(programs).current_dir(dir);
         go.envs([
             ("CGO_ENABLED", "0"),
             ("GOOS", "linux"),
             ("GOARCH", target.architecture_as(["amd64", "arm64"])),
         ]);
-        check(go, "go.mod").await?;
+        check(go, "the Go program").await?;
     }
     Ok(())
 }
@@ -60,7 +61,7 @@ async fn cargo(dir: &Path, build: &Path, target: &Target) -> Result<PathBuf, Fai
         "--target",
         &target,
     ]);
-    cargo.env("RUSTFLAGS", flags).current_dir(dir);
+    cargo.envs(super::rustflags::with(flags, dir, &target, |name| std::env::var(name).ok())).current_dir(dir);
     let output = with_progress("cargo", cargo.stdin(Stdio::null()).stderr(Stdio::inherit()).output()).await;
     let output = output.map_err(|why| cannot_run("cargo", &why))?;
     if !output.status.success() {

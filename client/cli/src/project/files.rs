@@ -29,7 +29,9 @@ impl Files {
     /// Lists the [`walk::sources`] of a folder, without those that the output of tools replaces.
     pub(super) fn list(dir: &Path, built: Built) -> Result<Files, Failure> {
         let mut own = walk::sources(dir, &Vec::from_iter(built.folders.keys().copied()))?;
-        own.retain(|path| !built.files.contains_key(path));
+        own.retain(|path| {
+            !built.files.contains_key(path) && !built.left_out.iter().any(|folder| path.starts_with(folder))
+        });
         let files = Files { dir: dir.to_owned(), own, built, layer: None };
         files.own.iter().try_for_each(|path| files.check_link(path))?;
         Ok(files)

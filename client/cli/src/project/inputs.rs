@@ -14,6 +14,7 @@ use super::walk;
 
 const PACKAGE: &str = "package.json";
 const LOCK: &str = "package-lock.json";
+const SHRINKWRAP: &str = "npm-shrinkwrap.json";
 const NPMRC: &str = ".npmrc";
 /// The parts of a `package.json` that list dependencies.
 const DEPENDENCIES: [&str; 4] =
@@ -48,29 +49,6 @@ pub(super) fn hash(settings: &str, inputs: &BTreeSet<PathBuf>) -> Result<Vec<u8>
     Ok(hash.finalize().to_vec())
 }
 
-/// `requirements.txt` in `dir` and everything that it names, such as `-r base.txt` or `../mylib`, also indirectly. A word
-/// counts if there is a file or folder with this path.
-pub(super) fn of_python(dir: &Path) -> BTreeSet<PathBuf> {
-    let mut found = BTreeSet::new();
-    let mut unread = vec![dir.join("requirements.txt")];
-    while let Some(file) = unread.pop() {
-        // Folders and archives have no text.
-        let text = muster_files::text::read(&file).unwrap_or_default();
-        let folders = [file.parent().unwrap_or(dir), dir];
-        for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
-            for word in line.split([' ', '\t', '=', '[', ';']).filter(|word| !word.is_empty()) {
-                let word = ["-r", "-c", "-e", "file://", "file:"]
-                    .iter()
-                    .fold(word, |word, prefix| word.strip_prefix(prefix).unwrap_or(word));
-                let named = folders.iter().map(|folder| folder.join(word)).find(|path| path.exists());
-                unread.extend(named.filter(|path| !word.is_empty() && !found.contains(path)));
-            }
-        }
-        found.insert(file);
-    }
-    found
-}
-
 /// What npm needs to install the dependencies of a function in another folder.
 #[derive(Debug, Default)]
 pub(super) struct NpmInputs {
@@ -86,7 +64,7 @@ impl NpmInputs {
     /// Reads the files in `dir`. Paths of local dependencies become absolute.
     pub(super) fn read(dir: &Path) -> Result<NpmInputs, Failure> {
         let mut npm = NpmInputs::default();
-        for name in [PACKAGE, LOCK, NPMRC] {
+        for name in [PACKAGE, LOCK, SHRINKWRAP, NPMRC] {
             let path = dir.join(name);
             match muster_files::text::read_ascii(&path) {
                 Ok(text) => npm.files.push((name, text)),
@@ -95,7 +73,7 @@ impl NpmInputs {
             }
             npm.inputs.insert(path);
         }
-        npm.has_lock = npm.files.iter().any(|(name, _)| *name == LOCK);
+        npm.has_lock = npm.files.iter().any(|(name, _)| [LOCK, SHRINKWRAP].contains(name));
         let mut local = BTreeSet::new();
         let mut changed = Vec::new();
         for (name, text) in &npm.files {
@@ -115,6 +93,10 @@ impl NpmInputs {
             npm.inputs.extend(local);
         }
         Ok(npm)
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.files.iter().map(|(name, _)| *name)
     }
 
     pub(super) fn write(&self, to: &Path) -> io::Result<()> {
@@ -184,17 +166,15 @@ mod tests {
         ] {
             write(path, text);
         }
-        let python = || hash("", &of_python(&dir)).unwrap_or_else(|_| panic!("the files exist"));
+        let python =
+            || hash("", &super::super::python::Dependencies::read(&dir).unwrap().unwrap().local).unwrap();
         let npm = || {
             NpmInputs::read(&dir)
                 .and_then(|npm| hash("", &npm.inputs))
                 .unwrap_or_else(|_| panic!("they exist"))
         };
         for (path, counts, counts_for_npm) in [
-            ("f/requirements.txt", true, false),
-            ("f/more/base.txt", true, true),
-            ("f/more/deep.txt", true, true),
-            ("f/c.txt", true, false),
+            ("f/more/deep.txt", false, true),
             ("f/not.txt", false, false),
             ("f/.npmrc", false, true),
             ("lib/src/lib.py", true, true),

@@ -2,25 +2,38 @@
 //!
 //! [`detect`] writes a missing `function.toml`. [`python`], [`node`] and [`compiled`] run the [`tools`] of each language for
 //! the nodes' [`platform`], if their [`inputs`] have changed. [`files`] packs what [`walk`] lists, [`layer`] packs the
-//! dependencies apart, and [`warnings`] names what is probably a mistake.
+//! dependencies apart, and [`warnings`] names what is probably a mistake. [`interpreters`] chooses Python and Node, and
+//! [`credentials`] keeps the logins of indexes out of the package.
 
+mod commands;
 mod compiled;
+mod credentials;
 mod detect;
+mod document;
 mod files;
 mod inputs;
+mod interpreters;
 pub(super) mod layer;
 mod node;
+mod php;
 mod platform;
 mod python;
+mod range;
+mod ruby;
+mod rustflags;
 mod tools;
 mod walk;
 mod warnings;
+mod workspace;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use muster_client::api::{FunctionSpec, Platform};
+use muster_client::api::{FullSpec, PlatformDetails};
 
+pub(super) use detect::locate;
 pub(super) use files::Files;
+pub(super) use interpreters::Interpreters;
 pub(super) use walk::{IGNORE_FILE, Rules};
 #[cfg(target_os = "linux")]
 pub(super) use {
@@ -30,7 +43,9 @@ pub(super) use {
 };
 
 use super::failure::Failure;
-use super::function_file::{self, FunctionFile};
+use super::function_file::FunctionFile;
+use super::output::note;
+use commands::Words;
 use platform::Target;
 use tools::Built;
 
@@ -39,7 +54,10 @@ const FUNCTION_FILE: &str = "function.toml";
 /// A function's folder, with everything that it needs to run.
 pub(super) struct Project {
     pub(super) name: String,
-    pub(super) spec: FunctionSpec,
+    pub(super) spec: FullSpec,
+    /// The commands of its workers, by their names.
+    pub(super) workers: BTreeMap<String, Vec<String>>,
+    dir: PathBuf,
     /// The files of the package. `None` if the function is an image.
     pub(super) files: Option<Files>,
     /// Whether a `build` command has run, which may have changed the folder.
@@ -49,30 +67,42 @@ pub(super) struct Project {
 
 impl Project {
     /// Reads a function's folder, installs its dependencies and compiles it. Without `nodes`, that is done for this machine.
-    pub(super) async fn build(dir: &Path, nodes: Option<Platform>) -> Result<Project, Failure> {
-        let FunctionFile { name, build, mut spec, .. } =
-            function_file::read(&ensure_function_file(dir)?, false)?;
-        let files = match &spec.image {
+    #[cfg(target_os = "linux")]
+    pub(super) async fn build(dir: &Path, nodes: Option<PlatformDetails>) -> Result<Project, Failure> {
+        Project::build_file(dir, super::function_file::read(&ensure_function_file(dir)?, false)?, nodes).await
+    }
+
+    /// Builds a folder whose function file has been read, and perhaps changed.
+    pub(super) async fn build_file(
+        dir: &Path,
+        mut file: FunctionFile,
+        nodes: Option<PlatformDetails>,
+    ) -> Result<Project, Failure> {
+        let files = match &file.spec.image {
             Some(image) => {
-                tools::run_build(dir, build.as_deref(), &Built::default()).await?;
+                tools::run_build(dir, &file, &Built::default()).await?;
                 if dir.join("Dockerfile").is_file() {
                     tools::build_image(dir, image).await?;
                 }
                 None
             }
-            None => Some(build_package(dir, build.as_deref(), &mut spec, &Target::new(nodes)).await?),
+            None if detect::helpers::is_static(dir, &file.spec) => Some(build_site(dir, &mut file).await?),
+            None => Some(build_package(dir, &mut file, &Target::new(nodes)).await?),
         };
         Ok(Project {
-            name,
-            spec,
+            name: file.name,
+            spec: file.spec,
+            workers: file.workers,
+            dir: dir.to_owned(),
             files,
             #[cfg(target_os = "linux")]
-            has_build: build.is_some(),
+            has_build: file.build.is_some(),
         })
     }
 
-    /// Names the files that should probably not be uploaded as they are.
+    /// Names what the project declares in vain, and the files that should probably not be uploaded as they are.
     pub(super) fn warn(&self) {
+        detect::unused(&self.dir, &self.spec).iter().for_each(|message| note(message));
         if let Some(files) = &self.files {
             warnings::of_package(files, self.spec.command.as_deref().unwrap_or_default());
         }
@@ -88,23 +118,36 @@ pub(super) fn ensure_function_file(dir: &Path) -> Result<PathBuf, Failure> {
     Ok(file)
 }
 
-async fn build_package(
-    dir: &Path,
-    build: Option<&str>,
-    spec: &mut FunctionSpec,
-    target: &Target,
-) -> Result<Files, Failure> {
-    let mut built = Built::default();
-    let interpreter = python::Interpreter::new(spec, target);
-    python::install(dir, spec, &interpreter, &mut built).await?;
-    node::install(dir, target, build.is_some(), &mut built).await?;
-    tools::run_build(dir, build, &built).await?;
+async fn build_package(dir: &Path, file: &mut FunctionFile, target: &Target) -> Result<Files, Failure> {
+    let (mut built, words) = (Built::default(), Words::of(dir, file));
+    let interpreter = python::install(dir, file, &words, target, &mut built).await?;
+    node::install(dir, file, &words, target, &mut built).await?;
+    ruby::install(dir, &file.spec, target, &mut built).await?;
+    php::install(dir, &file.spec, &mut built).await?;
+    detect::helpers::add(&file.spec, &mut built)?;
+    tools::run_build(dir, file, &built).await?;
     compiled::build(dir, target, &mut built).await?;
-    if let Some(command) = &mut spec.command {
-        built.resolve_program(dir, command);
+    match target.creates_environments {
+        true => built.describe_environment()?,
+        false => built.put_environment_in(dir, file),
     }
     let mut files = Files::list(dir, built)?;
+    credentials::remove(&mut files)?;
+    credentials::remove_variables(&mut files, &file.spec)?;
     python::add_bytecode(&mut files, &interpreter).await?;
+    Ok(files)
+}
+
+/// The dependencies of a static site are only for its `build`, so they are installed for this machine, and not packed.
+async fn build_site(dir: &Path, file: &mut FunctionFile) -> Result<Files, Failure> {
+    if file.build.is_some() {
+        build_package(dir, file, &Target::new(None)).await?;
+    }
+    let mut built = Built::default();
+    built.left_out.push("node_modules".into());
+    detect::helpers::add(&file.spec, &mut built)?;
+    let mut files = Files::list(dir, built)?;
+    credentials::remove(&mut files)?;
     Ok(files)
 }
 

@@ -1,5 +1,7 @@
 //! Installs the dependencies of a `package.json` with npm, Yarn or pnpm.
 
+mod member;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,9 +9,15 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tokio::process::Command;
 
+pub(super) use member::workspace;
+
 use super::super::failure::Failure;
+use super::super::function_file::FunctionFile;
 use super::super::output::note;
+use super::commands::Words;
+use super::credentials;
 use super::inputs::{self, NpmInputs};
+use super::interpreters::{self, Language};
 use super::platform::{self, Target};
 use super::tools::{self, Built, cannot_write, check};
 use super::walk;
@@ -40,6 +48,21 @@ enum Step {
     Production,
     /// Removes the development dependencies after [`Step::All`], and runs no scripts.
     Prune,
+}
+
+/// A package manager, run by the Node that will run the function.
+struct Installer<'a> {
+    manager: Manager,
+    target: &'a Target,
+    /// The major version of that Node, if it is known.
+    major: Option<u64>,
+    variables: Vec<(String, String)>,
+}
+
+impl Step {
+    fn all(has_scripts: bool) -> &'static [Step] {
+        if has_scripts { &[Step::All, Step::Prune] } else { &[Step::Production] }
+    }
 }
 
 impl Manager {
@@ -100,19 +123,56 @@ impl Manager {
     }
 }
 
-/// `has_build`: whether a `build` command follows, which needs the development dependencies in the function's folder.
 pub(super) async fn install(
     dir: &Path,
+    file: &FunctionFile,
+    words: &Words,
     target: &Target,
+    built: &mut Built,
+) -> Result<(), Failure> {
+    let (has_package, setting) = (dir.join(PACKAGE).is_file(), file.interpreters.node.as_deref());
+    if !has_package && setting.is_none() && !words.has("node") {
+        return Ok(());
+    }
+    let chosen = interpreters::choose(Language::Node, dir, setting, target).await?;
+    match &chosen.packed {
+        Some(packed) => {
+            packed.pack(dir, target, built, async |_| ()).await?;
+            built.programs.push((packed.packed_as(), "bin"));
+            let here = target.is_native().then(|| built.folders[packed.packed_as()].join("bin"));
+            built.for_build.paths.entry("PATH".to_owned()).or_default().extend(here);
+        }
+        None => {
+            let used = ["node", "npm", "npx"].into_iter().filter(|name| *name == "node" || words.has(name));
+            built.environment.host_programs.extend(used.map(str::to_owned));
+        }
+    }
+    match has_package {
+        true => {
+            install_modules(dir, target, chosen.version.first().copied(), file.build.is_some(), built).await
+        }
+        false => Ok(()),
+    }
+}
+
+/// `has_build`: whether a `build` command follows, which needs the development dependencies in the function's folder.
+async fn install_modules(
+    dir: &Path,
+    target: &Target,
+    major: Option<u64>,
     has_build: bool,
     built: &mut Built,
 ) -> Result<(), Failure> {
-    if !dir.join(PACKAGE).is_file() {
-        return Ok(());
-    }
-    let build = built.lock(dir).await?;
-    let mut npm = NpmInputs::read(dir)?;
-    let (manager, unused_lock) = Manager::of(dir, &npm);
+    let (build, workspace) = (built.lock(dir).await?, workspace(dir)?);
+    let root = &workspace.root;
+    let mut npm = NpmInputs::read(root)?;
+    let (manager, unused_lock) = Manager::of(root, &npm);
+    let installer = Installer {
+        manager,
+        target,
+        major,
+        variables: built.for_build.variables(|name| std::env::var(name).ok()),
+    };
     if let Some(lock) = unused_lock {
         let why = if npm.has_local {
             "the project has local dependencies"
@@ -121,12 +181,22 @@ pub(super) async fn install(
         };
         note(&format!("warning: npm may choose other versions than {lock}; it is used because {why}"));
     }
-    let sources = walk::sources(dir, &[MODULES])?;
-    let is_manifest = |path: &&PathBuf| MANIFESTS.iter().any(|end| path.to_string_lossy().ends_with(end));
-    npm.inputs.extend(sources.iter().filter(is_manifest).map(|path| dir.join(path)));
+    let mut sources = walk::sources(root, &[MODULES])?;
+    let nested = Vec::from_iter(
+        workspace.members.iter().filter_map(|member| Some(member.strip_prefix(root).ok()?.join(MODULES))),
+    );
+    sources.retain(|path| !nested.iter().any(|modules| path.starts_with(modules)));
+    npm.inputs.extend(sources.iter().filter(|path| is_manifest(path)).map(|path| root.join(path)));
     if has_build {
-        install_for_build(dir, &build.join("node-dev"), manager, &npm).await?;
+        installer.install_for_build(root, &build.join("node-dev"), &npm).await?;
     }
+    built.programs.push((MODULES, ".bin"));
+    if root != dir {
+        let programs = [dir, root].map(|level| level.join(MODULES).join(".bin"));
+        built.for_build.paths.entry("PATH".to_owned()).or_default().extend(programs);
+        return member::install(dir, &workspace, &installer, &npm, built).await;
+    }
+    built.left_out.extend(nested);
 
     let package = read_package(dir)?;
     let has_scripts = LIFECYCLE.iter().any(|name| package["scripts"].get(name).is_some());
@@ -138,7 +208,7 @@ pub(super) async fn install(
     let sources = if is_plain && !has_scripts { Vec::new() } else { sources };
     let to = build.join("node");
     let copy = to.join("project");
-    let wanted = inputs::hash(&format!("{manager:?} {}", target.architecture), &npm.inputs)?;
+    let wanted = inputs::hash(&installer.describe(), &npm.inputs)?;
     if !tools::is_current(&to, &wanted) {
         tools::begin(&to)?;
         note("installing the dependencies in package.json");
@@ -149,23 +219,24 @@ pub(super) async fn install(
             .try_for_each(|path| platform::copy(&dir.join(path), &copy.join(path)))
             .map_err(cannot)?;
         npm.write(&copy).map_err(cannot)?;
-        let steps: &[Step] = if has_scripts { &[Step::All, Step::Prune] } else { &[Step::Production] };
-        for step in steps {
-            check(for_package(manager.command(*step, &copy), manager, &npm, target), PACKAGE).await?;
+        for step in Step::all(has_scripts) {
+            check(installer.for_package(*step, &copy, &npm), PACKAGE).await?;
         }
+        remove_logins(&copy.join(MODULES))?;
         // Without dependencies, the managers create no folder.
         fs::create_dir_all(copy.join(MODULES)).map_err(cannot)?;
         remove_unchanged(dir, &copy, &sources).map_err(cannot)?;
         tools::finish(&to, &wanted)?;
     }
-    if has_scripts {
-        let managers_own = [MODULES, PACKAGE, "package-lock.json", "yarn.lock", ".npmrc", ".yarn"];
+    // Members have their own folders for the versions that differ from the root's.
+    if has_scripts || workspace.members.len() > 1 {
+        let managers_own =
+            [MODULES, "npm-shrinkwrap.json", PACKAGE, "package-lock.json", "yarn.lock", ".npmrc", ".yarn"];
         let generated =
             walk::files(&copy, |path, _| !managers_own.iter().any(|name| path == Path::new(name)))?;
         built.files.extend(generated.into_iter().map(|path| (path.clone(), copy.join(path))));
     }
     built.add_dependencies(MODULES, copy.join(MODULES), wanted);
-    built.programs.push((MODULES, ".bin"));
     Ok(())
 }
 
@@ -175,41 +246,60 @@ pub(super) fn read_package(dir: &Path) -> Result<Value, Failure> {
         .map_err(|why| Failure::Usage(format!("in {}: {why}", path.display())))
 }
 
-/// Makes a manager write plain folders with the nodes' binaries. Links would lead out of the package.
-fn for_package(mut command: Command, manager: Manager, npm: &NpmInputs, target: &Target) -> Command {
-    match manager {
-        Manager::Npm { .. } => {
-            let cpu = format!("--cpu={}", target.architecture_as(["x64", "arm64"]));
-            let foreign = ["--os=linux", "--libc=glibc", &cpu].into_iter().filter(|_| !target.is_native());
-            command.args(foreign).args(npm.has_local.then_some("--install-links"))
-        }
-        Manager::Pnpm => {
-            command.args(["--config.node-linker=hoisted", "--config.confirm-modules-purge=false"])
-        }
-        Manager::Yarn1 => command.arg("--non-interactive"),
-        Manager::YarnBerry => command.env("YARN_NODE_LINKER", "node-modules"),
-    };
-    command
+fn is_manifest(path: &Path) -> bool {
+    MANIFESTS.iter().any(|end| path.to_string_lossy().ends_with(end))
 }
 
-/// Installs in the function's own folder, as its developer would.
-async fn install_for_build(
-    dir: &Path,
-    stamps: &Path,
-    manager: Manager,
-    npm: &NpmInputs,
-) -> Result<(), Failure> {
-    let wanted = inputs::hash("", &npm.inputs)?;
-    if tools::is_current(stamps, &wanted) && dir.join(MODULES).is_dir() {
-        return Ok(());
+/// The managers note the URLs from which they have installed.
+fn remove_logins(modules: &Path) -> Result<(), Failure> {
+    let notes =
+        [".modules.yaml", ".package-lock.json", ".pnpm/lock.yaml", ".yarn-integrity", ".yarn-state.yml"];
+    notes.iter().try_for_each(|name| credentials::remove_from(&modules.join(name)))
+}
+
+impl Installer<'_> {
+    /// Differs whenever an installation would.
+    fn describe(&self) -> String {
+        format!("{:?} {} {:?}", self.manager, self.target.architecture, self.major)
     }
-    tools::begin(stamps)?;
-    note("installing the development dependencies in package.json");
-    // `npm ci` would delete the developer's folder first.
-    let manager =
-        if matches!(manager, Manager::Npm { .. }) { Manager::Npm { is_locked: false } } else { manager };
-    check(manager.command(Step::All, dir), PACKAGE).await?;
-    tools::finish(stamps, &wanted)
+
+    /// Makes a manager write plain folders with the nodes' binaries. Links would lead out of the package.
+    fn for_package(&self, step: Step, dir: &Path, npm: &NpmInputs) -> Command {
+        let Installer { manager, target, .. } = self;
+        let mut command = manager.command(step, dir);
+        command.envs(self.variables.clone());
+        match manager {
+            Manager::Npm { .. } => {
+                let cpu = format!("--cpu={}", target.architecture_as(["x64", "arm64"]));
+                let foreign =
+                    ["--os=linux", "--libc=glibc", &cpu].into_iter().filter(|_| !target.is_native());
+                command.args(foreign).args(npm.has_local.then_some("--install-links"))
+            }
+            Manager::Pnpm => {
+                command.args(["--config.node-linker=hoisted", "--config.confirm-modules-purge=false"])
+            }
+            Manager::Yarn1 => command.arg("--non-interactive"),
+            Manager::YarnBerry => command.env("YARN_NODE_LINKER", "node-modules"),
+        };
+        command
+    }
+
+    /// Installs in the function's own folder, as its developer would.
+    async fn install_for_build(&self, dir: &Path, stamps: &Path, npm: &NpmInputs) -> Result<(), Failure> {
+        let (manager, wanted) = (self.manager, inputs::hash(&self.describe(), &npm.inputs)?);
+        if tools::is_current(stamps, &wanted) && dir.join(MODULES).is_dir() {
+            return Ok(());
+        }
+        tools::begin(stamps)?;
+        note("installing the development dependencies in package.json");
+        // `npm ci` would delete the developer's folder first.
+        let manager =
+            if matches!(manager, Manager::Npm { .. }) { Manager::Npm { is_locked: false } } else { manager };
+        let mut command = manager.command(Step::All, dir);
+        command.envs(self.variables.clone());
+        check(command, PACKAGE).await?;
+        tools::finish(stamps, &wanted)
+    }
 }
 
 /// Leaves only what scripts have written in the copy of a project.

@@ -1,11 +1,12 @@
 //! What differs between this machine and the nodes, which run Linux.
 
+use std::collections::BTreeMap;
 use std::env::consts::ARCH;
 use std::fs;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 
-use muster_client::api::Platform;
+use muster_client::api::PlatformDetails;
 
 const IS_LINUX: bool = cfg!(target_os = "linux");
 /// The minor version of glibc 2 that is assumed if the nodes name none.
@@ -15,20 +16,30 @@ const GLIBC_DEFAULT: u32 = 28;
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) architecture: String,
-    /// Such as `3.11`. `None`: that of this machine.
-    pub(super) python: Option<String>,
+    /// The versions of programs such as `python3` and `node`, as far as they are known.
+    pub(super) interpreters: BTreeMap<String, String>,
+    /// Whether the package runs here, and not on nodes.
+    pub(super) is_this_machine: bool,
+    pub(super) creates_environments: bool,
     /// The minor version of glibc 2.
     pub(super) glibc: Option<u32>,
 }
 
 impl Target {
-    pub(super) fn new(nodes: Option<Platform>) -> Self {
-        let nodes =
-            nodes.unwrap_or_else(|| Platform { architecture: ARCH.to_owned(), ..Platform::default() });
+    pub(super) fn new(nodes: Option<PlatformDetails>) -> Self {
+        let is_this_machine = nodes.is_none();
+        let PlatformDetails { platform, interpreters, creates_environments, .. } = nodes.unwrap_or_default();
+        let python = platform.python.map(|version| ("python3".to_owned(), version));
         Target {
-            architecture: nodes.architecture,
-            python: nodes.python,
-            glibc: nodes.glibc.as_deref().and_then(glibc_minor),
+            architecture: if platform.architecture.is_empty() {
+                ARCH.to_owned()
+            } else {
+                platform.architecture
+            },
+            interpreters: python.into_iter().chain(interpreters).collect(),
+            is_this_machine,
+            creates_environments: creates_environments || is_this_machine,
+            glibc: platform.glibc.as_deref().and_then(glibc_minor),
         }
     }
 
@@ -74,6 +85,14 @@ pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
         return std::os::unix::fs::symlink(fs::read_link(from)?, to);
     }
     fs::copy(from, to).map(drop)
+}
+
+#[cfg(unix)]
+pub(super) use std::os::unix::fs::symlink as link;
+
+#[cfg(not(unix))]
+pub(super) fn link(_target: &Path, _path: &Path) -> io::Result<()> {
+    Err(io::Error::other("this project needs symbolic links: deploy it from Linux, macOS or WSL"))
 }
 
 /// Writes a script that can be executed.

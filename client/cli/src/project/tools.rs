@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use muster_files::environment::{self, Environment, Layout};
 use tempfile::TempDir;
 use tokio::process::Command;
 
 use super::super::failure::Failure;
+use super::super::function_file::FunctionFile;
 use super::super::output::note;
 use super::walk::BUILD_DIR;
 
@@ -30,10 +32,14 @@ pub(super) struct Built {
     pub(super) files: BTreeMap<PathBuf, PathBuf>,
     /// The folders in which dependencies have programs: one of `folders`, and a name in it.
     pub(super) programs: Vec<(&'static str, &'static str)>,
-    /// Where the `build` command finds the installed Python packages.
-    pub(super) python_path: Option<PathBuf>,
-    /// Holds some of `files`.
-    pub(super) temporary: Option<TempDir>,
+    /// What the nodes prepare for the package's programs.
+    pub(super) environment: Environment,
+    /// The same for the tools that run on this machine.
+    pub(super) for_build: Layout,
+    /// Folders of the project that are packed in another form.
+    pub(super) left_out: Vec<PathBuf>,
+    /// They hold some of `files`.
+    pub(super) temporary: Vec<TempDir>,
     /// Keeps other commands from changing the output.
     lock: Option<File>,
 }
@@ -42,6 +48,38 @@ impl Built {
     pub(super) fn add_dependencies(&mut self, name: &'static str, folder: PathBuf, hash: Vec<u8>) {
         self.folders.insert(name, folder);
         self.dependencies.insert(name, hash);
+    }
+
+    /// Adds a file to the package, in place of the project's own.
+    pub(super) fn add_file(&mut self, path: &Path, content: &[u8]) -> Result<(), Failure> {
+        let folder = TempDir::new().map_err(|why| cannot_write(&std::env::temp_dir(), &why))?;
+        let file = folder.path().join("file");
+        fs::write(&file, content).map_err(|why| cannot_write(&file, &why))?;
+        self.files.insert(path.to_owned(), file);
+        self.temporary.push(folder);
+        Ok(())
+    }
+
+    /// Adds the description of the environment to the package.
+    pub(super) fn describe_environment(&mut self) -> Result<(), Failure> {
+        for (folder, bin) in &self.programs {
+            self.environment.add_path("PATH", &format!("{folder}/{bin}"));
+        }
+        match self.environment.to_string() {
+            text if text.is_empty() => Ok(()),
+            text => self.add_file(Path::new(environment::FILE), text.as_bytes()),
+        }
+    }
+
+    /// For nodes before cluster version 10, which know only a function's command and variables.
+    pub(super) fn put_environment_in(&self, dir: &Path, file: &mut FunctionFile) {
+        for (variable, paths) in self.environment.paths.iter().filter(|(variable, _)| *variable != "PATH") {
+            let all = Vec::from_iter(file.spec.env.get(variable).into_iter().chain(paths).cloned());
+            file.spec.env.insert(variable.clone(), all.join(":"));
+        }
+        if let Some(command) = &mut file.spec.command {
+            self.resolve_program(dir, command);
+        }
     }
 
     /// Waits until no other command uses the folder for build output, and returns its path.
@@ -64,7 +102,7 @@ impl Built {
 
     /// Makes a command find the programs of dependencies, such as `gunicorn`. A script is run through its interpreter, because
     /// a node provides the runtime of the command's first word.
-    pub(super) fn resolve_program(&self, dir: &Path, command: &mut Vec<String>) {
+    fn resolve_program(&self, dir: &Path, command: &mut Vec<String>) {
         let Some(name) =
             command.first().filter(|name| !name.contains('/') && !dir.join(name).is_file()).cloned()
         else {
@@ -81,6 +119,8 @@ impl Built {
                 |interpreter: &&str| head.starts_with(format!("#!/usr/bin/env {interpreter}").as_bytes());
             let interpreter = ["python3", "node"].into_iter().find(runs_with).map(str::to_owned);
             command.splice(..1, interpreter.into_iter().chain([format!("{packed}/{name}")]));
+        } else if name == "python" {
+            command[0].push('3');
         } else if matches!(name.as_str(), "sh" | "bash") && !folders.is_empty() {
             let path: String = folders.iter().map(|(packed, _)| format!("$PWD/{packed}:")).collect();
             let script = format!(r#"PATH="{path}$PATH" exec "$0" "$@""#);
@@ -90,19 +130,17 @@ impl Built {
 }
 
 /// Runs the `build` command of a function file.
-pub(super) async fn run_build(dir: &Path, line: Option<&str>, built: &Built) -> Result<(), Failure> {
-    let Some(line) = line else { return Ok(()) };
+pub(super) async fn run_build(dir: &Path, file: &FunctionFile, built: &Built) -> Result<(), Failure> {
+    let Some(line) = file.build.as_deref() else { return Ok(()) };
     note(&format!("building: {line}"));
     let [shell, option] = if cfg!(windows) { ["cmd", "/C"] } else { ["sh", "-c"] };
     let mut command = Command::new(shell);
     command.args([option, line]).current_dir(dir);
-    let python_programs = built.python_path.iter().map(|packages| packages.join("bin"));
-    let programs = python_programs.chain([dir.join("node_modules/.bin")]).collect();
-    for (variable, first) in [("PATH", programs), ("PYTHONPATH", Vec::from_iter(built.python_path.clone()))] {
-        let rest = std::env::var_os(variable);
-        let all = first.into_iter().chain(rest.iter().flat_map(std::env::split_paths));
-        command.envs(std::env::join_paths(all).ok().map(|all| (variable, all)));
-    }
+    // Settings that the project reads when it is imported must be there. This machine's values, such as HOME, stay.
+    command.envs(file.spec.env.iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+    let mut layout = built.for_build.clone();
+    layout.paths.entry("PATH".to_owned()).or_default().push(dir.join("node_modules/.bin"));
+    command.envs(layout.variables(|name| std::env::var(name).ok()));
     check(command, "the `build` command").await
 }
 
@@ -136,6 +174,29 @@ pub(super) async fn with_progress<T>(program: &str, work: impl Future<Output = T
 pub(super) fn read(path: &Path) -> Result<String, Failure> {
     muster_files::text::read(path)
         .map_err(|why| Failure::Usage(format!("cannot read {}: {why}", path.display())))
+}
+
+/// Reads a file with any kind of line ends, whose comments may be in any encoding.
+pub(super) fn read_lines(path: &Path) -> Result<String, Failure> {
+    let text = read(path).or_else(|failure| {
+        let bytes = fs::read(path).ok().filter(|bytes| !bytes.contains(&0)).ok_or(failure)?;
+        Ok::<_, Failure>(String::from_utf8_lossy(&bytes).replace("\r\n", "\n"))
+    })?;
+    Ok(text.replace('\r', "\n"))
+}
+
+/// A temporary folder for files with credentials.
+pub(super) fn private_dir(parent: &Path) -> io::Result<TempDir> {
+    let dir = TempDir::new_in(parent)?;
+    #[cfg(unix)]
+    fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
+    Ok(dir)
+}
+
+/// What a program prints, if anything. It runs outside of the project, whose files would steer a version manager.
+pub(super) async fn output_of(command: &mut Command) -> Option<String> {
+    let output = command.current_dir("/").stdin(Stdio::null()).kill_on_drop(true).output().await.ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned()).filter(|text| !text.is_empty())
 }
 
 /// An empty table if there is no such file.

@@ -49,6 +49,14 @@ fn load(folder: &Path, name: &str) -> Gitignore {
     rules.build().unwrap_or_else(|_| Gitignore::empty())
 }
 
+/// What a folder has, sorted. Empty if it cannot be read.
+pub(super) fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let mut paths =
+        Vec::from_iter(fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()));
+    paths.sort();
+    paths.into_iter()
+}
+
 /// The files in a folder, relative to it and sorted. `keep` decides about each file and folder.
 pub(super) fn files(
     dir: &Path,

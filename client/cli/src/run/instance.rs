@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use muster_client::api::{FunctionSpec, Protocol};
+use muster_client::api::{FullSpec, FunctionSpec, Protocol};
 use muster_image::start;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -36,6 +36,7 @@ pub(super) struct Instance {
     pub(super) address: SocketAddr,
     /// Whether it speaks HTTP/2, and not HTTP/1.
     pub(super) is_h2c: bool,
+    pub(super) is_worker: bool,
     pub(super) limits: Limits,
     has_ended: Arc<AtomicBool>,
     _wanted: oneshot::Sender<()>,
@@ -62,17 +63,33 @@ impl Instance {
         let limits = Limits::of(&project.spec);
         tokio::spawn(supervise(child, limits, folder, unwanted, Arc::clone(&has_ended), running));
         let is_h2c = project.spec.protocol == Protocol::H2c;
-        let instance = Instance { address, is_h2c, limits, has_ended, _wanted: wanted };
+        let instance = Instance {
+            address,
+            is_h2c,
+            is_worker: project.spec.is_worker(),
+            limits,
+            has_ended,
+            _wanted: wanted,
+        };
         let spec = &project.spec;
         let is_probed = spec.protocol == Protocol::Http && spec.startup_probe;
-        instance.ready(is_probed, Duration::from_millis(spec.startup_timeout_ms)).await?;
+        if !instance.is_worker {
+            instance.ready(is_probed, Duration::from_millis(spec.startup_timeout_ms)).await?;
+        }
         Ok(instance)
     }
 
     #[cfg(test)]
     pub(super) fn at(address: SocketAddr, is_h2c: bool) -> Instance {
         let limits = Limits::of(&FunctionSpec { body_max_bytes: Some(5), ..FunctionSpec::default() });
-        Instance { address, is_h2c, limits, has_ended: Arc::default(), _wanted: oneshot::channel().0 }
+        Instance {
+            address,
+            is_h2c,
+            is_worker: false,
+            limits,
+            has_ended: Arc::default(),
+            _wanted: oneshot::channel().0,
+        }
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -151,6 +168,9 @@ fn command(project: &Project, folder: &Path, address: SocketAddr) -> Result<Comm
         // Ctrl-C is for this program, which lets the function finish its requests.
         .process_group(0)
         .kill_on_drop(true);
+    let layout = muster_image::environment::create(folder, &folder.join(".muster/venv"))
+        .map_err(|why| Failure::failed(format!("cannot prepare the function: {why}")))?;
+    muster_image::environment::enter(&layout, command.as_std_mut());
     Ok(command)
 }
 
@@ -177,7 +197,7 @@ fn without_variables(program: &Path) -> Command {
 }
 
 /// Runs an image with the host's Docker Engine.
-fn in_container(spec: &FunctionSpec, image: &str, port: u16) -> Command {
+fn in_container(spec: &FullSpec, image: &str, port: u16) -> Command {
     let mut command = Command::new("docker");
     command.args(["run", "--rm", "--init", "--publish"]).arg(format!("127.0.0.1:{port}:{}", spec.port));
     let cores = f64::from(spec.cpu_millis.max(10)) / 1000.0;
@@ -189,7 +209,12 @@ fn in_container(spec: &FunctionSpec, image: &str, port: u16) -> Command {
     command.args([format!("--memory={}m", spec.memory_mb.max(6)), format!("--cpus={cores}")]);
     command.arg("--env").arg(format!("PORT={}", spec.port));
     for (name, value) in &spec.env {
-        command.arg("--env").arg(format!("{name}={value}"));
+        // Other users can read arguments. For a bare name, `docker` takes the value from its own environment.
+        command.arg("--env").arg(if spec.secret_env.contains_key(name) {
+            name.clone()
+        } else {
+            format!("{name}={value}")
+        });
     }
     if let Some(folder) = spec.env.get(secrets::FOLDER_VARIABLE) {
         command.arg("--volume").arg(format!("{folder}:/run/secrets:ro"));

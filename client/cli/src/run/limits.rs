@@ -51,7 +51,7 @@ pub(super) fn describe(spec: &FunctionSpec) -> String {
         cores(spec.cpu_millis.into()),
         bytes(Limits::of(spec).body_max_bytes),
         duration(spec.timeout_ms),
-        if spec.image.is_none() { "; the directory is read-only" } else { "" },
+        if spec.image.is_none() { "; changes to the directory end with the instance" } else { "" },
     )
 }
 

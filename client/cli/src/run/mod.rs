@@ -54,7 +54,7 @@ pub(super) fn main(arguments: &Arguments) -> ExitCode {
 }
 
 async fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let dir = project::folder(&arguments.dir)?;
+    let dir = project::locate(&project::folder(&arguments.dir)?)?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, arguments.port));
     let listener = TcpListener::bind(address).await.map_err(|why| {
         Failure::failed(format!("cannot listen on {address}: {why}; choose another port with --port"))
@@ -95,8 +95,13 @@ async fn serve(
     project::ensure_function_file(dir)?;
     let mut state = project::state(dir);
     let (name, first) = start(dir, &mut state, running.clone()).await?;
+    let place = if first.is_worker {
+        "as a worker".to_owned()
+    } else {
+        format!("at http://{}", listener.local_addr()?)
+    };
     *current.lock() = Some(Arc::new(first));
-    note(&format!("`{name}` runs at http://{}; Ctrl-C stops it", listener.local_addr()?));
+    note(&format!("`{name}` runs {place}; Ctrl-C stops it"));
     tokio::join!(proxy::serve(listener, current), reload(dir, state, current, running));
     Ok(())
 }
@@ -113,6 +118,10 @@ async fn start(
     }
     let mut project = project?;
     secrets::provide(dir, &mut project.spec)?;
+    secrets::provide_variables(dir, &mut project.spec)?;
+    if project.spec.release.is_some() || !project.workers.is_empty() {
+        note("`release` and `workers` run only in a cluster");
+    }
     note(&limits::describe(&project.spec));
     let instance = Instance::start(&project, running).await?;
     Ok((project.name, instance))

@@ -3,11 +3,12 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use muster_client::api::FunctionSpec;
+use muster_client::api::{FullSpec, FunctionSpec};
 
 use super::super::failure::Failure;
 use super::super::output::note;
 use super::super::project;
+use super::super::secrets::Dotenv;
 
 pub(super) const FOLDER_VARIABLE: &str = "MUSTER_SECRETS_DIR";
 /// The folder for secrets in [`project::BUILD_DIR`], which is neither packed nor in version control.
@@ -57,9 +58,55 @@ pub(super) fn provide(dir: &Path, spec: &mut FunctionSpec) -> Result<(), Failure
     Ok(())
 }
 
+/// Adds the variables of `secret_env`. A value comes from the secret's file, or else from this environment or the project's `.env`.
+pub(super) fn provide_variables(dir: &Path, spec: &mut FullSpec) -> Result<(), Failure> {
+    let folder =
+        env::var_os(FOLDER_VARIABLE).map_or_else(|| dir.join(project::BUILD_DIR).join(FOLDER), PathBuf::from);
+    let dotenv = dir.join(".env");
+    for (variable, secret) in spec.secret_env.clone() {
+        let invalid =
+            |why: &str| Failure::Usage(format!("in function.toml: field `secret_env.{variable}`: {why}"));
+        secret
+            .parse::<muster_core::secrets::SecretName>()
+            .map_err(|_| invalid("must be the name of a secret, not its value"))?;
+        if spec.env.contains_key(&variable) {
+            return Err(invalid("is also in `env`: remove one of the two"));
+        }
+        let file = folder.join(secret);
+        let value = match env::var(&variable) {
+            _ if file.exists() => Some(
+                std::fs::read_to_string(&file)
+                    .map_err(|why| invalid(&format!("cannot read {}: {why}", file.display())))?,
+            ),
+            Err(_) if dotenv.is_file() => Dotenv::read(&dotenv)?.variables.remove(&variable),
+            value => value.ok(),
+        };
+        match value {
+            Some(value) => drop(spec.env.insert(variable, value)),
+            None => note(&format!(
+                "a secret is missing: set {variable} here or in .env, or write its value to {}",
+                file.display()
+            )),
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secrets_file_precedes_the_dotenv_file() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join(".muster/secrets")).unwrap();
+        std::fs::write(dir.path().join(".muster/secrets/a"), "file").unwrap();
+        std::fs::write(dir.path().join(".env"), "SHOP_A=1\nSHOP_B=2\nUNNAMED=3").unwrap();
+        let mut spec: FullSpec =
+            toml::from_str("secret_env = { SHOP_A = 'a', SHOP_B = 'b', SHOP_C = 'c' }").unwrap();
+        assert!(provide_variables(dir.path(), &mut spec).is_ok());
+        assert_eq!(Vec::from_iter(spec.env.values()), ["file", "2"]);
+    }
 
     #[test]
     fn secrets_are_files_in_the_functions_folder() {

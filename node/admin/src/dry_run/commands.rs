@@ -21,7 +21,8 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
                 packages::Command::Store { package: digest.parse()?, sizes, owner, dependencies: None };
             (Command::Packages(store), Subject::Package)
         }
-        Change::PutFunction { name, spec } => {
+        Change::PutFunction { name, spec } => of(app, caller, Change::put_function(&name, (*spec).into()))?,
+        Change::PutFullFunction { name, spec, .. } => {
             let name = FunctionName::new(&name)?;
             let put = functions::Command::Put {
                 name: name.clone(),
@@ -32,6 +33,7 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
                 restart: false,
                 if_version: None,
             };
+            crate::app_hosts::check_known_routes(app, &put)?;
             (Command::Functions(put), Subject::Function(name))
         }
         Change::TakeRoutes { name, routes, .. } => {

@@ -12,7 +12,36 @@ use serde_json::Value;
 
 use super::traffic;
 
-pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
+pub(super) fn from_api(full: api::FullSpec) -> Result<Spec, InvalidSpec> {
+    let (app, is_worker) = (Box::new(app_from_api(&full)?), full.is_worker());
+    let mut spec = Spec { app, ..base_from_api(full.into_base())? };
+    if is_worker {
+        spec.protocol = functions::Protocol::None;
+        // No request would ever start it.
+        spec.scaling.min = spec.scaling.min.max(1);
+    }
+    spec.validate()?;
+    Ok(spec)
+}
+
+fn app_from_api(spec: &api::FullSpec) -> Result<functions::App, InvalidSpec> {
+    let secret_env = spec.secret_env.iter().map(|(variable, secret)| {
+        functions::check_secret_variable(variable)?;
+        // Without the string, which is probably the value itself.
+        let invalid = |error: InvalidId| InvalidSpec {
+            field: format!("secret_env.{variable:.100}"),
+            problem: format!("must be the name of a secret, not its value: {}", error.rule),
+        };
+        Ok((variable.clone(), secret.parse().map_err(invalid)?))
+    });
+    Ok(functions::App {
+        secret_env: secret_env.collect::<Result<_, InvalidSpec>>()?,
+        release: spec.release.clone(),
+        release_timeout: spec.release_timeout_ms.map(Millis),
+    })
+}
+
+fn base_from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
     let invalid = |field: &str, problem: &str| InvalidSpec { field: field.into(), problem: problem.into() };
     let traffic = Box::new(traffic::from_api(&spec)?);
     let package = spec.package.as_deref().map(str::parse::<PackageDigest>).transpose();
@@ -38,7 +67,7 @@ pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
     if !(0.001..=1.0).contains(&target) {
         return Err(invalid("scaling.target_utilization", "must be between 0.001 and 1"));
     }
-    let domain = Spec {
+    Ok(Spec {
         source: Source { program, package },
         env: spec.env,
         port: spec.port,
@@ -111,9 +140,8 @@ pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
             skips_probe: !spec.startup_probe,
         }),
         traffic,
-    };
-    domain.validate()?;
-    Ok(domain)
+        app: Box::default(),
+    })
 }
 
 pub(crate) fn cors_from_api(cors: api::Cors) -> functions::Cors {
@@ -212,7 +240,17 @@ fn ratio(permille: u32) -> f64 {
     f64::from(permille) / 1000.0
 }
 
-pub(crate) fn to_api(spec: &Spec) -> api::FunctionSpec {
+pub(crate) fn to_api(spec: &Spec) -> api::FullSpec {
+    let mut full = api::FullSpec::from(base_to_api(spec));
+    full.set_worker(spec.is_worker());
+    full.secret_env =
+        spec.app.secret_env.iter().map(|(name, secret)| (name.clone(), secret.to_string())).collect();
+    full.release.clone_from(&spec.app.release);
+    full.release_timeout_ms = spec.app.release_timeout.map(|timeout| timeout.0);
+    full
+}
+
+fn base_to_api(spec: &Spec) -> api::FunctionSpec {
     api::FunctionSpec {
         image: spec.source.image().map(str::to_owned),
         command: spec.source.command().map(<[String]>::to_vec),
@@ -248,7 +286,7 @@ pub(crate) fn to_api(spec: &Spec) -> api::FunctionSpec {
         public: spec.public,
         cors: cors_to_api(&spec.cors),
         protocol: match spec.protocol {
-            functions::Protocol::Http1 => api::Protocol::Http,
+            functions::Protocol::Http1 | functions::Protocol::None => api::Protocol::Http,
             functions::Protocol::H2c => api::Protocol::H2c,
             functions::Protocol::Stdio => api::Protocol::Stdio,
             functions::Protocol::Lines => api::Protocol::Lines,
@@ -371,6 +409,8 @@ mod tests {
             r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
             r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,
             r#"{"command":["a"],"protocol":"lines"}"#,
+            r#"{"command":["a"],"protocol":"none","scaling":{"min":1}}"#,
+            r#"{"image":"a","secret_env":{"A":"b"},"release":"c","release_timeout_ms":5}"#,
             r#"{"image":"a:b","services":["db"],"egress":[],"placement":{"disk":"ssd"}}"#,
             r#"{"image":"a:b","disk_mb":5,"body_max_bytes":7,"startup_probe":false}"#,
             r#"{"image":"a:b","reuse_connections":"auto","affinity":{"header":"Mcp-Session-Id"}}"#,
@@ -386,8 +426,25 @@ mod tests {
             r#"{"image":"a:b","schedules":[{"name":"a","cron":"0 * * * *"},{"name":"b","cron":"@daily","time_zone":"Europe/Berlin","body":{"a":1},"overlap":"queue","catch_up":"all"}]}"#,
             r#"{"image":"a:b","public":true,"cors":{"origins":["https://a.example"],"methods":["PUT"],"credentials":true}}"#,
         ] {
-            let spec: api::FunctionSpec = serde_json::from_str(json).unwrap();
+            let spec: api::FullSpec = serde_json::from_str(json).unwrap();
             assert_eq!(to_api(&from_api(spec.clone()).unwrap()), spec);
+        }
+    }
+
+    #[test]
+    fn only_the_settings_for_apps_need_cluster_version_10() {
+        for (setting, version) in [(r#""port":1"#, 7), (r#""protocol":"none""#, 10), (r#""release":"a""#, 10)]
+        {
+            let spec =
+                from_api(serde_json::from_str(&format!(r#"{{"image":"a",{setting}}}"#)).unwrap()).unwrap();
+            let spec = Some(functions::SpecEdit::Deploy { spec: Box::new(spec), image: None });
+            let edit = functions::Command::Edit {
+                name: "a".parse().unwrap(),
+                edit: functions::Edit { spec, ..functions::Edit::default() },
+                by: "root".parse().unwrap(),
+                change: muster_core::ids::ChangeId(1),
+            };
+            assert_eq!(muster_core::Command::Functions(edit).required_version().0, version, "{setting}");
         }
     }
 
@@ -395,6 +452,15 @@ mod tests {
     fn errors_name_the_invalid_field() {
         for (json, field) in [
             (r"{}", "image"),
+            (r#"{"image":"a","secret_env":{"A":"pg://a"}}"#, "secret_env.A"),
+            (r#"{"image":"a","secret_env":{"A":"a"},"env":{"A":""}}"#, "secret_env.A"),
+            (r#"{"image":"a","secret_env":{"A=b":"a"}}"#, "secret_env"),
+            (r#"{"image":"a","secret_env":{"PORT":"a"}}"#, "secret_env.PORT"),
+            (r#"{"image":"a","secret_env":{"MUSTER_KEY":"a"}}"#, "secret_env.MUSTER_KEY"),
+            (r#"{"image":"a","release":" "}"#, "release"),
+            (r#"{"image":"a","release_timeout_ms":1}"#, "release_timeout_ms"),
+            (r#"{"image":"a","protocol":"none","readiness_path":"/"}"#, "readiness_path"),
+            (r#"{"image":"a","protocol":"none","events":[{"type":"a"}]}"#, "events"),
             (r#"{"image":"a","command":["b"]}"#, "image"),
             (r#"{"image":"a","scaling":{"target_utilization":0}}"#, "scaling.target_utilization"),
             (r#"{"image":"a","scaling":{"target_utilization":1.5}}"#, "scaling.target_utilization"),
@@ -421,7 +487,7 @@ mod tests {
             (r#"{"image":"a","scaling":{"sleep_after_ms":2592000001}}"#, "scaling.sleep_after_ms"),
             (r#"{"image":"a","scaling":{"keep_alive_ms":18446744073709551615}}"#, "scaling.keep_alive_ms"),
         ] {
-            let spec: api::FunctionSpec = serde_json::from_str(json).unwrap();
+            let spec: api::FullSpec = serde_json::from_str(json).unwrap();
             assert_eq!(from_api(spec).unwrap_err().field, field, "{json}");
         }
     }

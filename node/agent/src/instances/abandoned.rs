@@ -50,7 +50,10 @@ impl AbandonedWork {
     fn suspects(&self, state: &ClusterState, attempt: &AbandonedAttempt) -> impl Iterator<Item = InstanceId> {
         self.inherited.iter().copied().filter(move |id| {
             attempt.since <= self.started_at
-                && state.instances.get(*id).is_none_or(|instance| instance.function == attempt.function)
+                && state
+                    .instances
+                    .get(*id)
+                    .is_none_or(|instance| instance.function == attempt.function && !instance.is_one_off())
         })
     }
 }

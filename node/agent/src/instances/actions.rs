@@ -16,12 +16,12 @@ use muster_core::{ClusterState, Command, mutant, with_causes};
 use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState, watchdog};
 use muster_gateway::ReadyInstance;
 use muster_net::tasks::Retry;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
 use super::startup::{Failure, Startup};
-use super::{lambda, probe, reach, reuse, sleep};
+use super::{lambda, one_off, probe, reach, reuse, sleep};
 use crate::images::ProvisionError;
 
 /// How long the report that an instance has ended or sleeps waits for its usage to be in the ledger. Later usage is
@@ -33,6 +33,8 @@ const RETRY: Retry = Retry::every(Duration::from_millis(500));
 /// and the function's back-off applies. Docker also reports permanent problems as internal errors, such as an image
 /// whose user does not exist, and each attempt delays the launches of other functions.
 const REFUSED_PAUSES: [Duration; 3] = [RETRY.pause(), Duration::from_secs(1), Duration::from_secs(2)];
+/// A worker has no port to probe, so it is ready once it has run for this long.
+const WORKER_READY_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -105,6 +107,12 @@ pub(super) async fn run(
         (AgentAction::Drain { instance: id }, Some(instance)) => drain(&context, id, &instance).await,
         (AgentAction::ReportFailed { instance: id, generation, reason }, Some(instance)) => {
             let observed = match listed {
+                // Its adapter was told to stop, or its lease has expired.
+                Some((_, LocalInstance { state: RunState::Exited(exit), .. }))
+                    if instance.is_one_off() && exit.code == Some(0) =>
+                {
+                    return report_stopped(&context, id, generation).await;
+                }
                 Some((_, LocalInstance { state: RunState::Exited(exit), .. })) => Some(exit.summary()),
                 _ => None,
             };
@@ -141,6 +149,8 @@ async fn start(
     cancel: CancellationToken,
 ) -> Outcome {
     let spec = context.consensus.with_state(|state| spec_of(state, instance));
+    let spec = spec.map(|spec| one_off::adapted(spec, instance));
+    let is_worker = spec.as_ref().is_some_and(|spec| spec.protocol == Protocol::None);
     let created_at = context.consensus.with_state(|state| created_at(state, &instance.function));
     // The instance and the gateway must have the same token.
     let token = context.consensus.with_state(|state| state.instance_seed(instance.generation));
@@ -164,6 +174,11 @@ async fn start(
             }
             None => launch(context, id, instance, created_at, spec.clone(), token).await?,
         };
+        if is_worker {
+            // Its exit cancels the start.
+            sleep_until(startup.deadline().min(Instant::now() + WORKER_READY_AFTER)).await;
+            return Ok(addr);
+        }
         startup.launched_at(addr);
         if sleeps {
             return Ok(addr);
@@ -178,6 +193,7 @@ async fn start(
             ready = watchdog::wait_for_server(engine.as_ref(), id, deadline).await;
         }
         match ready {
+            Ok(()) if instance.is_one_off() => Ok(addr),
             Ok(()) => probe::run(context, engine.as_ref(), instance, addr, deadline).await.map(|()| addr),
             Err(why) => Err(startup.too_late(Some(why)).await),
         }
@@ -187,7 +203,9 @@ async fn start(
             provide(context, id, &spec.source, startup.deadline()).await?;
         }
         let addr = startup.in_time(starting).await?;
-        Ok::<_, Failure>((addr, reuse::decide(context, instance, addr).await))
+        let has_slots = !is_worker && !instance.is_one_off();
+        let reuse = if has_slots { Some(reuse::decide(context, instance, addr).await) } else { None };
+        Ok::<_, Failure>((addr, reuse))
     };
     let started: Result<_, Failure> = tokio::select! {
         started = starting => started,
@@ -195,7 +213,15 @@ async fn start(
         () = cancel.cancelled() => return Outcome::Cancelled,
     };
     match started {
-        Ok((addr, reuse)) => {
+        Ok((addr, None)) if instance.is_one_off() => {
+            one_off::supervise(context, (id, instance), spec.as_deref(), (addr, token), cancel).await
+        }
+        // The gateway never learns of a worker, so nothing pauses or probes it.
+        Ok((_, None)) => {
+            mark(context, instances::Command::MarkReady { instance: id, generation: instance.generation });
+            Outcome::Serving
+        }
+        Ok((addr, Some(reuse))) => {
             let ready = ReadyInstance {
                 instance: id,
                 generation: instance.generation,
@@ -280,10 +306,14 @@ async fn launch(
     let (spec, born) = spec.zip(created_at).ok_or("the function or its version was deleted")?;
     let engine = engine(context, instance.engine)
         .ok_or("this host does not have the engine that the function needs")?;
-    let secrets = context.secrets.reveal(&instance.owner, &spec.secrets).await.map_err(|error| {
+    let names = spec.revealed_secrets().cloned().collect();
+    let mut secrets = context.secrets.reveal(&instance.owner, &names).await.map_err(|error| {
         let observed = Some("its node cannot read a secret that it needs".to_owned());
         Failure { reason: error.to_string(), observed }
     })?;
+    let secret_env = muster_engine::SecretEnv::of(&spec, &secrets)
+        .map_err(|invalid| Failure { reason: invalid.to_string(), observed: None })?;
+    secrets.retain(|name, _| spec.secrets.contains(name));
     let calls = calls(context, id, instance, &spec).await?;
     let by_admin = context.consensus.with_state(|state| {
         let version = state
@@ -299,6 +329,7 @@ async fn launch(
             reach::of(state, instance, &spec),
         )
     });
+    let spec = crate::host_names::add_to(spec, context, &instance.function);
     let mut launch = Launch {
         cluster: context.cluster,
         node: context.node,
@@ -311,6 +342,7 @@ async fn launch(
         image: None,
         connection_token,
         secrets,
+        secret_env,
         calls,
         by_admin,
         file_time,
@@ -402,6 +434,18 @@ async fn report_stopped(context: &Context, id: InstanceId, generation: Generatio
     Outcome::Removed
 }
 
+/// A reason without the values of `secret_env`. Programs quote their settings when they fail, and reasons go to every node's disk.
+pub(super) async fn masked(context: &Context, id: InstanceId, reason: String) -> String {
+    let found = context.consensus.with_state(|state| {
+        let instance = state.instances.get(id)?;
+        Some((instance.owner.clone(), spec_of(state, instance)?))
+    });
+    let Some((owner, spec)) = found else { return reason };
+    let names = spec.app.secret_env.values().cloned().collect();
+    let values = context.secrets.reveal(&owner, &names).await.unwrap_or_default();
+    muster_engine::SecretEnv::of(&spec, &values).unwrap_or_default().mask(reason)
+}
+
 pub(super) async fn fail(
     context: &Context,
     id: InstanceId,
@@ -410,7 +454,7 @@ pub(super) async fn fail(
     failure: Failure,
 ) -> Outcome {
     tracing::warn!(instance = %id, reason = failure.without_output(), "an instance failed");
-    let Failure { reason, observed } = failure;
+    let (reason, observed) = (masked(context, id, failure.reason).await, failure.observed);
     let has_crashed =
         context.gateway.instances().ended_during_request(id) && context.consensus.version() >= SIGNALS_SINCE;
     context.gateway.instances().remove(id);
@@ -429,7 +473,7 @@ pub(super) async fn fail(
     Outcome::Removed
 }
 
-async fn remove(context: &Context, id: InstanceId, kind: Option<EngineKind>, grace: Millis) {
+pub(super) async fn remove(context: &Context, id: InstanceId, kind: Option<EngineKind>, grace: Millis) {
     context.gateway.instances().remove(id);
     let has_stopped = || {
         context.sleepers.table.lock().remove(id);
@@ -457,7 +501,7 @@ pub(super) fn mark(context: &Context, command: instances::Command) {
     }
 }
 
-async fn propose(context: &Context, command: instances::Command) {
+pub(super) async fn propose(context: &Context, command: instances::Command) {
     match context.consensus.propose(Command::Instances(command)).await {
         Ok(Ok(_)) => {}
         Ok(Err(rejection)) => tracing::debug!(%rejection, "the cluster refused a report about an instance"),

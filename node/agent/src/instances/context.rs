@@ -22,6 +22,8 @@ pub struct Context {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub cluster: ClusterId,
+    /// From `http.apps_domain`.
+    pub apps: Option<muster_core::functions::AppHosts>,
     pub engines: Engines,
     pub consensus: Consensus,
     pub controller: Controller,
@@ -29,6 +31,7 @@ pub struct Context {
     pub meter: Meter,
     pub packages: Packages,
     pub images: Images,
+    pub commands: crate::commands::Commands,
     pub secrets: Secrets,
     pub environment: Box<dyn Environment>,
     /// Cancelled when the node begins to stop.

@@ -16,6 +16,7 @@ mod launches;
 mod listing;
 mod liveness;
 mod log_gc;
+mod one_off;
 mod probe;
 mod reach;
 mod report;

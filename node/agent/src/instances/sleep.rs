@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::actions::{SETTLE_LIMIT, engine, mark, spec_of};
 use super::context::Context;
+use crate::work::quiet;
 
 /// An action that has had no effect is repeated after this time.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
@@ -86,6 +87,16 @@ pub(super) fn adopt(context: &Context, id: InstanceId, instance: &Instance, is_p
     is_paused
 }
 
+/// See [`quiet::wait`].
+pub(super) async fn wait_until_quiet(
+    context: &Context,
+    id: InstanceId,
+    is_wanted: impl Fn() -> bool,
+) -> bool {
+    let spec = context.consensus.with_state(|state| spec_of(state, state.instances.get(id)?));
+    quiet::wait(context, id, spec.as_deref(), is_wanted).await
+}
+
 /// Returns the round from which the sleeper wakes.
 fn take_room(context: &Context, id: InstanceId) -> Option<u64> {
     let mut table = context.sleepers.table.lock();
@@ -134,7 +145,18 @@ async fn fall_asleep(
     if_completed: Option<u64>,
 ) {
     let falling = Progress { round: instance.sleep.round, stage: Stage::FallingAsleep };
-    let stage = match context.gateway.instances().put_to_sleep(id, if_completed).await {
+    let host = context.gateway.instances();
+    let is_wanted =
+        || context.sleepers.table.lock().get(id).is_some_and(|sleeper| sleeper.progress == falling);
+    if if_completed.is_none() {
+        host.drained(id).await;
+    }
+    // Until it is reported as asleep, it keeps its reservation and is charged as awake.
+    let is_quiet = wait_until_quiet(&context, id, is_wanted).await;
+    if !is_quiet && is_wanted() {
+        host.wake(id).await;
+    }
+    let stage = match is_quiet && host.put_to_sleep(id, if_completed).await {
         true => {
             let resident_mb = page_out(&context, id, &instance, falling).await;
             // The report fixes the callers' shares, so their usage must be in the ledger first.
@@ -161,7 +183,7 @@ async fn page_out(context: &Context, id: InstanceId, instance: &Instance, fallin
         Arc::clone(&table.get(id).filter(|sleeper| sleeper.progress == falling)?.pages)
     };
     let spec = context.consensus.with_state(|state| spec_of(state, instance));
-    let is_public = spec.is_some_and(|spec| spec.secrets.is_empty());
+    let is_public = spec.is_some_and(|spec| spec.revealed_secrets().next().is_none());
     let rule = match is_public || context.sleepers.settings.secrets_in_plain_swap {
         true => SwapRule::Any,
         false => SwapRule::Protected,

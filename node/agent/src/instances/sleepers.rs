@@ -16,23 +16,26 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::config;
+use crate::work::quiet;
 
 #[derive(Debug)]
 pub struct Sleepers {
     pub(super) settings: config::Sleep,
     /// The state must be read under this lock, so that a wake and a launch cannot both take the same room.
-    pub(super) table: Mutex<Table>,
+    pub(crate) table: Mutex<Table>,
     /// One instance is paged out at a time, which takes one core at most and shows what it adds to zram.
     pub(super) paging: Semaphore,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(crate) struct Table {
     by_id: BTreeMap<InstanceId, Sleeper>,
     /// Those that run. The state may still list them as asleep.
     awake: BTreeSet<InstanceId>,
     /// Sleepers for which a request found no room.
     pub(super) refused: BTreeSet<InstanceId>,
+    /// Also of instances that are only paused.
+    pub(crate) work: BTreeMap<InstanceId, quiet::Record>,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +73,7 @@ impl Table {
         self.by_id.remove(&id);
         self.awake.remove(&id);
         self.refused.remove(&id);
+        self.work.remove(&id);
     }
 
     pub(super) fn has_room_to_wake(&self, state: &ClusterState, id: InstanceId) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use http::{Method, StatusCode};
 use muster_api::{
-    Alias, EditFunction, ErrorCode, Function, FunctionSettings, Provisioning, PutAlias, Settings,
+    Alias, ErrorCode, FullEdit, FullFunction, FunctionSettings, Provisioning, PutAlias, Settings,
 };
 
 use super::call::{Call, LATEST, Target};
@@ -15,7 +15,7 @@ const ATTEMPTS: usize = 32;
 
 #[derive(Clone)]
 pub(super) struct View {
-    pub(super) function: Function,
+    pub(super) function: FullFunction,
     pub(super) aliases: BTreeMap<String, PutAlias>,
     /// By version, alias or `$LATEST`. A version with an entry is published.
     pub(super) settings: BTreeMap<String, Settings>,
@@ -112,7 +112,7 @@ impl View {
         std::iter::once(None).chain(qualified.map(Some))
     }
 
-    fn difference(&self, before: &View, change: Change) -> EditFunction {
+    fn difference(&self, before: &View, change: Change) -> FullEdit {
         // An equal spec is deployed too, because the name of its image may stand for another image by now.
         let has_spec = change == Change::NewVersion || self.function.spec != before.function.spec;
         let aliases = changed(&self.aliases, &before.aliases);
@@ -120,13 +120,11 @@ impl View {
         // Replacing an alias clears its primary version.
         settings
             .extend(aliases.keys().filter_map(|name| Some((name.clone(), self.settings.get(name)?.clone()))));
-        EditFunction {
-            if_revision: before.revision,
-            spec: has_spec.then(|| self.function.spec.clone()),
-            in_place: change == Change::InPlace,
-            aliases,
-            settings,
-        }
+        let mut edit = FullEdit::default();
+        (edit.if_revision, edit.in_place) = (before.revision, change == Change::InPlace);
+        edit.spec = has_spec.then(|| self.function.spec.clone());
+        (edit.aliases, edit.settings) = (aliases, settings);
+        edit
     }
 }
 
@@ -151,8 +149,8 @@ fn changed<T: Clone + PartialEq>(
 }
 
 /// Returns the version that has the spec.
-async fn save(call: &Call, before: &View, edit: EditFunction) -> Result<u64, Refusal> {
-    let (client, Function { name, version, .. }) = (&call.client, &before.function);
+async fn save(call: &Call, before: &View, edit: FullEdit) -> Result<u64, Refusal> {
+    let (client, FullFunction { name, version, .. }) = (&call.client, &before.function);
     if client.backend.keeps_settings() {
         let body = serde_json::to_vec(&edit).map_err(Refusal::internal)?;
         let saved = client.send(Method::PATCH, &function_path(name, "/settings"), body).await?;
@@ -164,5 +162,5 @@ async fn save(call: &Call, before: &View, edit: EditFunction) -> Result<u64, Ref
     }
     let Some(spec) = &edit.spec else { return Ok(*version) };
     let path = function_path(name, &format!("?if_version={version}"));
-    client.put::<Function>(&path, spec).await.map(|function| function.version)
+    client.put::<FullFunction>(&path, spec).await.map(|function| function.version)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use muster_api::{Function, FunctionSpec, Retry, Scaling, Schedule};
+use muster_api::{FullFunction, FunctionSpec, Retry, Scaling, Schedule};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -207,8 +207,8 @@ fn quantity(text: &str) -> Option<f64> {
 }
 
 /// A function as OpenFaaS lists it.
-pub(super) fn status(function: &Function, counts: &BTreeMap<String, u64>) -> Value {
-    let Function { name, spec, instances, .. } = function;
+pub(super) fn status(function: &FullFunction, counts: &BTreeMap<String, u64>) -> Value {
+    let FullFunction { name, spec, instances, .. } = function;
     let (mut env, mut annotations) = (spec.env.clone(), spec.annotations.clone());
     let verbatim = annotations.remove(VERBATIM).and_then(|text| serde_json::from_str(&text).ok());
     let VerbatimFields { constraints, limits, requests } = verbatim.unwrap_or_default();

@@ -4,7 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Function, Functions, KEEP_ALIVE_UNKNOWN, KeepAlive, LaunchHealth, ScalingPolicy, Version};
+use super::{
+    Function, Functions, KEEP_ALIVE_UNKNOWN, KeepAlive, LaunchHealth, Protocol, ScalingPolicy, Version,
+};
 use crate::ids::FunctionName;
 use crate::sleep::SLEEP_AFTER_UNKNOWN;
 
@@ -61,6 +63,12 @@ impl ResolvedCallee<'_> {
             if policy.sleep_after == Some(KeepAlive::Adaptive) {
                 policy.sleep_after = Some(KeepAlive::Fixed(SLEEP_AFTER_UNKNOWN));
             }
+        }
+        if self.version.spec.protocol == Protocol::None {
+            // A worker has no requests to scale by, and an alias must not run a second set of them.
+            policy.min = if self.by_version { 0 } else { policy.min.max(1) };
+            policy.max = policy.min.max(1);
+            (policy.keep_alive, policy.sleep_after) = (KeepAlive::Fixed(KEEP_ALIVE_UNKNOWN), None);
         }
         policy
     }

@@ -1,6 +1,8 @@
 //! The registered functions: owners, numbered versions with their specs, and launch health.
 
 mod alias;
+mod app;
+mod app_hosts;
 mod authors;
 mod background;
 mod callee;
@@ -11,6 +13,7 @@ mod event_filter;
 mod health;
 mod hosting;
 mod image;
+mod release;
 mod renewal;
 mod reuse_evidence;
 mod rollback;
@@ -29,6 +32,8 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 pub use alias::*;
+pub use app::*;
+pub use app_hosts::AppHosts;
 pub use background::*;
 pub use callee::*;
 pub use canary::{Calls, CanaryCalls};
@@ -38,6 +43,7 @@ pub use event_filter::EventFilter;
 pub use health::*;
 pub use hosting::*;
 pub use image::*;
+pub use release::Release;
 pub use reuse_evidence::ReuseEvidence;
 pub use rollback::ROUTES_KEPT_SINCE;
 pub use routes::*;
@@ -188,6 +194,8 @@ pub struct Version {
     pub passed_probe: bool,
     #[serde(with = "Since::<5>")]
     pub reuse: ReuseEvidence,
+    #[serde(with = "Since::<10>")]
+    pub release: Release,
 }
 
 /// The parts of a deployment besides the spec.
@@ -208,6 +216,7 @@ impl Deployment {
         now: Timestamp,
     ) -> Version {
         let Deployment { change, image, .. } = self;
+        let release = Release::of(spec);
         let (spec, source_by, by) = (Arc::new(spec.clone()), source_by.clone(), by.clone());
         Version {
             number,
@@ -221,6 +230,7 @@ impl Deployment {
             has_worked: false,
             passed_probe: false,
             reuse: ReuseEvidence::default(),
+            release,
         }
     }
 
@@ -265,7 +275,7 @@ impl Function {
 
     /// Whether one instance is wanted only to see whether the current version starts.
     pub fn is_start_wanted(&self, now: Timestamp) -> bool {
-        self.start_until.is_some_and(|until| now < until)
+        self.start_until.is_some_and(|until| now < until) && self.current().release.has_passed()
     }
 
     pub fn is_adaptive(&self) -> bool {
@@ -289,19 +299,19 @@ impl Function {
     }
 
     fn has_worked_last(&self, number: u64) -> bool {
-        self.worked().next().is_some_and(|version| version.number == number)
+        self.last_good().is_some_and(|version| version.number == number)
     }
 
     /// The version that serves the function if the current one cannot start. `None` if the current version has been
     /// ready, or if no other version has.
     pub fn fallback(&self) -> Option<ResolvedCallee<'_>> {
-        let version = self.worked().next().filter(|version| version.number != self.current().number)?;
+        let version = self.last_good().filter(|version| version.number != self.current().number)?;
         Some(ResolvedCallee { function: self, version, health: &self.fallback_health, by_version: false })
     }
 
     /// The versions whose packages are kept even if nothing runs: the current one, the previous one, the last two that
-    /// worked, for a rollback, and those that are published or have an alias. A version that leaves this set may lose its package, so it
-    /// returns only if an alias or a rollback names it.
+    /// worked, for a rollback, and those that are published or have an alias. A version that leaves this set may lose its package, and
+    /// then [must not return](Functions::drop_lost_versions).
     pub(crate) fn needed_versions(&self) -> impl Iterator<Item = &Version> {
         let first_needed = self.versions.len().saturating_sub(2);
         let has_worked = |number| self.worked().take(2).any(|version| version.number == number);
@@ -499,10 +509,13 @@ impl Functions {
         }
         let current = existing.current();
         if *current.spec == *spec && !deployment.restart && !deployment.has_moved(current) {
-            let number = current.number;
+            let (number, has_failed) = (current.number, current.release.has_failed());
             // A repeated deployment asks for another attempt, so the back-off ends.
             if existing.health != LaunchHealth::default() {
                 self.update_health(&name.clone().into(), LaunchHealth::ended_well);
+            }
+            if has_failed {
+                self.set_release(name, number, Release::of(spec));
             }
             return Ok((number, PutOutcome::Unchanged));
         }
@@ -525,6 +538,19 @@ impl Functions {
         self.fit(&mut function, &self.by_name[name], limits)?;
         self.replace(name, Some(function));
         Ok(())
+    }
+
+    /// When a version is deleted or dropped, an older one may become needed in its place. This drops those that have lost
+    /// their package meanwhile.
+    pub(crate) fn drop_lost_versions(&mut self, name: &FunctionName, is_lost: impl Fn(&Version) -> bool) {
+        while let Some(known) = self.by_name.get(name) {
+            let lost = known.needed_versions().find(|version| is_lost(version)).map(|version| version.number);
+            let Some(number) = lost else { return };
+            let mut function = Function::clone(known);
+            function.versions.retain(|version| version.number != number);
+            function.health_by_version.remove(&number);
+            self.replace(name, Some(function));
+        }
     }
 
     fn copy_of(&self, name: &FunctionName) -> Result<Function, Rejection> {

@@ -3,7 +3,7 @@
 use std::iter::successors;
 use std::sync::Arc;
 
-use super::{Function, Functions, ReuseEvidence, Spec, Version};
+use super::{Function, Functions, Release, ReuseEvidence, Spec, Version};
 use crate::accounts::Limits;
 use crate::ids::{AccountName, ChangeId, FunctionName};
 use crate::rejection::Rejection;
@@ -27,7 +27,7 @@ impl Function {
     }
 
     /// The version to go back to. `to`: `None` for the [last other one](Self::last_other).
-    pub(crate) fn rollback_target(
+    pub fn rollback_target(
         &self,
         name: &FunctionName,
         to: Option<u64>,
@@ -101,6 +101,8 @@ impl Functions {
             has_worked: false,
             passed_probe: false,
             reuse: ReuseEvidence::default(),
+            // An old migration may fail on a newer schema, and would block the way back.
+            release: if old.release.has_passed() { Release::Passed } else { Release::of(&old.spec) },
         };
         function.add_version(restored);
         self.fit_and_replace(name, function, limits)?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Background, Cors, Hosting, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Traffic, Webhook};
+use super::{App, Background, Cors, Hosting, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Traffic, Webhook};
 use crate::ids::{FunctionName, PackageDigest};
 use crate::layout::Since;
 use crate::rejection::InvalidSpec;
@@ -200,6 +200,8 @@ pub struct Spec {
     pub hosting: Box<Hosting>,
     #[serde(with = "Since::<5>")]
     pub traffic: Box<Traffic>,
+    #[serde(with = "Since::<10>")]
+    pub app: Box<App>,
 }
 
 /// Replaces settings of the function's image. `None`: the image decides.
@@ -242,13 +244,15 @@ pub enum Protocol {
     Lines,
     /// The program asks an adapter for requests, with the Runtime API of AWS Lambda.
     Lambda,
+    /// The program is a worker: it has no port and gets no requests.
+    None,
 }
 
 impl Protocol {
-    /// The protocol that the adapter speaks with the program. `None`: the program is a server.
+    /// The protocol that the adapter speaks with the program. `None`: the program needs no adapter.
     pub fn adapted(self) -> Option<&'static str> {
         match self {
-            Protocol::Http1 | Protocol::H2c => None,
+            Protocol::Http1 | Protocol::H2c | Protocol::None => None,
             Protocol::Stdio => Some("stdio"),
             Protocol::Lines => Some("lines"),
             Protocol::Lambda => Some("lambda"),
@@ -322,6 +326,7 @@ impl Spec {
             serve_without_quorum: false,
             hosting: Box::default(),
             traffic: Box::default(),
+            app: Box::default(),
         }
     }
 
@@ -352,6 +357,7 @@ impl Spec {
         self.validate_container()?;
         self.hosting.validate()?;
         self.traffic.validate()?;
+        self.validate_app()?;
         within("labels", self.labels.len() as u64, 0, LABELS_MAX as u64)?;
         within("annotations", self.annotations.len() as u64, 0, LABELS_MAX as u64)?;
         check(
@@ -454,7 +460,7 @@ impl Spec {
 
     /// The owner's secrets that the function needs.
     pub fn needed_secrets(&self) -> impl Iterator<Item = &SecretName> {
-        self.secrets.iter().chain(self.webhook.as_ref().map(|webhook| &webhook.secret))
+        self.revealed_secrets().chain(self.webhook.as_ref().map(|webhook| &webhook.secret))
     }
 
     /// The engine that is meant for it.
@@ -479,6 +485,7 @@ impl Spec {
             .chain(labels)
             .chain(self.hosting.texts())
             .chain(self.traffic.texts())
+            .chain(self.app.texts())
     }
 
     fn text_bytes(&self) -> usize {

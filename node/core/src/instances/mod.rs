@@ -3,6 +3,7 @@
 mod callers;
 mod decision;
 mod fair_eviction;
+mod one_off;
 mod phase;
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub use callers::{CallerActivity, Sharing};
 pub use decision::*;
+pub use one_off::*;
 pub use phase::*;
 
 use fair_eviction::FairEviction;
@@ -107,6 +109,12 @@ pub enum Command {
         generation: Generation,
         reason: String,
         observed: Option<String>,
+    },
+    Exec(Exec),
+    /// The release command of this instance has exited with code 0. Ends the instance.
+    PassRelease {
+        instance: InstanceId,
+        generation: Generation,
     },
 }
 
@@ -271,7 +279,8 @@ impl Instances {
     /// The live instances that serve a callee.
     pub fn serving(&self, callee: &Callee) -> impl Iterator<Item = (InstanceId, &Arc<Instance>)> {
         let version = callee.version;
-        self.of_function(callee.function.as_str()).filter(move |(_, i)| i.callee_version() == version)
+        self.of_function(callee.function.as_str())
+            .filter(move |(_, i)| i.callee_version() == version && !i.is_one_off())
     }
 
     /// The live instances on a node.
@@ -294,7 +303,8 @@ impl Instances {
 
     /// The kept ended instances that served a callee, latest first.
     pub fn ended(&self, callee: &Callee) -> impl Iterator<Item = &Arc<Instance>> {
-        let ended = self.finished.values().rev().filter_map(|id| self.by_id.get(id));
+        let ended =
+            self.finished.values().rev().filter_map(|id| self.by_id.get(id)).filter(|i| !i.is_one_off());
         ended.filter(move |i| i.function == callee.function && i.callee_version() == callee.version)
     }
 

@@ -69,6 +69,10 @@ pub enum Trigger {
     Deployment,
     /// To spread the instances. It replaces one on another node.
     Move { replaces: InstanceId },
+    /// To run the `release` command of its version.
+    Release,
+    /// To run a command of the account in its cause.
+    Exec,
 }
 
 /// Accounts in one cause: enough to charge for a burst, and few enough for a log record.

@@ -6,6 +6,7 @@ mod drain;
 mod launch;
 mod placement;
 mod preempt;
+mod release;
 mod sleep;
 mod spread;
 
@@ -42,7 +43,7 @@ pub(super) fn plan(
     memory: &mut Memory,
     room: usize,
 ) -> Vec<Command> {
-    let Some(called) = context.state.called(callee, context.now) else { return Vec::new() };
+    let Some(called) = to_serve(context, callee) else { return Vec::new() };
     let mut policy = policy(called, context.now);
     if context.is_out_of_budget(&callee.function, called.function) {
         policy = ScalingPolicy { min: 0, keep_alive: KeepAlive::Fixed(Millis::ZERO), ..policy };
@@ -120,6 +121,7 @@ pub(super) fn plan(
         return planner.commands;
     }
     planner.note_need(policy, &demand);
+    planner.launch_release(known);
     let launched = if planner.make_room_to_wake(known) { 0 } else { planner.launch(known) };
     planner.drain(launched);
     if let Some(times) = times {
@@ -128,6 +130,15 @@ pub(super) fn plan(
     planner.spread(&mut memory.moved_at);
     planner.record_backlog();
     planner.commands
+}
+
+/// Until the release command of the current version has passed, the previous version is scaled as if it were the current one.
+pub(super) fn to_serve<'a>(context: &Context<'a>, callee: &Callee) -> Option<ResolvedCallee<'a>> {
+    let called = context.state.called(callee, context.now)?;
+    match called.version.release.has_passed() {
+        true => Some(called),
+        false => context.state.fallback(callee, context.now).or(Some(called)),
+    }
 }
 
 /// The function's policy. While an instance should show whether the current version starts, the minimum is at least one.

@@ -89,7 +89,7 @@ impl Memory {
         let state = context.state;
         let Some(instance) = state.instances.get(load.instance) else { return };
         let callee = instance.callee();
-        let Some(called) = state.functions.called(&callee) else { return };
+        let Some(called) = super::function::to_serve(context, &callee) else { return };
         if instance.node != node || instance.phase != Phase::Ready {
             return;
         }

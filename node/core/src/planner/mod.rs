@@ -139,6 +139,12 @@ fn active(
         return callees.into_iter().collect();
     }
     for (name, function) in state.functions.iter() {
+        let release = &function.current().release;
+        if release.is_due()
+            || release.has_failed() && function.fallback().is_some_and(|old| old.scaling().min > 0)
+        {
+            callees.insert(name.clone().into());
+        }
         let aliased = function.aliases().values().flat_map(|alias| alias.weights.keys().copied());
         for version in std::iter::once(None).chain(aliased.chain(function.provisioned_versions()).map(Some)) {
             if function.called(version).is_some_and(|called| function::policy(called, now).min > 0) {

@@ -3,6 +3,7 @@
 mod full;
 mod health;
 mod known_defects;
+mod one_offs;
 mod placement;
 mod sleep;
 mod spread;

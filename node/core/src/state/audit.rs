@@ -14,7 +14,7 @@ use crate::ids::FunctionName;
 use crate::ledger::export;
 use crate::nodes::Condition;
 use crate::units::Timestamp;
-use crate::{calls, ledger, members, nodes, packages, plans, secrets, services, version};
+use crate::{calls, instances, ledger, members, nodes, packages, plans, secrets, services, version};
 
 impl ClusterState {
     /// Executes a command and records it, if the audit log has such changes and it was accepted.
@@ -45,6 +45,11 @@ impl ClusterState {
             Command::Accounts(command) => return self.account(command),
             Command::Rotation(command) => return self.describe_rotation(command),
             Command::Members(command) => return member(command),
+            Command::Instances(instances::Command::Exec(exec)) => {
+                let instances::Exec { function, program, version, instance, .. } = exec;
+                let details = format!("`{program}` in instance {instance} of version {version}");
+                Change::new("function.exec", function, details)
+            }
             Command::References(crate::references::Command::Retarget { function, target, owner }) => {
                 Change::new("function.retarget", function, format_args!("`{target}` of `{owner}`"))
             }

@@ -66,6 +66,7 @@ impl ClusterState {
         let ResolvedCallee { function, version, .. } = self.fallback(&callee, self.clock)?;
         let number = version.number;
         let is_used = function.health.consecutive_failures > 0
+            || !function.current().release.has_passed()
             || self.instances.serving(&callee).any(|(_, i)| i.version == number && i.phase == Phase::Ready)
             || self.never_fits(&function.current().spec).is_some();
         is_used.then_some(number)

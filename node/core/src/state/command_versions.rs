@@ -23,6 +23,7 @@ impl Command {
                 kind: calls::CallKind::Qualified(_),
                 ..
             })) => Version(7),
+            Command::Functions(command) if command.has_worker() => functions::WORKERS_SINCE,
             Command::Functions(
                 functions::Command::Put { .. }
                 | functions::Command::Delete { .. }
@@ -53,6 +54,14 @@ impl Command {
                 | nodes::Command::Claim { .. }
                 | nodes::Command::EndPreviousRun { .. },
             ) => Version(1),
+            Command::Instances(
+                instances::Command::Exec(_)
+                | instances::Command::PassRelease { .. }
+                | instances::Command::Place {
+                    cause: LaunchCause { trigger: Trigger::Release | Trigger::Exec, .. },
+                    ..
+                },
+            ) => instances::ONE_OFFS_SINCE,
             Command::Instances(instances::Command::MarkCrashed { .. }) => crate::load::SIGNALS_SINCE,
             Command::Nodes(nodes::Command::Stop { .. }) => crate::handover::HANDOVER_SINCE,
             Command::Instances(instances::Command::Drain {

@@ -42,6 +42,11 @@ impl ClusterState {
                 let function = self.functions.get(name.as_str());
                 if let Some(function) = function.filter(|function| function.owner != *owner) {
                     let spec = &function.current().spec;
+                    if !spec.app.secret_env.is_empty() {
+                        return Err(Rejection::Conflict(format!(
+                            "`{name}` uses secrets, and would get those of `{owner}`: deploy it without `secret_env` first"
+                        )));
+                    }
                     if spec.needed_secrets().next().is_some()
                         || !spec.calls.is_empty()
                         || spec.background.has_destination()
@@ -152,7 +157,8 @@ impl ClusterState {
     fn start_function(&mut self, name: &FunctionName) -> CommandResult {
         let function = self.functions.get(name.as_str());
         let current = function.ok_or_else(|| Rejection::missing(ResourceKind::Function, name))?.current();
-        let is_ready = |i: &Instance| i.version == current.number && i.phase == Phase::Ready;
+        let is_ready =
+            |i: &Instance| i.version == current.number && i.phase == Phase::Ready && !i.is_one_off();
         if !self.instances.of_function(name.as_str()).any(|(_, instance)| is_ready(instance)) {
             let until = self.clock + current.spec.startup_timeout + START_MARGIN;
             self.functions.start(name, Some(until));

@@ -6,10 +6,10 @@ use imbl::OrdMap;
 
 use super::{ClusterState, CommandResult, Reply};
 use crate::billing::TIMES_AWAKE_SINCE;
-use crate::functions::{Callee, EngineKind, LaunchHealth, ResolvedCallee, Source};
+use crate::functions::{Callee, EngineKind, LaunchHealth, Payer, ResolvedCallee, Source};
 use crate::ids::{AccountName, FunctionName, Generation, InstanceId, NodeId};
 use crate::instances::{
-    Command, DrainReason, Instance, InstanceTotals, LaunchCause, Phase, Sharing, truncated,
+    Command, DrainReason, Instance, InstanceTotals, LaunchCause, Phase, Sharing, Trigger, truncated,
 };
 use crate::ledger::Interval;
 use crate::nodes::{Condition, Resources};
@@ -77,12 +77,14 @@ impl ClusterState {
                 self.mark_asleep(*instance, *round, *resident_mb)
             }
             Command::MarkAwake { instance, round } => self.mark_awake(*instance, *round),
+            Command::Exec(exec) => self.exec(exec),
+            Command::PassRelease { instance, generation } => self.pass_release(*instance, *generation),
         }
     }
 
     /// Places an instance. The leader that chose the node may have used an old state, so all limits and the free capacity
     /// are checked here.
-    fn place(
+    pub(super) fn place(
         &mut self,
         id: InstanceId,
         name: &FunctionName,
@@ -103,11 +105,13 @@ impl ClusterState {
             .functions
             .get(name.as_str())
             .ok_or_else(|| Rejection::missing(ResourceKind::Function, name))?;
-        let launched = if by_version { function.version(version) } else { function.launchable(version) };
+        let is_named = by_version || cause.trigger == Trigger::Exec;
+        let launched = if is_named { function.version(version) } else { function.launchable(version) };
         let Some(launched) = launched else {
             return Err(Rejection::Stale(format!("`{name}` is at version {}", function.current().number)));
         };
         self.check_package(name, launched)?;
+        self.check_release(name, launched, cause.trigger)?;
         let spec = Arc::clone(&launched.spec);
         let owner = function.owner.clone();
         let accountable = function.accountable(|name| self.accounts.is_admin(name)).clone();
@@ -115,7 +119,7 @@ impl ClusterState {
         let wanted = wanted.filter(|(_, i)| i.version == version && i.phase.is_wanted()).count();
         let named = function.called(callee.version).filter(|_| by_version);
         let max = named.map_or(spec.scaling.max, |called| called.instances_max());
-        if wanted >= max as usize {
+        if wanted >= max as usize && !cause.trigger.is_one_off() {
             let what = format!("instances of `{callee}`");
             return Err(Rejection::Limit { what, max: u64::from(max) });
         }
@@ -137,7 +141,7 @@ impl ClusterState {
             concurrency: spec.concurrency,
             owner,
             accountable,
-            payer: spec.payer,
+            payer: if cause.trigger.is_one_off() { Payer::Owner } else { spec.payer },
             placed_at: self.clock,
             ready_at: None,
             draining_at: None,
@@ -182,7 +186,7 @@ impl ClusterState {
             }
         })?;
         if to == Phase::Ready
-            && let Some(instance) = self.instances.get(id)
+            && let Some(instance) = self.instances.get(id).filter(|instance| !instance.is_one_off())
             && let Some(function) = self.functions.get(instance.function.as_str())
             && function.version(instance.version).is_some_and(|v| v.created_at <= instance.placed_at)
         {
@@ -272,6 +276,9 @@ impl ClusterState {
         let now = at.max(earliest).min(self.clock);
         let had_recovered = self.has_recovered_with(id);
         let ended = self.close_instance(id, generation, phase, reason, observed, now)?;
+        if ended.cause.trigger == Trigger::Release {
+            self.after_release(&ended);
+        }
         let ready_for = ended.ready_at.map(|ready_at| now.since(ready_at));
         self.update_launch_health(&ended, |health| {
             if had_recovered || ended.phase == Phase::Stopped && ready_for.is_some() {
@@ -297,7 +304,7 @@ impl ClusterState {
     }
 
     /// Ends an instance, frees its resources and charges its time.
-    fn close_instance(
+    pub(super) fn close_instance(
         &mut self,
         id: InstanceId,
         generation: Option<Generation>,
@@ -327,7 +334,7 @@ impl ClusterState {
     /// The callee whose launch health an instance counts for, and whether that is the function's fallback. Only instances
     /// of the versions that are launched now count, and none of a deleted function with the same name.
     fn judged_by(&self, instance: &Instance) -> Option<(ResolvedCallee<'_>, bool)> {
-        let called = self.functions.called(&instance.callee())?;
+        let called = self.functions.called(&instance.callee()).filter(|_| !instance.is_one_off())?;
         let is_of = |called: &ResolvedCallee<'_>| {
             called.version.number == instance.version && called.version.created_at <= instance.placed_at
         };

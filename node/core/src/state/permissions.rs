@@ -105,6 +105,9 @@ impl ClusterState {
                 | functions::Command::DeleteVersion { name, .. }
                 | functions::Command::Start { name },
             ) => self.allows(account, Action::Manage, name),
+            Command::Instances(crate::instances::Command::Exec(exec)) => {
+                exec.by == *account && self.allows(account, Action::Manage, &exec.function)
+            }
             Command::Packages(packages::Command::Store { owner, .. }) => {
                 owner == account && self.may_deploy(account)
             }

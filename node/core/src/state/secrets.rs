@@ -63,7 +63,7 @@ impl ClusterState {
     fn replace_users(&mut self, owner: &AccountName, secret: &SecretName, change: ChangeId) {
         let users: Vec<FunctionName> = self.functions_with_secret(owner, secret).cloned().collect();
         for name in users {
-            self.replace_instances(&name, change, |version| version.spec.secrets.contains(secret));
+            self.replace_instances(&name, change, |version| version.spec.reveals(secret));
         }
     }
 
@@ -116,8 +116,8 @@ impl ClusterState {
                 "`{field}`: only the function's owner `{owner}` and admins may add `{added}`"
             )))
         };
-        if let Some(added) = spec.secrets.difference(&current.secrets).next() {
-            return refused("secrets", added.as_str());
+        if let Some(added) = spec.revealed_secrets().find(|secret| !current.reveals(secret)) {
+            return refused(field_with(spec, added), added.as_str());
         }
         if let Some(added) = spec.hosting.services.difference(&current.hosting.services).next() {
             return refused("services", added);
@@ -152,7 +152,7 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         if let Some(missing) = spec.needed_secrets().find(|secret| self.secrets.get(owner, secret).is_none())
         {
-            let field = if spec.secrets.contains(missing) { "secrets" } else { "webhook.secret" };
+            let field = field_with(spec, missing);
             return Err(Rejection::Conflict(format!(
                 "`{field}`: the account `{owner}` has no secret `{missing}`: set it first with \
                  `muster secret set {missing}`"
@@ -174,6 +174,15 @@ impl ClusterState {
     pub fn may_invoke(&self, account: &AccountName, function: &FunctionName) -> bool {
         let is_public = self.functions.get(function.as_str()).is_some_and(|f| f.current().spec.public);
         is_public || self.allows(account, Action::Invoke, function)
+    }
+}
+
+/// The field in which a spec names a secret.
+fn field_with(spec: &Spec, secret: &SecretName) -> &'static str {
+    match (spec.secrets.contains(secret), spec.reveals(secret)) {
+        (true, _) => "secrets",
+        (false, true) => "secret_env",
+        (false, false) => "webhook.secret",
     }
 }
 

@@ -122,6 +122,10 @@ impl ClusterState {
 
     /// `before`: the packages that the function needed before.
     pub(super) fn after_new_version(&mut self, name: &FunctionName, before: &[PackageDigest]) {
+        // This needs no cluster version: earlier releases panic wherever it drops a version.
+        self.functions.drop_lost_versions(name, |version| {
+            version.spec.source.package.is_some_and(|package| self.packages.get(package).is_none())
+        });
         self.packages.replace_uses(before, &self.packages_of(name), self.clock);
         self.drain_dropped_versions(name);
         if !self.functions.is_adaptive(name) {

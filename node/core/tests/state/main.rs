@@ -13,6 +13,7 @@ mod month_end;
 mod oracle;
 mod past;
 mod references;
+mod releases;
 mod rollbacks;
 mod rollup;
 mod scheduled;

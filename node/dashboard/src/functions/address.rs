@@ -2,7 +2,7 @@
 
 use http::request::Parts;
 use maud::{Markup, html};
-use muster_api::{Cluster, Function, Route};
+use muster_api::{Cluster, FullFunction, Route};
 
 use crate::failure::Failure;
 use crate::layout::copyable;
@@ -24,7 +24,10 @@ pub(super) async fn origin(
     Ok(format!("{scheme}://{}", node.map_or("NODE", |node| &node.address)))
 }
 
-pub(super) fn section(origin: &str, function: &Function) -> Markup {
+pub(super) fn section(origin: &str, function: &FullFunction) -> Markup {
+    if function.spec.is_worker() {
+        return html! { p { "This is a worker. It gets no requests." } };
+    }
     let url = format!("{origin}/function/{}", function.name);
     let is_open = function.spec.public && function.spec.webhook.is_none();
     let key = if is_open { "" } else { "-H \"Authorization: Bearer $MUSTER_KEY\" " };

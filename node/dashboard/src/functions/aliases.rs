@@ -6,7 +6,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Alias, Version};
+use muster_api::{Alias, FullVersion};
 use serde_json::json;
 
 use super::routing::PAGE;
@@ -17,7 +17,12 @@ use crate::forms::{button_with_question, done, form, select};
 use crate::layout::table;
 use crate::visitor::{VerifiedForm, Visitor, name};
 
-pub(super) fn section(visitor: &Visitor, function: &str, aliases: &[Alias], versions: &[Version]) -> Markup {
+pub(super) fn section(
+    visitor: &Visitor,
+    function: &str,
+    aliases: &[Alias],
+    versions: &[FullVersion],
+) -> Markup {
     let path = format!("{}/aliases", path_of(function));
     let row = |alias: &Alias| {
         let sum = alias.weights.values().map(|weight| u64::from(*weight)).sum();
@@ -39,7 +44,7 @@ pub(super) fn section(visitor: &Visitor, function: &str, aliases: &[Alias], vers
     }
 }
 
-fn fields(alias: Option<&Alias>, versions: &[Version]) -> Markup {
+fn fields(alias: Option<&Alias>, versions: &[FullVersion]) -> Markup {
     let numbers: Vec<String> = versions.iter().map(|version| version.version.to_string()).collect();
     let newest = numbers.first().map_or("", String::as_str);
     let mut shares: Vec<(&str, Option<u32>)> = match alias {

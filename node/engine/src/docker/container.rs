@@ -50,7 +50,7 @@ const ROLE_PAUSE: &str = "pause";
 const JOINED: &str = "container:";
 
 /// `nobody`: the user for images that name none.
-const USER: &str = "65534:65534";
+pub(super) const USER: &str = "65534:65534";
 /// Processes and threads in one container. It limits fork bombs.
 const PIDS_MAX: i64 = 512;
 /// The signal that asks a container to stop. An image could name one that a program cannot handle.
@@ -192,6 +192,9 @@ pub(super) fn body(
     let mut env = launch.default_variables();
     env.retain(|name, _| !inherited.variables.contains_key(name));
     env.extend(launch.environment(launch.spec.port));
+    if launch.spec.source.command().is_some() {
+        muster_image::environment::keep_paths(&inherited.variables, &mut env);
+    }
     if let Some(watchdog) = watchdog {
         watchdog.configure(&mut env, launch.spec.port);
     }
@@ -530,7 +533,7 @@ fn host_config(spec: Option<&Spec>, network: String, has_init: bool) -> HostConf
 }
 
 /// For `/tmp` and each volume that the image declares. An empty file takes about 1 KiB, so the limit of inodes fits the size.
-fn tmpfs_options(memory_mb: u32) -> String {
+pub(super) fn tmpfs_options(memory_mb: u32) -> String {
     let size = start::volume_mb(memory_mb);
     format!("exec,size={size}m,nr_inodes={size}k,mode=1777")
 }

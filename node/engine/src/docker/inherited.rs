@@ -34,9 +34,15 @@ pub(super) struct InheritedSettings {
     pub labels: BTreeSet<String>,
     /// Folders that the program may write to: absolute paths without a trailing slash.
     pub volumes: BTreeSet<String>,
+    /// In the same form. `None` for the root.
+    working_dir: Option<String>,
 }
 
 impl InheritedSettings {
+    pub(super) fn writable(&self) -> BTreeSet<&String> {
+        self.volumes.iter().chain(&self.working_dir).collect()
+    }
+
     /// Rejects an image whose settings are too large or unsafe.
     pub(super) fn read(image: &str, found: &ImageInspect) -> Result<InheritedSettings, EngineError> {
         let config = found.config.clone().unwrap_or_default();
@@ -72,7 +78,8 @@ fn check(mut config: ImageConfig) -> Result<InheritedSettings, String> {
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let volumes = declared.iter().map(|path| volume(path)).collect::<Result<_, _>>()?;
     let has_user = config.user.is_some_and(|user| !user.is_empty());
-    Ok(InheritedSettings { has_user, variables, labels, volumes })
+    let working_dir = config.working_dir.and_then(|path| volume(&path).ok());
+    Ok(InheritedSettings { has_user, variables, labels, volumes, working_dir })
 }
 
 /// The path of a volume in Docker's form. Docker only replaces a volume by a file system in memory if both have the

@@ -170,7 +170,7 @@ impl DockerEngine {
         let moved = watchdog.as_ref().map(|watchdog| watchdog.with_free_port(launch));
         let launch = moved.as_ref().unwrap_or(launch);
         let id = config.id.as_deref().unwrap_or(image);
-        let secrets = self.secrets.write(launch.instance, &launch.secrets)?;
+        let secrets = self.secrets.write_with(launch.instance, &launch.secrets, &launch.secret_env)?;
         let mut body = container::body(
             launch,
             id,
@@ -180,17 +180,30 @@ impl DockerEngine {
             secrets.as_deref(),
             watchdog.as_ref(),
         );
-        if let Some(protocol) =
-            launch.spec.protocol.adapted().filter(|_| launch.spec.source.image().is_some())
-        {
+        let is_image = launch.spec.source.image().is_some();
+        let (variable, value) =
+            muster_image::start::trust_in_node(self.network.known_host_address().await?, is_image);
+        let (env, start) = (body.env.get_or_insert_default(), format!("{variable}="));
+        if !inherited.variables.contains_key(&variable) && !env.iter().any(|set| set.starts_with(&start)) {
+            env.push(start + &value);
+        }
+        let protocol = launch.spec.protocol.adapted().filter(|_| launch.spec.source.image().is_some());
+        if protocol.is_some() || !launch.secret_env.is_empty() {
             let found =
                 self.mounted_adapter.get_or_try_init(|| MountedAdapter::find(self.adapter.clone())).await;
             let missing = |error: std::io::Error| EngineError::Unexpected {
                 operation: "find the adapter",
                 problem: error.to_string(),
             };
-            container::add_adapter(&mut body, found.map_err(missing)?, protocol, &config);
+            let adapter = found.map_err(missing)?;
+            if let Some(protocol) = protocol {
+                container::add_adapter(&mut body, adapter, protocol, &config);
+            }
+            if !launch.secret_env.is_empty() {
+                crate::secret_env::load_in(&mut body, adapter, &config);
+            }
         }
+        self.add_overlays(&mut body, launch, &config, &inherited).await?;
         let addr = match network {
             NetworkSource::New(_) => None,
             NetworkSource::Joined(namespace) => Some(SocketAddr::new(namespace.addr, launch.spec.port)),
@@ -215,7 +228,12 @@ impl DockerEngine {
     }
 
     /// Creates the container. Returns false if its name is taken.
-    async fn create(&self, name: &str, image: &str, body: ContainerCreateBody) -> Result<bool, EngineError> {
+    pub(super) async fn create(
+        &self,
+        name: &str,
+        image: &str,
+        body: ContainerCreateBody,
+    ) -> Result<bool, EngineError> {
         let options = CreateContainerOptionsBuilder::new().name(name).build();
         let creation = self.docker.create_container(Some(options), body);
         match within("create the container", CREATE_DEADLINE, creation).await {
@@ -251,6 +269,9 @@ impl DockerEngine {
             within("start the container", CREATE_DEADLINE, self.docker.start_container(name, None)).await
         };
         let Err(error) = started.await else { return Ok(()) };
+        if let Some(overlays) = &self.overlays {
+            overlays.give_up_after(image, &error);
+        }
         // Without an answer the container may be running. The next attempt adopts it.
         if (docker_status(&error).is_some() || matches!(error, EngineError::BadImage { .. }))
             && let Err(left) = self.remove(name).await

@@ -4,7 +4,7 @@
 //! * [`api`] has the time limits and errors of requests to Docker;
 //! * [`launching`], [`stopping`] and [`pausing`] start, stop and pause instances;
 //! * [`container`] has the settings of containers and reads Docker's answers about them, [`inherited`] has the settings
-//!   that come from the image, [`users`] checks the image's user files;
+//!   that come from the image, [`users`] checks the image's user files, [`overlays`] makes its directories writable;
 //! * [`images`], [`pull`], [`load`] and [`credentials`] get images;
 //! * [`exits`] and [`oom`] find out how a container ended;
 //! * [`events`] watches Docker's events, [`logs`] reads output, [`pacing`] limits how fast it is written;
@@ -23,6 +23,7 @@ mod logs;
 mod namespaces;
 mod network;
 mod oom;
+mod overlays;
 mod pacing;
 mod pause_image;
 mod pausing;
@@ -107,7 +108,8 @@ pub struct DockerEngine {
     /// Which accounts may use which images.
     images: ImageRules,
     secrets: secrets::Folders,
-    /// Done once the secrets of instances that are gone were removed.
+    overlays: Option<overlays::Overlays>,
+    /// Done once the secrets and changed files of instances that are gone were removed.
     secrets_cleanup: Once,
     /// The program that serves HTTP for functions without a server.
     adapter: PathBuf,
@@ -163,6 +165,7 @@ impl DockerEngine {
             pacing: pacing::Pacing::new(docker.clone()),
             images: ImageRules::default(),
             secrets: secrets::Folders::of_containers(cluster, node),
+            overlays: None,
             secrets_cleanup: Once::new(),
             adapter: adapter::default_path(),
             mounted_adapter: OnceCell::new(),
@@ -209,6 +212,19 @@ impl DockerEngine {
         self
     }
 
+    /// Sets the directory for copies of the files that containers may change. Without it, their working directories are read-only.
+    #[must_use]
+    pub fn with_seeds(mut self, directory: &Path) -> Self {
+        self.overlays = overlays::Overlays::new(directory, self.cluster, self.node);
+        if self.overlays.is_none() {
+            tracing::warn!(
+                "the working directories of containers are read-only, and their volumes start empty, because the node lacks \
+                 CAP_CHOWN, CAP_DAC_OVERRIDE or CAP_FOWNER"
+            );
+        }
+        self
+    }
+
     /// Disables the firewall, so that containers can reach this host and the ports of the nodes.
     #[must_use]
     pub fn without_firewall(mut self) -> Self {
@@ -248,7 +264,11 @@ impl Engine for DockerEngine {
     }
 
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
-        self.launch_instance(launch).await
+        match self.launch_instance(launch).await {
+            // The second attempt does without overlays.
+            Err(error) if overlays::is_mount_failure(&error) => self.launch_instance(launch).await,
+            launched => launched,
+        }
     }
 
     async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {
@@ -288,7 +308,9 @@ impl Engine for DockerEngine {
         let running: Vec<Option<LocalInstance>> = running.buffered(PARALLEL_READS).try_collect().await?;
         // The node lists its instances before it launches any. Some may have been removed while it did not run.
         self.secrets_cleanup.call_once(|| {
-            self.secrets.retain(&running.iter().flatten().map(|running| running.instance).collect());
+            let instances = running.iter().flatten().map(|running| running.instance).collect();
+            self.secrets.retain(&instances);
+            self.overlays.iter().for_each(|overlays| overlays.retain(&instances));
         });
         self.outages.send_modify(|seen| seen.listed = seen.listed.max(outages));
         Ok(running.into_iter().flatten().collect())
@@ -297,6 +319,9 @@ impl Engine for DockerEngine {
     async fn stop(&self, instance: InstanceId, grace: Millis) -> Result<(), EngineError> {
         self.stop_instance(instance, grace).await?;
         self.secrets.remove(instance);
+        if let Some(overlays) = &self.overlays {
+            overlays.remove(instance).await;
+        }
         Ok(())
     }
 
@@ -352,12 +377,16 @@ impl Engine for DockerEngine {
         };
         if self.loaded(package, content).await?.is_none() {
             self.load(package, content, stored).await?;
+            if let Some(image) = self.loaded(package, content).await? {
+                let _the_launch_reports_it = self.prepare_seed(&image).await;
+            }
         }
         Ok(())
     }
 
     async fn retain_packages(&self, packages: &BTreeSet<PackageDigest>) -> Result<(), EngineError> {
-        self.unload_all_but(packages).await
+        self.unload_all_but(packages).await?;
+        self.remove_unused_seeds().await
     }
 
     async fn close_ports(&self, names: BTreeSet<String>) {

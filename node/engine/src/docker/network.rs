@@ -27,11 +27,13 @@ pub(super) struct ClusterNetwork {
     cluster: ClusterId,
     /// The id of the network, once it exists. Locked while it is created, so that each node creates it only once.
     known: Mutex<Option<String>>,
+    /// This host's address on the network with this id.
+    address: Mutex<Option<(String, IpAddr)>>,
 }
 
 impl ClusterNetwork {
     pub(super) fn new(docker: Docker, cluster: ClusterId) -> Self {
-        ClusterNetwork { docker, cluster, known: Mutex::new(None) }
+        ClusterNetwork { docker, cluster, known: Mutex::new(None), address: Mutex::new(None) }
     }
 
     /// The id of the network. Creates it if necessary.
@@ -60,6 +62,16 @@ impl ClusterNetwork {
         let ranges = found?.ipam.and_then(|ipam| ipam.config).unwrap_or_default();
         let address = ranges.iter().find_map(|range| range.gateway.as_ref()?.parse().ok());
         address.ok_or(EngineError::Unexpected { operation, problem: "the host has no address on it".into() })
+    }
+
+    /// As [`host_address`](Self::host_address), without a request to Docker at each launch.
+    pub(super) async fn known_host_address(&self) -> Result<IpAddr, EngineError> {
+        let id = self.id().await?;
+        let mut known = self.address.lock().await;
+        match &*known {
+            Some((network, address)) if *network == id => Ok(*address),
+            _ => Ok(known.insert((id, self.host_address().await?)).1),
+        }
     }
 
     /// Call this when Docker reports that the network does not exist.

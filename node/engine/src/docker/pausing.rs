@@ -8,6 +8,7 @@ use super::api::{docker_status, within};
 use super::{DockerEngine, container};
 use crate::error::EngineError;
 use crate::paging::Processes;
+use crate::waking::Waking;
 
 /// Both take milliseconds, and callers may wait for a paused instance.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -20,9 +21,12 @@ impl DockerEngine {
 
     pub(super) async fn resume_instance(&self, instance: InstanceId) -> Result<(), EngineError> {
         let name = container::name(self.cluster, instance);
+        let waking = Waking::prepare(self.processes_of(instance).await).await;
         ignore_unchanged(
             within("unpause the container", DEADLINE, self.docker.unpause_container(&name)).await,
-        )
+        )?;
+        waking.run_workers().await;
+        Ok(())
     }
 
     /// `None` also if Docker runs on another host or in another namespace.

@@ -80,6 +80,15 @@ impl Processes {
         self.limit_swap("0");
     }
 
+    /// Pages stay in swap after a wake, and do not count as memory there. Without a limit, a leak would grow with each sleep.
+    fn allow_swap(&self) {
+        if let Some(Ok(limit)) =
+            self.cgroup.as_ref().map(|cgroup| fs::read_to_string(cgroup.join("memory.max")))
+        {
+            self.limit_swap(limit.trim());
+        }
+    }
+
     fn limit_swap(&self, limit: &str) {
         if let Some(file) =
             self.cgroup.as_ref().map(|cgroup| cgroup.join(SWAP_LIMIT)).filter(|file| file.exists())
@@ -139,7 +148,7 @@ impl Pages {
         let storage = Storage::of_host();
         let before = zram::usage();
         if storage.allows(rule) {
-            processes.limit_swap("max");
+            processes.allow_swap();
             self.move_to_swap(processes, storage);
             processes.forbid_swap();
         }
@@ -192,13 +201,25 @@ impl Pages {
 }
 
 /// The number after a name, in a file with one name on each line.
-fn number(text: &str, name: &str) -> Option<u64> {
+pub(crate) fn number(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn swap_is_limited_to_the_memory_during_sleep_and_forbidden_at_a_wake() {
+        let cgroup = tempfile::tempdir().unwrap();
+        let limit = cgroup.path().join(SWAP_LIMIT);
+        fs::write(cgroup.path().join("memory.max"), "4096\n").and_then(|()| fs::write(&limit, "0")).unwrap();
+        let processes = Processes { pids: Vec::new(), cgroup: Some(cgroup.path().to_owned()) };
+        processes.allow_swap();
+        assert_eq!(fs::read_to_string(&limit).unwrap(), "4096");
+        crate::waking::Waking::prepare(Some(processes)).await;
+        assert_eq!(fs::read_to_string(&limit).unwrap(), "0");
+    }
 
     #[test]
     fn this_process_is_measured() {

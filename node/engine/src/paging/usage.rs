@@ -8,9 +8,8 @@ use std::time::Duration;
 use muster_core::load::cpu::{CpuTimes, ThreadTimes};
 
 use super::{Processes, number};
+use crate::procfs::{CLOCK_TICK, Stat};
 
-/// The unit of times in `/proc`. It is the same on all architectures that Muster runs on.
-const CLOCK_TICK: Duration = Duration::from_millis(10);
 /// Each thread costs a read. A container cannot have more.
 const THREADS_MAX: usize = 512;
 
@@ -28,7 +27,7 @@ impl Processes {
         let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
         let entries = fs::read_dir("/proc").ok()?.flatten();
         for pid in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok()) {
-            if let Some(parent) = of_process(&pid, "stat").and_then(|stat| parent(&stat)) {
+            if let Some(Stat { parent, .. }) = Stat::of(pid) {
                 children.entry(parent).or_default().push(pid);
             }
         }
@@ -99,10 +98,6 @@ fn working_set(cgroup: &Path) -> Option<u64> {
 fn cpu_time(stat: &str) -> Option<Duration> {
     let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
     fields.map(|ticks| CLOCK_TICK.checked_mul(ticks.parse().ok()?)).sum()
-}
-
-fn parent(stat: &str) -> Option<i32> {
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
 fn of_process(pid: &i32, file: &str) -> Option<String> {

@@ -4,6 +4,7 @@
 //! [`spawn`] starts processes on a thread of its own. [`reaper`] handles the output and the end of each process, and
 //! [`strays`] kills the processes that it leaves behind.
 
+mod directory;
 mod reaper;
 mod repair;
 mod spawn;
@@ -31,6 +32,8 @@ use crate::logs::{LogRead, LogStream, Origin, Store};
 use crate::package::{self, PackageError, StoredPackage};
 use crate::paging::Processes;
 use crate::secrets;
+use crate::waking::Waking;
+use directory::Directory;
 use reaper::Child;
 use spawn::Request;
 
@@ -46,8 +49,8 @@ const PARTIAL: &str = ".partial";
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Runs instances as children of this process. Each has its own process group, a free port on 127.0.0.1, an environment
-/// of its own, and an empty working folder, which is removed with the instance. An instance of a package runs in the
-/// package's folder instead, together with the others. They cannot write to it.
+/// of its own, and an empty working folder, which is removed with the instance. An instance of a package runs in its
+/// own copy of the package instead.
 ///
 /// A program without a `/` in its name is looked up in the PATH. Other relative paths of programs are relative to the
 /// node's working folder. Relative paths in arguments are relative to the instance's working folder.
@@ -68,6 +71,7 @@ struct Table {
     work_dir: PathBuf,
     logs: Store,
     children: Mutex<BTreeMap<InstanceId, Arc<Child>>>,
+    directories: Mutex<BTreeMap<InstanceId, Directory>>,
     changes: Arc<Notify>,
     /// The dependencies of each unpacked package that has some. Locked while packages are unpacked or removed.
     unpacking: Mutex<BTreeMap<PackageDigest, PackageDigest>>,
@@ -116,6 +120,7 @@ impl ProcessEngine {
             work_dir,
             logs,
             children: Mutex::default(),
+            directories: Mutex::default(),
             changes: Arc::new(Notify::new()),
             unpacking: Mutex::default(),
             adapter: OnceLock::new(),
@@ -165,18 +170,19 @@ impl Engine for ProcessEngine {
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
         assert_eq!((launch.cluster, launch.node), (self.cluster, self.node), "a launch for another node");
         let operation = "spawn the process";
-        if let Some(folder) =
-            launch.spec.source.package.map(|it| self.table.package(it)).filter(|it| it.is_dir())
+        let mut directory = None;
+        if let Some(package) = launch.spec.source.package.filter(|it| self.table.package(*it).is_dir())
+            && self.table.get(launch.instance).is_none()
         {
-            let dated = package::date(&folder, launch.file_time).await;
-            dated.map_err(|error| EngineError::Refused {
-                operation: "date the package",
+            let failed = |error: io::Error| EngineError::Refused {
+                operation: "copy the package",
                 source: error.into(),
-            })?;
+            };
+            directory = Some(self.table.new_directory(package, launch.file_time).await.map_err(failed)?);
         }
         let (reply, answer) = oneshot::channel();
         let gone = || EngineError::Unexpected { operation, problem: "the spawning thread has exited".into() };
-        self.requests.send(Request { launch: launch.clone(), reply }).await.map_err(|_| gone())?;
+        self.requests.send(Request { launch: launch.clone(), directory, reply }).await.map_err(|_| gone())?;
         answer.await.map_err(|_| gone())?
     }
 
@@ -213,6 +219,8 @@ impl Engine for ProcessEngine {
             tracing::warn!(%instance, %error, "the working directory of an instance cannot be removed");
         }
         self.table.secrets.remove(instance);
+        let directory = self.table.directories.lock().remove(&instance);
+        let _runtime_has_ended = tokio::task::spawn_blocking(move || drop(directory)).await;
         self.table.children.lock().remove(&instance);
         Ok(())
     }
@@ -229,6 +237,7 @@ impl Engine for ProcessEngine {
     }
 
     async fn resume(&self, instance: InstanceId) -> Result<(), EngineError> {
+        Waking::prepare(self.processes(instance).await).await.run_workers().await;
         self.set_paused(instance, false);
         Ok(())
     }
@@ -292,7 +301,9 @@ impl Engine for ProcessEngine {
             };
             for entry in entries {
                 let entry = entry?;
-                let digest = entry.file_name().to_str().and_then(PackageDigest::from_hex);
+                // Copies stay as long as their package.
+                let digest =
+                    entry.path().file_stem().and_then(|stem| PackageDigest::from_hex(stem.to_str()?));
                 let children = table.children.lock();
                 let used = children.values().any(|child| child.package.is_some() && child.package == digest);
                 if used || digest.is_some_and(|digest| keep.contains(&digest)) {

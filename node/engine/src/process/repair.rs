@@ -4,6 +4,7 @@ use std::path::Path;
 
 use muster_core::ids::PackageDigest;
 
+use super::directory::Directory;
 use super::{Table, link_missing};
 use crate::package::{self, PackageError, StoredPackage, repair};
 
@@ -27,6 +28,8 @@ impl Table {
         }
         let restored = repair::restore(fresh.path(), &folder)?;
         package::protect(&folder)?;
+        // It may have the same damage.
+        drop(Directory::take_spare(&folder));
         Ok(restored)
     }
 }

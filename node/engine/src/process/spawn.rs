@@ -23,6 +23,7 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 
+use super::directory::Directory;
 use super::reaper::{self, Child};
 use super::strays::{Mark, Marks};
 use super::{PROCESSES_MAX, Table};
@@ -46,6 +47,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(super) struct Request {
     pub launch: Launch,
+    /// The copy of its package.
+    pub directory: Option<Directory>,
     pub reply: oneshot::Sender<Result<SocketAddr, EngineError>>,
 }
 
@@ -56,13 +59,18 @@ pub(super) fn start_thread(table: Arc<Table>, mut queue: mpsc::Receiver<Request>
         let _entered = runtime.enter();
         let mut marks = Marks::new();
         while let Some(request) = queue.blocking_recv() {
-            let _ = request.reply.send(launch(&table, &request.launch, marks.next()));
+            let _ = request.reply.send(launch(&table, &request.launch, request.directory, marks.next()));
         }
     };
     std::thread::Builder::new().name("muster-spawner".into()).spawn(serve).map(drop)
 }
 
-fn launch(table: &Arc<Table>, launch: &Launch, mark: Mark) -> Result<SocketAddr, EngineError> {
+fn launch(
+    table: &Arc<Table>,
+    launch: &Launch,
+    directory: Option<Directory>,
+    mark: Mark,
+) -> Result<SocketAddr, EngineError> {
     let source = &launch.spec.source;
     let Some(words) = source.command() else {
         return Err(EngineError::WrongEngine { engine: EngineKind::Process });
@@ -79,10 +87,8 @@ fn launch(table: &Arc<Table>, launch: &Launch, mark: Mark) -> Result<SocketAddr,
             problem: "the command is empty".into(),
         });
     };
-    let package = source.package.map(|package| table.package(package));
-    if let (Some(folder), Some(package)) = (&package, source.package)
-        && !folder.is_dir()
-    {
+    let package = directory.as_ref().map(|own| own.0.clone());
+    if let (None, Some(package)) = (&package, source.package) {
         return Err(EngineError::NoSuchPackage { package: package.to_string() });
     }
     let secrets = table.secrets.write(launch.instance, &launch.secrets)?;
@@ -92,6 +98,7 @@ fn launch(table: &Arc<Table>, launch: &Launch, mark: Mark) -> Result<SocketAddr,
         explain(program, error)
     })?;
     let addr = child.addr;
+    table.directories.lock().extend(directory.map(|own| (launch.instance, own)));
     table.children.lock().insert(launch.instance, child);
     table.changes.notify_one();
     Ok(addr)
@@ -130,7 +137,9 @@ fn spawn(
 
     // A name such as `python3` may be a program of the package, or one of the host.
     let packaged = package.map(|folder| folder.join(program));
-    let packaged = packaged.filter(|path| program.contains('/') || path.exists());
+    let packaged = packaged.filter(|path| program.contains('/') || path.is_file());
+    let layout = package.map(|package| muster_image::environment::create(package, &folder.join(".venv")));
+    let layout = layout.transpose()?.unwrap_or_default();
     let adapter = table.adapter.get_or_init(adapter::default_path);
     let path = packaged.unwrap_or_else(|| absolute(program));
     let mut command = adapter::command(adapter, &launch.spec, path.clone())?;
@@ -142,6 +151,7 @@ fn spawn(
         .envs(launch.default_variables())
         .envs(launch.reach.variables(|_, address| address.to_string()))
         .envs(launch.environment(addr.port()))
+        .envs(launch.secret_env.reveal())
         .envs(secrets.map(|folder| (secrets::VARIABLE, folder)))
         // Only the node on this host may connect. Connections from elsewhere would bypass the API keys.
         .env("MUSTER_BIND_ADDRESS", addr.ip().to_string())
@@ -150,6 +160,7 @@ fn spawn(
         .stderr(stderr)
         .stdout(stdout)
         .process_group(0);
+    muster_image::environment::enter(&layout, &mut command);
     prepare_child(&mut command, mark);
     let spawned = spawn_once_written(&mut command).map_err(|error| {
         match muster_files::program::problem(&path).filter(|_| path.is_absolute()) {
@@ -185,11 +196,12 @@ fn spawn_once_written(command: &mut Command) -> io::Result<std::process::Child> 
 
 /// The capability to write to files whose modes forbid it (`linux/capability.h`).
 const CAP_DAC_OVERRIDE: c_ulong = 1;
-/// `CAP_DAC_READ_SEARCH` and `CAP_SYS_ADMIN`, which the unit passes to a node that also runs Docker's containers.
-const CAPS_FOR_DOCKER: [c_ulong; 2] = [2, 21];
+/// `CAP_CHOWN`, `CAP_DAC_OVERRIDE`, `CAP_DAC_READ_SEARCH`, `CAP_FOWNER`, `CAP_KILL`, `CAP_SYS_PTRACE` and `CAP_SYS_ADMIN`, which the
+/// unit passes to a node that also runs Docker's containers.
+const CAPS_FOR_DOCKER: [c_ulong; 7] = [0, 1, 2, 3, 5, 19, 21];
 
 /// Marks the child, makes it end with this thread, limits its open files, disables core dumps, and makes the modes of files hold for it
-/// also if it is root: its package is read-only. There are no other limits:
+/// also if it is root: shared packages are read-only. There are no other limits:
 /// RLIMIT_AS counts address space, which breaks runtimes that reserve far more than they use (Go, Java, V8), and
 /// RLIMIT_NPROC counts all processes of a user.
 #[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it only makes system calls")]

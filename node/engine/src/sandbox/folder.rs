@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_hostnet::gate::Gate;
+use muster_hostnet::names::Resolver;
 use muster_hostnet::network::Network;
 use muster_sandbox::{CONTROL, ENDED, ExitRecord, OUTPUTS, Request};
 use nix::sys::stat::Mode;
@@ -154,8 +155,8 @@ impl Folder {
         self.connect().await.map(|_| namespace)
     }
 
-    pub(super) async fn gate(&self, network: &Network) -> io::Result<Gate> {
-        Ok(Gate::new(self.network().await?, self.path.join(OUTPUTS[1]), network))
+    pub(super) async fn gate(&self, network: &Network, resolver: Option<&Resolver>) -> io::Result<Gate> {
+        Ok(Gate::new(self.network().await?, self.path.join(OUTPUTS[1]), network, resolver))
     }
 
     /// Kills the sandbox, and removes its cgroups and this folder. After a failure, the next start of the node tries again.

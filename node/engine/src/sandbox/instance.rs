@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::folder::{Folder, Occupant, Outputs};
 use super::freezer;
 use super::steps::{STEP_LIMIT, blocking, refused};
+use crate::activity::Activity;
 use crate::engine::OUTPUT_MAX;
 use crate::error::EngineError;
 use crate::instance::{Exit, Launch, LocalInstance, RunState};
@@ -25,6 +26,7 @@ use crate::listening::{self, ListeningPorts};
 use crate::logs::{Origin, Writer};
 use crate::output::{Copier, Tail};
 use crate::paging::Processes;
+use crate::waking::Waking;
 
 #[derive(Debug)]
 pub(super) struct Instance {
@@ -38,7 +40,7 @@ pub(super) struct Instance {
     /// `None` if it needs none, and until it is first set after a restart of the node.
     gate: tokio::sync::Mutex<Option<Gate>>,
     /// `None` in the host's network.
-    _resolver: Option<Resolver>,
+    resolver: Option<Resolver>,
 }
 
 impl Instance {
@@ -56,7 +58,7 @@ impl Instance {
             tail: Mutex::new(Tail::new(OUTPUT_MAX)),
             exit: watch::Sender::new(None),
             gate: gate.into(),
-            _resolver: resolver,
+            resolver,
         }
     }
 
@@ -107,7 +109,7 @@ impl Instance {
         match &mut *gate {
             _ if self.exit.borrow().is_some() => Ok(()),
             Some(gate) => gate.set(reach).await,
-            None => gate.insert(self.folder.gate(network).await?).set(reach).await,
+            None => gate.insert(self.folder.gate(network, self.resolver.as_ref()).await?).set(reach).await,
         }
     }
 
@@ -133,7 +135,9 @@ impl Instance {
             std::fs::write(marker, "").map_err(failed)?;
             self.folder.ask(Request::Pause).await.map_err(failed)?;
         } else {
+            let waking = Waking::prepare(self.search_processes().await).await;
             freezer::thaw(&self.folder).map_err(failed)?;
+            waking.run_workers().await;
             self.folder.ask(Request::Resume).await.map_err(failed)?;
             let _was_not_paused = std::fs::remove_file(marker);
         }
@@ -159,6 +163,11 @@ impl Instance {
         }
         let first = self.folder.first_process().await.ok()?;
         tokio::task::spawn_blocking(move || Processes::tree(first)).await.ok()?
+    }
+
+    pub(super) async fn activity(&self) -> Option<Activity> {
+        let has_open_transaction = self.gate.lock().await.as_ref().is_some_and(Gate::has_open_transaction);
+        Some(Activity { has_open_transaction, ..Activity::of(self.search_processes().await?).await? })
     }
 
     pub(super) async fn stop(&self, grace: Duration) -> Result<(), EngineError> {

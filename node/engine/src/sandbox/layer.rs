@@ -30,7 +30,17 @@ pub(super) struct Unpacker<'a> {
     pub(super) total: &'a mut UnpackedSize,
     /// For files that have no time of their own. `None`: each keeps the one in the archive.
     pub(super) time: Option<u64>,
-    pub(super) keeps_owners: bool,
+    pub(super) owners: Owners,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Owners {
+    /// Those in the archive.
+    Kept,
+    Node,
+    /// The node's user owns the files, and all may write. For a package whose function cannot be made its owner. Only overlays
+    /// lead to a layer, so nobody changes the layer itself.
+    Everybody,
 }
 
 impl Unpacker<'_> {
@@ -93,13 +103,20 @@ impl Unpacker<'_> {
             _ if given & 0o111 != 0 => 0o755 | given & 0o022,
             _ => 0o644 | given & 0o022,
         };
-        fs::set_permissions(path, Permissions::from_mode(mode))?;
+        self.set_mode(path, mode)?;
         let id =
             |id: io::Result<u64>| u32::try_from(id.ok()?).ok().filter(|id| (1..IMAGE_USERS).contains(id));
         match (id(header.uid()), id(header.gid())) {
-            (user, group) if self.keeps_owners && user.or(group).is_some() => lchown(path, user, group),
+            (user, group) if self.owners == Owners::Kept && user.or(group).is_some() => {
+                lchown(path, user, group)
+            }
             _ => Ok(()),
         }
+    }
+
+    fn set_mode(&self, path: &Path, mode: u32) -> io::Result<()> {
+        let shared = if self.owners == Owners::Everybody { 0o222 } else { 0 };
+        fs::set_permissions(path, Permissions::from_mode(mode | shared))
     }
 
     /// Maps an archive path to the disk, and creates its parents, which must not be links. `None` for the root itself.
@@ -120,7 +137,7 @@ impl Unpacker<'_> {
                 Ok(_) => return refuse(path, "is below a link or a file"),
                 Err(_) => {
                     self.count(0)?;
-                    create_folder(&place)?;
+                    fs::create_dir(&place).and_then(|()| self.set_mode(&place, 0o755))?;
                 }
             }
         }

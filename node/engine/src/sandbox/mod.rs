@@ -47,13 +47,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::diagnosis::{Diagnosis, Probes};
 use self::folder::{Folder, Occupant};
-use self::host::Host;
+use self::host::{Host, PreparedSandbox};
 use self::instance::Instance;
 use self::plan::Planner;
 pub use self::settings::SandboxSettings;
 use self::steps::{blocking, refused};
 use self::store::{ImageStore, Key};
 pub use self::trial::blocked_ports;
+use crate::activity::Activity;
 use crate::cpu::CpuSource;
 use crate::engine::Engine;
 use crate::error::EngineError;
@@ -199,9 +200,15 @@ impl Inner {
                 Some(own) => SocketAddr::from((own, launch.spec.port)),
                 None => self.free_port().map_err(refused("find a free port"))?,
             };
-            let connected = self.connect(&sandbox.folder, &launch.reach).await;
+            let connected = self.connect(&sandbox, &launch.reach).await;
             let (gate, names) = connected.map_err(refused("apply `services` and `egress`"))?;
             plan::complete(&mut plan, &launch, address, &sandbox.folder.cgroups, &names);
+            if let Some(network) = &self.host.network {
+                let is_image = launch.spec.source.image().is_some();
+                let (name, value) =
+                    muster_image::start::trust_in_node(network.host_address().into(), is_image);
+                plan.env.entry(name).or_insert(value);
+            }
             if let Some(watchdog) = &watchdog {
                 watchdog.configure(&mut plan.env, address.port());
             }
@@ -235,7 +242,7 @@ impl Inner {
     /// Sets up what a new sandbox may reach. Also returns the names that it must know.
     async fn connect(
         &self,
-        folder: &Folder,
+        PreparedSandbox { folder, resolver, .. }: &PreparedSandbox,
         reach: &Reach,
     ) -> io::Result<(Option<Gate>, Vec<(Ipv4Addr, String)>)> {
         let Some(network) = &self.host.network else {
@@ -249,7 +256,7 @@ impl Inner {
                 lines.extend(
                     gate::resolve(&service.host)
                         .await
-                        .first()
+                        .iter()
                         .map(|address| (*address, format!("{name}{DOMAIN}"))),
                 );
             }
@@ -257,11 +264,11 @@ impl Inner {
         };
         let (host, mut gate) = (network.host_address(), None);
         if !reach.is_usual() {
-            gate.insert(folder.gate(network).await?).set(reach).await?;
+            gate.insert(folder.gate(network, resolver.as_ref()).await?).set(reach).await?;
         }
-        let names = gate::names(reach, host);
+        let names = Names { hosts: gate.iter().flat_map(Gate::hosts).collect(), ..gate::names(reach, host) };
         let services = names.services.iter().map(|(address, name)| (*address, format!("{name}{DOMAIN}")));
-        let lines = names.hosts.clone().into_iter().chain(services).collect();
+        let lines = services.collect();
         if names != Names::default() {
             folder.ask(Request::Names(names)).await?;
         }
@@ -342,6 +349,10 @@ impl Engine for SandboxEngine {
 
     async fn processes(&self, instance: InstanceId) -> Option<Processes> {
         self.inner.get(instance)?.processes()
+    }
+
+    async fn activity(&self, instance: InstanceId) -> Option<Activity> {
+        self.inner.get(instance)?.activity().await
     }
 
     async fn cpu_times(&self, instance: InstanceId, source: &mut CpuSource) -> Option<CpuTimes> {

@@ -8,6 +8,8 @@ use std::{fs, io};
 
 use muster_core::functions::Spec;
 use muster_core::services::DOMAIN;
+use muster_files::environment::{Environment, Layout};
+use muster_image::environment;
 use muster_image::host_runtime::{self, HostProgram};
 use muster_image::program_image::FOLDER as PACKAGE;
 use muster_sandbox::Plan;
@@ -131,6 +133,7 @@ impl Planner {
                 self.of_command(command.unwrap_or_default(), &layers, launch.by_admin).await?
             }
         };
+        plan.owns_stacked = host.has_many_users;
         if let Some(protocol) = launch.spec.protocol.adapted() {
             let adapter =
                 self.adapter.get_or_try_init(|| MountedAdapter::find(self.adapter_path.clone())).await;
@@ -158,13 +161,19 @@ impl Planner {
         plan.files.insert("/etc/passwd".into(), b"nobody:x:65534:65534::/tmp:/bin/sh\n".into());
         plan.files.insert("/etc/group".into(), b"nogroup:x:65534:\n".into());
         let program = command.first().map_or("", String::as_str);
-        if let Some(package) = layers.last() {
-            match layers.iter().all(|layer| layer == package) {
-                true => drop(plan.shared.insert(PACKAGE.into(), package.clone())),
-                false => drop(plan.stacked.insert(PACKAGE.into(), layers.to_vec())),
-            }
+        if let Some(own) = layers.last() {
+            plan.stacked.insert(PACKAGE.into(), layers.to_vec());
             plan.links.insert("/var/task".into(), PACKAGE.into());
             plan.working_dir = PACKAGE.into();
+            let layout = self.add_environment(&mut plan, own).await?;
+            let is_packed = |path: &Path| {
+                let has = |path| layers.iter().any(|layer| layer.join(path).symlink_metadata().is_ok());
+                path.strip_prefix(PACKAGE).is_ok_and(has)
+            };
+            if let Some(found) = layout.find(program, is_packed).filter(|_| !own.join(program).is_file()) {
+                plan.command[0] = found.display().to_string();
+                return Ok(plan);
+            }
             if !program.starts_with('/')
                 && (program.contains('/')
                     || layers.iter().any(|layer| layer.join(program).symlink_metadata().is_ok()))
@@ -182,6 +191,24 @@ impl Planner {
         plan.shared.extend(hidden.map(|path| (path.clone(), path.clone())));
         plan.command[0] = found.path.display().to_string();
         Ok(plan)
+    }
+
+    /// Adds the environment that an unpacked package describes.
+    async fn add_environment(&self, plan: &mut Plan, package: &Path) -> Result<Layout, EngineError> {
+        let described = Environment::of_package(package).map_err(refused("read the package"))?;
+        let mut provided = BTreeMap::new();
+        for name in described.wanted() {
+            // If the command needs it, its own lookup says what is missing.
+            let Ok(found) = self.host_program(name, false).await else { continue };
+            let hidden = found.needs.iter().filter(|path| !self.is_visible(path));
+            plan.shared.extend(hidden.map(|path| (path.clone(), path.clone())));
+            provided.insert(name, found.path.canonicalize().unwrap_or_else(|_| found.path.clone()));
+        }
+        let layout = described.layout(Path::new(environment::ROOT), Path::new(PACKAGE), &provided);
+        plan.links.extend(layout.links.clone());
+        plan.files.extend(layout.files.clone());
+        plan.env.extend(layout.variables(|name| plan.env.get(name).cloned()));
+        Ok(layout)
     }
 
     /// All accounts may run programs in the node's PATH or in a visible folder. Other files may be private.
@@ -274,13 +301,20 @@ pub(super) fn complete(
     let limits = format!("-XX:MaxRAM={memory}m -XX:MaxRAMPercentage=75 -XX:ActiveProcessorCount={cores}");
     plan.env.entry("JAVA_TOOL_OPTIONS".into()).or_insert(limits);
     plan.env.extend(launch.reach.variables(|name, service| format!("{name}{DOMAIN}:{}", service.port)));
-    plan.env.extend(launch.environment(address.port()));
+    let mut variables = launch.environment(address.port());
+    variables.extend(launch.secret_env.reveal());
+    if launch.spec.source.command().is_some() {
+        environment::keep_paths(&plan.env, &mut variables);
+    }
+    plan.env.extend(variables);
     let bind = if ip.is_loopback() { ip } else { [0; 4].into() };
     plan.command = launch.expand(&plan.command, (bind, address.port()).into());
     plan.volume_mb = Some(muster_image::start::volume_mb(launch.spec.memory_mb));
     let (resolv_conf, of_host) = if ip.is_loopback() {
         // Connections from elsewhere would bypass the API keys.
         plan.env.insert("MUSTER_BIND_ADDRESS".into(), ip.to_string());
+        // A service may have several lines in `/etc/hosts`.
+        plan.files.insert("/etc/host.conf".into(), b"multi on\n".into());
         ["/etc/resolv.conf", "/etc/hosts"].map(|file| fs::read_to_string(file).unwrap_or_default()).into()
     } else {
         (muster_hostnet::names::HostNames::current().resolv_conf(), String::new())

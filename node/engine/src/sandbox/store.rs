@@ -22,7 +22,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::sync::RwLock;
 
-use super::layer::Unpacker;
+use super::layer::{Owners, Unpacker};
 use crate::disk::Disk;
 use crate::error::EngineError;
 use crate::instance::Launch;
@@ -172,7 +172,7 @@ impl ImageStore {
         let _arriving = self.arriving.blocking_read();
         let fresh = tempfile::tempdir_in(&self.folder)?;
         let (total, time) = (&mut UnpackedSize::default(), Some(repair::dated_like(stored, &folder).time));
-        Unpacker { root: fresh.path(), disk: &self.disk, total, time, keeps_owners: self.keeps_owners }
+        Unpacker { root: fresh.path(), disk: &self.disk, total, time, owners: self.owners(true) }
             .unpack(tarball::open(&stored.file, tarball::unpacked_max(&stored.file)?)?)?;
         Ok(repair::restore(fresh.path(), &folder)?)
     }
@@ -238,7 +238,15 @@ impl ImageStore {
         self.add_dated(tar, expected, None, total)
     }
 
-    /// `time`: for files that have none of their own.
+    fn owners(&self, is_package: bool) -> Owners {
+        match (is_package, self.keeps_owners) {
+            (false, true) => Owners::Kept,
+            (true, false) if nix::unistd::geteuid().is_root() => Owners::Everybody,
+            _ => Owners::Node,
+        }
+    }
+
+    /// `time`: for the files of a package that have none of their own. `None` for an image.
     fn add_dated(
         &self,
         tar: impl Read,
@@ -251,8 +259,14 @@ impl ImageStore {
         let partial = tempfile::tempdir_in(&self.folder)?;
         let is_new = expected.is_none_or(|digest| !self.path(digest).exists());
         if is_new {
-            Unpacker { root: partial.path(), disk: &self.disk, total, time, keeps_owners: self.keeps_owners }
-                .unpack(&mut tar)?;
+            Unpacker {
+                root: partial.path(),
+                disk: &self.disk,
+                total,
+                time,
+                owners: self.owners(time.is_some()),
+            }
+            .unpack(&mut tar)?;
         }
         io::copy(&mut tar, &mut io::sink())?;
         let digest = ImageDigest(tar.hash.finalize().into());

@@ -47,7 +47,10 @@ pub(super) async fn sandboxes(
     }
     let uplink = Uplink::find();
     let trying = move |uncopied| async move {
+        // The rules depend on the names of the host's bridges.
+        devices::create_marker(&uplink.device).map_err(failed)?;
         let host = Host::examine(&settings, true).await?;
+        devices::remove(&uplink.device).map_err(failed)?;
         let mut blocked = Vec::new();
         for (network, target) in host.network.iter().flat_map(|it| targets.iter().map(move |to| (it, *to))) {
             let IpAddr::V4(address) = target.ip() else { continue };

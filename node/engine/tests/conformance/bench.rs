@@ -141,6 +141,7 @@ impl Bench {
                 AuthoritySeed([7; 32]).connection_token(InstanceId(random()), Generation(1)),
             ),
             secrets: muster_engine::SecretValues::new(),
+            secret_env: muster_engine::SecretEnv::default(),
             calls: None,
             by_admin: true,
             file_time: 1_700_000_000,

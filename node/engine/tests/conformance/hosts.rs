@@ -87,6 +87,39 @@ fn the_hosts_file_applies_without_any_name_server() {
     });
 }
 
+#[test(needs(SANDBOX))]
+fn a_name_server_that_never_responds_is_passed_over() {
+    let servers = "nameserver 127.0.0.2\\nnameserver 127.0.0.3\\noptions timeout:1 attempts:1\\n";
+    on_own_host(&replacing("/etc/resolv.conf", servers), async || {
+        let (bench, remote) = (Bench::sandbox().await, StandIn::remote());
+        let [_silent, second] = ["127.0.0.2:53", "127.0.0.3:53"].map(|own| UdpSocket::bind(own).unwrap());
+        serve_names(second, ipv4(&remote));
+        let ((_, instance), named) =
+            (bench.serving("serve").await, format!("api.test:{}", remote.address.port()));
+        until("the name is found", async || connects(instance, &named).await.then_some(())).await;
+    });
+}
+
+#[test(needs(SANDBOX, NFT))]
+fn a_lan_behind_a_bridge_is_reached_but_no_network_of_docker() {
+    let behind = |name: &str| {
+        let host = StandIn::remote();
+        let device = format!("far{:x}", ipv4(&host).to_bits());
+        shell(&format!("ip link set {device} down; ip link set {device} name {name} up"));
+        std::net::TcpStream::connect(host.address).unwrap();
+        host
+    };
+    for tools in ["", WITHOUT_IPTABLES] {
+        on_own_host(tools, async || {
+            let (lan, bench, docker) = (behind("br-lan"), Bench::sandbox().await, behind("br-0123456789ab"));
+            let (_, own) = bench.serving("serve").await;
+            assert!(connects(own, lan.address).await && !connects(own, docker.address).await, "{tools}");
+            bench.engine.close_ports([lan.address.to_string()].into()).await;
+            assert!(!connects(own, lan.address).await, "the port of a node: {tools}");
+        });
+    }
+}
+
 /// Sandboxes reach what they should and nothing else, also after `firewall` is loaded again, and leave the host as it was.
 fn assert_works_behind(tools: &str, firewall: &str) {
     on_own_host(&format!("{tools}{firewall}"), async || {

@@ -12,6 +12,7 @@
 extern crate muster_testing;
 
 mod bench;
+mod directory;
 mod docker;
 mod firewall;
 mod hostile;

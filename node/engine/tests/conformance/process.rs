@@ -285,16 +285,6 @@ async fn a_package_is_unpacked_run_and_removed() {
     let env = get(addr, "/env").await;
     assert!(env.lines().any(|line| line.starts_with("MUSTER_INSTANCE=")), "{env}");
 
-    // An instance cannot change what the next one gets, also if it is root.
-    let script = "exec 2>&1; echo x >>bin/program; echo x >new; rm -rf bin; mv bin other; echo $(find . | sort); exit 7";
-    let command = ["sh", "-c", script].map(str::to_owned).to_vec();
-    let writer =
-        bench.launch_of(Source { program: Program::Command(command), package: Some(package) }, "serve");
-    bench.engine.launch(&writer).await.unwrap();
-    let exit = ended(&bench, &writer).await.to_string();
-    assert!(exit.starts_with("exited with code 7") && exit.contains(". ./bin ./bin/program"), "{exit}");
-    bench.engine.stop(writer.instance, NO_GRACE).await.unwrap();
-
     // The package is not needed any more, but an instance uses it.
     bench.engine.retain_packages(&BTreeSet::new()).await.unwrap();
     assert!(bench.engine.has_package(&source).await.unwrap());

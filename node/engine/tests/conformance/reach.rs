@@ -5,11 +5,13 @@ use std::net::{SocketAddr, TcpListener};
 
 use muster_engine::{Launch, Reach};
 use muster_testing::wait::{DEADLINE, done};
+use tokio::io::AsyncWriteExt;
 
 use crate::bench::{Bench, get, sandbox_engine, until};
 use crate::needs::{NETNS, SANDBOX};
+use crate::own_host::{on_own_host, replacing};
 use crate::sandbox::serve;
-use crate::stand_in::StandIn;
+use crate::stand_in::{StandIn, shell};
 
 async fn connects(instance: SocketAddr, to: impl std::fmt::Display) -> bool {
     get(instance, &format!("/connect/{to}")).await == "connected"
@@ -76,18 +78,61 @@ async fn egress_closes_everything_else_and_opens_nothing_that_is_closed() {
     await_line(&bench, &launch, &format!(r#"egress = ["{other}"]"#)).await;
 }
 
-#[test(needs(SANDBOX, NETNS))]
-async fn a_host_name_in_egress_leads_to_its_address_at_its_port() {
-    let (bench, host) = (Bench::sandbox().await, StandIn::remote());
-    let SocketAddr::V4(address) = host.address else { unreachable!("stand-ins have IPv4 addresses") };
-    // The resolver takes this name for an address, so no name server is asked.
-    let (name, port) = (format!("{:#x}", address.ip().to_bits()), address.port());
-    let egress = Some(vec![format!("{name}:{port}").parse().unwrap()]);
-    let launch = Launch { reach: Reach { egress, ..Reach::default() }, ..bench.launch("serve") };
-    let own = serve(&bench, &launch).await;
-    let hosts = get(own, "/read/etc/hosts").await;
-    let named = hosts.lines().find_map(|line| line.strip_suffix(&name)).unwrap().trim();
-    assert!(connects(own, format!("{named}:{port}")).await);
-    assert!(!connects(own, format!("{named}:1")).await);
-    await_line(&bench, &launch, &format!(r#"egress = ["{name}:1"]"#)).await;
+#[test(needs(SANDBOX))]
+fn a_host_name_in_egress_leads_to_each_of_its_addresses_at_its_port() {
+    on_own_host(&(replacing("/etc/resolv.conf", "") + &replacing("/etc/hosts", "")), async || {
+        let (bench, hosts) = (Bench::sandbox().await, [(); 3].map(|()| StandIn::remote()));
+        let all @ [first, second, later] = hosts.each_ref().map(|host| host.address);
+        shell(&format!("printf '%s api.test\\n' {} {} >/etc/hosts", first.ip(), second.ip()));
+        let egress = Some(all.map(|it| format!("api.test:{}", it.port()).parse().unwrap()).into());
+        let launch = Launch { reach: Reach { egress, ..Reach::default() }, ..bench.launch("serve") };
+        let own = serve(&bench, &launch).await;
+        // Unlike `connects`, this tries all addresses.
+        let reaches =
+            async |to: SocketAddr| get(own, &format!("/stream/api.test:{}", to.port())).await == "connected";
+        assert!(reaches(first).await && reaches(second).await && !connects(own, later).await);
+        assert!(!connects(own, "api.test:1").await);
+        await_line(&bench, &launch, r#"egress = ["api.test:1"]"#).await;
+
+        shell(&format!("echo {} api.test >/etc/hosts", later.ip()));
+        assert!(reaches(first).await, "the name must lead only to addresses that are allowed");
+        bench.engine.set_reach(launch.instance, &launch.reach).await.unwrap();
+        assert!(reaches(later).await && connects(own, first).await);
+    });
+}
+
+#[test(needs(SANDBOX))]
+fn a_service_is_reached_at_the_address_that_responds_and_is_kept_alive() {
+    // Packets for the first address vanish.
+    let silent = "ip link add void type veth; ip address add 192.0.2.1/24 dev void; ip link set void up
+                  ip neighbour add 192.0.2.2 lladdr 02:00:00:00:00:02 dev void";
+    on_own_host(
+        &(replacing("/etc/hosts", "192.0.2.2 db.test\\n127.0.0.1 db.test\\n") + silent),
+        async || {
+            let (bench, database) =
+                (Bench::sandbox().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+            let port = database.local_addr().unwrap().port();
+            let services = [("db".to_owned(), format!("db.test:{port}").parse().ok())].into();
+            let launch = Launch { reach: Reach { services, ..Reach::default() }, ..bench.launch("serve") };
+            get(serve(&bench, &launch).await, &format!("/stream/db.internal:{port}")).await;
+            let (mut connection, _) = done(database.accept()).await.unwrap();
+            until("a keep-alive timer", async || {
+                shell(&format!("ss -tno dport = :{port}")).contains("keepalive").then_some(())
+            })
+            .await;
+
+            // As PostgreSQL responds to BEGIN and COMMIT.
+            for (response, is_open) in [(b"Z\0\0\0\x05T", true), (b"Z\0\0\0\x05I", false)] {
+                connection.write_all(response).await.unwrap();
+                let seen = async || {
+                    bench
+                        .engine
+                        .activity(launch.instance)
+                        .await
+                        .filter(|it| it.has_open_transaction == is_open)
+                };
+                assert_eq!(until("the transaction is noticed", seen).await.connections.len(), 1);
+            }
+        },
+    );
 }

@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::error::{ErrorKind, InvocationError, Refusal};
 use crate::headers::api_key::no_api_key;
 use crate::headers::prefix::PREFIX;
-use crate::queue::unserved::fails_to_start;
+use crate::queue::unserved::{fails_to_start, takes_no_requests};
 
 /// The longest path and query. Forwarding to another node adds a prefix, and a request target is limited to 64 KiB.
 const TARGET_MAX_BYTES: usize = 32 * 1024;
@@ -241,7 +241,9 @@ pub(crate) fn other_version(
 ) -> Option<u64> {
     let alias = state.functions.get(function.as_str())?.aliases().get(alias)?;
     let fails = |version: u64| {
-        crash_loop(state, &Callee { function: function.clone(), version: Some(version) }, now).is_some()
+        let callee = Callee { function: function.clone(), version: Some(version) };
+        crash_loop(state, &callee, now).is_some()
+            || state.functions.called(&callee).is_some_and(|called| called.version.release.is_due())
     };
     let can_serve =
         |version: u64| alias.weights.get(&version).is_some_and(|weight| *weight > 0) && !fails(version);
@@ -262,8 +264,10 @@ fn no_version(function: &FunctionName, version: impl fmt::Display) -> Invocation
 /// The error for a callee that keeps failing to start, if it has no instance, none is being launched, and no version
 /// that worked before can serve.
 pub(crate) fn crash_loop(state: &ClusterState, callee: &Callee, now: Timestamp) -> Option<InvocationError> {
-    let health = state.functions.called(callee)?.health;
-    if health.has_given_up(now) && state.fallback(callee, now).is_none() {
+    let called = state.functions.called(callee)?;
+    if let Some(error) = takes_no_requests(state, callee, called, now) {
+        Some(error)
+    } else if called.health.has_given_up(now) && state.fallback(callee, now).is_none() {
         fails_to_start(state, callee, now)
     } else {
         None

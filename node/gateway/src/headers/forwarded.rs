@@ -2,7 +2,8 @@
 //! URLs that the client sees. With these, web frameworks make links and redirects that work.
 //!
 //! Clients can claim anything in such headers. So only claims of trusted proxies are passed on. `X-Forwarded-For` is
-//! the exception: every proxy appends to it, and its last entry is always from this node.
+//! the exception: every proxy appends to it, and its last entry is always from this node. At an app's own host name,
+//! the client is its only entry, so frameworks find it at whichever end they look.
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -109,9 +110,9 @@ impl Arrival<'_> {
 
         let prefix = sent.and_then(|sent| first(sent, &PATH_PREFIX)).filter(|prefix| prefix.starts_with('/'));
         let prefix = prefix.unwrap_or_default().trim_end_matches('/');
-        match self.route {
-            Some(RoutePrefix(own)) if prefix.is_empty() && own.is_empty() => {}
-            Some(RoutePrefix(own)) => lines.push(&PATH_PREFIX, &[prefix, own]),
+        match self.route.map(RoutePrefix::as_str) {
+            Some("") if prefix.is_empty() => {}
+            Some(own) => lines.push(&PATH_PREFIX, &[prefix, own]),
             None => lines.push(&PATH_PREFIX, &[prefix, PREFIX, self.called]),
         }
         let scheme = claim(PROTO, "proto").unwrap_or(if self.is_https { "https" } else { "http" });
@@ -121,17 +122,23 @@ impl Arrival<'_> {
         if let Some(host) = host {
             lines.push(&FORWARDED_HOST, &[host]);
         }
+        let client = || sent.map_or(peer, |sent| client_address(sent, peer, self.proxies).to_canonical());
+        let is_app = matches!(self.route, Some(RoutePrefix::App));
         lines.push_with(&FORWARDED, |text| match sent.and_then(|sent| join(sent, &FORWARDED)) {
             Some(before) => {
                 append(text, [&before, ", "]);
                 write_for(text, Some(peer));
             }
+            None if is_app => write_forwarded(text, std::iter::once(Some(client())), scheme, host),
             None => {
                 let before = sent.filter(|_| is_trusted).into_iter().flat_map(|sent| entries(sent, &FOR));
                 write_forwarded(text, before.map(address).chain([Some(peer)]), scheme, host);
             }
         });
         lines.push_with(&FOR, |text| {
+            if is_app {
+                return write_address(text, client());
+            }
             if let Some(before) = sent.and_then(|sent| join(sent, &FOR)) {
                 append(text, [&before, ", "]);
             }

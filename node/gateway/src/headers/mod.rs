@@ -2,6 +2,7 @@
 
 pub(crate) mod api_key;
 pub(crate) mod buffering;
+pub(crate) mod cookies;
 pub(crate) mod forwarded;
 pub(crate) mod header_value;
 pub(crate) mod prefix;
@@ -54,6 +55,8 @@ pub(crate) fn strip_from_client(headers: &mut HeaderMap) {
             || belongs_to_muster(name)
             // CGI turns it into the variable `HTTP_PROXY`, which configures a proxy in many programs.
             || *name == "proxy"
+            // gunicorn takes them for the request's path, because it trusts the node.
+            || matches!(name.as_str(), "script_name" | "path_info")
             // The entry node sends `100 Continue` when it reads the body.
             || *name == EXPECT
             || *name == START_TIME

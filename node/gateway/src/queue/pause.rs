@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use muster_core::ids::InstanceId;
+use muster_core::observation::InstanceLoad;
 use tokio::time::{Instant, sleep};
 
 use crate::queue::instances::{Entry, Instances};
@@ -29,11 +30,14 @@ impl Instances {
         loop {
             sleep(every).await;
             for Entry { instance, pool } in self.idle_for(after, &mut known) {
-                if !self.pauser.get().is_some_and(|pauser| pauser.works_alone(instance.id)) {
-                    instance.pause(&self.metrics, || pool.in_flight(&instance) > 0).await;
-                }
+                instance.pause(&self.metrics, || pool.in_flight(&instance) > 0).await;
             }
         }
+    }
+
+    /// The counters of an instance that is awake and has no request.
+    pub fn idle_load(&self, id: InstanceId) -> Option<InstanceLoad> {
+        self.get(id)?.pool.loads().into_iter().find(|load| load.instance == id && load.in_flight == 0)
     }
 
     /// The instances that were idle for this long. Each is returned once, until it serves another request.
@@ -42,10 +46,11 @@ impl Instances {
         let completed: HashMap<InstanceId, u64> = loads.map(|load| (load.instance, load.completed)).collect();
         known.retain(|id, idle| completed.get(id) == Some(&idle.completed));
         let now = Instant::now();
+        let works_alone = |id| self.pauser.get().is_some_and(|pauser| pauser.works_alone(id));
         let mut due = Vec::new();
         for (id, completed) in completed {
             let idle = known.entry(id).or_insert(IdlePeriod { completed, since: now, handled: false });
-            if !idle.handled && now.duration_since(idle.since) >= after {
+            if !idle.handled && now.duration_since(idle.since) >= after && !works_alone(id) {
                 idle.handled = true;
                 due.extend(self.get(id));
             }

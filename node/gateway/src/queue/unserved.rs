@@ -3,8 +3,9 @@
 //! Callers may read facts such as ports and sizes, but output of the function only if they manage it. So everything
 //! that may contain output is the error's `reason`.
 
+use muster_api::ErrorCode;
 use muster_core::ClusterState;
-use muster_core::functions::Callee;
+use muster_core::functions::{Callee, Protocol, Release, ResolvedCallee};
 use muster_core::ids::AccountName;
 use muster_core::instances::{DecidedAction, Phase};
 use muster_core::units::{Millis, Timestamp};
@@ -14,6 +15,34 @@ use crate::error::{ErrorKind, InvocationError};
 const NO_CAPACITY_RETRY_S: u64 = 5;
 /// Nothing changes until someone deploys the function again or adds a node.
 const NEVER_FITS_RETRY_S: u64 = 60;
+
+/// The error for a worker, and for a version whose release command will not pass if no other version can serve.
+pub(crate) fn takes_no_requests(
+    state: &ClusterState,
+    callee: &Callee,
+    called: ResolvedCallee<'_>,
+    now: Timestamp,
+) -> Option<InvocationError> {
+    let is_worker = |called: ResolvedCallee<'_>| called.version.spec.protocol == Protocol::None;
+    if is_worker(called) && state.fallback(callee, now).is_none_or(is_worker) {
+        let detail =
+            format!("function `{callee}` is a worker, which takes no requests: its `protocol` is \"none\"");
+        return Some(
+            InvocationError::not_started(ErrorKind::Malformed, detail).with_code(ErrorCode::NotInvocable),
+        );
+    }
+    let why = match called.version.release {
+        Release::Failed { .. } => "has failed",
+        Release::Due { .. } if called.version.number != called.function.current().number => {
+            "had not passed when a newer version was deployed"
+        }
+        Release::Due { .. } | Release::Passed => return None,
+    };
+    (!has_wanted(state, callee) && state.fallback(callee, now).is_none()).then(|| {
+        let detail = format!("the release command of `{callee}` {why}");
+        InvocationError::not_started(ErrorKind::CrashLoop, detail).with_code(ErrorCode::NotReleased)
+    })
+}
 
 /// The error for a function whose last launch failed, if it has no instance and none is being launched.
 pub(crate) fn fails_to_start(
@@ -89,6 +118,9 @@ fn still_starting(state: &ClusterState, now: Timestamp, callee: &Callee) -> Opti
     let instances = || state.instances.serving(callee).map(|(_, instance)| instance);
     if instances().any(|instance| instance.phase == Phase::Ready) {
         return None;
+    }
+    if state.functions.called(callee)?.version.release.is_due() && instances().next().is_none() {
+        return Some(format!("function `{callee}` is waiting for its release command"));
     }
     let oldest = instances().filter(|i| i.phase.is_launching()).min_by_key(|i| i.placed_at)?;
     let mut detail =

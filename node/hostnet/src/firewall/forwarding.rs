@@ -93,7 +93,9 @@ pub(super) async fn restore() {
     if !devices::exists(WAS_OFF) || has_sandboxes() {
         return;
     }
-    let is_needed = devices::names().iter().any(|name| OTHERS.iter().any(|other| name.starts_with(other)));
+    let is_of_others =
+        |name: &String| OTHERS.iter().any(|other| name.starts_with(other)) && !devices::is_own_bridge(name);
+    let is_needed = devices::names().iter().any(is_of_others);
     if !is_needed {
         if fs::write(FORWARDING, "0").is_err() {
             return;

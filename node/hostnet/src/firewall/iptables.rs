@@ -36,6 +36,7 @@ fn is_complete(policy: &Policy, table: &str, installed: &BTreeSet<String>) -> bo
         && rules.has(installed)
         && rules.has(&port_rules(policy))
         && rules.has(&name_server_rules(policy))
+        && rules.has(&bridge_rules(policy))
         && rules.has(&jumps(policy).iter().map(Jump::listed).collect())
         && routing(policy).iter().all(|rule| rules.is_last(FORWARD, rule))
 }
@@ -180,6 +181,11 @@ fn name_server_rules(policy: &Policy) -> BTreeSet<String> {
     rules
 }
 
+fn bridge_rules(policy: &Policy) -> BTreeSet<String> {
+    let chain = chain(&policy.device, FORWARDED);
+    policy.own_bridges.iter().map(|bridge| format!("-A {chain} -o {bridge} -j RETURN")).collect()
+}
+
 /// Input for `iptables-restore` that replaces the chains atomically.
 fn script(policy: &Policy, kept: &BTreeSet<&str>, limited: bool) -> String {
     let device = &policy.device;
@@ -188,7 +194,7 @@ fn script(policy: &Policy, kept: &BTreeSet<&str>, limited: bool) -> String {
     rules.push(format!("-A {forwarded} -d {LINK_LOCAL} -j REJECT"));
     if policy.routed.is_some() {
         // Other sandboxes, and containers of Docker.
-        rules.extend(["mu+", "docker0", "br-+"].map(|other| format!("-A {forwarded} -o {other} -j REJECT")));
+        rules.extend(["mu+", "docker0"].map(|other| format!("-A {forwarded} -o {other} -j REJECT")));
     } else {
         // Other instances. Docker drops such packets too, but does not restore its rule after a reload.
         rules.push(format!("-A {forwarded} -o mu+ -j DROP"));
@@ -196,6 +202,9 @@ fn script(policy: &Policy, kept: &BTreeSet<&str>, limited: bool) -> String {
     let own = port_rules(policy);
     rules.extend(kept.iter().filter(|rule| !own.contains(**rule)).map(|rule| (*rule).to_owned()));
     rules.extend(own);
+    // Last, so that the ports of the nodes are closed behind these bridges too.
+    rules.extend(bridge_rules(policy));
+    rules.extend(policy.routed.map(|_| format!("-A {forwarded} -o br-+ -j REJECT")));
     if limited {
         let new = format!("-A {limits} -m conntrack --ctstate NEW");
         rules.push(format!(

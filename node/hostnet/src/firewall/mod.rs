@@ -82,6 +82,8 @@ struct Policy {
     open: BTreeSet<SocketAddr>,
     /// Docker before version 28 asks these from the container, also if they are link-local or on this host.
     name_servers: BTreeSet<Ipv4Addr>,
+    /// The devices `br-*` that lead to other machines. All others are closed, so that a new network of Docker is never open.
+    own_bridges: BTreeSet<String>,
 }
 
 impl Policy {
@@ -201,6 +203,9 @@ impl Firewall {
         if policy.routed.is_none() {
             let servers = HostNames::current().ipv4_servers();
             policy.name_servers = servers.into_iter().filter(|server| !server.is_loopback()).collect();
+        } else {
+            policy.own_bridges =
+                devices::names().into_iter().filter(|name| devices::is_own_bridge(name)).collect();
         }
         let installed = state.installed.clone().filter(|_| keep).unwrap_or_default();
         let (tool, installed) = match state.tool {

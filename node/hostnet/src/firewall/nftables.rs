@@ -86,7 +86,8 @@ fn script(policy: &Policy, keep: bool, limited: bool) -> String {
     rules.push(format!("outgoing ip daddr {LINK_LOCAL} reject"));
     rules.push("outgoing oifname \"mu*\" reject".to_owned());
     if let Some(addresses) = policy.routed {
-        rules.extend(["docker0", "br-*"].map(|other| format!("outgoing oifname \"{other}\" reject")));
+        let except: String = policy.own_bridges.iter().map(|own| format!("oifname != \"{own}\" ")).collect();
+        rules.extend(["docker0", "br-*"].map(|other| format!("outgoing oifname \"{other}\" {except}reject")));
         rules.push(format!("outgoing ip saddr != {addresses} drop"));
         rules.push(format!("forward oifname {devices} ct state {{ established, related }} accept"));
         rules.push(format!("forward oifname {devices} reject"));

@@ -1,29 +1,33 @@
 //! The `services` and `egress` of one sandbox. Both are `rules` in its own network namespace, so they end with it, and the
 //! host's firewall still applies.
 //!
-//! Each service and each host name gets an address that exists only in the sandbox's `/etc/hosts`. The rules send the
-//! connections for a host name to its current address, and those for a service to a `relay` of the node.
+//! Each service gets an address that exists only in the sandbox's `/etc/hosts`, and the rules send its connections to a `relay` of
+//! the node, which notices open `transactions`. The node looks up the `addresses` of each host name, allows them, and has the
+//! sandbox's resolver respond with exactly these.
 
+mod addresses;
 mod relay;
 mod rules;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::future::join_all;
 use muster_core::functions::{EGRESS_MAX, EgressTarget, USED_SERVICES_MAX};
 use muster_sandbox::Names;
-use tokio::net::lookup_host;
-use tokio::time::timeout;
 
+use self::addresses::Recent;
+pub use self::addresses::resolve;
 use self::relay::{Log, Relay};
 use self::rules::Rules;
 use crate::firewall::{Tool, iptables_restore, nft_apply};
-use crate::names::HostNames;
+use crate::names::{HostNames, Pinned, Resolver};
 use crate::network::Network;
 use crate::reach::Reach;
 use crate::tools::{block_on, in_network};
@@ -33,9 +37,9 @@ pub(super) const NAMED_MAX: u32 = 254;
 const _: () = assert!(USED_SERVICES_MAX + EGRESS_MAX < NAMED_MAX as usize);
 /// Relays listen from this port on. Linux gives none of them to a program that asks for any port.
 const FIRST_RELAY_PORT: u16 = 61_900;
-const LOOKUP_LIMIT: Duration = Duration::from_secs(5);
 
-/// The addresses of names. Those of the spec's own come first, so they stay the same while an instance lives.
+/// The addresses of names. Those of the spec's own come first, so they stay the same while an instance lives. Only
+/// sandboxes that an older release has started use those of hosts.
 pub fn names(reach: &Reach, host: Ipv4Addr) -> Names {
     let mut free = (1..=NAMED_MAX).map(|number| Ipv4Addr::from_bits(host.to_bits() + number));
     let mut hosts: Vec<&String> = Vec::new();
@@ -58,15 +62,15 @@ pub struct Gate {
     host: Ipv4Addr,
     tool: Tool,
     relays: BTreeMap<String, Relay>,
-    /// The last addresses that each host name had, the one in use first.
-    resolved: BTreeMap<String, Vec<Ipv4Addr>>,
+    resolved: BTreeMap<String, Recent>,
+    pinned: Pinned,
     /// The rules that this process has set.
     installed: Option<String>,
 }
 
 impl Gate {
     /// `stderr`: the instance's pipe, to which failed connections are reported.
-    pub fn new(namespace: File, stderr: PathBuf, network: &Network) -> Gate {
+    pub fn new(namespace: File, stderr: PathBuf, network: &Network, resolver: Option<&Resolver>) -> Gate {
         Gate {
             namespace,
             stderr,
@@ -74,6 +78,7 @@ impl Gate {
             tool: network.tool,
             relays: BTreeMap::new(),
             resolved: BTreeMap::new(),
+            pinned: resolver.map(|resolver| Arc::clone(&resolver.pinned)).unwrap_or_default(),
             installed: None,
         }
     }
@@ -95,12 +100,7 @@ impl Gate {
         for (name, found) in
             names.hosts.values().zip(join_all(names.hosts.values().map(|it| resolve(it))).await)
         {
-            let known = self.resolved.entry(name.clone()).or_default();
-            if !found.is_empty() {
-                let in_use = known.first().copied().filter(|address| found.contains(address));
-                *known = found;
-                known.sort_by_key(|address| (Some(*address) != in_use, *address));
-            }
+            self.resolved.entry(name.clone()).or_default().record(&found, Instant::now());
         }
         let relays = names.services.iter().filter_map(|(address, name)| {
             self.relays.get(name).map(|relay| (*address, relay.to.port, relay.port))
@@ -112,7 +112,7 @@ impl Gate {
             hosts: names
                 .hosts
                 .iter()
-                .map(|(address, name)| (name.as_str(), (*address, &self.resolved[name][..])))
+                .map(|(address, name)| (name.as_str(), (*address, self.resolved[name].addresses().collect())))
                 .collect(),
             name_servers: HostNames::current().ipv4_servers(),
         };
@@ -128,13 +128,26 @@ impl Gate {
             in_network(&self.namespace, || block_on(setting)?.map_err(io::Error::other)).await?;
             self.installed = Some(script);
         }
+        let mut pinned = self.pinned.lock();
+        pinned.clear();
+        for (address, name) in self.hosts() {
+            pinned
+                .entry(name.trim_end_matches('.').to_ascii_lowercase())
+                .or_default()
+                .push(IpAddr::V4(address));
+        }
         Ok(())
     }
-}
 
-/// The IPv4 addresses of a name. Empty if the lookup fails.
-pub async fn resolve(name: &str) -> Vec<Ipv4Addr> {
-    let found = timeout(LOOKUP_LIMIT, lookup_host((name, 0))).await.ok().and_then(Result::ok);
-    let only_v4 = |address| if let IpAddr::V4(address) = address { Some(address) } else { None };
-    found.into_iter().flatten().filter_map(|address| only_v4(address.ip())).collect()
+    /// The allowed addresses of host names.
+    pub fn hosts(&self) -> impl Iterator<Item = (Ipv4Addr, String)> {
+        self.resolved
+            .iter()
+            .flat_map(|(name, recent)| recent.addresses().map(move |address| (address, name.clone())))
+    }
+
+    /// Whether a service is known to be in a transaction of this sandbox.
+    pub fn has_open_transaction(&self) -> bool {
+        self.relays.values().any(|relay| relay.transactions.any())
+    }
 }

@@ -3,22 +3,34 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use muster_core::services::Endpoint;
+use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_util::io::InspectReader;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::addresses::look_up;
+use super::transactions::{Session, Transactions};
 use crate::tools::in_network;
 
 /// Connections of one instance to one service. Each takes two files of the node; more wait.
 const CONNECTIONS_MAX: usize = 128;
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+/// After this time without a connection, the service's next address is tried as well (RFC 8305).
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
+/// The keep-alive probes of a function end at the relay, so it sends its own. They keep idle connections in the tables of NATs
+/// and firewalls, and find a peer that has vanished within 30 seconds.
+const KEEP_ALIVE_EVERY_SECS: u32 = 5;
+const KEEP_ALIVE_PROBES: u32 = 5;
 /// The pause after a failed accept, for example without free files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -50,6 +62,7 @@ pub(super) struct Relay {
     pub(super) to: Endpoint,
     /// On the sandbox's loopback.
     pub(super) port: u16,
+    pub(super) transactions: Transactions,
     task: AbortOnDropHandle<()>,
 }
 
@@ -58,8 +71,10 @@ impl Relay {
         let listener =
             in_network(namespace, move || std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))).await?;
         listener.set_nonblocking(true)?;
-        let task = tokio::spawn(serve(TcpListener::from_std(listener)?, to.clone(), log));
-        Ok(Relay { to, port, task: AbortOnDropHandle::new(task) })
+        let transactions = Transactions::default();
+        let task =
+            tokio::spawn(serve(TcpListener::from_std(listener)?, to.clone(), log, transactions.clone()));
+        Ok(Relay { to, port, transactions, task: AbortOnDropHandle::new(task) })
     }
 
     /// Returns when its port is free.
@@ -69,7 +84,7 @@ impl Relay {
     }
 }
 
-async fn serve(listener: TcpListener, to: Endpoint, log: Log) {
+async fn serve(listener: TcpListener, to: Endpoint, log: Log, transactions: Transactions) {
     let (mut connections, mut next_line) = (JoinSet::new(), Instant::now());
     loop {
         tokio::select! {
@@ -80,7 +95,7 @@ async fn serve(listener: TcpListener, to: Endpoint, log: Log) {
                 }
             }
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((instance, _)) => drop(connections.spawn(pass_on(instance, to.clone()))),
+                Ok((instance, _)) => drop(connections.spawn(pass_on(instance, to.clone(), transactions.session()))),
                 Err(_) => sleep(ACCEPT_PAUSE).await,
             },
         }
@@ -88,13 +103,41 @@ async fn serve(listener: TcpListener, to: Endpoint, log: Log) {
 }
 
 /// Fails only if the service cannot be reached.
-async fn pass_on(mut instance: TcpStream, to: Endpoint) -> io::Result<()> {
+async fn pass_on(mut instance: TcpStream, to: Endpoint, mut session: Session) -> io::Result<()> {
     // After a failure the instance gets a reset, and does not take the end for an orderly one.
-    let connecting = async { timeout(CONNECT_LIMIT, TcpStream::connect((to.host.as_str(), to.port))).await? };
+    let connecting = async {
+        let addresses = look_up(&to.host).await?.into_iter().map(|ip| SocketAddr::new(ip, to.port)).collect();
+        timeout(CONNECT_LIMIT, connect(addresses)).await?
+    };
     let mut service = connecting.await.inspect_err(|_| _ = instance.set_zero_linger())?;
-    let _only_slower = instance.set_nodelay(true).and_then(|()| service.set_nodelay(true));
-    if tokio::io::copy_bidirectional(&mut instance, &mut service).await.is_err() {
+    let _works_without = [&instance, &service].map(configure);
+    let (from, to) = service.split();
+    let mut observed = tokio::io::join(InspectReader::new(from, |bytes: &[u8]| session.observe(bytes)), to);
+    if tokio::io::copy_bidirectional(&mut instance, &mut observed).await.is_err() {
         let _closed = instance.set_zero_linger();
     }
     Ok(())
+}
+
+/// The first connection that succeeds, or the last error.
+async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let (mut untried, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
+    let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
+    loop {
+        attempts.extend(untried.next().map(TcpStream::connect));
+        match timeout(NEXT_ADDRESS_AFTER, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(error))) => failure = error,
+            Ok(None) => return Err(failure),
+            Err(_slow) => {}
+        }
+    }
+}
+
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    setsockopt(stream, sockopt::TcpKeepIdle, &KEEP_ALIVE_EVERY_SECS)?;
+    setsockopt(stream, sockopt::TcpKeepInterval, &KEEP_ALIVE_EVERY_SECS)?;
+    setsockopt(stream, sockopt::TcpKeepCount, &KEEP_ALIVE_PROBES)?;
+    Ok(setsockopt(stream, sockopt::KeepAlive, &true)?)
 }

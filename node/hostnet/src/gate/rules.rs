@@ -1,6 +1,6 @@
 //! The firewall rules in a sandbox's own network namespace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use muster_core::functions::{EgressRule, EgressTarget};
@@ -16,8 +16,8 @@ pub(super) struct Rules<'a> {
     /// The address and the port of each service in the sandbox, and the port of its relay.
     pub(super) relays: Vec<(Ipv4Addr, u16, u16)>,
     pub(super) egress: Option<&'a [EgressRule]>,
-    /// For each host name, its address in the sandbox and its real ones.
-    pub(super) hosts: BTreeMap<&'a str, (Ipv4Addr, &'a [Ipv4Addr])>,
+    /// For each host name, its address in the sandboxes of an older release, and its real ones.
+    pub(super) hosts: BTreeMap<&'a str, (Ipv4Addr, BTreeSet<Ipv4Addr>)>,
     /// Sandboxes that an older release has started ask these directly.
     pub(super) name_servers: Vec<Ipv4Addr>,
 }
@@ -36,7 +36,7 @@ impl Rules<'_> {
             let targets = match to {
                 EgressTarget::Network(address, length) => vec![format!("{address}/{length}")],
                 EgressTarget::Name(name) => {
-                    let (own, real) = self.hosts[name.as_str()];
+                    let (own, real) = &self.hosts[name.as_str()];
                     if let Some(to) = real.first() {
                         let rewrite = pick("-j DNAT --to-destination", "dnat to");
                         nat.extend(

@@ -5,6 +5,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -14,8 +15,11 @@ const FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 const PORT: u16 = 53;
 /// The C library ignores further ones.
 const SERVERS_MAX: usize = 3;
-/// So many fit into a response of 512 bytes, whatever the name is.
-const ADDRESSES_MAX: usize = 8;
+/// More do not fit into a response of 512 bytes.
+pub(crate) const ADDRESSES_MAX: usize = 30;
+/// The default of `options timeout:`, and its maximum.
+const TIMEOUT_SECS: u64 = 5;
+const TIMEOUT_MAX_SECS: u64 = 30;
 
 /// Tells whether the files have changed.
 type Stamps = [Option<(u64, u64, i64, i64)>; 2];
@@ -23,6 +27,8 @@ type Stamps = [Option<(u64, u64, i64, i64)>; 2];
 #[derive(Debug, Default)]
 pub struct HostNames {
     pub(super) servers: Vec<SocketAddr>,
+    /// How long a server has, before the next one is asked.
+    pub(super) timeout: Duration,
     /// Clients try a name in each of these.
     pub(super) domains: Vec<String>,
     /// The lines of `resolv.conf` that apply to clients.
@@ -49,7 +55,7 @@ impl HostNames {
 
     pub(super) fn parse(resolv_conf: &str, hosts: &str) -> HostNames {
         let normal = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
-        let mut names = HostNames::default();
+        let mut names = HostNames { timeout: Duration::from_secs(TIMEOUT_SECS), ..HostNames::default() };
         for line in resolv_conf.lines() {
             let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
             match words.next() {
@@ -57,6 +63,10 @@ impl HostNames {
                 Some(key @ ("search" | "domain" | "options")) => {
                     if key != "options" {
                         names.domains = words.map(normal).filter(|domain| !domain.is_empty()).collect();
+                    } else if let Some(secs) =
+                        words.rev().find_map(|word| word.strip_prefix("timeout:")?.parse::<u64>().ok())
+                    {
+                        names.timeout = Duration::from_secs(secs.clamp(1, TIMEOUT_MAX_SECS));
                     }
                     names.settings.extend([line, "\n"]);
                 }
@@ -82,9 +92,23 @@ impl HostNames {
 
     /// The addresses of a name in `/etc/hosts`. The host looks there before it appends a search domain, but a client's query
     /// has the domain already.
-    pub(super) fn addresses(&self, name: &str) -> Option<&[IpAddr]> {
+    pub(crate) fn addresses(&self, name: &str) -> Option<&[IpAddr]> {
+        self.find(&self.hosts, name)
+    }
+
+    /// The same in another table.
+    pub(super) fn find<'t>(
+        &self,
+        table: &'t HashMap<String, Vec<IpAddr>>,
+        name: &str,
+    ) -> Option<&'t [IpAddr]> {
         let short = self.domains.iter().filter_map(|domain| name.strip_suffix(domain)?.strip_suffix('.'));
-        std::iter::once(name).chain(short).find_map(|name| self.hosts.get(name)).map(Vec::as_slice)
+        std::iter::once(name).chain(short).find_map(|name| table.get(name)).map(Vec::as_slice)
+    }
+
+    /// Long enough for one query to reach the last server, if the others are down.
+    pub(crate) fn query_limit(&self) -> Duration {
+        self.servers.iter().map(|_| self.timeout).sum()
     }
 
     pub(crate) fn ipv4_servers(&self) -> Vec<Ipv4Addr> {
@@ -92,9 +116,10 @@ impl HostNames {
         self.servers.iter().filter_map(ipv4).collect()
     }
 
-    /// The `resolv.conf` of a sandbox.
+    /// The `resolv.conf` of a sandbox. Its only server stands for all of the host, so it gets the time of all.
     pub fn resolv_conf(&self) -> String {
-        format!("nameserver {RESOLVER}\n{}", self.settings)
+        let secs = self.query_limit().as_secs().min(TIMEOUT_MAX_SECS);
+        format!("nameserver {RESOLVER}\n{}options timeout:{secs}\n", self.settings)
     }
 }
 
@@ -118,7 +143,19 @@ mod tests {
             "10.0.0.5\tDB db.old # the first\n::1 db\n#10.0.0.6 db\nnot an address\n10.0.0.7 a.corp.example\n10.0.0.8 a",
         );
         assert_eq!(names.servers, ["127.0.0.53:53", "[fe80::1%1]:53"].map(|it| it.parse().unwrap()));
-        assert_eq!(names.resolv_conf(), "nameserver 127.0.0.11\nsearch Corp.example.\noptions ndots:2\n");
+        assert_eq!(
+            names.resolv_conf(),
+            "nameserver 127.0.0.11\nsearch Corp.example.\noptions ndots:2\noptions timeout:10\n"
+        );
+        for (options, secs) in
+            [("ndots:1 timeout:2", 2), ("timeout:0", 1), ("timeout:99", 30), ("timeout:x", 5)]
+        {
+            assert_eq!(
+                HostNames::parse(&format!("options {options}"), "").timeout.as_secs(),
+                secs,
+                "{options}"
+            );
+        }
         for (name, expected) in [
             ("db", "Some([10.0.0.5, ::1])"),
             ("db.corp.example", "Some([10.0.0.5, ::1])"),

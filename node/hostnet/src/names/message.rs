@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 
 const HEADER_BYTES: usize = 12;
+/// What every client accepts.
+const RESPONSE_MAX_BYTES: usize = 512;
 const NAME_MAX_BYTES: usize = 255;
 const LABEL_MAX_BYTES: u8 = 63;
 /// In the header's third byte.
@@ -61,7 +63,7 @@ impl<'a> Query<'a> {
         [A, AAAA].contains(&self.kind)
     }
 
-    /// With those of `addresses` that it asks for. Clients do not cache them.
+    /// With those of `addresses` that it asks for, as far as they fit. Clients do not cache them.
     pub(super) fn response(&self, code: Code, addresses: &[IpAddr]) -> Vec<u8> {
         let mut response = self.head.to_vec();
         response[2] = IS_RESPONSE | (response[2] & (OPERATION | WANTS_RECURSION));
@@ -74,7 +76,11 @@ impl<'a> Query<'a> {
                 _ => continue,
             };
             // A pointer to the question's name, its type and class, and no time to live.
-            response.extend([&[0xc0, 12][..], &self.head[self.head.len() - 4..], &[0; 4], &data].concat());
+            let record = [&[0xc0, 12][..], &self.head[self.head.len() - 4..], &[0; 4], &data].concat();
+            if response.len() + record.len() > RESPONSE_MAX_BYTES {
+                break;
+            }
+            response.extend(record);
             response[7] += 1;
         }
         response

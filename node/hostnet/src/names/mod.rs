@@ -9,8 +9,13 @@ mod message;
 mod resolver;
 mod upstream;
 
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
+
+pub(crate) use self::host::ADDRESSES_MAX;
 pub use self::host::HostNames;
 use self::message::{Code, Query};
 pub use self::resolver::Resolver;
@@ -23,17 +28,24 @@ pub(crate) const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 pub(crate) const LOOKUPS_PER_SEC: u32 = 300;
 pub(crate) const LOOKUPS_AT_ONCE: u32 = 3_000;
 
+/// The host names in a sandbox's `egress`, each with the addresses that its rules allow. A name server might name others.
+pub(crate) type Pinned = Arc<Mutex<HashMap<String, Vec<IpAddr>>>>;
+
 /// The response to a message. `None` if it is not a query.
-async fn answer(host: &HostNames, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
+async fn answer(host: &HostNames, pinned: &Pinned, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
     let query = Query::parse(message)?;
     // Servers trust their own host, and might let it change or copy their zones.
     if !query.is_lookup() {
         return Some(query.response(Code::Refused, &[]));
     }
-    if let Some(addresses) = host.addresses(&query.name).filter(|_| query.asks_for_address()) {
+    if let Some(addresses) = host
+        .find(&pinned.lock(), &query.name)
+        .or_else(|| host.addresses(&query.name))
+        .filter(|_| query.asks_for_address())
+    {
         return Some(query.response(Code::Done, addresses));
     }
-    let response = upstream::ask(&host.servers, message, transport).await;
+    let response = upstream::ask(&host.servers, host.timeout, message, transport).await;
     Some(response.unwrap_or_else(|| query.response(Code::Failure, &[])))
 }
 
@@ -43,7 +55,10 @@ pub async fn check(names: &[String]) -> Vec<Result<String, Finding>> {
     let remedy = "Name a working server in the host's /etc/resolv.conf";
     let probe = async |server| {
         let query = message::query("localhost");
-        match upstream::ask(&[server], &query, Transport::Udp).await.map(|it| message::code(&it)) {
+        match upstream::ask(&[server], host.timeout, &query, Transport::Udp)
+            .await
+            .map(|it| message::code(&it))
+        {
             Some(Code::Refused) => {
                 Err(Finding::new(format!("the name server {server} refuses this host"), remedy))
             }
@@ -54,7 +69,7 @@ pub async fn check(names: &[String]) -> Vec<Result<String, Finding>> {
     let look_up = async |name: &String| {
         let in_domains = host.domains.iter().map(|domain| format!("{name}.{domain}"));
         for full in std::iter::once(name.clone()).chain(in_domains) {
-            let response = answer(&host, &message::query(&full), Transport::Udp).await;
+            let response = answer(&host, &Pinned::default(), &message::query(&full), Transport::Udp).await;
             if name.parse::<IpAddr>().is_ok() || response.is_some_and(|it| message::has_records(&it)) {
                 return Ok(format!("sandboxes can look up {name}"));
             }
@@ -69,7 +84,9 @@ pub async fn check(names: &[String]) -> Vec<Result<String, Finding>> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::UdpSocket;
+    use std::time::Duration;
+
+    use tokio::net::{TcpListener, UdpSocket};
 
     use super::*;
 
@@ -91,15 +108,69 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_server_that_knows_an_answer_gives_it() {
-        let mut host = HostNames::parse("", "10.0.0.5 db");
+        let mut host = HostNames::parse("options timeout:1", "10.0.0.5 db");
         host.servers =
             vec![server(None).await, server(Some(Code::Refused)).await, server(Some(Code::Done)).await];
-        let ask =
-            async |host: &HostNames, name| answer(host, &message::query(name), Transport::Udp).await.unwrap();
+        let ask = async |host: &HostNames, name| {
+            answer(host, &Pinned::default(), &message::query(name), Transport::Udp).await.unwrap()
+        };
         assert!(ask(&host, "api.example").await.ends_with(&[10, 0, 0, 9]));
         assert!(ask(&host, "DB").await.ends_with(&[10, 0, 0, 5]));
         host.servers.clear();
         assert_eq!(message::code(&ask(&host, "api.example").await), Code::Failure);
+    }
+
+    /// Responds once, after a delay.
+    async fn slow_server(
+        transport: Transport,
+        delay_ms: u64,
+        address: Option<IpAddr>,
+    ) -> std::net::SocketAddr {
+        let respond = async move |query: Vec<u8>| {
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            let mut response = Query::parse(&query).unwrap().response(Code::Done, address.as_slice());
+            // NXDOMAIN.
+            response[3] |= if address.is_none() { 3 } else { 0 };
+            response
+        };
+        if let Transport::Tcp = transport {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let at = listener.local_addr().unwrap();
+            tokio::spawn(async move {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let response = respond(upstream::read(&mut stream).await.unwrap()).await;
+                upstream::write(&mut stream, &response).await.unwrap();
+            });
+            return at;
+        }
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let at = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut query = Vec::with_capacity(512);
+            let (_, from) = socket.recv_buf_from(&mut query).await.unwrap();
+            socket.send_to(&respond(query).await, from).await.unwrap();
+        });
+        at
+    }
+
+    #[tokio::test]
+    async fn a_slow_first_server_wins_whatever_the_second_says() {
+        let [private, public] = [[10, 0, 0, 1], [192, 0, 2, 1]].map(|address| Some(IpAddr::from(address)));
+        let rows = [
+            (Transport::Udp, private, None),
+            (Transport::Udp, private, public),
+            (Transport::Udp, None, public),
+            (Transport::Tcp, private, None),
+        ];
+        let checks = rows.map(async |(transport, first, second)| {
+            let mut host = HostNames::parse("", "");
+            host.servers =
+                vec![slow_server(transport, 800, first).await, slow_server(transport, 0, second).await];
+            let response = answer(&host, &Pinned::default(), &message::query("db"), transport).await.unwrap();
+            let found = (message::has_records(&response), response.ends_with(&[10, 0, 0, 1]));
+            assert_eq!(found, (first.is_some(), first.is_some()), "{transport:?}, {first:?}, {second:?}");
+        });
+        futures_util::future::join_all(checks).await;
     }
 
     #[tokio::test]
@@ -111,7 +182,10 @@ mod tests {
         let kind = transfer.len() - 3;
         transfer[kind] = 252;
         for query in [update, transfer] {
-            assert_eq!(message::code(&answer(&host, &query, Transport::Udp).await.unwrap()), Code::Refused);
+            assert_eq!(
+                message::code(&answer(&host, &Pinned::default(), &query, Transport::Udp).await.unwrap()),
+                Code::Refused
+            );
         }
     }
 }

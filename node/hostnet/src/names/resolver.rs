@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::upstream::{self, DATAGRAM_MAX_BYTES, Transport};
-use super::{HostNames, LOOKUPS_AT_ONCE, LOOKUPS_PER_SEC, RESOLVER, answer};
+use super::{HostNames, LOOKUPS_AT_ONCE, LOOKUPS_PER_SEC, Pinned, RESOLVER, answer};
 use crate::tools::in_network;
 
 /// Unanswered queries and open connections of one sandbox. More wait.
@@ -25,29 +25,34 @@ const RESUME_ATTEMPTS: usize = 50;
 /// Serves until it is dropped. Until then, it also keeps the sandbox's network in existence.
 #[derive(Debug)]
 pub struct Resolver {
+    pub(crate) pinned: Pinned,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Resolver {
     pub async fn start(namespace: &File) -> io::Result<Resolver> {
         let (datagrams, listener) = bind(namespace).await?;
-        Ok(Resolver { _task: AbortOnDropHandle::new(tokio::spawn(serve(datagrams, listener))) })
+        let pinned = Pinned::default();
+        let task = tokio::spawn(serve(datagrams, listener, Arc::clone(&pinned)));
+        Ok(Resolver { pinned, _task: AbortOnDropHandle::new(task) })
     }
 
     /// For the sandbox of an earlier run, whose resolver may still be ending.
     pub fn resume(namespace: impl Future<Output = io::Result<File>> + Send + 'static) -> Resolver {
+        let pinned = Pinned::default();
+        let served = Arc::clone(&pinned);
         let resuming = async move {
             let Ok(namespace) = namespace.await else { return };
             for _ in 0..RESUME_ATTEMPTS {
                 if let Ok((datagrams, listener)) = bind(&namespace).await {
                     drop(namespace);
-                    return serve(datagrams, listener).await;
+                    return serve(datagrams, listener, served).await;
                 }
                 sleep(PAUSE).await;
             }
             tracing::warn!("an adopted sandbox cannot look up names: the port of its name server is taken");
         };
-        Resolver { _task: AbortOnDropHandle::new(tokio::spawn(resuming)) }
+        Resolver { pinned, _task: AbortOnDropHandle::new(tokio::spawn(resuming)) }
     }
 }
 
@@ -59,7 +64,7 @@ async fn bind(namespace: &File) -> io::Result<(UdpSocket, TcpListener)> {
     Ok((UdpSocket::from_std(datagrams)?, TcpListener::from_std(listener)?))
 }
 
-async fn serve(datagrams: UdpSocket, listener: TcpListener) {
+async fn serve(datagrams: UdpSocket, listener: TcpListener, pinned: Pinned) {
     let (datagrams, pace, mut pending) = (Arc::new(datagrams), Arc::new(Pace::new()), JoinSet::new());
     loop {
         let has_room = pending.len() < PENDING_MAX;
@@ -68,16 +73,16 @@ async fn serve(datagrams: UdpSocket, listener: TcpListener) {
             _ = datagrams.readable(), if has_room => {
                 let mut query = Vec::with_capacity(DATAGRAM_MAX_BYTES);
                 let Ok((_, client)) = datagrams.try_recv_buf_from(&mut query) else { continue };
-                let datagrams = Arc::clone(&datagrams);
+                let (datagrams, pinned) = (Arc::clone(&datagrams), Arc::clone(&pinned));
                 pending.spawn(async move {
-                    if let Some(response) = answer(&HostNames::current(), &query, Transport::Udp).await {
+                    if let Some(response) = answer(&HostNames::current(), &pinned, &query, Transport::Udp).await {
                         let _client_is_gone = datagrams.send_to(&response, client).await;
                     }
                 });
             }
             accepted = listener.accept(), if has_room => match accepted {
                 Ok((stream, _)) => {
-                    let conversation = converse(stream, Arc::clone(&pace));
+                    let conversation = converse(stream, Arc::clone(&pace), Arc::clone(&pinned));
                     pending.spawn(async move { _ = conversation.await });
                 }
                 Err(_) => sleep(PAUSE).await,
@@ -88,11 +93,11 @@ async fn serve(datagrams: UdpSocket, listener: TcpListener) {
     }
 }
 
-async fn converse(mut stream: TcpStream, pace: Arc<Pace>) -> io::Result<()> {
+async fn converse(mut stream: TcpStream, pace: Arc<Pace>, pinned: Pinned) -> io::Result<()> {
     loop {
         let query = timeout(IDLE_LIMIT, upstream::read(&mut stream)).await??;
         pace.wait().await;
-        let Some(response) = answer(&HostNames::current(), &query, Transport::Tcp).await else {
+        let Some(response) = answer(&HostNames::current(), &pinned, &query, Transport::Tcp).await else {
             return Ok(());
         };
         timeout(IDLE_LIMIT, upstream::write(&mut stream, &response)).await??;

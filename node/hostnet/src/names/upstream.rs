@@ -1,26 +1,30 @@
-//! Passes a query on to the host's name servers.
+//! Passes a query on to the host's name servers, in their order. Servers may disagree, for example about private names. So the
+//! next one is asked only after a failure or the host's timeout, as resolv.conf(5) describes it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::message::{self, Code};
 
-/// Less than the five seconds after which clients give up.
-const DEADLINE: Duration = Duration::from_millis(4500);
-/// After this time without a response, the next server is asked as well.
-const NEXT_AFTER: Duration = Duration::from_millis(500);
+/// A server that is down gets only this time, so that not every lookup waits for it.
+const TIMEOUT_WHILE_DOWN: Duration = Duration::from_millis(500);
+const DOWN_FOR: Duration = Duration::from_secs(30);
 pub(super) const DATAGRAM_MAX_BYTES: usize = 4096;
 
 /// Queries of all sandboxes that wait for a server. Each takes a file of the node for each server.
 static WAITING: Semaphore = Semaphore::const_new(512);
+/// Since when servers are down.
+static DOWN: Mutex<BTreeMap<SocketAddr, Instant>> = Mutex::new(BTreeMap::new());
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Transport {
@@ -28,26 +32,60 @@ pub(super) enum Transport {
     Tcp,
 }
 
-/// The first response that is not a failure, or else the last one.
-pub(super) async fn ask(servers: &[SocketAddr], query: &[u8], transport: Transport) -> Option<Vec<u8>> {
-    let mut failure = None;
-    let asking = async {
-        let _place = WAITING.acquire().await;
-        let (mut unasked, mut asked) = (servers.iter(), FuturesUnordered::new());
-        loop {
-            asked.extend(unasked.next().map(|server| exchange(*server, query, transport)));
-            tokio::select! {
-                () = sleep(NEXT_AFTER) => {}
-                response = asked.next() => match response? {
-                    Ok(response) if message::code(&response) == Code::Done => return Some(response),
-                    Ok(response) => failure = Some(response),
-                    Err(_) => {}
-                },
+/// The first response that is not a failure, or else the last one. `limit`: the time that each server has.
+pub(super) async fn ask(
+    servers: &[SocketAddr],
+    limit: Duration,
+    query: &[u8],
+    transport: Transport,
+) -> Option<Vec<u8>> {
+    let _place = timeout(limit, WAITING.acquire()).await.ok()?;
+    let (mut asked, mut failure) = (FuturesUnordered::new(), None);
+    for &server in servers {
+        let is_hurried = is_down(server) && servers.last() != Some(&server);
+        let deadline = Instant::now() + if is_hurried { TIMEOUT_WHILE_DOWN } else { limit };
+        asked.push(async move { (server, watched_exchange(server, limit, query, transport).await) });
+        // An earlier server may still respond.
+        while let Ok(Some((from, response))) = timeout_at(deadline, asked.next()).await {
+            match response.ok() {
+                Some(response) if message::code(&response) == Code::Done => return Some(response),
+                response => failure = response.or(failure),
+            }
+            if from == server {
+                break;
             }
         }
+    }
+    failure
+}
+
+fn is_down(server: SocketAddr) -> bool {
+    let mut down = DOWN.lock();
+    down.retain(|_, since| since.elapsed() < DOWN_FOR);
+    down.contains_key(&server)
+}
+
+/// Also finds out whether the server is down. That takes a second, trivial query: a function could choose a name that is slow.
+async fn watched_exchange(
+    server: SocketAddr,
+    limit: Duration,
+    query: &[u8],
+    transport: Transport,
+) -> io::Result<Vec<u8>> {
+    let probing = async {
+        sleep(limit / 10).await;
+        let probe = message::query("localhost");
+        if timeout(limit * 8 / 10, exchange(server, &probe, Transport::Udp)).await.is_err() {
+            DOWN.lock().insert(server, Instant::now());
+        }
+        std::future::pending().await
     };
-    let response = timeout(DEADLINE, asking).await.ok().flatten();
-    response.or(failure)
+    let response = tokio::select! {
+        response = exchange(server, query, transport) => response?,
+        never = probing => never,
+    };
+    DOWN.lock().remove(&server);
+    Ok(response)
 }
 
 async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {

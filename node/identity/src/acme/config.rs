@@ -8,11 +8,11 @@ use anyhow::{Context, ensure};
 use data_encoding::BASE64URL_NOPAD;
 use instant_acme::ExternalAccountKey;
 use muster_core::ClusterState;
-use muster_core::functions::is_host_name;
+use muster_core::functions::{AppHosts, is_host_name};
 use serde::Deserialize;
 
 /// Automatic certificates through ACME, for example from Let's Encrypt. With this table, `http.listen` uses TLS, and
-/// the leader orders a certificate for the host of each route and for `hosts`. All nodes need the same settings, except
+/// the leader orders a certificate for the host of each route and app, and for `hosts`. All nodes need the same settings, except
 /// for `listen`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -36,6 +36,18 @@ pub struct AcmeConfig {
     pub eab_key_id: Option<String>,
     /// A file with the HMAC key for `eab_key_id`, in base64url as the authority shows it.
     pub eab_hmac_key_file: Option<PathBuf>,
+    /// A function waits for its first certificate below `http.apps_domain` while this many were issued or renewed there in the
+    /// last seven days. Private functions wait from half as many. With 0, no new one is ordered: give `[http.tls]` a wildcard certificate.
+    #[serde(default = "apps_per_week")]
+    pub apps_per_week: usize,
+    /// Set by the node.
+    #[serde(skip)]
+    pub apps: Option<AppHosts>,
+}
+
+/// Let's Encrypt issues 50 a week for a registered domain, and routes need some.
+fn apps_per_week() -> usize {
+    40
 }
 
 impl AcmeConfig {
@@ -70,8 +82,13 @@ impl AcmeConfig {
         Ok(Some(ExternalAccountKey::new(id.clone(), &key)))
     }
 
-    /// The host names that need a certificate.
+    /// The host names that need a certificate, except [apps without an order](Self::new_app_hosts).
     pub fn wanted<'a>(&'a self, state: &'a ClusterState) -> BTreeSet<&'a str> {
-        state.functions.hosts().chain(self.hosts.iter().map(String::as_str)).collect()
+        let apps = state.certificates.hosts.keys().filter(|host| self.is_app(state, host));
+        state.functions.hosts().chain(self.hosts.iter().chain(apps).map(String::as_str)).collect()
+    }
+
+    pub(super) fn is_app(&self, state: &ClusterState, host: &str) -> bool {
+        self.apps.as_ref().is_some_and(|apps| apps.holder(state, host).is_some())
     }
 }

@@ -1,10 +1,11 @@
-//! Certificates by ACME (RFC 8555) for the host names of routes, the dashboard and the API.
+//! Certificates by ACME (RFC 8555) for the host names of routes, apps, the dashboard and the API.
 //!
 //! The leader orders them ([`orders`]), and asks when to renew them ([`renewal_info`]).
 //! Challenges and certificates are in the replicated state. So every node answers the
 //! authority ([`plain_http`]) and serves the certificates ([`install_certificates`]).
 
 mod account;
+mod apps;
 mod authority;
 mod config;
 mod orders;

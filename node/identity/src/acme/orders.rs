@@ -61,7 +61,10 @@ impl Orders {
         if state.paused {
             return due;
         }
-        for host in self.config.wanted(&state) {
+        let new = self.config.new_app_hosts(&state, self.consensus.now());
+        let mut hosts = self.config.wanted(&state);
+        hosts.extend(new.iter().map(String::as_str));
+        for host in hosts {
             let mut known = state.certificates.hosts.get(host).cloned().unwrap_or_default();
             // The private key is lost after a restore without `secrets.key_file`.
             if let Some(certificate) = &known.certificate

@@ -206,3 +206,12 @@ fn the_unpacked_size_of_a_package() {
     ]);
     assert!(measured(&bomb).unwrap_err().contains("bytes when it is unpacked"));
 }
+
+#[test]
+fn a_short_name_selects_the_image_that_podman_has_saved() {
+    let layer = tar_of(&[("program", b"x")]);
+    for (tag, is_found) in [("localhost/wanted:1", true), ("localhost/other/wanted:1", false)] {
+        let archive = tar_of(&[("manifest.json", &manifest(tag, &["l"])), ("c", &config(1)), ("l", &layer)]);
+        assert_eq!(rewritten(&archive).is_ok(), is_found, "{tag}");
+    }
+}

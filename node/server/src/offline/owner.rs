@@ -15,7 +15,7 @@ use nix::unistd::{Uid, User, geteuid};
 use super::StoppedNode;
 
 /// Directories in a data directory whose files may belong to functions. No offline command writes to them.
-const OF_FUNCTIONS: [&str; 3] = [SANDBOX_DIR, "instances", crate::rebuild::set_aside::DIR];
+const OF_FUNCTIONS: [&str; 4] = [SANDBOX_DIR, "instances", "seeds", crate::rebuild::set_aside::DIR];
 const READ_BY_GROUP: u32 = 0o040;
 const READ_BY_OTHERS: u32 = 0o004;
 

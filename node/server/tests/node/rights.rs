@@ -106,6 +106,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("PATCH", "/v1/functions/f/settings", r#"{"if_revision":0}"#, "admin"),
     ("POST", "/v1/functions/f/rollback", "{}", "admin"),
     ("POST", "/v1/functions/f/start", "", "admin"),
+    ("POST", "/v1/functions/f/exec", r#"{"command":[]}"#, "admin"),
+    ("POST", "/v1/functions/f/exec/i-0000000000000001", "{}", "admin"),
     ("GET", "/v1/functions/f/aliases", "", "operator auditor admin"),
     ("PUT", "/v1/functions/f/aliases/live", r#"{"weights":{"1":1}}"#, "admin"),
     ("GET", "/v1/functions/f/aliases/live", "", "operator auditor admin"),

@@ -29,8 +29,8 @@
     return [request, answer];
   }
 
-  function ask(method, path, body) {
-    const [request, answer] = open(method, path);
+  function ask(method, path, body, headers) {
+    const [request, answer] = open(method, path, headers);
     request.end(body);
     return answer;
   }
@@ -155,7 +155,7 @@
   async function crash(title, error, status) {
     const failure = JSON.stringify(logFailure(title, error));
     const failed = hasLoaded ? [...running].map(({ path }) => path) : ["init"];
-    await Promise.allSettled(failed.map((path) => ask("POST", `${path}/error`, failure)));
+    await Promise.allSettled(failed.map((path) => ask("POST", `${path}/error`, failure, { "muster-exiting": "true" })));
     process.exit(status);
   }
 

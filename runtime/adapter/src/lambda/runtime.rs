@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{fs, io};
 
@@ -22,6 +23,9 @@ use super::output::Output;
 use super::{FunctionError, PAYLOAD_MAX_BYTES, environment};
 use crate::process::{Group, Process};
 use crate::{Settings, describe};
+
+/// A header with which a crashing program reports its errors, so that the next invocation does not race with its exit.
+const EXITING: &str = "muster-exiting";
 
 /// When this is dropped, the program is killed.
 pub(super) struct Runtime {
@@ -42,6 +46,7 @@ pub(super) struct ResultUpload {
 
 struct Api {
     phase: watch::Sender<Phase>,
+    is_exiting: AtomicBool,
     /// The answers to `next`.
     events: tokio::sync::Mutex<mpsc::Receiver<Response>>,
     /// The invocations without a result, by their ids.
@@ -76,6 +81,7 @@ impl Runtime {
         let (events, unread) = mpsc::channel(1);
         let api = Arc::new(Api {
             phase: watch::Sender::new(Phase::Loading),
+            is_exiting: AtomicBool::new(false),
             events: unread.into(),
             waiting: Mutex::default(),
         });
@@ -96,7 +102,7 @@ impl Runtime {
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        self.api.error().is_some()
+        self.api.is_exiting.load(Ordering::SeqCst) || self.api.error().is_some()
     }
 
     /// The most memory that the program's first process has had. Once it has ended, the most of all runs so far.
@@ -147,6 +153,7 @@ impl Api {
                 return event.unwrap_or_else(|| refusal(StatusCode::GONE, "InvokeTimeout"));
             }
             ("POST", ["invocation", id, kind @ ("response" | "error")]) => {
+                self.is_exiting.fetch_or(request.headers().contains_key(EXITING), Ordering::SeqCst);
                 let Some(finish) = self.waiting.lock().remove(*id) else {
                     return refusal(StatusCode::BAD_REQUEST, "InvalidRequestID");
                 };

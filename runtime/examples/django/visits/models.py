@@ -3,3 +3,4 @@ from django.db import models
 
 class Visit(models.Model):
     at = models.DateTimeField(auto_now_add=True)
+    processed = models.BooleanField(db_default=False)

@@ -1,4 +1,4 @@
-//! Compiles Python files, because instances cannot write to their package and would compile them at each start. The compiled
+//! Compiles Python files, because instances would otherwise compile them at each start. The compiled
 //! files are valid for any modification time of their source. Files that do not compile are skipped: some are templates, or for
 //! other versions of Python.
 
@@ -13,14 +13,15 @@ use super::super::tools::with_progress;
 use super::super::{Files, walk};
 use super::Interpreter;
 
-/// Compiles the files that `sources` lists into the same places below the folder that has this list.
+/// Compiles the files that `sources` lists into the same places below the folder that has this list. Python checks their
+/// hashes, because an instance may rewrite its own files.
 const COMPILE: &str = "
 import sys
 sys.path = [folder for folder in sys.path if folder]
 import importlib.util, os, py_compile
 for source in open(os.path.join(sys.argv[1], 'sources'), encoding='utf-8').read().split('\\0'):
     to = os.path.join(sys.argv[1], importlib.util.cache_from_source(source))
-    py_compile.compile(source, to, quiet=2, invalidation_mode=py_compile.PycInvalidationMode.UNCHECKED_HASH)
+    py_compile.compile(source, to, quiet=2, invalidation_mode=py_compile.PycInvalidationMode.CHECKED_HASH)
 ";
 
 /// Compiles the installed packages in the folder `name` of `parent`.
@@ -63,11 +64,11 @@ pub(in super::super) async fn add_bytecode(
     for path in walk::files(to.path(), |path, _| path != Path::new("sources"))? {
         files.built.files.insert(path.clone(), to.path().join(path));
     }
-    files.built.temporary = Some(to);
+    files.built.temporary.push(to);
     Ok(())
 }
 
-fn command(program: &str, dir: &Path) -> Command {
+fn command(program: &Path, dir: &Path) -> Command {
     let mut python = Command::new(program);
     python
         .current_dir(dir)

@@ -2,216 +2,291 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
 
-use muster_client::api::FunctionSpec;
+use serde_json::json;
 use tokio::process::Command;
-use tokio::sync::OnceCell;
 
-use super::super::super::failure::Failure;
-use super::super::super::output::note;
-use super::super::platform::{self, Target};
-use super::super::tools::{self, cannot_write, check};
-use super::Dependencies;
+use super::super::platform;
+use super::super::range::dotted;
+use super::super::tools::{self, cannot_write, check, output_of};
+use super::interpreter::PYTHON;
+use super::{Dependencies, Interpreter, implied, site};
+use crate::failure::Failure;
+use crate::output::note;
 
-/// On Windows, `python3` only opens the app store.
-const PYTHON: &str = if cfg!(windows) { "python" } else { "python3" };
-const ASK: &str = "import os, sys; print('%d.%d' % sys.version_info[:2], flush=True); print(os.confstr('CS_GNU_LIBC_VERSION'))";
+const RUN_PIP: &str = include_str!("run_pip.py");
 /// The minor versions of glibc 2 for which uv knows a platform.
 const UV_GLIBC: [u32; 12] = [17, 28, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40];
 /// pip's settings for private indexes, and the variables with which uv takes them.
-const INDEX_SETTINGS: [(&str, &str); 5] = [
+const INDEX_SETTINGS: [(&str, &str); 4] = [
     ("index-url", "UV_INDEX_URL"),
-    ("extra-index-url", "UV_EXTRA_INDEX_URL"),
     ("find-links", "UV_FIND_LINKS"),
     ("trusted-host", "UV_INSECURE_HOST"),
     ("cert", "SSL_CERT_FILE"),
 ];
 
-/// The Python that runs a function, and the nearest one on this machine.
-pub(in super::super) struct Interpreter {
-    target: Target,
-    local: OnceCell<Option<Local>>,
+pub(super) struct Installer<'a> {
+    /// Paths in requirements are relative to it.
+    pub(super) dir: &'a Path,
+    pub(super) needs: &'a Dependencies,
+    pub(super) interpreter: &'a Interpreter,
 }
 
-struct Local {
-    program: String,
-    version: String,
-    glibc: Option<u32>,
-}
+/// The output of `pip config list`.
+struct PipSettings(String);
 
-impl Local {
-    async fn ask(program: &str) -> Option<Local> {
-        let output = Command::new(program).args(["-ISc", ASK]).stdin(Stdio::null()).output().await.ok()?;
-        let text = String::from_utf8(output.stdout).ok()?;
-        let mut words = text.split_whitespace();
-        let version = words.next().filter(|version| version.starts_with("3."))?.to_owned();
-        Some(Local {
-            program: program.to_owned(),
-            version,
-            glibc: words.nth(1).and_then(platform::glibc_minor),
-        })
-    }
-}
-
-impl Interpreter {
-    pub(in super::super) fn new(spec: &FunctionSpec, target: &Target) -> Self {
-        let program = spec.command.iter().flatten().next().and_then(|program| program.rsplit('/').next());
-        let named = program
-            .and_then(|program| program.strip_prefix("python"))
-            .filter(|version| version.starts_with("3."));
-        let python = named.map(str::to_owned).or(target.python.clone());
-        Interpreter { target: Target { python, ..target.clone() }, local: OnceCell::new() }
-    }
-
-    async fn local(&self) -> Option<&Local> {
-        let find = async || {
-            let default = Local::ask(PYTHON).await;
-            match &self.target.python {
-                Some(wanted) if default.as_ref().is_none_or(|local| local.version != *wanted) => {
-                    Local::ask(&format!("python{wanted}")).await.or(default)
-                }
-                _ => default,
-            }
-        };
-        self.local.get_or_init(find).await.as_ref()
-    }
-
-    /// This machine's program, if it has the nodes' version. Only then does its bytecode suit them.
-    pub(super) async fn same_version(&self) -> Option<&str> {
-        let is_same =
-            |local: &&Local| self.target.python.as_ref().is_none_or(|wanted| *wanted == local.version);
-        self.local().await.filter(is_same).map(|local| local.program.as_str())
-    }
-
-    /// Whether what is compiled here runs on the nodes.
-    async fn is_native(&self) -> bool {
-        let is_newer = self
-            .local()
-            .await
-            .and_then(|local| local.glibc)
-            .zip(self.target.glibc)
-            .is_some_and(|(here, there)| here > there);
-        self.target.is_native() && !is_newer && self.same_version().await.is_some()
-    }
-
-    /// Differs whenever an installation would.
-    pub(super) async fn describe(&self) -> String {
-        let local = self.local().await.map(|local| &local.version);
-        format!("{local:?} {:?}", (!self.is_native().await).then_some(&self.target))
-    }
-
-    pub(super) async fn install(
-        &self,
-        dir: &Path,
-        needs: &Dependencies,
-        packages: &Path,
-    ) -> Result<(), Failure> {
-        let mut arguments = vec!["--quiet".into(), "--target".into(), packages.to_owned()];
-        for (option, name, lines) in
-            [("-r", "requirements.txt", &needs.requirements), ("-c", "constraints.txt", &needs.constraints)]
-        {
-            if !lines.is_empty() {
-                let path = packages.with_file_name(name);
-                // Without the mark, pip reads the file in the system's encoding.
-                fs::write(&path, format!("\u{feff}{}\n", lines.join("\n")))
-                    .map_err(|why| cannot_write(&path, &why))?;
-                // uv splits this argument at spaces.
-                arguments.extend([option.into(), path.strip_prefix(dir).unwrap_or(&path).to_owned()]);
-            }
-        }
-        let (local, is_native) = (self.local().await, self.is_native().await);
-        if !is_native {
-            let python =
-                self.target.python.as_deref().or(local.map(|local| local.version.as_str())).unwrap_or("3");
-            let here =
-                local.map_or_else(|| "no Python".to_owned(), |local| format!("Python {}", local.version));
+impl Installer<'_> {
+    /// Installs what the project lists.
+    pub(super) async fn install_declared(&self, to: &Path) -> Result<(), Failure> {
+        let Installer { needs, interpreter, .. } = self;
+        let (version, series) = (interpreter.version().await, interpreter.series().await);
+        needs.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+        let locked = needs
+            .locked
+            .as_ref()
+            .filter(|_| needs.locked_for.as_ref().is_none_or(|range| range.allows(version)));
+        if needs.locked.is_some() && locked.is_none() {
             note(&format!(
-                "choosing wheels for the nodes' Python {python} on {} Linux; this machine has {here}",
-                self.target.architecture
+                "warning: {} is not for Python {series}, so only its versions are used",
+                needs.file
             ));
-            arguments.push(format!("--python-version={python}").into());
         }
-        let python = local.map_or(PYTHON, |local| &local.program);
-        let mut installers = Vec::new();
-        if platform::is_installed("uv") {
-            installers.push(self.uv(python, is_native).await);
+        let mut lines = locked.unwrap_or(&needs.requirements).clone();
+        lines.retain(|line| !is_option(line));
+        if lines.is_empty() {
+            return Ok(());
         }
-        installers.push(self.pip(python, is_native));
-        let mut result = Ok(());
-        for mut installer in installers {
-            if result.is_err() {
-                note("uv has failed: trying pip");
-                tools::begin(packages)?;
-            }
-            // Paths in the files are relative to the function's folder.
-            installer.args(&arguments).current_dir(dir);
-            result = check(installer, needs.file).await;
-            if result.is_ok() {
-                break;
-            }
+        note(&format!("installing the dependencies in {}", needs.file));
+        if !interpreter.is_native().await {
+            let here = interpreter
+                .local()
+                .await
+                .map_or_else(|| "no Python".to_owned(), |local| format!("Python {}", local.series()));
+            note(&format!(
+                "choosing wheels for the nodes' Python {series} on {} Linux; this machine has {here}",
+                interpreter.target.architecture
+            ));
+        }
+        let constraints = locked.is_none().then_some(&needs.constraints[..]);
+        let mut result = self.install(&lines, constraints, to).await;
+        if result.is_err() && lines.iter().any(|line| implied::prebuilt(line).is_some()) {
+            note(
+                "warning: trying psycopg2-binary in place of psycopg2, which must be compiled for the nodes",
+            );
+            // A list with hashes is complete.
+            let constraints = constraints.filter(|_| !lines.iter().any(|line| line.contains("--hash")));
+            let lines =
+                Vec::from_iter(lines.into_iter().map(|line| implied::prebuilt(&line).unwrap_or(line)));
+            result = self.install(&lines, constraints, to).await;
+        }
+        if result.is_err() {
+            note(&format!(
+                "if these versions do not exist for Python {series}, name the project's Python in .python-version"
+            ));
         }
         result
     }
 
-    fn pip(&self, python: &str, is_native: bool) -> Command {
+    /// Adds distributions to `to`. With `constraints`, their dependencies are resolved and added too.
+    pub(super) async fn install(
+        &self,
+        lines: &[String],
+        constraints: Option<&[String]>,
+        to: &Path,
+    ) -> Result<(), Failure> {
+        // If one line has a hash, installers want one for each, which directories and repositories cannot have.
+        let (hashed, others): (Vec<&String>, _) =
+            lines.iter().partition(|line| constraints.is_none() && line.contains("--hash"));
+        let cannot = |why| cannot_write(to, &why);
+        for lines in [hashed, others].into_iter().filter(|lines| !lines.is_empty()) {
+            let work = tools::private_dir(to.parent().unwrap_or(to)).map_err(cannot)?;
+            let added = work.path().join("site");
+            let mut arguments = vec!["--quiet".into(), "--target".into(), added.clone()];
+            arguments.extend(constraints.is_none().then(|| "--no-deps".into()));
+            let has_hashes = lines.iter().any(|line| line.contains("--hash"));
+            let options = self
+                .needs
+                .requirements
+                .iter()
+                .filter(|line| is_option(line) && (has_hashes || *line != "--require-hashes"));
+            let files = [
+                ("-r", "requirements.txt", Vec::from_iter(options.chain(lines).cloned())),
+                ("-c", "constraints.txt", constraints.unwrap_or_default().to_vec()),
+            ];
+            for (option, name, lines) in files.into_iter().filter(|(.., lines)| !lines.is_empty()) {
+                let path = work.path().join(name);
+                // Without the mark, pip reads the file in the system's encoding.
+                fs::write(&path, format!("\u{feff}{}\n", lines.join("\n"))).map_err(cannot)?;
+                // uv splits this argument at spaces.
+                arguments.extend([option.into(), path.strip_prefix(self.dir).unwrap_or(&path).to_owned()]);
+            }
+            self.run(&arguments, work.path(), &added).await?;
+            self.check_binaries(&added).await?;
+            site::merge(&added, to).map_err(cannot)?;
+        }
+        Ok(())
+    }
+
+    async fn run(&self, arguments: &[std::path::PathBuf], work: &Path, added: &Path) -> Result<(), Failure> {
+        let has_uv = platform::is_installed("uv");
+        let listed = output_of(Command::new(self.python().await).args(["-m", "pip", "config", "list"])).await;
+        let settings = PipSettings(listed.unwrap_or_default());
+        // The options of `uv pip` cannot bind a distribution to an index, and PyPI would win as an extra index.
+        let has_several_indexes = self.needs.indexes.has_private()
+            || self.has_option("--extra-index-url")
+            || settings.get("extra-index-url").is_some();
+        if has_uv && !has_several_indexes {
+            let mut uv = self.uv(&settings).await;
+            uv.args(arguments).current_dir(self.dir);
+            let result = check(uv, self.needs.file).await;
+            if result.is_ok() || !self.has_pip().await {
+                return result;
+            }
+            note("uv has failed: trying pip");
+            tools::begin(added)?;
+        }
+        let mut pip = self.pip(&settings, has_several_indexes, work).await?;
+        pip.args(arguments).current_dir(self.dir);
+        check(pip, self.needs.file).await
+    }
+
+    async fn pip(
+        &self,
+        settings: &PipSettings,
+        has_several_indexes: bool,
+        work: &Path,
+    ) -> Result<Command, Failure> {
+        let (python, target) = (self.python().await, &self.interpreter.target);
         let mut pip = Command::new(python);
+        if !self.has_pip().await && platform::is_installed("uv") {
+            pip = Command::new("uv");
+            pip.args(["run", "--quiet", "--no-project", "--with=pip", "--python"]).arg(python).arg("python");
+        }
+        let mut indexes = self.needs.indexes.clone();
+        let mut mirror = settings.get("index-url");
+        if let Some(of_uv) =
+            indexes.add_those_of_user(self.dir)?.filter(|_| mirror.is_none() || platform::is_installed("uv"))
+        {
+            pip.env("PIP_INDEX_URL", mirror.insert(of_uv));
+        }
+        let indexes = (has_several_indexes || indexes.has_private()).then(|| indexes.to_json());
+        let markers = self.interpreter.markers().await;
+        if indexes.is_none() && markers.is_none() {
+            pip.args(["-m", "pip"]);
+        } else {
+            // With a second index in the machine's settings, the first need not be a mirror of PyPI.
+            let mirror = mirror.filter(|_| {
+                settings.get("extra-index-url").is_none_or(|urls| !urls.contains("://pypi.org/"))
+            });
+            let settings = json!({ "indexes": indexes, "markers": markers, "mirror": mirror }).to_string();
+            for (name, text) in [("run_pip.py", RUN_PIP), ("settings.json", &settings)] {
+                fs::write(work.join(name), text).map_err(|why| cannot_write(work, &why))?;
+                pip.arg(work.join(name));
+            }
+        }
         pip.args([
-            "-m",
-            "pip",
             "install",
             "--disable-pip-version-check",
             "--no-compile",
             "--no-warn-conflicts",
+            "--no-input",
         ]);
-        pip.env("PIP_ROOT_USER_ACTION", "ignore");
-        if !is_native {
-            // pip takes no older platform than those that it is given, and builds nothing for another one.
+        pip.envs([("PIP_ROOT_USER_ACTION", "ignore"), ("PIP_REQUIRE_VIRTUALENV", "0"), ("PIP_USER", "0")]);
+        if !self.interpreter.is_native().await {
+            // pip takes no older platform than those that it is given.
             let platforms =
-                (17..=self.target.glibc_or_default()).rev().map(|minor| format!("manylinux_2_{minor}"));
+                (17..=target.glibc_or_default()).rev().map(|minor| format!("manylinux_2_{minor}"));
             let platforms = platforms.chain(["manylinux2014", "linux"].map(str::to_owned));
-            pip.args(platforms.map(|name| format!("--platform={name}_{}", self.target.architecture)));
-            pip.arg("--only-binary=:all:");
+            pip.args(platforms.map(|name| format!("--platform={name}_{}", target.architecture)));
+            pip.args(["--prefer-binary", "--python-version", &dotted(self.interpreter.version().await, 3)]);
         }
-        pip
+        Ok(pip)
     }
 
-    async fn uv(&self, python: &str, is_native: bool) -> Command {
-        let mut uv = Command::new("uv");
+    async fn uv(&self, settings: &PipSettings) -> Command {
+        let (mut uv, target) = (Command::new("uv"), &self.interpreter.target);
         // Without `--reinstall`, uv keeps its build of a local package whose code has changed.
         uv.args(["pip", "install", "--link-mode=copy", "--reinstall", "--no-sources"]);
-        if self.local().await.is_some() {
-            uv.args(["--python", python]);
+        if let Some(local) = self.interpreter.local().await {
+            uv.arg("--python").arg(&local.program);
         }
-        if !is_native {
+        if self.interpreter.markers().await.is_some() {
+            uv.args(["--python-version", &dotted(self.interpreter.version().await, 3)]);
+        }
+        if !self.interpreter.is_native().await {
             let glibc = UV_GLIBC
                 .into_iter()
-                .rfind(|minor| *minor <= self.target.glibc_or_default())
+                .rfind(|minor| *minor <= target.glibc_or_default())
                 .unwrap_or(UV_GLIBC[0]);
-            uv.arg(format!("--python-platform={}-manylinux_2_{glibc}", self.target.architecture));
+            uv.arg(format!("--python-platform={}-manylinux_2_{glibc}", target.architecture));
         }
         // uv does not read pip's settings, and would look for private packages in the public index.
-        let listed =
-            Command::new(python).args(["-m", "pip", "config", "list"]).stdin(Stdio::null()).output().await;
-        let listed =
-            listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-        let setting = |name: &str| {
-            let mut sections = [":env:", "install", "global"].into_iter();
-            let line = sections.find_map(|section| {
-                listed.lines().find_map(|line| line.strip_prefix(&format!("{section}.{name}=")))
-            });
-            line.map(|value| value.trim_matches('\'').replace("\\n", " ").trim().to_owned())
-        };
         for (name, variable) in
             INDEX_SETTINGS.into_iter().filter(|(_, variable)| std::env::var_os(variable).is_none())
         {
-            uv.envs(setting(name).map(|value| (variable, value)));
+            uv.envs(settings.get(name).map(|value| (variable, value)));
+        }
+        // With uv, the machine's index would replace the project's.
+        if self.has_option("-i") || self.has_option("--index-url") {
+            uv.env_remove("UV_INDEX_URL").env_remove("UV_DEFAULT_INDEX");
         }
         uv.args(
-            setting("no-index")
+            settings
+                .get("no-index")
                 .filter(|value| !["0", "false", "no", "off"].contains(&value.as_str()))
                 .map(|_| "--no-index"),
         );
         uv
     }
+
+    /// Refuses what was compiled for this machine, if the nodes differ.
+    async fn check_binaries(&self, added: &Path) -> Result<(), Failure> {
+        if self.interpreter.is_native().await {
+            return Ok(());
+        }
+        let (series, architecture) = (self.interpreter.series().await, &self.interpreter.target.architecture);
+        let abis = ["none".to_owned(), "abi3".to_owned(), format!("cp{}", series.replace('.', ""))];
+        let suits = |tag: &str| {
+            tag.ends_with("-any")
+                || tag.contains("manylinux")
+                || abis.iter().any(|abi| tag.ends_with(&format!("-{abi}-linux_{architecture}")))
+        };
+        for found in site::distributions(added) {
+            let wheel = fs::read_to_string(found.info.join("WHEEL")).unwrap_or_default();
+            let tags = Vec::from_iter(wheel.lines().filter_map(|line| line.strip_prefix("Tag: ")));
+            if !tags.is_empty() && !tags.into_iter().any(suits) {
+                return Err(Failure::failed(format!(
+                    "{} {} has no wheel for Python {series} on {architecture} Linux: choose another version, or deploy from a machine like the nodes",
+                    found.name, found.version
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn python(&self) -> &Path {
+        self.interpreter.local().await.map_or(Path::new(PYTHON), |local| &local.program)
+    }
+
+    async fn has_pip(&self) -> bool {
+        self.interpreter.local().await.is_some_and(|local| local.has_pip)
+    }
+
+    fn has_option(&self, name: &str) -> bool {
+        self.needs.requirements.iter().any(|line| line.split(' ').any(|word| word.starts_with(name)))
+    }
+}
+
+impl PipSettings {
+    fn get(&self, name: &str) -> Option<String> {
+        let in_section =
+            |section| self.0.lines().find_map(|line| line.strip_prefix(&format!("{section}.{name}=")));
+        let value = [":env:", "install", "global"].into_iter().find_map(in_section)?;
+        Some(value.trim_matches('\'').replace("\\n", " ").trim().to_owned())
+    }
+}
+
+/// Whether a line says how to install, rather than what.
+fn is_option(line: &str) -> bool {
+    line.starts_with('-') && !line.starts_with("-r") && !line.starts_with("--requirement")
 }

@@ -1,122 +1,185 @@
-//! Installs the dependencies of a Python project for the nodes.
+//! Gives a Python project its virtual environment.
 //!
-//! [`requirements`] and [`pyproject`] turn a project's files into input for the [`installer`]. [`site`] makes the installed
-//! folder work like a virtual environment, and [`bytecode`] compiles.
+//! [`dependencies`] says what it needs, from [`requirements`], [`pyproject`] with its [`lock`] file, or [`pipfile`], and from
+//! which [`indexes`] and other [`sources`]. The [`installer`] fetches that for the [`interpreter`], with what is [`implied`], into
+//! a [`site`] directory that versions share. The project's [`own`] metadata goes with its code, and [`bytecode`] compiles.
 
 mod bytecode;
+mod dependencies;
+mod implied;
+mod indexes;
 mod installer;
+mod interpreter;
+mod line;
+mod lock;
+mod own;
+mod pipfile;
 mod pyproject;
 mod requirements;
 mod site;
+mod sources;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use muster_client::api::FunctionSpec;
+use muster_files::environment::{Python, is_name};
 
 pub(super) use bytecode::add_bytecode;
-pub(super) use installer::Interpreter;
+pub(super) use dependencies::Dependencies;
+pub(super) use interpreter::Interpreter;
+pub(super) use pyproject::workspace;
 
-use super::super::failure::Failure;
-use super::super::output::note;
-use super::inputs;
+use super::commands::Words;
+use super::interpreters::{self, Chosen, Language};
+use super::platform::{self, Target};
 use super::tools::{self, Built, cannot_write};
+use super::{inputs, walk};
+use crate::failure::Failure;
+use crate::function_file::FunctionFile;
+use crate::output::note;
+use installer::Installer;
 
-/// Servers that are installed if the command starts them, since many projects do not list theirs.
-const SERVERS: [&str; 2] = ["gunicorn", "uvicorn"];
+/// A project that declares an earlier Python may have forgotten that file, while its dependencies have moved on.
+const MAINTAINED_MIN: [u64; 2] = [3, 10];
 
-/// What a project needs, whichever files say it.
-#[derive(Debug, Default)]
-pub(super) struct Dependencies {
-    /// The file that lists them, for messages.
-    file: &'static str,
-    /// The lines of a requirements file.
-    requirements: Vec<String>,
-    /// The lines of a constraints file, which pins versions and sources.
-    constraints: Vec<String>,
-    /// The local files and folders that these name.
-    local: BTreeSet<PathBuf>,
-    /// The project's own programs, with their entry points.
-    scripts: BTreeMap<String, String>,
-    /// Whether the project's own modules are in `src`.
-    has_src_layout: bool,
-}
-
-impl Dependencies {
-    /// `None` if the folder is no Python project.
-    pub(super) fn read(dir: &Path) -> Result<Option<Dependencies>, Failure> {
-        match dir.join(requirements::FILE).is_file() {
-            true => requirements::read(dir).map(Some),
-            false => pyproject::read(dir),
-        }
-    }
-
-    /// Whether the project itself lists a distribution.
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.requirements.iter().any(|line| distribution(line) == name)
-    }
-}
-
-/// The normalized name with which a requirement begins.
-fn distribution(requirement: &str) -> String {
-    let is_part = |letter: &char| letter.is_ascii_alphanumeric() || "-_.".contains(*letter);
-    let name: String = requirement.trim_start().chars().take_while(is_part).collect();
-    name.to_ascii_lowercase().replace(['_', '.'], "-")
-}
-
+/// Returns the interpreter for the project's bytecode. `built` must still be empty.
 pub(super) async fn install(
     dir: &Path,
-    spec: &mut FunctionSpec,
-    interpreter: &Interpreter,
+    file: &FunctionFile,
+    words: &Words,
+    target: &Target,
     built: &mut Built,
-) -> Result<(), Failure> {
-    let Some(mut needs) = Dependencies::read(dir)? else { return Ok(()) };
-    let program = spec.command.iter().flatten().next().filter(|program| SERVERS.contains(&program.as_str()));
-    let missing = program.filter(|server| !needs.has(server));
-    // With hashes, an installer refuses every requirement that has none.
-    let missing = missing.filter(|_| !needs.requirements.iter().any(|line| line.contains("--hash")));
-    needs.requirements.extend(missing.cloned());
-
-    let name = if dir.join("packages").exists() { "python_packages" } else { "packages" };
-    let to = built.lock(dir).await?.join("python");
-    let packages = to.join(name);
-    let Dependencies { requirements, constraints, scripts, .. } = &needs;
-    let settings =
-        format!("{name} {requirements:?} {constraints:?} {scripts:?} {}", interpreter.describe().await);
-    let wanted = inputs::hash(&settings, &needs.local)?;
-    if !tools::is_current(&to, &wanted) {
-        tools::begin(&to)?;
-        fs::create_dir(&packages).map_err(|why| cannot_write(&packages, &why))?;
-        if !requirements.is_empty() {
-            let added = missing.map(|server| format!(", and {server}")).unwrap_or_default();
-            note(&format!("installing the dependencies in {}{added}", needs.file));
-            interpreter.install(dir, &needs, &packages).await?;
-        }
-        site::complete(&packages, scripts).map_err(|why| cannot_write(&packages, &why))?;
-        bytecode::compile_folder(&to, name, interpreter).await;
-        tools::finish(&to, &wanted)?;
+) -> Result<Interpreter, Failure> {
+    let lacks_server = implied::servers(words).any(|server| !platform::is_installed(server))
+        && walk::entries(dir).any(|path| path.extension().is_some_and(|end| end == "py"));
+    let needs = Dependencies::read(dir)?.or_else(|| lacks_server.then(|| Dependencies::of("function.toml")));
+    let setting = file.interpreters.python.as_deref();
+    if needs.is_none() && setting.is_none() && words.pythons().next().is_none() {
+        return Ok(Interpreter::new(Chosen::of_nodes("python3", target), target));
     }
-
-    let given = spec.env.get("PYTHONPATH").into_iter().flat_map(|path| path.split(':'));
-    let mut path: Vec<&str> = given.collect();
-    for folder in needs.has_src_layout.then_some("src").into_iter().chain([name]) {
-        if !path.contains(&folder) {
-            path.push(folder);
+    let program = file.spec.command.iter().flatten().next().and_then(|program| program.rsplit('/').next());
+    let chosen = match program.filter(|name| name.starts_with("python3.") && setting.is_none()) {
+        Some(name) => Chosen::of_nodes(name, target),
+        None => interpreters::choose(Language::Python, dir, setting, target).await?,
+    };
+    let of_nodes = Chosen::of_nodes("python3", target);
+    let may_be_stale =
+        setting.is_none() && chosen.version < of_nodes.version && chosen.version[..] < MAINTAINED_MIN[..];
+    match install_for(chosen, needs.clone(), (dir, file, words), target, built).await {
+        Err(Failure::Failed(_)) if may_be_stale && !words.pythons().any(|word| word.contains("python3.")) => {
+            let version = super::range::dotted(&of_nodes.version, 3);
+            note(&format!(
+                "warning: the dependencies cannot be installed for so old a Python: using the nodes' Python {version} instead"
+            ));
+            *built = Built::default();
+            install_for(of_nodes, needs, (dir, file, words), target, built).await
         }
+        result => result,
     }
-    let path = path.join(":");
-    spec.env.insert("PYTHONPATH".to_owned(), path);
-    built.python_path = Some(packages.clone());
-    built.add_dependencies(name, packages, wanted);
-    built.programs.push((name, "bin"));
-    Ok(())
 }
 
-/// How installers take a local path in any place.
-fn file_url(path: &Path) -> Result<String, Failure> {
-    let absolute = dunce::canonicalize(path)
-        .map_err(|why| Failure::Usage(format!("cannot read {}: {why}", path.display())))?;
-    let url = reqwest::Url::from_file_path(&absolute);
-    url.map(String::from).map_err(|()| Failure::Usage(format!("{} is not a local path", path.display())))
+async fn install_for(
+    chosen: Chosen,
+    needs: Option<Dependencies>,
+    (dir, file, words): (&Path, &FunctionFile, &Words),
+    target: &Target,
+    built: &mut Built,
+) -> Result<Interpreter, Failure> {
+    let interpreter = Interpreter::new(chosen.clone(), target);
+    let mut program = chosen.program;
+    if let Some(packed) = &chosen.packed {
+        let compile =
+            async |parent: &Path| bytecode::compile_folder(parent, packed.packed_as(), &interpreter).await;
+        packed.pack(dir, target, built, compile).await?;
+        program = format!("{}/bin/python3", packed.packed_as());
+    }
+    built.environment.python = Some(Python { version: interpreter.series().await, program });
+
+    let mut for_build = None;
+    if let Some(mut needs) = needs.or_else(|| chosen.packed.map(|_| Dependencies::of("function.toml"))) {
+        let build = built.lock(dir).await?;
+        own::install(dir, &mut needs, &interpreter, built).await?;
+        let name = if dir.join("packages").exists() { "python_packages" } else { "packages" };
+        let mut packages = build.join("python").join(name);
+        let wanted =
+            fill(&packages, &Installer { dir, needs: &needs, interpreter: &interpreter }, words).await?;
+        built.add_dependencies(name, packages.clone(), wanted);
+        built.environment.site_packages = Some(name.to_owned());
+        add_scripts(built, name, &packages);
+        // An interpreter that is started by its path knows no virtual environment.
+        if !target.creates_environments || words.pythons().any(|word| word.starts_with('/')) {
+            built.environment.add_path("PYTHONPATH", name);
+        }
+        if file.build.is_some() && !interpreter.runs_here().await {
+            note("the `build` command needs the dependencies for this machine too");
+            packages = build.join("python-build").join(name);
+            let here = interpreter.of_this_machine().await;
+            if fill(&packages, &Installer { dir, needs: &needs, interpreter: &here }, words).await.is_err() {
+                note("warning: they cannot be installed here, so it gets those for the nodes");
+                packages.clone_from(&built.folders[name]);
+            }
+        }
+        for_build = Some(packages);
+    }
+    if file.build.is_some() {
+        prepare_build(dir, &interpreter, for_build.as_deref(), built).await?;
+    }
+    Ok(interpreter)
+}
+
+/// Installs the dependencies, unless they are there. Returns a hash of what they were installed from.
+async fn fill(packages: &Path, installer: &Installer<'_>, words: &Words) -> Result<Vec<u8>, Failure> {
+    let Installer { needs, interpreter, .. } = installer;
+    let (to, name) = packages.parent().zip(packages.file_name()).expect("it is in the build directory");
+    let servers = Vec::from_iter(implied::servers(words).filter(|server| !needs.has(server)));
+    let settings =
+        (name, &needs.requirements, &needs.constraints, &needs.locked, &needs.indexes, &servers, site::HOOK);
+    let wanted = inputs::hash(&format!("{settings:?} {}", interpreter.describe().await), &needs.local)?;
+    if tools::is_current(to, &wanted) {
+        return Ok(wanted);
+    }
+    let cannot = |why| cannot_write(packages, &why);
+    tools::begin(to)?;
+    fs::create_dir(packages).map_err(cannot)?;
+    installer.install_declared(packages).await?;
+    let is_complete = implied::install(installer, &servers, packages).await?;
+    site::complete(packages).and_then(|()| site::add_hook(packages)).map_err(cannot)?;
+    bytecode::compile_folder(to, &name.to_string_lossy(), interpreter).await;
+    if !is_complete {
+        // The next run tries again.
+        return Ok([&wanted[..], b"incomplete"].concat());
+    }
+    tools::finish(to, &wanted).map(|()| wanted)
+}
+
+/// `folder` is a site directory that is called `name` in the package.
+fn add_scripts(built: &mut Built, name: &'static str, folder: &Path) {
+    let files = walk::entries(&folder.join("bin")).filter(|path| path.is_file());
+    let scripts = files
+        .filter_map(|path| path.file_name()?.to_str().map(str::to_owned))
+        .filter(|script| is_name(script));
+    built.environment.scripts.extend(scripts.map(|script| format!("{name}/bin/{script}")));
+    built.programs.push((name, "bin"));
+}
+
+/// Gives the `build` command the same virtual environment, with this machine's interpreter.
+async fn prepare_build(
+    dir: &Path,
+    interpreter: &Interpreter,
+    packages: Option<&Path>,
+    built: &mut Built,
+) -> Result<(), Failure> {
+    let Some(local) = interpreter.local().await else { return Ok(()) };
+    let root = built.lock(dir).await?.join("venv");
+    let layout = &mut built.for_build;
+    if cfg!(unix) {
+        tools::begin(&root)?;
+        layout.add_virtual_env(&root, (&local.real, &local.series()), dir, packages);
+        layout.create().map_err(|why| cannot_write(&root, &why))?;
+    } else {
+        layout.paths.insert("PYTHONPATH".to_owned(), Vec::from_iter(packages.map(Path::to_owned)));
+    }
+    let sites = [root, dir.join(own::SITE)].into_iter().chain(packages.map(Path::to_owned));
+    layout.paths.entry("PATH".to_owned()).or_default().extend(sites.map(|site| site.join("bin")));
+    Ok(())
 }

@@ -142,14 +142,19 @@ impl<'a> Page<'a> {
         let kind = match name.as_str() {
             "Option" => return inner(),
             "Vec" => format!("array of {}s", inner().0),
+            "BTreeMap" if inner().0.starts_with("array") => "table of arrays".to_owned(),
             "BTreeMap" => format!("table of {}s", inner().0),
             "bool" => "boolean".to_owned(),
             "u16" | "u32" | "u64" | "usize" | "NonZeroU32" => "integer".to_owned(),
             "f64" => "float".to_owned(),
             "PathBuf" => "path".to_owned(),
             "Value" => "any".to_owned(),
+            "Interpreters" => "table of strings".to_owned(),
             name if STRINGS.contains(&name) => "string".to_owned(),
-            _ => match self.sources.nearest_enum(&name, source) {
+            // A frozen enum of the API has a successor with all values.
+            _ => match (self.sources.nearest_enum(&format!("Full{name}"), source))
+                .or_else(|| self.sources.nearest_enum(&name, source))
+            {
                 Some(declaration) => return self.variants(&declaration, source),
                 None => panic!(
                     "`{name}` is new: add a table to the required keys in mod.rs, or a scalar to `type_of`"

@@ -16,6 +16,9 @@ const SLOW_START: Millis = Millis::from_secs(10);
 impl FunctionPlanner<'_, '_> {
     /// Launches missing instances, as far as launch health, limits and free resources allow. Returns how many.
     pub(super) fn launch(&mut self, known: &mut FunctionMemory) -> u32 {
+        if !self.called.version.release.has_passed() {
+            return 0;
+        }
         if self.decision.reason == ScalingReason::AtMaximum {
             self.record_hold(known, ScalingReason::AtMaximum.to_string());
         }
@@ -103,6 +106,7 @@ impl FunctionPlanner<'_, '_> {
     pub(super) fn needs_fallback(&self) -> bool {
         let is_slow = |m: &WantedInstance<'_>| self.context.now.since(m.instance.placed_at) >= SLOW_START;
         self.callee.version.is_none()
+            && self.called.function.current().release.has_passed()
             && self.called.function.fallback().is_some()
             && (self.fails_to_start()
                 || self.inventory.staying_launching.iter().any(is_slow)
@@ -127,9 +131,10 @@ impl FunctionPlanner<'_, '_> {
         let preemption = self.preemptions.take(self.callee, node, instance);
         let replaces = preemption.as_ref().is_some_and(|preemption| preemption.purpose == Purpose::Replace);
         let current = self.called.function.current().number;
+        let is_released = self.called.function.current().release.has_passed();
         let explain = |why: ScalingReason| why.explain(&self.called.scaling(), &self.demand, self.supply);
         let (trigger, reason) = match self.decision.reason {
-            _ if self.callee.version.is_none() && self.called.version.number != current => {
+            _ if is_released && self.callee.version.is_none() && self.called.version.number != current => {
                 let number = self.called.version.number;
                 let reason = format!(
                     "version {current} cannot start: version {number}, which worked last, is launched"

@@ -68,7 +68,8 @@ impl<'a> FunctionPlanner<'_, 'a> {
         if host.node.impairment.is_none() {
             return Fitness::Sound;
         }
-        let grows = self.decision.desired > self.supply.running() + self.placed.values().sum::<u32>();
+        let grows = self.called.version.release.is_due()
+            || self.decision.desired > self.supply.running() + self.placed.values().sum::<u32>();
         match grows || !self.context.hosts.has_sound_host_for(&self.called.version.spec) {
             true => Fitness::LastResort,
             false => Fitness::Excluded,
@@ -122,7 +123,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
     pub(super) fn ended_within(&self, span: Millis) -> impl Iterator<Item = &Instance> {
         let since = Timestamp(self.context.now.0.saturating_sub(span.0));
         let ended = self.context.state.instances.ended_since(since).map(|instance| &**instance);
-        ended.filter(|i| i.function == self.callee.function && i.callee() == *self.callee)
+        ended.filter(|i| i.function == self.callee.function && i.callee() == *self.callee && !i.is_one_off())
     }
 
     /// The staying instances, including those that this plan places. Empty in a cluster without zones.

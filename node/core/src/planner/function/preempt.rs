@@ -251,7 +251,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
     }
 
     /// The account limit that another instance would exceed.
-    fn owner_limit(&self) -> Option<Rejection> {
+    pub(super) fn owner_limit(&self) -> Option<Rejection> {
         let need = self.need().resources;
         self.context.state.check_owner_room(&self.callee.function, need, self.placed_for_owner()).err()
     }

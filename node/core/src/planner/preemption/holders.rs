@@ -70,7 +70,7 @@ impl<'a> Holders<'a> {
     ) -> Self {
         let (state, mut holders) = (context.state, Holders::default());
         let turnovers = std::mem::take(&mut preemptions.turnovers);
-        for (id, instance) in state.instances.live() {
+        for (id, instance) in state.instances.live().filter(|(_, instance)| !instance.is_one_off()) {
             let callee = instance.callee();
             let Some(called) = state.functions.called(&callee) else { continue };
             if !instance.phase.is_wanted() || context.hosts.condition(instance.node) == Condition::Down {

@@ -270,7 +270,14 @@ impl World {
         for (node, incarnation) in nodes {
             let mut instances = Vec::new();
             for (id, instance) in self.state.instances.on_node(node) {
-                if instance.phase != Phase::Ready || instance.sleep.is_asleep() {
+                let called = self.state.functions.called(&instance.callee());
+                let is_worker =
+                    called.is_some_and(|it| it.version.spec.protocol == functions::Protocol::None);
+                if instance.phase != Phase::Ready
+                    || instance.sleep.is_asleep()
+                    || instance.is_one_off()
+                    || is_worker
+                {
                     continue;
                 }
                 let name = instance.callee().to_string();

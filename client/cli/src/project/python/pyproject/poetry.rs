@@ -1,14 +1,10 @@
 //! Translates Poetry's own syntax for dependencies into that of PEP 508.
 
-use toml::Value;
+use serde_json::Value;
 
-use super::{list, text};
+use super::super::super::document::{list, text};
 
-/// `None` for a dependency that only an extra needs.
-pub(super) fn requirement(name: &str, value: &Value) -> Option<String> {
-    if value.get("optional").and_then(Value::as_bool) == Some(true) {
-        return None;
-    }
+pub(in super::super) fn requirement(name: &str, value: &Value) -> String {
     let mut line = name.to_owned();
     let extras: Vec<&str> = list(value, "extras").filter_map(Value::as_str).collect();
     if !extras.is_empty() {
@@ -17,13 +13,25 @@ pub(super) fn requirement(name: &str, value: &Value) -> Option<String> {
     let versions = specifiers(value.as_str().or(text(value, "version")).unwrap_or("*"));
     line +=
         &Vec::from_iter(versions.iter().map(|(operator, version)| format!("{operator}{version}"))).join(",");
-    let python = specifiers(text(value, "python").unwrap_or("*"));
-    let markers =
-        python.iter().map(|(operator, version)| format!("python_full_version {operator} '{version}'"));
+    super::line::only_if(&line, marker(value).as_deref())
+}
+
+pub(in super::super) fn marker(value: &Value) -> Option<String> {
+    let all_of = |constraint| {
+        let bounds = specifiers(constraint).into_iter().map(|(operator, version)| {
+            // `3.11` means each of its releases.
+            let is_series = operator.ends_with('=') && version.matches('.').count() < 2;
+            format!("python{}_version {operator} '{version}'", if is_series { "" } else { "_full" })
+        });
+        Some(Vec::from_iter(bounds).join(" and ")).filter(|all| !all.is_empty())
+    };
+    let python =
+        Vec::from_iter(text(value, "python").unwrap_or("*").split('|').filter_map(all_of)).join(" or ");
     let platform = text(value, "platform").map(|platform| format!("sys_platform == '{platform}'"));
-    let markers: Vec<String> =
-        markers.chain(platform).chain(text(value, "markers").map(|own| format!("({own})"))).collect();
-    Some(if markers.is_empty() { line } else { format!("{line} ; {}", markers.join(" and ")) })
+    let markers = [Some(python.as_str()), platform.as_deref(), text(value, "markers")].into_iter().flatten();
+    let markers =
+        Vec::from_iter(markers.filter(|marker| !marker.is_empty()).map(|marker| format!("({marker})")));
+    (!markers.is_empty()).then(|| markers.join(" and "))
 }
 
 /// Operators with their versions. PEP 508 has no alternatives (`||`), so only a lock file limits these.
@@ -73,11 +81,15 @@ mod tests {
             ("'*'", "a"),
             ("'1.2.*'", "a==1.2.*"),
             ("'>= 1.2, < 1.5'", "a>=1.2,<1.5"),
-            ("{ version = '1', extras = ['b'], python = '<3.11' }", "a[b]==1 ; python_full_version < '3.11'"),
+            (
+                "{ version = '1', extras = ['b'], python = '<3.11' }",
+                "a[b]==1 ; (python_full_version < '3.11')",
+            ),
+            ("{ python = '3.9 || 3.11' }", "a ; (python_version == '3.9' or python_version == '3.11')"),
             ("{ path = '../a' }", "a"),
         ] {
-            let file: toml::Table = format!("a = {given}").parse().unwrap();
-            assert_eq!(requirement("a", &file["a"]).unwrap(), translated);
+            let file: Value = toml::from_str(&format!("a = {given}")).unwrap();
+            assert_eq!(requirement("a", &file["a"]), translated);
         }
     }
 }

@@ -97,6 +97,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
         let has_reason = self.queue.waiting > 0
             || self.inventory.in_flight > 0
             || self.decision.reason == ScalingReason::Minimum
+            || self.called.version.release.is_due()
             || self.inventory.leaving() > 0;
         if !has_reason || shortfall.nodes.is_empty() || !self.preemptions.needs.admit_search(self.callee) {
             return None;

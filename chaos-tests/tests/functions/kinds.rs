@@ -1,0 +1,108 @@
+//! The kinds of projects for which `muster up` brings a server, or moves one.
+
+use std::ops::Deref;
+
+use muster_chaos::{Access, Engine};
+use muster_testing::Need;
+
+use super::projects::{Desk, PYTHON};
+use crate::needs::SANDBOX;
+
+const NODE: Need = Need::program("node");
+const PHP: Need = Need::program("php");
+const COMPOSER: Need = Need::program("composer");
+const BUNDLER: Need = Need::program("bundle");
+
+/// The response with its head. Options for curl may follow the path.
+fn get(desk: &Desk<impl Deref<Target = Access>>, name: &str, path: &str) -> String {
+    let curl = r#"curl -sSi --path-as-is -H "Authorization: Bearer $MUSTER_KEY" "${MUSTER_URL##*,}""#;
+    desk.shell(&format!("{curl}/function/{name}{path}")).0
+}
+
+#[test(needs(PYTHON))]
+async fn a_static_site_serves_its_pages_and_nothing_private() {
+    let desk = Desk::shared().await;
+    let site = desk.cluster.name("site");
+    let files = [
+        ("index.html", "home"),
+        ("a b/index.html", "inner"),
+        ("a.css", "0123"),
+        ("404.html", "lost"),
+        (".key", ""),
+    ];
+    assert_eq!(desk.up(site, &files).0, "home");
+    let styles = get(&desk, site, "/a.css");
+    let tag = styles.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
+    for (path, status, part) in [
+        ("/a.css", 200, "text/css"),
+        (&format!("/a.css -H 'If-None-Match: {tag}'"), 304, tag),
+        ("/a.css -r 1-2", 206, "\n12"),
+        ("/a.css -r 9-", 416, "*/4"),
+        ("/a.css -d x", 405, "GET"),
+        ("/a%20b", 301, "./a%20b/"),
+        ("/a%20b/", 200, "inner"),
+        ("/function.toml", 404, "lost"),
+        ("/%2ekey", 404, "lost"),
+        ("/.muster/helpers/static.py", 404, "lost"),
+    ] {
+        let response = get(&desk, site, path);
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(part),
+            "{path}\n{response}"
+        );
+    }
+}
+
+#[test(needs(PYTHON, NODE))]
+async fn a_server_with_a_fixed_address_is_moved() {
+    let desk = Desk::shared().await;
+    let python =
+        "from http.server import *\nHTTPServer(('127.0.0.1', 1), SimpleHTTPRequestHandler).serve_forever()";
+    assert!(desk.up(desk.cluster.name("python"), &[("web.py", python)]).0.contains("web.py"));
+    let node = "require('http').createServer((_, response) => response.end('moved')).listen(1, 'localhost')";
+    assert_eq!(desk.up(desk.cluster.name("node"), &[("server.js", node)]).0, "moved");
+}
+
+#[test(slow, needs(SANDBOX, PHP, COMPOSER))]
+#[ignore = "left to .ci/full: runs slow external tools"]
+async fn php_has_its_extensions_and_libraries() {
+    let desk = Desk::new(Engine::Sandbox).await;
+    let manifest =
+        r#"{"require": {"a/b": "1"}, "repositories": [{"packagist": false}, {"type": "path", "url": "b"}]}"#;
+    let files = [
+        ("composer.json", manifest),
+        ("b/composer.json", r#"{"name": "a/b", "version": "1", "autoload": {"files": ["b.php"]}}"#),
+        ("b/b.php", "<?php const WORD = 'word';"),
+        (
+            "index.php",
+            "<?php require 'vendor/autoload.php'; echo WORD, ctype_alpha(WORD), $_SERVER['REQUEST_URI'];",
+        ),
+        ("data.sqlite", ""),
+        ("a.css", "styles"),
+    ];
+    assert_eq!(desk.up("a", &files).0, "word1/");
+    assert!(get(&desk, "a", "/feed.xml").ends_with("word1/feed.xml"));
+    assert!(get(&desk, "a", "/a.css").ends_with("styles"));
+    for path in
+        ["/function.toml", "/data.sqlite", "/data.sqlite/a", "/vendor/autoload.php", "/.muster/environment"]
+    {
+        assert!(get(&desk, "a", path).starts_with("HTTP/1.1 404"), "{path}");
+    }
+}
+
+#[test(slow, needs(SANDBOX, BUNDLER))]
+#[ignore = "left to .ci/full: runs slow external tools"]
+async fn gems_are_packed_whichever_ruby_the_project_names() {
+    let desk = Desk::new(Engine::Sandbox).await;
+    let gem = "Gem::Specification.new('tiny', '1') { |gem| gem.summary = gem.author = 'a'; gem.files = ['lib/tiny.rb'] }";
+    desk.write("tiny", &[("tiny.gemspec", gem), ("lib/tiny.rb", "WORD = 'word'")]);
+    desk.shell("mkdir -p a/vendor/cache; cd tiny; gem build --output ../a/vendor/cache/tiny-1.gem");
+    let settings =
+        "command = ['bundle', 'exec', 'ruby', '-e', 'require \"tiny\"; print WORD']\nprotocol = 'stdio'";
+    let (response, said) =
+        desk.up("a", &[("function.toml", settings), ("Gemfile", "ruby '2.0.0'\r\ngem 'tiny'\r\n")]);
+    assert_eq!(response, "word");
+    assert!(said.contains("2.0.0") && !said.contains("cannot be packed"), "{said}");
+    let (_, again) = desk.up("a", &[]);
+    assert!(again.contains("unchanged") && !again.contains("installing"), "{again}");
+}

@@ -1,0 +1,108 @@
+//! `muster exec`.
+
+use std::io::{self, ErrorKind};
+
+use muster_client::{AttachError, Execution};
+use muster_core::with_causes;
+use tokio::io::{stderr, stdin, stdout};
+use tokio::signal::ctrl_c;
+
+use super::completion;
+use super::context::Context;
+use super::failure::{ErrorContext, Failure};
+use super::output::note;
+
+/// The numbers that Linux has for them, whatever this system is.
+const SIGINT: u8 = 2;
+const SIGPIPE: u8 = 13;
+/// The exit code if the executable does not exist.
+const NOT_FOUND: u8 = 127;
+
+/// Run a command in a new instance of a function, and exit with its exit code
+#[derive(clap::Args)]
+pub(super) struct Arguments {
+    /// The function: NAME, NAME:VERSION or NAME:ALIAS
+    #[arg(value_name = "NAME", add = completion::functions())]
+    name: String,
+    /// The executable and its arguments. For a shell line, use sh -c LINE
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
+    command: Vec<String>,
+}
+
+pub(super) async fn run(context: &Context, Arguments { name, command }: Arguments) -> Result<(), Failure> {
+    let doing = format!("run the command in `{name}`");
+    let execution = context.client.exec(&name, &command).await.changing(&doing)?;
+    let ended = tokio::select! {
+        biased;
+        Ok(signal) = forward_signal(&execution) => Ok(128 + signal),
+        ended = execution.attach(stdin(), stdout(), stderr()) => ended,
+    };
+    match ended {
+        Ok(0) => Ok(()),
+        Ok(NOT_FOUND) if command.first().is_some_and(|word| is_assignment(word)) => {
+            note(&format!(
+                "no shell reads the command; to set a variable, use `muster exec {name} env NAME=VALUE COMMAND`"
+            ));
+            Err(Failure::Exited(NOT_FOUND))
+        }
+        Ok(code) => Err(Failure::Exited(code)),
+        Err(AttachError::Request(error)) => Err(error).changing(doing),
+        // The command was cut short, so this is no success.
+        Err(AttachError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => {
+            Err(Failure::Exited(128 + SIGPIPE))
+        }
+        Err(error) => Err(Failure::failed(with_causes(&error))),
+    }
+}
+
+fn is_assignment(word: &str) -> bool {
+    word.split_once('=').is_some_and(|(name, _)| {
+        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    })
+}
+
+/// Passes the first signal on. The second one kills the command, and is returned.
+async fn forward_signal(execution: &Execution) -> io::Result<u8> {
+    let first = next_signal().await?;
+    note("passing the signal to the command; a second one kills it");
+    let passing = async {
+        if let Err(error) = execution.signal(first).await {
+            note(&format!("warning: the signal may not have arrived: {error}"));
+        }
+        std::future::pending().await
+    };
+    let second = tokio::select! {
+        second = next_signal() => second?,
+        never = passing => never,
+    };
+    execution.stop().await;
+    Ok(second)
+}
+
+#[cfg(unix)]
+async fn next_signal() -> io::Result<u8> {
+    use tokio::signal::unix::{SignalKind, signal};
+    const SIGTERM: u8 = 15;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        _ = terminate.recv() => Ok(SIGTERM),
+        interrupted = ctrl_c() => interrupted.map(|()| SIGINT),
+    }
+}
+
+#[cfg(not(unix))]
+async fn next_signal() -> io::Result<u8> {
+    ctrl_c().await.map(|()| SIGINT)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_assignment_begins_with_a_name() {
+        for (word, expected) in
+            [("A=b", true), ("A_1=", true), ("env", false), ("./a=b", false), ("=b", false)]
+        {
+            assert_eq!(super::is_assignment(word), expected, "{word}");
+        }
+    }
+}

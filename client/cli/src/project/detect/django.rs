@@ -1,0 +1,67 @@
+//! A Django project, wherever its `manage.py` is.
+
+use super::settings::Detected;
+use super::tree::{Tree, below, capture, matches, parent, stem};
+use super::{helpers, imports, migrations, python, shell};
+
+pub(super) fn detect(tree: &Tree) -> Option<Detected> {
+    // Flask-Script has a file of this name too.
+    let is_django = |path: &&str| tree.text(path).contains("DJANGO") || tree.needs("django").is_some();
+    let manage = tree.sources(r"(^|/)manage\.py$").into_iter().find(is_django)?;
+    let root = parent(manage);
+    let settings: String = tree
+        .sources(r"(settings[^/]*|settings/[^/]+|production)\.py$")
+        .iter()
+        .map(|path| tree.text(path))
+        .collect();
+    let wanted = if tree.needs("channels").is_some() { "asgi" } else { "wsgi" };
+    let entries = tree.sources(r"(^|/)[aw]sgi\.py$").into_iter().filter(|path| path.starts_with(root));
+    let entry = entries.min_by_key(|path| stem(path) != wanted)?;
+
+    let what =
+        if root.is_empty() { "a Django project".to_owned() } else { format!("a Django project in {root}/") };
+    let module = imports::name_of(below("src", below(root, entry)));
+    let object =
+        format!("{module}:{}", capture(r"^(application|app) *=", tree.text(entry)).unwrap_or("application"));
+    let mut found = match stem(entry) {
+        "asgi" => python::uvicorn(&what, &object, false),
+        _ => python::gunicorn(tree, &what, object.trim_end_matches(":application")),
+    };
+    found.line = shell::within(root, &found.line);
+    if below(root, entry).starts_with("src/") {
+        found.set("env.PYTHONPATH", "src");
+    }
+    if tree.needs("wagtail django-cms django-oscar").is_some() {
+        found.memory_mb = 512;
+    }
+
+    let command = |words: &str| shell::within(root, &format!("python manage.py {words} --noinput"));
+    // A build must write neither to a bucket nor elsewhere on this machine. It has no secrets, so the settings may not load.
+    if matches(r"^STATIC_ROOT *=.*(_DIR|_ROOT)", &settings) && tree.needs("django-storages").is_none() {
+        found.set(
+            "build",
+            format!(
+                "{} || echo Instances will collect the static files when they start.",
+                command("collectstatic")
+            ),
+        );
+    }
+    if matches(r"backends\.(postg|mysql|oracle)|DATABASE_URL|dj_database_url|\.db(_url)?\(", &settings) {
+        found.set("release", command("migrate"));
+    }
+    if settings.contains("sqlite") {
+        found.single_instance(migrations::SQLITE);
+    }
+    found.set(&format!("env.{}", helpers::DJANGO_VARIABLE), "hosts,static,sqlite");
+    found.notes.push(format!(
+        "{} adds the function's host names to ALLOWED_HOSTS, serves static files, and migrates an SQLite database at each start",
+        helpers::DJANGO_VARIABLE
+    ));
+    if matches("^DEBUG *= *True", &settings) {
+        found.notes.push(
+            "warning: with `DEBUG = True`, Django's error pages show code and settings to every visitor"
+                .to_owned(),
+        );
+    }
+    Some(found)
+}

@@ -1,0 +1,103 @@
+//! What Muster knows about the servers that commands start.
+
+use super::settings::{Detected, Server};
+use super::shell::{self, ADDRESS};
+use super::tree::{Tree, capture, matches, regex};
+
+/// They need hundreds of MiB once they are imported and used.
+const LARGE: &str = "chromadb gradio langchain matplotlib next numpy onnxruntime opencv-python opencv-python-headless pandas \
+    scikit-learn scipy streamlit";
+const HUGE: &str = "sentence-transformers spacy tensorflow torch transformers";
+const WEBSOCKETS: &str = "@fastify/websocket @modelcontextprotocol/sdk channels express-ws fastmcp flask-sock flask-socketio \
+    github.com/gorilla/websocket gradio mcp nicegui python-socketio socket.io sse-starlette ws";
+/// Their sessions span several requests, and are in one process.
+const SESSIONS: &str =
+    "@modelcontextprotocol/sdk fastmcp flask-socketio gradio mcp nicegui python-socketio socket.io";
+const WORKER_MB: u32 = 128;
+/// Servers, with the spellings of their option for the address and of that for the port. Some have one option for both.
+const OPTIONS: [(&str, &str, Option<&str>); 6] = [
+    ("gunicorn|hypercorn", "--bind|-b", None),
+    (r"uvicorn|granian|fastapi run", "--host", Some("--port")),
+    (r"flask( .*)? run", "--host|-h", Some("--port|-p")),
+    ("daphne", "--bind|-b", Some("--port|-p")),
+    ("streamlit run", "--server.address", Some("--server.port")),
+    ("rackup", "--host|-o", Some("--port|-p")),
+];
+
+/// Makes the server at the end of a line listen where the node expects it, if it is a known one.
+pub(super) fn with_address(line: &str) -> String {
+    let (before, last) = shell::last_command(line);
+    if let Some(start) = capture(r"^(.*manage\.py runserver)(?: \S*(?:\d|PORT\}?))?$", last) {
+        return format!("{before}{start} {ADDRESS}:$PORT");
+    }
+    // A process in the background may be a proxy, which expects the server where it is.
+    let known = OPTIONS.iter().find(|(server, ..)| starts(server, last) && !matches("[^&]&[^&]| -- ", line));
+    let Some((_, address, port)) = known else { return line.to_owned() };
+    let set = |command: &str, option: &str, value: &str| {
+        let rest = regex(&format!(r"\s({option})(=|\s+)\S+")).replace_all(command, "");
+        format!("{rest} {} {value}", option.split('|').next().unwrap_or_default())
+    };
+    before.to_owned()
+        + &match port {
+            Some(port) => set(&set(last, address, ADDRESS), port, "$PORT"),
+            None => set(last, address, &format!("{ADDRESS}:$PORT")),
+        }
+}
+
+fn starts(server: &str, command: &str) -> bool {
+    matches(&format!(r"^(python[\d.]* -m |bundle exec )?({server})(\s|$)"), command)
+}
+
+/// Adds what follows from the command and the project's libraries, whatever its kind.
+pub(super) fn fit(tree: &Tree, found: &mut Detected) {
+    if found.server == Server::Files {
+        return;
+    }
+    let last = shell::last_command(&found.line).1;
+    if found.server == Server::Unknown
+        && starts("gunicorn|uvicorn|fastapi run|functions-framework|waitress-serve", last)
+    {
+        found.server = Server::Known;
+    }
+    let settings = tree.find(r"gunicorn[^/]*\.py$", "^workers").map_or("", |path| tree.text(path));
+    let count = capture(r"\s(?:-w|--workers)[= ]*(\d{1,2})\b", last)
+        .or(capture(r"^workers *= *(\d{1,2})$", settings));
+    let workers = count.and_then(|count| count.parse().ok()).unwrap_or(1_u32);
+    // Before Python 3.13, it would count the host's cores.
+    if count.is_none() && settings.contains("cpu_count") && starts("gunicorn", last) {
+        found.set("env.GUNICORN_CMD_ARGS", "--workers 1");
+    }
+    if found.line.contains("WEB_CONCURRENCY") {
+        found.more.entry("env.WEB_CONCURRENCY".to_owned()).or_insert("1".into());
+    }
+    let libraries = tree.needs(HUGE).map(|_| 2048).or(tree.needs(LARGE).map(|_| 1024)).unwrap_or(0);
+    found.memory_mb = found.memory_mb.max(libraries) + workers.saturating_sub(1) * WORKER_MB;
+    if found.server == Server::Worker {
+        return;
+    }
+    if tree
+        .needs(WEBSOCKETS)
+        .or_else(|| tree.find(r"\.py$", r"\.websocket\(|WebSocket(Handler|Re|Route)"))
+        .is_some()
+    {
+        found.long_connections();
+    }
+    if let Some(library) = tree.needs(SESSIONS) {
+        found.single_instance(&format!("{library} keeps its sessions in one process"));
+    }
+}
+
+/// Sets `port` to the number in a source that does not read `PORT`.
+pub(super) fn fixed_port(tree: &Tree, sources: &str, found: &mut Detected) {
+    const NUMBER: &str = r#""(?:0\.0\.0\.0|127\.0\.0\.1|localhost|\[::\])?:(\d{2,5})"|(?:0, 0, [01]\]|0\.0\.[01]"), (\d{2,5})\)|(?i:\bport\b)(?:", | *:?= *)"?(\d{2,5})\b"#;
+    let reads_port = tree.find(sources, r#""PORT""#).is_some();
+    let file = tree.find(sources, NUMBER).filter(|_| !reads_port);
+    if let Some((file, port)) =
+        file.and_then(|file| Some((file, capture(NUMBER, tree.text(file))?.parse::<u16>().ok()?)))
+    {
+        found.set("port", u32::from(port));
+        found.notes.push(format!(
+            "`port` is from {file}; with the process engine, the app must read the variable PORT instead"
+        ));
+    }
+}

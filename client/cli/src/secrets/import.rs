@@ -1,0 +1,105 @@
+//! `muster secret import`: a secret for each variable of a `.env` file.
+
+use std::collections::BTreeMap;
+use std::io::{IsTerminal, stdin};
+use std::path::PathBuf;
+
+use muster_client::api::Secret;
+use muster_core::functions::check_secret_variable;
+use muster_core::secrets::{SECRETS_PER_ACCOUNT_MAX, SecretName};
+
+use super::Dotenv;
+use crate::context::Context;
+use crate::failure::{ErrorContext, Failure};
+use crate::output::note;
+use crate::{file, function_file};
+
+#[derive(clap::Args)]
+pub(super) struct Arguments {
+    /// The file with lines such as NAME=VALUE; `-` for standard input
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Put this before each secret's name, such as `shop.`, because all functions of an account share its secrets
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<String>,
+    /// Replace secrets even if they seem to belong to another app
+    #[arg(long)]
+    force: bool,
+}
+
+/// The name of the secret for each variable.
+type Names<'a> = BTreeMap<&'a str, String>;
+
+pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
+    let file = Dotenv::read(&arguments.file)?;
+    for warning in &file.warnings {
+        note(&format!("warning: in {}, {warning}", file::shown(&arguments.file)));
+    }
+    let names = arguments.names(&file)?;
+    arguments.check(&names, &context.client.secrets().await.doing("list the secrets")?)?;
+    for (done, (variable, name)) in names.iter().enumerate() {
+        let stopped =
+            |_: &Failure| note(&format!("{done} of {} secrets were stored: repeat the import", names.len()));
+        super::set(&context.client, name, file.variables[*variable].as_bytes()).await.inspect_err(stopped)?;
+    }
+    note("to pass them as variables, add this to the end of function.toml:");
+    let table = BTreeMap::from([("secret_env", names)]);
+    context.output.show(&table, || toml::to_string(&table).expect("strings can be written as TOML"))
+}
+
+impl Arguments {
+    fn names<'a>(&self, file: &'a Dotenv) -> Result<Names<'a>, Failure> {
+        let mut names = Names::new();
+        for (variable, value) in &file.variables {
+            if let Err(invalid) = check_secret_variable(variable) {
+                note(&format!("skipped: `{variable}` {}", invalid.problem));
+            } else if value.is_empty() {
+                note(&format!(
+                    "skipped: `{variable}` is empty, which a secret cannot be: if the app needs it, set it in `env`"
+                ));
+            } else {
+                // The name of a secret cannot begin with `_`.
+                let prefix =
+                    self.prefix.as_deref().unwrap_or(if variable.starts_with('_') { "env" } else { "" });
+                let name = format!("{prefix}{variable}");
+                name.parse::<SecretName>()
+                    .map_err(|why| Failure::Usage(format!("nothing was stored: {why}")))?;
+                if names.values().any(|other| *other == name) {
+                    return Err(Failure::Usage(format!(
+                        "nothing was stored: two variables would share the secret `{name}`: use --prefix"
+                    )));
+                }
+                names.insert(variable, name);
+            }
+        }
+        if names.is_empty() {
+            return Err(Failure::Usage(format!("{} has no value to import", file::shown(&self.file))));
+        }
+        Ok(names)
+    }
+
+    fn check(&self, names: &Names<'_>, present: &[Secret]) -> Result<(), Failure> {
+        let replaced =
+            Vec::from_iter(present.iter().filter(|secret| names.values().any(|name| *name == secret.name)));
+        let total = present.len() + names.len() - replaced.len();
+        if total > SECRETS_PER_ACCOUNT_MAX {
+            return Err(Failure::failed(format!(
+                "nothing was stored: the account would have {total} secrets, and at most {SECRETS_PER_ACCOUNT_MAX} are allowed"
+            )));
+        }
+        // Many apps have a `DATABASE_URL`, and a replaced value is lost. A script without a project is taken to rotate its secrets.
+        let app = function_file::read(&self.file.with_file_name(function_file::NAME), true).ok();
+        let is_of_other = |secret: &Secret| match &app {
+            _ if self.force || secret.functions.is_empty() => false,
+            Some(app) => !secret.functions.contains(&app.name),
+            None => stdin().is_terminal(),
+        };
+        match replaced.into_iter().find(|secret| is_of_other(secret)) {
+            Some(Secret { name, functions, .. }) => Err(Failure::failed(format!(
+                "nothing was stored: the secret `{name}` is used by {}\n  keep the apps apart with --prefix, or replace it with --force",
+                functions.join(", ")
+            ))),
+            None => Ok(()),
+        }
+    }
+}

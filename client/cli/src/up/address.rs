@@ -1,0 +1,97 @@
+//! Says where a deployed function is reached.
+
+use std::time::{Duration, Instant};
+
+use muster_client::Client;
+use muster_client::api::{FullSpec, Protocol};
+
+use super::DeployedFunction;
+use crate::context::Context;
+use crate::output::note;
+use crate::shell::quoted;
+
+/// An order usually takes a few seconds.
+const CERTIFICATE_WAIT_MAX: Duration = Duration::from_secs(60);
+/// Within this time, every node also serves a certificate that the cluster has stored.
+const CERTIFICATE_POLL: Duration = Duration::from_secs(1);
+
+/// The URL that a node has named. It does not know of a proxy that ends TLS without saying so.
+pub(super) fn as_reached(client: &Client, url: String) -> String {
+    if client.node().starts_with("https://") { url.replacen("http://", "https://", 1) } else { url }
+}
+
+/// Tells people what to open in a browser, once that works.
+pub(super) async fn announce(client: &Client, deployed: &DeployedFunction) {
+    let DeployedFunction { url, app_url, spec, .. } = deployed;
+    if spec.is_worker() {
+        return;
+    }
+    if let Some(rest) = app_url.as_ref().and_then(|url| url.strip_prefix("https://"))
+        && let Some(why) = missing_certificate(client, rest.split([':', '/']).next().unwrap_or(rest)).await
+    {
+        note(&format!(
+            "warning: its host name has no certificate yet: {why}\n  `muster domains` shows the progress"
+        ));
+    }
+    note(&format!("it is served at {}", app_url.clone().unwrap_or_else(|| format!("{url}/"))));
+    for route in &spec.routes {
+        note(&format!("  and at its route {}{}", route.host, route.path));
+    }
+    if app_url.is_none() && spec.routes.is_empty() && spec.protocol == Protocol::Http {
+        note(
+            "  links that begin with / leave the app there: it needs a route, or `http.apps_domain` on the nodes",
+        );
+    }
+    if spec.webhook.is_some() {
+        note("  requests need the webhook's signature or an API key");
+    } else if !spec.public {
+        note("  requests need an API key, which a browser does not send: --public admits everyone");
+    }
+}
+
+/// Commands that try the function, to paste into a shell.
+pub(super) fn how_to_call(context: &Context, deployed: &DeployedFunction) -> String {
+    let DeployedFunction { name, url, app_url, spec, .. } = deployed;
+    if spec.is_worker() {
+        return context.access.muster(&format!("logs {name}"));
+    }
+    let ca = context
+        .options
+        .ca_file
+        .as_ref()
+        .map(|file| format!(" --cacert {}", quoted(file)))
+        .unwrap_or_default();
+    if let Some(page) = app_url.as_ref().filter(|_| is_open(spec) && spec.protocol == Protocol::Http) {
+        return format!("curl {}{ca}", quoted(page));
+    }
+    let invoke = context.access.muster(&format!("invoke {name} -d Ada"));
+    let key = if is_open(spec) { String::new() } else { format!(" {}", context.access.curl_key()) };
+    format!("{invoke}\ncurl {} -d Ada{key}{ca}", quoted(url))
+}
+
+fn is_open(spec: &FullSpec) -> bool {
+    spec.public && spec.webhook.is_none()
+}
+
+/// Waits for a host's first certificate, if the cluster orders one. Returns why there is none.
+async fn missing_certificate(client: &Client, host: &str) -> Option<String> {
+    let (began, mut has_waited) = (Instant::now(), false);
+    while began.elapsed() < CERTIFICATE_WAIT_MAX {
+        // The deployment has succeeded, whether or not this can be read.
+        let domain = client.domains().await.ok()?.into_iter().find(|domain| domain.host == host)?;
+        if domain.expires_at.is_some() {
+            if has_waited {
+                tokio::time::sleep(CERTIFICATE_POLL).await;
+            }
+            return None;
+        }
+        if domain.problem.is_some() || domain.next_order_at.is_none() {
+            return domain.problem;
+        }
+        if !std::mem::replace(&mut has_waited, true) {
+            note(&format!("waiting for the certificate of {host}"));
+        }
+        tokio::time::sleep(CERTIFICATE_POLL).await;
+    }
+    Some("the certificate authority is slow".to_owned())
+}

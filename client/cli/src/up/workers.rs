@@ -1,0 +1,99 @@
+//! Each entry of `workers` is a function of its own, with the app's package and settings.
+
+use muster_client::Client;
+use muster_client::api::{Container, FullSpec, Function, FunctionSpec, Scaling};
+use muster_core::ids::FunctionName;
+
+use super::{chosen_name, overrides};
+use crate::failure::{ErrorContext, Failure};
+use crate::output::note;
+
+/// Its value is the app's name.
+const LABEL: &str = "muster/worker-of";
+
+pub(crate) fn name_of(app: &str, key: &str) -> String {
+    format!("{app}-{key}")
+}
+
+pub(super) fn app_of(spec: &FunctionSpec) -> Option<&str> {
+    spec.labels.get(LABEL).map(String::as_str)
+}
+
+pub(crate) fn belongs_to(spec: &FunctionSpec, app: &str) -> bool {
+    app_of(spec) == Some(app)
+}
+
+/// One instance with the app's code, environment and resources, and with nothing that concerns requests.
+pub(crate) fn spec_of(app: &str, spec: &FullSpec, command: &[String]) -> FullSpec {
+    let of_app = FunctionSpec::clone(spec);
+    let (command, container) = match of_app.image {
+        Some(_) => (None, Container { args: Some(command.to_vec()), ..of_app.container }),
+        None => (Some(command.to_vec()), of_app.container),
+    };
+    let mut worker = FullSpec::from(FunctionSpec {
+        image: of_app.image,
+        command,
+        container,
+        package: of_app.package,
+        env: of_app.env,
+        memory_mb: of_app.memory_mb,
+        cpu_millis: of_app.cpu_millis,
+        disk_mb: of_app.disk_mb,
+        startup_timeout_ms: of_app.startup_timeout_ms,
+        scaling: Scaling { min: 1, max: 1, ..Scaling::default() },
+        secrets: of_app.secrets,
+        calls: of_app.calls,
+        sends_events_to: of_app.sends_events_to,
+        services: of_app.services,
+        egress: of_app.egress,
+        placement: of_app.placement,
+        labels: of_app.labels,
+        annotations: of_app.annotations,
+        ..FunctionSpec::default()
+    });
+    worker.set_worker(true);
+    worker.secret_env.clone_from(&spec.secret_env);
+    worker.labels.insert(LABEL.to_owned(), app.to_owned());
+    worker.annotations.retain(|key, _| key != chosen_name::ANNOTATION && key != overrides::ANNOTATION);
+    worker
+}
+
+/// The deployed worker, if any. Fails if another function has its name.
+pub(super) async fn find(client: &Client, app: &str, key: &str) -> Result<Option<Function>, Failure> {
+    let name = name_of(app, key);
+    FunctionName::new(&name).map_err(|why| Failure::Usage(format!("`workers.{key}`: {why}")))?;
+    let found = match client.function(&name).await {
+        Err(error) if error.status() == Some(404) => return Ok(None),
+        Err(error) if error.status() == Some(403) => None,
+        found => Some(found.doing(format_args!("look up function `{name}`"))?),
+    };
+    found.filter(|found| belongs_to(&found.spec, app)).map(Some).ok_or_else(|| {
+        Failure::failed(format!(
+            "nothing was changed: function `{name}` exists, and is not your worker of `{app}`\n  rename `workers.{key}` in \
+             function.toml, or delete that function"
+        ))
+    })
+}
+
+/// The functions that were deployed as workers of an app.
+pub(crate) async fn deployed(client: &Client, app: &str) -> Result<Vec<Function>, Failure> {
+    let mut all = client.functions().await.doing(format_args!("list the workers of `{app}`"))?;
+    all.retain(|found| belongs_to(&found.spec, app) && found.name.starts_with(&name_of(app, "")));
+    Ok(all)
+}
+
+/// Deletes the workers that are not `wanted`, which would go on running old code.
+pub(super) async fn remove_others(client: &Client, app: &Function, wanted: &[String]) -> Result<(), Failure> {
+    let all = deployed(client, &app.name).await?;
+    for Function { name, owner, .. } in all.iter().filter(|worker| !wanted.contains(&worker.name)) {
+        if *owner == app.owner {
+            client.delete_function(name, true).await.changing(format_args!("delete worker `{name}`"))?;
+            note(&format!("worker `{name}` deleted, because this deployment does not have it"));
+        } else {
+            note(&format!(
+                "warning: worker `{name}` of the account `{owner}` still runs, but this deployment does not have it"
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! Refuses at once what would make every launch fail. Hosts check it again, because the replicated state has neither the values of
+//! secrets nor the settings of nodes.
+
+use muster_core::functions::{EngineKind, InvalidSpec, Spec};
+use muster_core::ids::{AccountName, FunctionName};
+use muster_core::rejection::Rejection;
+use muster_core::secrets::SecretName;
+use muster_engine::{SecretEnv, SecretValue};
+
+use crate::app::App;
+
+/// This node's limit does not count if only other nodes can give the function a disk.
+pub(super) fn check_disk(app: &App, spec: &Spec) -> Result<(), Rejection> {
+    let max = app.disk_max_mb;
+    let Some(wanted) = spec.hosting.disk_mb.filter(|wanted| *wanted > max) else { return Ok(()) };
+    let published = app.consensus.state();
+    let hosts = published.state.nodes.iter().filter(|(_, node)| {
+        node.profile.engines.contains(&EngineKind::Sandbox) && spec.hosting.is_placed_at(&node.profile.labels)
+    });
+    let hosts = Vec::from_iter(hosts.map(|(id, _)| id));
+    if !hosts.is_empty() && !hosts.contains(&app.consensus.node()) {
+        return Ok(());
+    }
+    let problem = format!("{wanted} is more than the {max} that `engine.disk_max_mb` allows");
+    Err(Rejection::Invalid(InvalidSpec { field: "disk_mb".into(), problem }))
+}
+
+/// Only for the owner, because others must learn nothing about its secrets.
+pub(super) async fn check_secret_env(
+    app: &App,
+    name: &FunctionName,
+    spec: &Spec,
+    caller: &AccountName,
+) -> Result<(), Rejection> {
+    if app
+        .consensus
+        .with_state(|state| state.functions.get(name.as_str()).is_some_and(|found| found.owner != *caller))
+    {
+        return Ok(());
+    }
+    let names = spec.app.secret_env.values().cloned().collect();
+    // The deployment itself reports a missing secret.
+    let values = app.secrets.reveal(caller, &names).await.unwrap_or_default();
+    SecretEnv::of(spec, &values).map(drop).map_err(Rejection::Invalid)
+}
+
+/// Refuses a new value that the functions with this secret could not take as a variable.
+pub(crate) fn check_new_value(
+    app: &App,
+    owner: &AccountName,
+    secret: &SecretName,
+    value: &[u8],
+) -> Result<(), Rejection> {
+    let (published, values) = (app.consensus.state(), [(secret.clone(), SecretValue::new(value))].into());
+    for name in published.state.functions_with_secret(owner, secret) {
+        let Some(function) = published.state.functions.get(name.as_str()) else { continue };
+        for version in function.served_versions() {
+            SecretEnv::of(&version.spec, &values).map_err(|why| {
+                Rejection::Conflict(format!("the function `{name}` could not start: {why}"))
+            })?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! The part of a spec that existing apps need: secrets as variables, a release command, and the rules for workers.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Command, InvalidSpec, Payer, Protocol, Spec, SpecEdit, TIMEOUT_MAX, check, within};
+use crate::secrets::{SECRETS_PER_ACCOUNT_MAX, SecretName};
+use crate::units::Millis;
+use crate::version::Version;
+
+/// Earlier releases cannot decode [`Protocol::None`].
+pub const WORKERS_SINCE: Version = Version(10);
+/// Variables in `secret_env`: one for each secret that an account can have.
+pub const SECRET_ENV_MAX: usize = SECRETS_PER_ACCOUNT_MAX;
+/// The values of `secret_env` together. Linux usually allows 2 MiB for a process's arguments and environment.
+pub const SECRET_ENV_BYTES_MAX: usize = 256 * 1024;
+const RELEASE_TIMEOUT: Millis = Millis::from_secs(600);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct App {
+    /// Environment variables whose values are the owner's secrets.
+    pub secret_env: BTreeMap<String, SecretName>,
+    /// A shell command that must succeed before a new version gets requests.
+    pub release: Option<String>,
+    pub release_timeout: Option<Millis>,
+}
+
+impl App {
+    /// How long the release command may run.
+    pub fn release_limit(&self) -> Millis {
+        self.release_timeout.unwrap_or(RELEASE_TIMEOUT)
+    }
+
+    pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
+        self.secret_env.keys().chain(&self.release)
+    }
+}
+
+/// Checks a name in `secret_env`.
+pub fn check_secret_variable(name: &str) -> Result<(), InvalidSpec> {
+    let field = format!("secret_env.{name:.100}");
+    let is_plain = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b));
+    // A name with `=` may be a pasted assignment, so it is not repeated.
+    check(is_plain, "secret_env", "the name of a variable consists of letters, digits, `_`, `.` and `-`")?;
+    check(name != "PORT" && !name.starts_with("MUSTER_"), &field, "is reserved for Muster")?;
+    check(name != "PATH", &field, "is needed to find the command: set it in `env`")
+}
+
+impl Command {
+    pub(crate) fn has_worker(&self) -> bool {
+        match self {
+            Command::Put { spec, .. } => spec.is_worker(),
+            Command::Edit { edit, .. } => {
+                matches!(&edit.spec, Some(SpecEdit::Deploy { spec, .. } | SpecEdit::Amend { spec }) if spec.is_worker())
+            }
+            _ => false,
+        }
+    }
+}
+
+impl Spec {
+    pub fn is_worker(&self) -> bool {
+        self.protocol == Protocol::None
+    }
+
+    /// The secrets that instances get, as files or as variables.
+    pub fn revealed_secrets(&self) -> impl Iterator<Item = &SecretName> {
+        self.secrets.iter().chain(self.app.secret_env.values())
+    }
+
+    pub fn reveals(&self, secret: &SecretName) -> bool {
+        self.revealed_secrets().any(|name| name == secret)
+    }
+
+    pub(super) fn validate_app(&self) -> Result<(), InvalidSpec> {
+        let App { secret_env, release, release_timeout } = &*self.app;
+        within("secret_env", secret_env.len() as u64, 0, SECRET_ENV_MAX as u64)?;
+        for name in secret_env.keys() {
+            check_secret_variable(name)?;
+            let problem = "is also in `env`: remove one of the two";
+            check(!self.env.contains_key(name), &format!("secret_env.{name}"), problem)?;
+        }
+        if let Some(line) = release {
+            check(!line.trim().is_empty(), "release", "must be a shell command")?;
+            check(!line.contains('\0'), "release", "must not contain a NUL character")?;
+        }
+        if let Some(timeout) = release_timeout {
+            check(release.is_some(), "release_timeout_ms", "needs a `release`")?;
+            within("release_timeout_ms", timeout.0, 1, TIMEOUT_MAX.0)?;
+        }
+        if self.is_worker() { self.validate_worker() } else { Ok(()) }
+    }
+
+    /// Refuses the settings that depend on invocations.
+    fn validate_worker(&self) -> Result<(), InvalidSpec> {
+        let problem = "a worker (`protocol = \"none\"`) gets no requests: leave this out";
+        check(self.routes.is_empty(), "routes", problem)?;
+        check(self.webhook.is_none(), "webhook", problem)?;
+        check(self.background.schedules.is_empty(), "schedules", problem)?;
+        check(self.background.events.is_empty(), "events", problem)?;
+        check(self.background.on_success.is_none(), "on_success", problem)?;
+        check(self.background.on_failure.is_none(), "on_failure", problem)?;
+        check(self.payer == Payer::Owner, "payer", problem)
+    }
+}

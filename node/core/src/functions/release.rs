@@ -1,0 +1,63 @@
+//! Whether the `release` command of a version has passed. Until then, no instance of the version serves.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Function, Functions, Spec, Version};
+use crate::ids::FunctionName;
+use crate::private::Private;
+use crate::units::Timestamp;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Release {
+    /// Also for a version without such a command.
+    #[default]
+    Passed,
+    /// It runs or has yet to run. It is started only while its version is the current one.
+    Due { interruptions: u32 },
+    /// It is not run again until the next deployment.
+    Failed {
+        at: Timestamp,
+        reason: Private,
+        /// See [`Instance::observed`](crate::instances::Instance::observed).
+        observed: Option<String>,
+    },
+}
+
+impl Release {
+    /// For a spec that is being deployed.
+    pub(super) fn of(spec: &Spec) -> Release {
+        if spec.app.release.is_some() { Release::Due { interruptions: 0 } } else { Release::Passed }
+    }
+
+    pub fn has_passed(&self) -> bool {
+        *self == Release::Passed
+    }
+
+    pub fn is_due(&self) -> bool {
+        matches!(self, Release::Due { .. })
+    }
+
+    pub fn has_failed(&self) -> bool {
+        matches!(self, Release::Failed { .. })
+    }
+}
+
+impl Function {
+    /// The version that worked last. If none was ever launched, a release still must not take the function out of service.
+    pub(super) fn last_good(&self) -> Option<&Version> {
+        let released = || self.versions.iter().rfind(|version| version.release.has_passed());
+        self.worked().next().or_else(|| released().filter(|_| !self.current().release.has_passed()))
+    }
+}
+
+impl Functions {
+    pub(crate) fn set_release(&mut self, name: &FunctionName, number: u64, release: Release) {
+        let Ok(mut function) = self.copy_of(name) else { return };
+        if let Some(version) = function.versions.iter_mut().find(|version| version.number == number) {
+            version.release = release;
+            self.by_name.insert(name.clone(), Arc::new(function));
+        }
+    }
+}

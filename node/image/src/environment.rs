@@ -1,0 +1,94 @@
+//! Gives the programs of a package the [`Environment`] that it describes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use muster_files::environment::{Environment, FILE, Layout};
+use parking_lot::Mutex;
+
+use crate::host_runtime::{self, HostProgram};
+use crate::program_image::FOLDER;
+use crate::tarball::{self, PackageError};
+
+/// Where a sandbox or a container has the environment.
+pub const ROOT: &str = "/venv";
+
+/// Creates the environment of an unpacked package in the directory `root`, for a process that sees the host's files.
+///
+/// # Errors
+/// If the description is invalid, or `root` cannot be written.
+pub fn create(package: &Path, root: &Path) -> io::Result<Layout> {
+    let environment = Environment::of_package(package)?;
+    // The process finds other programs in the host's PATH.
+    let pythons = environment.wanted().filter(|name| name.starts_with("python"));
+    let found = pythons.filter_map(|name| Some((name, real_python(name)?))).collect();
+    let layout = environment.layout(root, &std::path::absolute(package)?, &found);
+    if root.exists() {
+        std::fs::remove_dir_all(root)?;
+    }
+    layout.create().map(|()| layout)
+}
+
+/// Adds an environment to the variables that a command has.
+pub fn enter(layout: &Layout, command: &mut Command) {
+    let variables = layout.variables(|name| {
+        let (_, value) = command.get_envs().find(|(set, _)| *set == name)?;
+        Some(value?.to_string_lossy().into_owned())
+    });
+    command.envs(variables);
+}
+
+/// Keeps the environment's directories, which the image of a package has in its variables, ahead of a function's own.
+pub fn keep_paths(of_image: &BTreeMap<String, String>, variables: &mut BTreeMap<String, String>) {
+    let is_added = |path: &&str| [ROOT, FOLDER].iter().any(|top| path.starts_with(&format!("{top}/")));
+    for (name, value) in variables {
+        let added = of_image.get(name).into_iter().flat_map(|list| list.split(':')).filter(is_added);
+        *value = Vec::from_iter(added.chain([value.as_str()])).join(":");
+    }
+}
+
+pub(crate) fn of_archive(file: &Path) -> Result<Environment, PackageError> {
+    let mut found = Environment::default();
+    tarball::each_entry(tarball::open(file, tarball::unpacked_max(file)?)?, |entry| {
+        if Path::new(".").join(entry.path()?) == Path::new(".").join(FILE) {
+            found = Environment::read(entry)?;
+        }
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+/// A virtual environment must link to the interpreter itself, not to a program that chooses one, as pyenv's does.
+fn real_python(name: &str) -> Option<PathBuf> {
+    // To ask such a program takes about 100 ms.
+    static CHOSEN: Mutex<BTreeMap<PathBuf, PathBuf>> = Mutex::new(BTreeMap::new());
+    let path = host_runtime::find(name)?;
+    let real = path.canonicalize().ok()?;
+    let is_binary = muster_files::program::head(&real).is_some_and(|head| !head.starts_with(b"#!"));
+    if is_binary && real.file_name()?.to_string_lossy().starts_with("python") {
+        return Some(real);
+    }
+    let known = CHOSEN.lock().get(&path).filter(|known| known.is_file()).cloned();
+    let real = known.or_else(|| Some(HostProgram::examine(&path).ok()?.path))?;
+    CHOSEN.lock().insert(path, real.clone());
+    Some(real)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_functions_own_path_follows_that_of_the_environment() {
+        for (of_image, result) in [
+            ("/venv/bin:/function/a:/function:/bin", "/venv/bin:/function/a:/own"),
+            ("/function:/bin", "/own"),
+        ] {
+            let mut variables = [("PATH".into(), "/own".into())].into();
+            keep_paths(&[("PATH".into(), of_image.into())].into(), &mut variables);
+            assert_eq!(variables["PATH"], result);
+        }
+    }
+}
