@@ -7,7 +7,7 @@ import pytest
 from support import Cluster
 
 # Without credentials, AWS clients would ask the cloud's metadata service. `run.sh` has downloaded what pip and cargo need.
-os.environ.update(AWS_EC2_METADATA_DISABLED="true", PIP_NO_INDEX="1", CARGO_NET_OFFLINE="true")
+os.environ.update(AWS_EC2_METADATA_DISABLED="true", PIP_NO_INDEX="1", CARGO_NET_OFFLINE="true", UV_PYTHON_DOWNLOADS="never")
 
 
 def pytest_configure(config):

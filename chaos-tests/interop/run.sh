@@ -16,6 +16,11 @@ fi
 if [[ $* == *slow* ]]; then
     ../../runtime/connectors/tests/unpack-rabbitmq.sh || echo "RabbitMQ could not be unpacked, so its tests are skipped" >&2
 fi
+export MUSTER_TEST_INTERPRETERS=$venv/interpreters
+if [[ $* == *slow* && ! -x $MUSTER_TEST_INTERPRETERS/node/bin/node ]] && command -v micromamba >/dev/null; then
+    micromamba create --yes --quiet --prefix "$MUSTER_TEST_INTERPRETERS/python" --channel conda-forge python=3.14 pip
+    micromamba create --yes --quiet --prefix "$MUSTER_TEST_INTERPRETERS/node" --channel conda-forge nodejs=22
+fi
 ./focus-validators.sh "$venv" "$([[ $* == *slow* ]] && echo all)"
 (cd rust && cargo fetch --quiet --locked)
 [ -n "${MUSTER_BIN_DIR:-}" ] || (cd ../.. && cargo build --workspace)

@@ -55,7 +55,8 @@ def server(respond: Callable[[Request], Response], tls: ssl.SSLContext | None = 
 class Node:
     """With `ca_file`, the configuration must turn TLS on."""
 
-    def __init__(self, folder: Path, ca_file: str | None = None) -> None:
+    def __init__(self, folder: Path, ca_file: str | None = None, engine: str = "process", apps_domain: str | None = None) -> None:
+        self.engine, self.apps_domain = engine, apps_domain
         self.folder, self.ca_file, self.port = folder, ca_file, free_port([0, 1])
         self.url = f"{'https' if ca_file else 'http'}://127.0.0.1:{self.port}"
 
@@ -63,7 +64,8 @@ class Node:
     def running(self, config: str) -> Iterator[None]:
         """Starts the node with more tables. It keeps its data from one run to the next."""
         (self.folder / "secret").write_text("s" * 32)
-        options = ["--engine=process", "--address=127.0.0.1", "--secret-file=secret"]
+        options = [f"--engine={self.engine}", "--address=127.0.0.1", "--secret-file=secret"]
+        options += ["--apps-domain", self.apps_domain] if self.apps_domain else []
         ports = ["--http-port", self.port, "--peer-port", self.port + 1]
         shipped = run(BIN / "muster-node", "install", "--print", *options, *ports)
         own = shipped.replace("/var/lib/muster/", "").replace("0.0.0.0", "127.0.0.1")
@@ -71,6 +73,11 @@ class Node:
         with background(BIN / "muster-node", "--config", self.folder / "node.toml"):
             until(lambda: self.http("GET", "/v1/accounts").ok)
             yield
+
+    def cli(self, *words: object, **options: Any) -> str:
+        env = {"MUSTER_URL": self.url, "MUSTER_KEY": (self.folder / "root.key").read_text().strip()}
+        env |= {"MUSTER_CA_FILE": self.ca_file} if self.ca_file else {}
+        return str(run(BIN / "muster", *words, env=env, **options))
 
     def http(self, method: str, path: str, body: object = None, key: str | None = None) -> requests.Response:
         headers = {"Authorization": f"Bearer {key or (self.folder / 'root.key').read_text().strip()}"}

@@ -147,3 +147,34 @@ def test_the_authority_decides_when_to_renew(authority):
         until(lambda: len(authority.asked) == 3 and 1 < authority.seconds_to_order() < 15)
         assert [order.get("replaces") for order in authority.orders] == [None, *list(authority.asked)[:2]]
         assert until(lambda: authority.served_id() != first)
+
+
+def test_apps_get_certificates_within_a_weekly_allowance(authority, tmp_path):
+    def deploy(name, public):
+        assert node.http("PUT", f"/v1/functions/{name}", {"command": ["cat"], "protocol": "stdio", "public": public}).ok
+
+    def listed(name):
+        return next(domain for domain in node.http("GET", "/v1/domains").json() if domain["host"] == f"{name}.apps.example")
+
+    node, project = authority.node, tmp_path / "shop"
+    node.apps_domain = "apps.example"
+    project.mkdir()
+    (project / "function.toml").write_text("name = 'My_shop'\ncommand = ['cat']\nprotocol = 'stdio'")
+    root = requests.get(f"https://127.0.0.1:{authority.pebble + 1}/roots/0", verify=authority.ca_file, timeout=10).text
+    authority.windows = [(50, 60)] * 4
+    with authority.running(BINDING + "apps_per_week = 2", hosts=()):
+        host = "my-shop--xa.apps.example"
+        assert json.loads(node.cli("up", project, "-o", "json"))["app_url"] == f"https://{host}:{node.port}/"
+        assert listed("my-shop--xa")["expires_at"]
+        tls = ssl.create_default_context(cadata=root)
+        until(lambda: tls.wrap_socket(socket.create_connection(("127.0.0.1", node.port), 10), server_hostname=host)).close()
+        deploy("private", False)
+        deploy("public", True)
+        until(lambda: listed("public").get("expires_at"))
+        # A deleted function still counts, and has its certificate when it comes back.
+        node.cli("delete", "public")
+        deploy("late", True)
+        assert all("apps_per_week" in listed(name)["problem"] for name in ("private", "late"))
+        deploy("public", True)
+        assert listed("public")["expires_at"]
+        assert [order["identifiers"][0]["value"] for order in authority.orders] == [host, "public.apps.example"]

@@ -1,19 +1,18 @@
 """Each application in runtime/examples deploys with one `muster up`, serves, takes a change, and survives the loss of its node."""
 
-import glob
 import hashlib
 import os
 import shutil
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
 import pytest
 from npm_registry import PACKAGES, npm_registry
 from offline import offline
-from support import ROOT, Cluster, free_port, lacks, need_docker, run, tool, until
+from postgres import postgres_server
+from support import ROOT, Cluster, lacks, need_docker, run, tool, until
 
 slow = pytest.mark.slow
 
@@ -60,7 +59,8 @@ def example(request, cluster, tmp_path):
     name = request.node.name.split("_")[-1]
     yield Example(cluster, name, tmp_path)
     cluster.dev("up")
-    cluster.http("DELETE", f"/v1/functions/{name}?force=true")
+    for function in (name, f"{name}-worker"):
+        cluster.http("DELETE", f"/v1/functions/{function}?force=true")
 
 
 @pytest.fixture
@@ -75,21 +75,9 @@ def npm(cluster, monkeypatch, tmp_path):
 
 
 @pytest.fixture
-def postgres(cluster, monkeypatch):
-    """Yields the port of a server on loopback that has the database `visits`."""
-    programs = Path(max(glob.glob("/usr/lib/postgresql/*/bin/initdb"), default=None) or tool("initdb")).parent
-    port = free_port()
-    with tempfile.TemporaryDirectory() as data:
-        shutil.chown(data, "nobody")
-        run(programs / "initdb", "--no-sync", "--auth=trust", "--username=postgres", data, user="nobody", cwd=data)
-        with subprocess.Popen([programs / "postgres", "-D", data, "-k", data, "-p", str(port)], user="nobody", cwd=data) as server:
-            for name, value in {"PGHOST": "127.0.0.1", "PGPORT": str(port), "PGUSER": "postgres"}.items():
-                monkeypatch.setenv(name, value)
-            try:
-                until(lambda: run(programs / "createdb", "visits") == "")
-                yield port
-            finally:
-                server.terminate()
+def postgres(cluster):
+    with postgres_server("visits") as port:
+        yield port
 
 
 def test_fastapi(example):
@@ -115,11 +103,12 @@ def test_django(example, cluster, postgres):
     if cluster.engine != "sandbox":
         lacks("sandbox", "this host allows none")
     cluster.cli("service", "set", "db", f"127.0.0.1:{postgres}")
+    cluster.cli("secret", "set", "django-key", input="k" * 50)
     example.edit("function.toml", "5432", str(postgres))
     example.up()
     assert [example.http().json()["visits"] for _ in range(2)] == [1, 2]
     # Django imports its views at the first request, so a migration notices this, but a start does not.
-    example.edit("function.toml", "build =", "# build =")
+    example.edit("function.toml", "release =", "# release =")
     example.edit("visits/views.py", "import Visit", "import Vist")
     with pytest.raises(AssertionError, match="responds with 500"):
         example.up()

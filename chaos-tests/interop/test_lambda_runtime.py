@@ -128,6 +128,8 @@ def test_the_ways_in_which_a_node_handler_ends(cluster):
             ("throw new RangeError('no')", "RangeError"),
             ("setTimeout(() => { throw new TypeError('late') }); undefined", "TypeError"),
             ("Promise.reject(new Error('lost')); undefined", "Runtime.UnhandledPromiseRejection"),
+            # The next invocation arrives while the crashed runtime still exits.
+            ("process.on('exit', () => { for (;;); }); setTimeout(() => { throw new EvalError() }); undefined", "EvalError"),
             # The timers keep the event loop busy for longer than the timeout.
             ("setTimeout(() => {}, 1e6); context.callbackWaitsForEmptyEventLoop = false; callback(null, saved)", 0),
             ("context.succeed('now')", "now"),
