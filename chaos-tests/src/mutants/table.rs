@@ -109,6 +109,12 @@ pub const MUTANTS: &[Mutant] = &[
         catchers: &["completion"],
     },
     Mutant {
+        name: "claims-ignore-concurrency",
+        wrong: "hosts claim quick jobs beyond `background.concurrency`",
+        proof: tests("muster-core", "jobs::claims"),
+        catchers: &[],
+    },
+    Mutant {
         name: "abandoned-work-ignored",
         wrong: "the next job with an ordering key begins while a cancelled one still runs",
         proof: OPERATIONS,
@@ -282,6 +288,12 @@ pub const MUTANTS: &[Mutant] = &[
         name: "launch-per-request",
         wrong: "each queued request launches an instance, although one instance can serve several",
         proof: tests("muster-core", "autoscaler"),
+        catchers: &[],
+    },
+    Mutant {
+        name: "release-not-fenced",
+        wrong: "a release command starts while that of a lost instance may still run",
+        proof: tests("muster-core", "a_lost_release_is_repeated"),
         catchers: &[],
     },
     Mutant {

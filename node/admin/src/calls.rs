@@ -290,6 +290,8 @@ pub(super) fn state_of(call: &Call) -> api::CallState {
     match call.phase {
         Phase::Waiting { .. } if call.tries() == 0 => api::CallState::Queued,
         Phase::Waiting { .. } => api::CallState::Retrying,
+        Phase::Running { .. } if call.is_ahead() && call.tries() == 1 => api::CallState::Queued,
+        Phase::Running { .. } if call.is_ahead() => api::CallState::Retrying,
         Phase::Running { .. } => api::CallState::Running,
         Phase::Succeeded => api::CallState::Succeeded,
         Phase::Dead if call.is_dead_letter() => api::CallState::Dead,
@@ -313,12 +315,12 @@ pub(super) fn status(state: &ClusterState, id: CallId, call: &Call) -> api::Invo
             CallKind::Callback => "callback",
             CallKind::Destination => "destination",
             CallKind::Schedule { .. } => "schedule",
-            CallKind::Event => "event",
+            CallKind::Event | CallKind::Message(_) => "event",
         }
         .to_owned(),
         method: None,
         path: None,
-        attempts: call.attempts - call.refused,
+        attempts: call.attempts - call.refused - u32::from(call.is_ahead()),
         run_ms: call.run_time.0,
         accepted_at: time(call.accepted_at),
         next_attempt_at: match call.phase {

@@ -4,14 +4,17 @@
 //! waits for it, the sums are written to this node's journal as numbered batches. From there they are proposed to the
 //! ledger, and removed from the journal once they are committed. The ledger applies each batch number once, so usage in
 //! the journal is neither lost nor counted twice after a crash.
+//!
+//! The results of async invocations take the sums along in their log entry. That batch is journaled only if its commit is late.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
-use muster_consensus::Consensus;
+use muster_consensus::{Consensus, ProposeError};
 use muster_core::Command;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId};
@@ -25,7 +28,7 @@ use muster_storage::{Journal, codec};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// A node that writes a backup asks another one to ship its usage. The response says whether all of it is in the ledger.
 pub const SETTLE: Endpoint<(), bool> = Endpoint::new(
@@ -39,6 +42,8 @@ pub const SETTLE_LIMIT: Duration = Duration::from_secs(3);
 
 /// A crash loses the usage of at most this time if a function has `usage_durability = "interval"`.
 const FLUSH_EVERY: Duration = Duration::from_millis(100);
+/// How long a batch that skips the journal may wait for its commit.
+const UNJOURNALED_MAX: Duration = Duration::from_millis(50);
 /// The pause before a batch is proposed again while there is no quorum.
 const RETRY: Retry = Retry::every(Duration::from_millis(200));
 /// How often a response that may do without a quorum checks whether there still is one.
@@ -50,11 +55,18 @@ const FORMAT: u8 = 1;
 /// That of a batch from before a rebuild, which begins with the id of the node that recorded it.
 const INHERITED_FORMAT: u8 = 2;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Batch {
     incarnation: Incarnation,
     number: u64,
     rows: Vec<UsageRow>,
+}
+
+impl Batch {
+    fn into_command(self, node: NodeId) -> Command {
+        let Batch { incarnation, number, rows } = self;
+        Command::Ledger(ledger::Command::RecordUsage { node, incarnation, batch: number, rows })
+    }
 }
 
 type SumKey = (AccountName, FunctionName, InstanceId, Hour);
@@ -65,6 +77,9 @@ pub struct Meter(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
+    node: NodeId,
+    /// Locked from when sums are taken until they are durable, so that batches reach the ledger in their order.
+    flusher: tokio::sync::Mutex<Flusher>,
     consensus: Consensus,
     sums: Mutex<Sums>,
     /// An answer waits for its usage: flush now.
@@ -79,6 +94,8 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Sums {
     rows: BTreeMap<SumKey, Usage>,
+    /// When the first of `rows` was recorded.
+    since: Option<Instant>,
     waiting: Vec<Waiter>,
 }
 
@@ -97,7 +114,17 @@ impl Meter {
         consensus: Consensus,
         tasks: &Tasks,
     ) -> Self {
+        let flusher = Flusher {
+            incarnation,
+            journal: journal.clone(),
+            next_batch: 1,
+            journaled_through: 0,
+            was_emptied: false,
+            unwritten: None,
+        };
         let meter = Meter(Arc::new(Inner {
+            node,
+            flusher: flusher.into(),
             consensus: consensus.clone(),
             sums: Mutex::default(),
             urgent: Notify::new(),
@@ -105,15 +132,8 @@ impl Meter {
             journaled: Notify::new(),
             shipped: watch::Sender::new(0),
         }));
-        let flusher = Flusher {
-            meter: meter.clone(),
-            incarnation,
-            journal: journal.clone(),
-            next_batch: 1,
-            journaled_through: 0,
-        };
         // Detached, because the last requests of a stopping node end after its other tasks.
-        tasks.spawn_detached("usage journal", flusher.run());
+        tasks.spawn_detached("usage journal", meter.clone().keep_flushing());
         tasks.spawn_detached("usage shipping", ship(meter.clone(), node, journal, consensus));
         meter
     }
@@ -133,6 +153,58 @@ impl Meter {
     pub async fn journal(&self, limit: Duration) -> bool {
         let waiting = self.wait_for(UsageDurability::Acknowledged, &mut self.0.sums.lock());
         matches!(timeout(limit, waiting).await, Ok(Ok(())))
+    }
+
+    /// Commits commands, and all usage so far before them. Usually one log entry holds both.
+    ///
+    /// # Errors
+    /// If the commands may not have been applied. The usage reaches the ledger all the same.
+    pub async fn commit_with_usage(&self, mut commands: Vec<Command>) -> Result<(), ProposeError> {
+        let Inner { node, consensus, flusher, .. } = &*self.0;
+        let mut flusher = flusher.lock().await;
+        let Some(rows) = flusher.take_unjournaled(self) else {
+            drop(flusher);
+            let shipped = self.wait_while_quorum(&mut self.0.sums.lock());
+            // An error, such as a full disk, must not make finished work run again.
+            let _kept_for_later = shipped.await;
+            return consensus.propose_all(commands).await.map(drop);
+        };
+        if rows.is_empty() {
+            drop(flusher);
+            return consensus.propose_all(commands).await.map(drop);
+        }
+        let batch = flusher.number(rows);
+        commands.insert(0, batch.clone().into_command(*node));
+        let mut committing = pin!(consensus.propose_all(commands));
+        let in_time = timeout(UNJOURNALED_MAX, &mut committing).await;
+        if !matches!(in_time, Ok(Ok(_))) {
+            if flusher.append(&batch).await.is_err() {
+                flusher.unwritten = Some(batch);
+                self.0.recorded.notify_one();
+            }
+            self.0.journaled.notify_one();
+        }
+        drop(flusher);
+        match in_time {
+            Ok(result) => result.map(drop),
+            Err(_elapsed) => committing.await.map(drop),
+        }
+    }
+
+    async fn keep_flushing(self) {
+        loop {
+            if self.0.sums.lock().rows.is_empty() {
+                self.0.recorded.notified().await;
+            }
+            // Both the end of the interval and a waiting answer cause a flush.
+            let since = self.0.sums.lock().since;
+            let due = since.unwrap_or_else(Instant::now) + FLUSH_EVERY;
+            let is_urgent = timeout_at(due, self.0.urgent.notified()).await.is_ok();
+            // Results may have taken those rows along, and later ones have an interval of their own.
+            if is_urgent || self.0.sums.lock().since == since || since.is_none() {
+                self.0.flusher.lock().await.flush(&self).await;
+            }
+        }
     }
 
     fn wait_for(
@@ -182,6 +254,7 @@ impl muster_gateway::Meter for Meter {
                 .with_state(|state| state.functions.serves_without_quorum(row.function.as_str()));
         let mut sums = self.0.sums.lock();
         if sums.rows.is_empty() {
+            sums.since = Some(Instant::now());
             self.0.recorded.notify_one();
         }
         let key = (row.account, row.function, row.instance, row.hour);
@@ -211,72 +284,80 @@ impl muster_gateway::Meter for Meter {
     }
 }
 
+#[derive(Debug)]
 struct Flusher {
-    meter: Meter,
     incarnation: Incarnation,
     journal: Journal,
     next_batch: u64,
     /// The journal's sequence number of the last batch.
     journaled_through: u64,
+    /// Whether the batches from before this process have been shipped.
+    was_emptied: bool,
+    /// A batch that was proposed, and that the journal has refused. It keeps its number, because it may still be applied.
+    unwritten: Option<Batch>,
 }
 
 impl Flusher {
-    async fn run(mut self) {
-        loop {
-            if self.meter.0.sums.lock().rows.is_empty() {
-                self.meter.0.recorded.notified().await;
-            }
-            // Both the end of the interval and a waiting answer cause a flush.
-            let _elapsed = timeout(FLUSH_EVERY, self.meter.0.urgent.notified()).await;
-            self.flush().await;
-        }
+    /// Takes the sums if they can skip the journal: as one batch, which overtakes none and for which no response waits.
+    fn take_unjournaled(&mut self, meter: &Meter) -> Option<Vec<UsageRow>> {
+        self.was_emptied =
+            self.was_emptied || self.journal.pending(1).is_ok_and(|pending| pending.is_empty());
+        let is_next = self.unwritten.is_none()
+            && self.was_emptied
+            && *meter.0.shipped.borrow() >= self.journaled_through;
+        let mut sums = meter.0.sums.lock();
+        (is_next && sums.waiting.is_empty() && sums.rows.len() <= ROWS_PER_BATCH_MAX)
+            .then(|| std::mem::take(&mut sums.rows).into_iter().map(row).collect())
     }
 
-    async fn flush(&mut self) {
-        let Sums { rows, waiting } = std::mem::take(&mut *self.meter.0.sums.lock());
+    async fn flush(&mut self, meter: &Meter) {
+        if let Some(batch) = self.unwritten.take()
+            && let Err(error) = self.append(&batch).await
+        {
+            self.unwritten = Some(batch);
+            meter.0.recorded.notify_one();
+            let mut sums = meter.0.sums.lock();
+            sums.since = None;
+            return Self::answer(meter, std::mem::take(&mut sums.waiting), Err(error));
+        }
+        let Sums { rows, waiting, .. } = std::mem::take(&mut *meter.0.sums.lock());
         let mut through = Ok(self.journaled_through);
         let mut rows = rows.into_iter().map(row).peekable();
         while rows.peek().is_some() {
-            let batch: Vec<UsageRow> = rows.by_ref().take(ROWS_PER_BATCH_MAX).collect();
-            through = self.journal_batch(batch).await;
+            let batch = self.number(rows.by_ref().take(ROWS_PER_BATCH_MAX).collect());
+            through = self.append(&batch).await;
             if through.is_err() {
-                break;
+                // Rows that could not be written stay in memory until the next flush.
+                for row in batch.rows.into_iter().chain(rows.by_ref()) {
+                    let key = (row.account, row.function, row.instance, row.hour);
+                    meter.0.sums.lock().rows.entry(key).or_default().add(&row.usage);
+                }
             }
         }
-        // Rows that could not be written stay in memory until the next flush.
-        for row in rows {
-            let key = (row.account, row.function, row.instance, row.hour);
-            self.meter.0.sums.lock().rows.entry(key).or_default().add(&row.usage);
-        }
-        self.meter.0.journaled.notify_one();
-        self.answer(waiting, through);
+        meter.0.journaled.notify_one();
+        Self::answer(meter, waiting, through);
     }
 
-    async fn journal_batch(&mut self, rows: Vec<UsageRow>) -> Result<u64, MeterError> {
+    fn number(&mut self, rows: Vec<UsageRow>) -> Batch {
         let number = self.next_batch;
         self.next_batch += 1;
-        let batch = Batch { incarnation: self.incarnation, number, rows };
-        let record = codec::encode(FORMAT, &batch).expect("a bounded batch is encodable");
-        let appended = self.journal.append(record).await;
-        if let Ok(sequence) = appended {
-            self.journaled_through = sequence;
-        }
-        appended.map_err(|error| {
-            tracing::error!(%error, "usage could not be written to the journal");
-            let mut sums = self.meter.0.sums.lock();
-            for row in batch.rows {
-                let key = (row.account, row.function, row.instance, row.hour);
-                sums.rows.entry(key).or_default().add(&row.usage);
-            }
-            MeterError::NotDurable
-        })
+        Batch { incarnation: self.incarnation, number, rows }
     }
 
-    fn answer(&self, waiting: Vec<Waiter>, through: Result<u64, MeterError>) {
+    async fn append(&mut self, batch: &Batch) -> Result<u64, MeterError> {
+        let record = codec::encode(FORMAT, batch).expect("a bounded batch is encodable");
+        self.journaled_through = self.journal.append(record).await.map_err(|error| {
+            tracing::error!(%error, "usage could not be written to the journal");
+            MeterError::NotDurable
+        })?;
+        Ok(self.journaled_through)
+    }
+
+    fn answer(meter: &Meter, waiting: Vec<Waiter>, through: Result<u64, MeterError>) {
         for Waiter { durability, mut done } in waiting {
             match (&through, durability) {
                 (Ok(sequence), UsageDurability::Replicated) => {
-                    let mut shipped = self.meter.0.shipped.subscribe();
+                    let mut shipped = meter.0.shipped.subscribe();
                     let sequence = *sequence;
                     tokio::spawn(async move {
                         let arrived = tokio::select! {
@@ -355,12 +436,7 @@ fn decode(owner: NodeId, record: &[u8]) -> Result<(NodeId, Batch), codec::CodecE
 fn command(owner: NodeId, record: &[u8]) -> Command {
     let (node, batch) =
         decode(owner, record).expect("the journal returns the records that were written to it");
-    Command::Ledger(ledger::Command::RecordUsage {
-        node,
-        incarnation: batch.incarnation,
-        batch: batch.number,
-        rows: batch.rows,
-    })
+    batch.into_command(node)
 }
 
 #[cfg(test)]

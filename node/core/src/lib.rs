@@ -28,6 +28,7 @@ pub mod autoscaler;
 pub mod billing;
 pub mod calls;
 pub mod certificates;
+pub mod connectors;
 mod error_text;
 pub mod functions;
 pub mod handover;

@@ -20,7 +20,9 @@ mod authors;
 mod calls;
 mod capacity;
 mod charges;
+mod claims;
 mod command_versions;
+mod connectors;
 mod corrections;
 mod currency;
 mod dispatch;
@@ -299,6 +301,9 @@ impl ClusterState {
                 }
                 if before < *to && *to == crate::billing::TIMES_AWAKE_SINCE {
                     self.date_shares();
+                }
+                if self.version >= crate::calls::CLAIMS_SINCE {
+                    self.calls.track_starts();
                 }
                 if before < Version::THIRD && self.version >= Version::THIRD {
                     self.calls.pool_ended();

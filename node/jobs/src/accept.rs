@@ -170,6 +170,10 @@ impl Calls {
             is_anonymous: request.is_anonymous,
         };
         let (content, held) = self.contents.keep(encode(&head, &body)).await?;
+        let worker = self.consensus.with_state(|state| match kind {
+            CallKind::Awaited => self.own,
+            _ => state.first_worker(&request.callee.function, order.is_some(), self.own),
+        });
         let new = NewCall {
             id,
             account: request.account,
@@ -177,7 +181,7 @@ impl Calls {
             kind,
             request: content,
             key,
-            worker: Some(self.own),
+            worker: Some(worker),
             depth: 0,
             order,
             not_before,

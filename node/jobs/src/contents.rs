@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use muster_consensus::Consensus;
+use muster_core::ClusterState;
 use muster_core::calls::Content;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_core::nodes::Condition;
@@ -19,8 +20,9 @@ use muster_net::rpc::{Codec, Endpoint, Refusal, Router};
 use muster_net::tasks::every;
 use muster_net::{CallError, MESSAGE_MAX_BYTES, PeerClient};
 use muster_storage::blobs::{FileGuard, Files};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 
 use super::ContentError;
@@ -42,6 +44,7 @@ const DIGEST: Codec<PackageDigest> = Codec {
 const COPY_LIMIT: Duration = Duration::from_secs(10);
 /// How long a file is kept that no call needs. Its call may be about to be committed.
 const KEEP_UNKNOWN: Duration = Duration::from_secs(600);
+const RECOUNT_AFTER: Duration = Duration::from_secs(1);
 const REMOVE_EVERY: Duration = Duration::from_secs(30);
 /// The memory for copies that a majority does not need. A voter that hangs holds it, and fetches the files later.
 const SPARE_COPIES_MAX_BYTES: usize = 32 << 20;
@@ -58,15 +61,29 @@ pub struct Contents {
     bundles: Bundles<StoredFile>,
     /// One permit for each byte of [`SPARE_COPIES_MAX_BYTES`].
     spare_copies: Arc<Semaphore>,
+    /// The files that are being read.
+    reads: Arc<Mutex<BTreeMap<PackageDigest, Weak<FileRead>>>>,
+    /// The bytes that compression saves in the state, and when they were counted.
+    saved: Arc<Mutex<Option<(u64, Instant)>>>,
 }
 
 /// A file that a majority of the nodes has. It is not removed before `FileGuard` is dropped.
 type StoredFile = Result<(PackageDigest, Arc<FileGuard>), ContentError>;
 
+type FileRead = OnceCell<Result<Bytes, ContentError>>;
+
 impl Contents {
     pub fn new(consensus: Consensus, peers: PeerClient, files: Option<Files>) -> Self {
         let spare_copies = Arc::new(Semaphore::new(SPARE_COPIES_MAX_BYTES));
-        Contents { consensus, peers, files, bundles: Bundles::default(), spare_copies }
+        Contents {
+            consensus,
+            peers,
+            files,
+            bundles: Bundles::default(),
+            spare_copies,
+            reads: Arc::default(),
+            saved: Arc::default(),
+        }
     }
 
     pub fn files(&self) -> Result<&Files, ContentError> {
@@ -75,7 +92,7 @@ impl Contents {
 
     /// Stores bytes until a call that needs them is committed. The file is not removed before `FileGuard` is dropped.
     pub async fn keep(&self, bytes: Bytes) -> Result<(Content, Option<Arc<FileGuard>>), ContentError> {
-        if self.consensus.with_state(|state| state.calls.has_inline_room(bytes.len())) {
+        if self.consensus.with_state(|state| state.calls.has_inline_room(bytes.len(), || self.saved(state))) {
             return Ok((Content::Inline(Arc::from(&bytes[..])), None));
         }
         let length = bytes.len() as u64;
@@ -86,6 +103,12 @@ impl Contents {
         };
         let (digest, held) = stored?;
         Ok((Content::File { digest, offset, bytes: length }, Some(held)))
+    }
+
+    fn saved(&self, state: &ClusterState) -> u64 {
+        let mut saved = self.saved.lock();
+        saved.take_if(|(_, at)| at.elapsed() >= RECOUNT_AFTER);
+        saved.get_or_insert_with(|| (state.calls.inline_bytes_saved(), Instant::now())).0
     }
 
     async fn store(&self, file: Bytes) -> StoredFile {
@@ -171,7 +194,8 @@ impl Contents {
             Content::Inline(bytes) => return Ok(Bytes::copy_from_slice(bytes)),
             Content::File { digest, offset, bytes } => (*digest, *offset, *bytes),
         };
-        let file = self.read_file(digest).await?;
+        let read = self.join_read(digest);
+        let file = read.get_or_init(|| Box::pin(self.read_file(digest))).await.clone()?;
         let part = usize::try_from(offset).ok().zip(usize::try_from(offset + length).ok());
         let part = part.filter(|(from, to)| from <= to && *to <= file.len());
         // A copy, if many contents share the file: otherwise each would keep all of it in memory.
@@ -181,6 +205,15 @@ impl Contents {
             false => Bytes::copy_from_slice(&file[from..to]),
         });
         part.ok_or(ContentError::NotInFile)
+    }
+
+    /// Jobs that are claimed together often have their requests in one file, which is then read and verified once.
+    fn join_read(&self, digest: PackageDigest) -> Arc<FileRead> {
+        let mut reads = self.reads.lock();
+        reads.retain(|_, read| read.strong_count() > 0);
+        let read = reads.get(&digest).and_then(Weak::upgrade).unwrap_or_default();
+        reads.insert(digest, Arc::downgrade(&read));
+        read
     }
 
     /// A whole file, if necessary from another node.

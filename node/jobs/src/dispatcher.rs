@@ -26,13 +26,15 @@ use super::message::decode;
 
 /// The longest pause between two checks. Nodes can go down without a new call.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// For checks that need not follow every log entry.
+const SOON: Next = Next::Debounced { within: CHECK_EVERY, delay: Duration::from_millis(50) };
 /// The pause after a proposal that failed.
 const RETRY: Retry = Retry::every(Duration::from_millis(200));
 
 impl Calls {
     /// Gives waiting calls to nodes. Never returns.
     pub(crate) async fn dispatch(self, controller: Controller) {
-        while_leader(self.consensus.clone(), Next::ChangeOr(CHECK_EVERY), async move || {
+        while_leader(self.consensus.clone(), SOON, async move || {
             let (state, now) = (self.consensus.cluster_state(), self.consensus.now());
             let commands = state.plan_calls(now, |node, incarnation| controller.has_heard(node, incarnation));
             self.commit(commands).await.unwrap_or(Next::ChangeOr(until_due(state.calls.next_due(), now)))
@@ -42,10 +44,10 @@ impl Calls {
 
     /// Takes back the calls of lost nodes. Never returns.
     pub(crate) async fn reclaim(self) {
-        while_leader(self.consensus.clone(), Next::ChangeOr(CHECK_EVERY), async move || {
+        while_leader(self.consensus.clone(), SOON, async move || {
             let (state, now) = (self.consensus.cluster_state(), self.consensus.now());
             let (commands, _held) = self.end_lost(Arc::clone(&state), now).await;
-            self.commit(commands).await.unwrap_or(Next::ChangeOr(until_due(state.calls.next_due(), now)))
+            self.commit(commands).await.unwrap_or(SOON)
         })
         .await;
     }
@@ -97,6 +99,10 @@ impl Calls {
     ) -> (Vec<Command>, Vec<Arc<FileGuard>>) {
         let (mut commands, mut held) = (Vec::new(), Vec::new());
         for (id, call, on) in state.lost_calls().take(BATCH_MAX) {
+            if call.is_unstarted() && now < state.call_deadline(call) {
+                commands.push(Command::Release { call: id, attempt: call.attempts, is_lost: true });
+                continue;
+            }
             let problem = format!("node {} went down while it ran the invocation", on.node);
             let attempt = Attempt::failed(problem.clone());
             let next = state.after_failure(call, None, now, random::id());
@@ -118,6 +124,7 @@ impl Calls {
                         follow_ups,
                         broken_off: (call.is_job() && state.version >= Version::THIRD)
                             .then(BrokenOff::default),
+                        ran: None,
                     });
                     held.extend(kept);
                 }

@@ -27,6 +27,7 @@ const DURATION: HeaderName = HeaderName::from_static("x-duration-seconds");
 const NO_ANSWER: u16 = 503;
 
 /// The result of an attempt.
+#[derive(Default)]
 pub(super) struct Attempt {
     pub(super) answer: Option<CallResponse>,
     pub(super) problem: Option<String>,
@@ -38,18 +39,22 @@ pub(super) struct Attempt {
     /// The body of the answer, if it is too large to be kept and a client waits for it. In a mutex, because the attempt is
     /// shared and a stream is not.
     pub(super) body: Mutex<Option<Body>>,
+    /// The time from when the function got the request.
+    pub(super) ran: Option<Duration>,
+    /// Whether an instance on this node has responded.
+    pub(super) is_served_here: bool,
+    /// The jobs that still wait here for the same instances.
+    pub(super) jobs_ahead: u32,
 }
 
 impl Attempt {
     pub(super) fn failed(problem: String) -> Self {
-        Attempt {
-            answer: None,
-            problem: Some(problem),
-            not_started: false,
-            retry_after: None,
-            broken_off: None,
-            body: Mutex::default(),
-        }
+        Attempt { problem: Some(problem), ..Attempt::default() }
+    }
+
+    /// Rounded up, as for billing.
+    pub(super) fn run_time(&self) -> Option<Millis> {
+        self.ran.map(|ran| Millis(ran.as_micros().div_ceil(1000).try_into().unwrap_or(u64::MAX)))
     }
 
     pub(super) fn result(&self) -> AttemptResult {
@@ -83,6 +88,9 @@ impl Calls {
         let (callback, destination) = self.consensus.with_state(|state| {
             (url.and_then(|url| state.callback_of(call, url)), state.destination_of(call, next))
         });
+        if callback.is_none() && destination.is_none() {
+            return Ok((new, held));
+        }
         let answer = delivered(id, attempt);
         // The receiver of a failure gets the request, so that it can repeat the work.
         let failed = request.filter(|_| next == NextStep::Dead);
@@ -93,7 +101,7 @@ impl Calls {
                 (Destination::Url(_), None) => custom_headers(&answer),
                 _ => HeaderMap::new(),
             };
-            headers.extend(self.describe(id, call, &answer));
+            headers.extend(self.describe(id, call, &answer, attempt.run_time()));
             let mut body = &answer.body;
             if let Some((head, sent)) = failed {
                 headers.remove(CONTENT_TYPE);
@@ -138,11 +146,13 @@ impl Calls {
     }
 
     /// The headers of a delivered answer, as OpenFaaS sends them.
-    fn describe(&self, id: CallId, call: &Call, answer: &CallResponse) -> HeaderMap {
+    fn describe(&self, id: CallId, call: &Call, answer: &CallResponse, ran: Option<Millis>) -> HeaderMap {
         let text =
             |text: String| HeaderValue::try_from(text).expect("ids, names and numbers are printable ASCII");
         let running = match call.phase {
-            muster_core::calls::Phase::Running { since, .. } => self.consensus.now().since(since),
+            muster_core::calls::Phase::Running { since, .. } => {
+                ran.unwrap_or_else(|| self.consensus.now().since(since))
+            }
             _ => Millis::ZERO,
         };
         let mut headers = HeaderMap::from_iter([

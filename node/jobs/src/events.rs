@@ -74,6 +74,14 @@ impl Event {
         self.attributes.get("partitionkey").map(String::as_str).filter(|key| !key.is_empty())
     }
 
+    /// The attribute `contentencoding`, if HTTP knows its value. Publishers also put charsets there, which servers refuse.
+    pub(crate) fn compression(&self) -> Option<HeaderValue> {
+        let given = self.attribute("contentencoding");
+        let known =
+            ["gzip", "deflate", "br", "zstd"].into_iter().find(|known| known.eq_ignore_ascii_case(given));
+        known.map(HeaderValue::from_static)
+    }
+
     /// The headers of the event in the binary mode.
     pub(crate) fn headers(&self) -> HeaderMap {
         let attribute = |(name, value): (&String, &String)| {

@@ -1,10 +1,11 @@
 //! Calls in the background: accepted on any node, run on the nodes to which the replicated state gives them.
 //!
 //! * `entry` serves `/async-function/…` and idempotent invocations; `publish` delivers the CloudEvents that `events` reads.
-//!   `instance_events` takes those that an instance sends with its key.
+//!   `instance_events` takes those that an instance sends with its key, and `intake` limits those of connectors.
 //! * `accept` makes a request durable on a majority and returns the id of its call. `delay` reads when it may begin.
 //! * `dispatcher` runs on the leader: it proposes which node runs a waiting call, and gives the calls of lost nodes to others.
 //! * `worker` runs the calls that the state gives to this node. `ending` decides what happens after an attempt.
+//!   `start` records that it has begun. `results` commits its end and claims as many jobs as `pace` suggests.
 //! * `scheduler` runs on the leader too: it proposes the runs of schedules when `cron` says that they are due.
 //! * `memory` limits the bodies that an account has in a node's memory.
 //! * `contents` keeps requests and answers, in the format of `message`.
@@ -26,12 +27,16 @@ mod entry;
 mod error;
 mod events;
 mod instance_events;
+mod intake;
 mod memory;
 mod message;
+mod pace;
 mod public_address;
 mod publish;
+mod results;
 mod scheduler;
 mod slack;
+mod start;
 mod usage_events;
 mod webhook;
 mod worker;
@@ -46,6 +51,7 @@ use hyper::body::Body as HttpBody;
 use muster_api::ErrorCode;
 use muster_consensus::Consensus;
 use muster_controller::Controller;
+use muster_controller::metering::Meter;
 use muster_core::calls::{Call, CallId, Command, Content, KeyDigest, Outcome, WebhookSecret, Worker};
 use muster_core::ids::{AccountName, FunctionName, Incarnation};
 use muster_core::{ClusterState, Command as Any};
@@ -55,7 +61,7 @@ use muster_net::rpc::Router;
 use muster_net::tasks::Tasks;
 use muster_net::{Body, PeerClient};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 pub use accept::Draft;
@@ -79,6 +85,7 @@ use egress::Egress;
 use memory::{LONG_WAIT, Memory, ReadError, SHORT_WAIT};
 use message::decode;
 use muster_util::turns::PerAccount;
+use pace::Pace;
 
 /// The largest body of a request and of an answer that is kept.
 pub(crate) const BODY_MAX: usize = 6 << 20;
@@ -138,6 +145,7 @@ pub struct Calls {
     pub attempts: Arc<Attempts>,
     peers: PeerClient,
     last_id: Arc<Mutex<CallId>>,
+    pace: Arc<Mutex<Pace>>,
     egress: Egress,
     /// Requests that clients send.
     incoming: Memory,
@@ -177,6 +185,7 @@ impl Calls {
             outgoing: Memory::new(LONG_WAIT),
             deliveries: PerAccount::new(DELIVERIES_PER_ACCOUNT),
             waiting: Arc::default(),
+            pace: Arc::default(),
         }
     }
 
@@ -186,8 +195,11 @@ impl Calls {
     }
 
     /// Starts the worker, and the tasks that act while this node leads.
-    pub fn spawn(&self, controller: Controller, secrets: Secrets, tasks: &Tasks) {
-        tasks.spawn("async invocations", self.clone().work());
+    pub fn spawn(&self, controller: Controller, meter: Meter, secrets: Secrets, tasks: &Tasks) {
+        let (reports, reported) = mpsc::unbounded_channel();
+        tasks.spawn("async invocations", self.clone().work(reports));
+        // Detached, because it may hold usage that is in no journal yet.
+        tasks.spawn_detached("async results", self.clone().commit_results(meter, reported));
         // Separate tasks, because ending a lost call may have to read its request from another node.
         tasks.spawn("dispatcher", self.clone().dispatch(controller));
         tasks.spawn("lost invocations", self.clone().reclaim());

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use http::header::CONTENT_ENCODING;
 use http::{HeaderMap, Method, Uri};
-use muster_core::calls::{CallId, CallKind};
+use muster_core::calls::{CallId, CallKind, KeyDigest};
+use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::references::Owner;
 use muster_core::version::Version;
@@ -34,7 +36,7 @@ impl Calls {
         let events = self.receive_events(account, headers, body).await?;
         // A function may have been deployed through another node a moment ago.
         self.consensus.linearize().await?;
-        self.accept_events(account, events, |event| self.receivers(account, event)).await
+        self.accept_events(account, events, CallKind::Event, |event| self.receivers(account, event)).await
     }
 
     pub(crate) async fn receive_events(
@@ -55,28 +57,32 @@ impl Calls {
         &self,
         account: &AccountName,
         events: Vec<Event>,
-        receivers: impl Fn(&Event) -> Vec<(FunctionName, Owner)>,
+        kind: CallKind,
+        receivers: impl Fn(&Event) -> Vec<(Callee, Owner)>,
     ) -> Result<Vec<CallId>, ApiError> {
         let digest = |function: &FunctionName, key: &str| self.key_digest(account, function, key.as_bytes());
         let mut drafts = Vec::new();
         for event in events {
-            for (function, recipient) in receivers(&event) {
-                let key = format!("\0event {} {}", event.source(), event.id());
+            for (callee, recipient) in receivers(&event) {
+                let mut headers = event.headers();
+                if matches!(kind, CallKind::Message(_)) {
+                    headers.extend(event.compression().map(|coding| (CONTENT_ENCODING, coding)));
+                }
                 drafts.push(Draft {
                     id: self.new_id(),
-                    key: Some(digest(&function, &key)),
-                    order: event.partition().map(|key| digest(&function, key)),
+                    key: Some(self.event_key(account, &callee.function, &event)),
+                    order: event.partition().map(|key| digest(&callee.function, key)),
                     request: BackgroundRequest {
                         account: account.clone(),
-                        callee: function.into(),
+                        callee,
                         recipient,
                         method: Method::POST,
                         target: Uri::from_static("/"),
-                        headers: event.headers(),
+                        headers,
                         is_anonymous: false,
                     },
                     body: event.data.clone(),
-                    kind: CallKind::Event,
+                    kind: kind.clone(),
                     callback: None,
                     not_before: None,
                 });
@@ -99,7 +105,17 @@ impl Calls {
         staged.map_ok(commit).try_buffered(together).try_collect().await
     }
 
-    fn receivers(&self, account: &AccountName, event: &Event) -> Vec<(FunctionName, Owner)> {
+    /// The idempotency key of an event.
+    pub(crate) fn event_key(
+        &self,
+        account: &AccountName,
+        function: &FunctionName,
+        event: &Event,
+    ) -> KeyDigest {
+        self.key_digest(account, function, format!("\0event {} {}", event.source(), event.id()).as_bytes())
+    }
+
+    fn receivers(&self, account: &AccountName, event: &Event) -> Vec<(Callee, Owner)> {
         self.consensus.with_state(|state| {
             let selects = |name: &FunctionName| {
                 let function = state.functions.get(name.as_str());
@@ -109,7 +125,7 @@ impl Calls {
             };
             let names = state.functions.iter().map(|(name, _)| name).filter(|name| selects(name));
             let allowed = names.filter(|name| state.may_get_events(name, account));
-            allowed.filter_map(|name| Some((name.clone(), state.owner_of(name)?))).collect()
+            allowed.filter_map(|name| Some((name.clone().into(), state.owner_of(name)?))).collect()
         })
     }
 }

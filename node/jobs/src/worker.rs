@@ -1,26 +1,29 @@
 //! Runs the calls that the replicated state gives to this node.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Method, Response, Uri};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::Frame;
 use muster_api::{InvocationState, headers};
-use muster_core::Command as Any;
-use muster_core::calls::{BrokenOff, Call, CallId, CallKind, Command, NextStep, Outcome, PROBLEM_MAX, Phase};
+use muster_core::calls::{
+    BrokenOff, CLAIMS_SINCE, Call, CallId, CallKind, Command, NextStep, Outcome, PROBLEM_MAX, Phase,
+};
 use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, NodeId};
 use muster_core::references::Owner;
-use muster_core::units::Millis;
+use muster_core::units::{Millis, Timestamp};
 use muster_core::version::Version;
-use muster_gateway::{AttemptResult, BackgroundRequest, Job, Waiter};
+use muster_gateway::{AttemptResult, BackgroundRequest};
 use muster_net::tasks::{Next, Retry, on_change};
 use muster_net::{Body, BoxError};
 use muster_outbound::retry_after;
+use muster_storage::blobs::FileGuard;
 use muster_util::random;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -29,11 +32,13 @@ use tokio_util::task::AbortOnDropHandle;
 use super::ending::Attempt;
 use super::memory::{Memory, ReadError};
 use super::message::{AnswerHead, Headers, RequestHead, decode, encode};
+use super::pace::Sample;
+use super::results::{Report, Reports};
 use super::webhook::{post, refusal, signed};
 use super::{AnswerWithStream, BODY_MAX, CallResponse, Calls, ContentError};
 
 /// The pause before the end of an attempt is proposed again.
-const RETRY: Retry = Retry::every(Duration::from_millis(200));
+pub(super) const RETRY: Retry = Retry::every(Duration::from_millis(200));
 /// The pause before a call is retried if its account has no memory left for it.
 const FULL_PAUSE: Millis = Millis::from_secs(5);
 /// How long a node with a quorum tries to store an answer before it gives it up, for example because the disks are full.
@@ -46,37 +51,72 @@ const LIMITED_MAX: Duration = Duration::from_secs(60);
 /// A longer pause is not waited for here.
 const LIMITED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
+/// An attempt that has ended at `now`, and what follows it.
+struct Tried {
+    attempt: Attempt,
+    request: Option<(RequestHead, Bytes)>,
+    now: Timestamp,
+    after: NextStep,
+}
+
 impl Calls {
     /// Never returns. When this is dropped, all attempts are interrupted.
-    pub(crate) async fn work(self) {
+    pub(crate) async fn work(self, reports: Reports) {
+        let calls = Arc::new(self);
         let mut running: BTreeMap<(CallId, u32), AbortOnDropHandle<()>> = BTreeMap::new();
-        on_change(self.consensus.changes(), async move || {
-            let assigned: BTreeMap<(CallId, u32), Arc<Call>> = self.consensus.with_state(|state| {
-                let own = state.calls.running_on(self.own.node);
-                let own =
-                    own.filter(|(_, call)| matches!(call.phase, Phase::Running { on, .. } if on == self.own));
-                own.map(|(id, call)| ((id, call.attempts), Arc::clone(call))).collect()
-            });
-            // Attempts that have ended, were cancelled, or belong to another node now.
-            running.retain(|attempt, _| assigned.contains_key(attempt));
-            for ((id, attempt), call) in assigned {
-                let calls = &self;
-                running.entry((id, attempt)).or_insert_with(|| {
-                    let calls = calls.clone();
-                    AbortOnDropHandle::new(tokio::spawn(async move { calls.run(id, &call).await }))
+        on_change(calls.consensus.changes(), async move || {
+            let (state, own) = (calls.consensus.cluster_state(), calls.own);
+            let assigned = state.calls.running_on(own.node);
+            let assigned =
+                assigned.filter(|(_, call)| matches!(call.phase, Phase::Running { on, .. } if on == own));
+            let keep_or_begin = |(id, call): (CallId, &Arc<Call>)| {
+                let task = running.remove(&(id, call.attempts)).unwrap_or_else(|| {
+                    let (calls, call, reports) = (Arc::clone(&calls), Arc::clone(call), reports.clone());
+                    AbortOnDropHandle::new(tokio::spawn(async move {
+                        let _stopping = reports.send(calls.run(id, &call).await);
+                    }))
                 });
-            }
+                ((id, call.attempts), task)
+            };
+            // This drops the attempts that have ended, were cancelled, or belong to another node now.
+            running = assigned.map(keep_or_begin).collect();
             Next::Change
         })
         .await;
     }
 
-    /// Makes one attempt and commits its result.
-    async fn run(&self, id: CallId, call: &Call) {
+    /// Makes one attempt.
+    async fn run(&self, id: CallId, call: &Call) -> Report {
         // If this attempt is interrupted, the waiting client learns it at once.
         let client = self.waiting.lock().remove(&id);
+        let tried = self.try_until_admitted(id, call).await;
+        if call.is_job() {
+            let served =
+                tried.as_ref().and_then(|tried| tried.attempt.ran.filter(|_| tried.attempt.is_served_here));
+            self.pace.lock().record(
+                &call.function,
+                served.map_or(Sample::Unserved, Sample::Served),
+                Instant::now(),
+            );
+        }
+        let Some(tried) = tried else {
+            let command = Command::Release { call: id, attempt: call.attempts, is_lost: false };
+            return Report { command, claims: None, jobs_ahead: 0, files: Vec::new(), client: None };
+        };
+        let (command, files) = Box::pin(self.conclude(id, call, &tried)).await;
+        Report {
+            command,
+            claims: call.is_job().then(|| call.function.clone()),
+            jobs_ahead: if call.is_ahead() { tried.attempt.jobs_ahead } else { 0 },
+            files,
+            client: client.map(|client| (client, tried.attempt)),
+        }
+    }
+
+    /// `None` if the job was assigned ahead, and has got no slot here.
+    async fn try_until_admitted(&self, id: CallId, call: &Call) -> Option<Tried> {
         let began = Instant::now();
-        let (attempt, request, now, after) = loop {
+        loop {
             let length = usize::try_from(call.request.bytes()).unwrap_or(usize::MAX);
             let reserved = match self.running.reserve(&call.account, length).await {
                 Ok(reserved) => reserved,
@@ -87,7 +127,12 @@ impl Calls {
                         CallKind::Awaited => NextStep::Remove,
                         _ => NextStep::Postpone { due: now + FULL_PAUSE },
                     };
-                    break (Attempt::failed(full.to_string()), None, now, after);
+                    return Some(Tried {
+                        attempt: Attempt::failed(full.to_string()),
+                        request: None,
+                        now,
+                        after,
+                    });
                 }
             };
             let request = self.contents.read(&call.request).await.and_then(|stored| {
@@ -97,7 +142,7 @@ impl Calls {
                 })
             });
             let attempt = match &request {
-                Ok((head, body)) => self.attempt(id, call, head, body.clone()).await,
+                Ok((head, body)) => self.attempt(id, call, head, body.clone()).await?,
                 Err(problem) => Attempt::failed(problem.to_string()),
             };
             let now = self.consensus.now();
@@ -106,14 +151,22 @@ impl Calls {
                 .with_state(|state| state.after_attempt(call, attempt.result(), now, random::id()));
             let pause = attempt.retry_after.filter(|pause| {
                 matches!(after, NextStep::Postpone { .. })
+                    && !call.is_ahead()
                     && *pause <= LIMITED_PAUSE_MAX
                     && began.elapsed() < LIMITED_MAX
             });
-            let Some(pause) = pause else { break (attempt, request.ok(), now, after) };
+            let Some(pause) = pause else {
+                return Some(Tried { attempt, request: request.ok(), now, after });
+            };
             // Otherwise all waiting calls would be tried and postponed in turn, each with two changes of the state.
             drop(request);
             sleep(pause).await;
-        };
+        }
+    }
+
+    /// Stores the response and its deliveries. Returns the command that ends the attempt, and the guards of its files.
+    async fn conclude(&self, id: CallId, call: &Call, tried: &Tried) -> (Command, Vec<Arc<FileGuard>>) {
+        let Tried { ref attempt, ref request, now, after } = *tried;
         self.attempts.count(after);
         let (mut answer, mut held) = (None, None);
         if let Some(made) = &attempt.answer {
@@ -128,42 +181,42 @@ impl Calls {
             }
         }
         // The answer must be delivered, so this is retried until it works or the node stops.
-        let prepare = || self.follow_ups(id, call, request.as_ref(), &attempt, after);
+        let prepare = || self.follow_ups(id, call, request.as_ref(), attempt, after);
         let failed =
             |error: ContentError| tracing::debug!(call = %id, %error, "a callback could not be prepared yet");
-        let (follow_ups, follow_up_files) = RETRY.until_ok(prepare, failed).await;
+        let (follow_ups, mut files) = RETRY.until_ok(prepare, failed).await;
         let problem = attempt.problem.as_ref().map(|problem| problem.chars().take(PROBLEM_MAX).collect());
         let status = attempt.answer.as_ref().map(|answer| answer.head.status);
         let outcome = Outcome { at: now, status, problem, answer };
         let broken_off = attempt.broken_off.filter(|_| self.consensus.version() >= Version::THIRD);
-        let command =
-            Command::End { call: id, attempt: call.attempts, outcome, next: after, follow_ups, broken_off };
-        let (consensus, kept) = (self.consensus.clone(), (held, follow_up_files));
-        // In a task of its own, because this one is aborted when the end is applied, and the client must get the answer.
-        let ending = tokio::spawn(async move {
-            // After a refusal, the call was cancelled or belongs to another node.
-            let failed = |error| tracing::debug!(call = %id, %error, "the outcome of an async invocation could not be committed yet");
-            let _ended = RETRY.until_ok(|| consensus.propose(Any::Calls(command.clone())), failed).await;
-            drop(kept);
-            if let Some((client, answer)) = client.zip(attempt.answer) {
-                let _client_gone = client.send((answer, attempt.body.into_inner()));
-            }
-        });
-        let _ended = ending.await;
+        let ran = attempt.run_time().filter(|_| self.consensus.version() >= CLAIMS_SINCE);
+        files.extend(held);
+        (
+            Command::End {
+                call: id,
+                attempt: call.attempts,
+                outcome,
+                next: after,
+                follow_ups,
+                broken_off,
+                ran,
+            },
+            files,
+        )
     }
 
-    async fn attempt(&self, id: CallId, call: &Call, head: &RequestHead, body: Bytes) -> Attempt {
+    async fn attempt(&self, id: CallId, call: &Call, head: &RequestHead, body: Bytes) -> Option<Attempt> {
         let recipient = self.consensus.with_state(|state| match state.misdirected(call) {
             Some(problem) => Err(problem),
             None => Ok(state.recipient_of(call)),
         });
         let is_late = self.consensus.now() > self.consensus.with_state(|state| state.call_deadline(call));
-        match recipient {
+        Some(match recipient {
             Err(problem) => Attempt::failed(problem),
             Ok(_) if is_late => Attempt::failed("its deadline passed before it could begin".to_owned()),
-            Ok(_) if call.is_callback() => self.deliver(id, call, head, body).await,
-            Ok(recipient) => self.invoke(id, call, recipient, head, body).await,
-        }
+            Ok(_) if call.is_callback() => Box::pin(self.deliver(id, call, head, body)).await,
+            Ok(recipient) => self.invoke(id, call, recipient, head, body).await?,
+        })
     }
 
     async fn invoke(
@@ -173,12 +226,13 @@ impl Calls {
         recipient: Owner,
         head: &RequestHead,
         body: Bytes,
-    ) -> Attempt {
+    ) -> Option<Attempt> {
         let (Ok(method), Ok(target)) = (head.method.parse::<Method>(), head.target.parse::<Uri>()) else {
-            return Attempt::failed("the stored request is damaged".to_owned());
+            return Some(Attempt::failed("the stored request is damaged".to_owned()));
         };
         let mut headers = HeaderMap::from(&head.headers);
-        let call_id = HeaderValue::try_from(id.to_string()).expect("an id is printable ASCII");
+        let invocation = id.to_string();
+        let call_id = HeaderValue::try_from(&invocation).expect("an id is printable ASCII");
         // A function that gets the answer of another one sees the id of that call.
         if call.kind == CallKind::Destination {
             headers.entry("x-call-id").or_insert(call_id);
@@ -188,7 +242,9 @@ impl Calls {
         // A function that was created again numbers its versions anew.
         let created_at =
             self.consensus.with_state(|state| Some(state.functions.get(call.function.as_str())?.created_at));
-        let version = head.version.filter(|_| created_at <= Some(call.accepted_at));
+        let accepted = head.version.filter(|_| created_at <= Some(call.accepted_at));
+        let version =
+            self.consensus.with_state(|state| state.message_version(call, random::id())).or(accepted);
         let request = BackgroundRequest {
             account: call.account.clone(),
             callee: Callee { function: call.function.clone(), version },
@@ -198,16 +254,16 @@ impl Calls {
             headers,
             is_anonymous: head.is_anonymous,
         };
-        let waiter = if call.is_job() {
-            Waiter::Nobody(Job { call: id, attempt: call.attempts, runs_alone: call.runs_alone })
-        } else {
-            let (consensus, send) =
-                (self.consensus.clone(), Command::Send { call: id, attempt: call.attempts });
-            let sending = async move { matches!(consensus.propose(Any::Calls(send)).await, Ok(Ok(_))) };
-            Waiter::Client(sending.boxed().shared())
-        };
-        let attempted = self.gateway.attempt(&id.to_string(), request, body, waiter).await;
-        self.read_attempt(call, attempted).await
+        let (start, waiter) = self.start(id, call);
+        let attempt = pin!(async {
+            let attempted = match call.is_ahead() {
+                true => self.gateway.attempt_ahead(&invocation, request, body, waiter).await?,
+                false => Box::pin(self.gateway.attempt(&invocation, request, body, waiter)).await,
+            };
+            Some(self.read_attempt(call, attempted).await)
+        });
+        let (attempt, ran) = start.watch(attempt).await;
+        Some(Attempt { ran, ..attempt? })
     }
 
     async fn read_attempt(&self, call: &Call, attempted: AttemptResult) -> Attempt {
@@ -238,6 +294,9 @@ impl Calls {
                     broken_off: broken_off(attempted.has_crashed)
                         .filter(|_| failure.is_some() && !not_started),
                     body: Mutex::new(body),
+                    ran: None,
+                    is_served_here: failure.is_none() && host == Some(self.own.node),
+                    jobs_ahead: attempted.jobs_ahead,
                 }
             }
             Err(ReadError::NoMemory(full)) => {
@@ -275,10 +334,8 @@ impl Calls {
         Attempt {
             answer: Some(CallResponse { head, body: Bytes::new() }),
             problem,
-            not_started: false,
             retry_after,
-            broken_off: None,
-            body: Mutex::default(),
+            ..Attempt::default()
         }
     }
 }

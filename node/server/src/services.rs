@@ -282,7 +282,7 @@ impl Services {
         quotas.spawn(self.meter.clone(), tasks);
         self.series.spawn(tasks);
         self.packages.spawn(tasks);
-        self.calls.spawn(controller.clone(), self.secrets.clone(), tasks);
+        self.calls.spawn(controller.clone(), self.meter.clone(), self.secrets.clone(), tasks);
         self.copies().spawn(controller.clone(), &config.data_dir, tasks);
         key_uses::spawn(Arc::clone(gateway), consensus.clone(), tasks);
         Ok(())

@@ -102,8 +102,8 @@ fn jobs_that_were_assigned_to_a_frozen_node_run_elsewhere() {
     scenario(3, |cluster| {
         let [_, leader, frozen] = begin(cluster);
         cluster.host(frozen).disk.set_frozen(true);
-        // Its job is committed and assigned to it, but it never learns that.
-        let _unanswered = cluster.send(frozen, job("f"));
+        // An ordered job is assigned to the node that accepts it, but this one never learns that.
+        let _unanswered = cluster.send(frozen, job("f").header("ordering-key", "k"));
         cluster.until("it has a job", |cluster| cluster.state().background_calls_on(NodeId(frozen)) == 1);
         let id = cluster.invoke(leader, job("f")).id;
         assert_within(cluster.until("both have run", |cluster| cluster.executions().len() == 2), 0..=10_000);

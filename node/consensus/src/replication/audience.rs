@@ -22,7 +22,7 @@ impl Audience {
         let mut audience = Audience { nodes: vec![proposal.id.node], ..Audience::default() };
         for command in proposal.commands.iter() {
             let command = if let Command::By { command, .. } = command { command } else { command };
-            audience.nodes.extend(acting_node(command, state));
+            audience.nodes.extend(acting_node(command, state).filter(|node| *node != proposal.id.node));
             match command {
                 Command::Ledger(_)
                 | Command::IdleHistogram(_)
@@ -49,8 +49,15 @@ fn acting_node(command: &Command, state: &ClusterState) -> Option<NodeId> {
             | instances::Command::Sleep { instance, .. }
             | instances::Command::Wake { instance, .. },
         ) => Some(state.instances.get(*instance)?.node),
-        Command::Calls(calls::Command::Assign { to, .. }) => Some(to.node),
-        Command::Calls(calls::Command::Cancel { call } | calls::Command::End { call, .. }) => {
+        Command::Calls(calls::Command::Assign { to, .. } | calls::Command::Claim { to, .. }) => Some(to.node),
+        Command::Calls(calls::Command::Accept(call) | calls::Command::AcceptAfter { call, .. }) => {
+            Some(call.worker?.node)
+        }
+        Command::Calls(
+            calls::Command::Cancel { call }
+            | calls::Command::End { call, .. }
+            | calls::Command::Release { call, .. },
+        ) => {
             let Phase::Running { on, .. } = state.calls.get_running(*call)?.phase else { return None };
             Some(on.node)
         }

@@ -195,6 +195,14 @@ impl Store {
         })
     }
 
+    /// The size of all blocks before and after their compression.
+    pub(super) fn block_bytes(&self) -> (u64, u64) {
+        let add = |(before, after), block: &Block| {
+            (before + block.size as u64, after + block.compressed.len() as u64)
+        };
+        self.blocks.values().fold((0, 0), add)
+    }
+
     #[cfg(test)]
     pub(super) fn any_block(&self) -> Option<BlockId> {
         self.blocks.keys().next().copied()

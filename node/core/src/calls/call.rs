@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CallId, KEEP_DEAD, KEEP_ENDED, KeyDigest, LIFETIME};
+use super::{Assignment, CallId, KEEP_DEAD, KEEP_ENDED, KeyDigest, LIFETIME};
 use crate::functions::Qualifier;
 use crate::ids::{AccountName, FunctionName, Incarnation, NodeId, PackageDigest};
 use crate::layout::Since;
@@ -58,6 +58,8 @@ pub enum CallKind {
     Event,
     /// Like `Request`, for a version or an alias that has its own settings for async invocations.
     Qualified(Qualifier),
+    /// A broker's message from a [connector](crate::connectors), with the alias that it is for.
+    Message(Option<Qualifier>),
 }
 
 /// A call as a node proposes it.
@@ -145,7 +147,7 @@ pub struct Call {
     pub request: Content,
     pub key: Option<KeyDigest>,
     pub depth: u8,
-    /// Whether the function may have got the request. Only known of [`CallKind::Awaited`].
+    /// Whether the function may have got the request. Known of [`CallKind::Awaited`], and of jobs whose start is tracked.
     pub is_sent: bool,
     pub order: Option<Box<Order>>,
     pub accepted_at: Timestamp,
@@ -175,6 +177,8 @@ pub struct Call {
     /// See [`NewCall::recipient`].
     #[serde(with = "Since::<9>")]
     pub recipient: Option<Box<Owner>>,
+    #[serde(with = "Since::<10>")]
+    pub assignment: Assignment,
 }
 
 impl Call {
@@ -202,6 +206,7 @@ impl Call {
             not_before,
             runs_alone: false,
             recipient: new.recipient.clone().map(Box::new),
+            assignment: Assignment::Untracked,
         }
     }
 
@@ -243,9 +248,21 @@ impl Call {
         self.attempts - self.attempts_before
     }
 
-    pub(super) fn begin(&mut self, on: Worker, now: Timestamp) {
+    pub(super) fn begin(&mut self, on: Worker, assignment: Assignment, now: Timestamp) {
         self.phase = Phase::Running { on, since: now };
         self.attempts += 1;
+        if self.is_job() && assignment != Assignment::Untracked {
+            self.is_sent = false;
+            if !self.was_lost() {
+                self.assignment = assignment;
+            }
+        }
+    }
+
+    /// The present attempt keeps its number, but does not count.
+    pub(super) fn refund_attempt(&mut self) {
+        self.attempts_before += 1;
+        self.refused += 1;
     }
 
     /// The contents that the call keeps.

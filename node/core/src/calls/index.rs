@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::blocks::{BLOCK_LENGTH, BlockId, BlockMove, Entry};
-use super::{Call, CallId, Calls, Content, LaneKey, Phase, count, lane_of, set};
+use super::{Assignment, Call, CallId, Calls, Content, LaneKey, Phase, count, lane_of, set};
 use crate::ids::AccountName;
 use crate::units::Timestamp;
 
@@ -12,6 +12,7 @@ impl Calls {
     pub(super) fn replace(&mut self, id: CallId, call: Option<Call>) {
         self.take_out(id);
         let before = self.remove_plain(id);
+        self.feeds.track(id, before.as_deref(), call.as_ref());
         let call = call.map(Arc::new);
         if let Some(call) = &call {
             self.index(id, call, true);
@@ -51,6 +52,12 @@ impl Calls {
             if let Phase::Running { on, .. } = call.phase {
                 set(&mut self.running, (on.node, id), add);
                 step(&mut lane.running);
+                if call.assignment != Assignment::Untracked {
+                    count(&mut lane.workers.counts, &on.node, add);
+                }
+                if call.is_ahead() {
+                    step(&mut lane.ahead);
+                }
                 step(&mut lane.accounts.entry(call.account.clone()).or_default().running);
             } else {
                 self.waiting = if add { self.waiting + 1 } else { self.waiting - 1 };

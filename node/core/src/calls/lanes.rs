@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::CallId;
 use super::blocks::Timeline;
-use crate::ids::{AccountName, FunctionName};
+use crate::ids::{AccountName, FunctionName, NodeId};
+use crate::layout::Since;
 use crate::units::Timestamp;
 
 /// Calls that share slots: those of one function, or the callbacks with its answers for one account.
@@ -32,6 +33,18 @@ pub(super) struct Lane {
     pub(super) accounts: OrdMap<AccountName, Queue>,
     pub(super) open: u32,
     pub(super) running: u32,
+    /// The part of `running` that is assigned ahead.
+    #[serde(with = "Since::<10>")]
+    pub(super) ahead: u32,
+    /// The jobs in `running` whose start is tracked, by node.
+    #[serde(with = "Since::<10>")]
+    pub(super) workers: Workers,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Workers {
+    #[serde(deserialize_with = "crate::maps::map")]
+    pub(super) counts: OrdMap<NodeId, u32>,
 }
 
 /// The unfinished calls of one account in a lane.

@@ -9,6 +9,7 @@
 mod abandoned;
 mod blocks;
 mod call;
+mod claims;
 mod id;
 mod index;
 mod lanes;
@@ -26,6 +27,8 @@ use serde::{Deserialize, Serialize};
 
 pub use abandoned::{AbandonedAttempt, AbandonedAttempts, BrokenOff};
 pub use call::*;
+pub(crate) use claims::Allowance;
+pub use claims::{AHEAD_MAX, Assignment, CLAIMS_SINCE};
 pub use id::*;
 pub use lanes::LaneKey;
 pub use retry::*;
@@ -35,6 +38,7 @@ pub use webhook_secret::*;
 use blocks::{Store, Timeline};
 use lanes::Lane;
 
+use crate::connectors::Feeds;
 use crate::ids::{AccountName, FunctionName, NodeId, PackageDigest};
 use crate::layout::Since;
 use crate::mutant;
@@ -56,7 +60,7 @@ pub const ENDED_PER_ACCOUNT_MAX: u32 = 100_000;
 pub const BYTES_PER_ACCOUNT_MAX: u64 = 10 << 30;
 /// The largest content that the state itself keeps.
 pub const INLINE_MAX: usize = 2 * 1024;
-/// Nodes put larger contents, and all contents beyond this total, into files.
+/// Nodes put larger contents, and all contents beyond this total after compression, into files.
 pub const INLINE_TOTAL_MAX: u64 = 64 << 20;
 /// How long a call may wait and be tried.
 pub const LIFETIME: Millis = Millis::from_secs(24 * 3600);
@@ -95,6 +99,9 @@ pub enum Command {
         /// Set if the function may have got the request, and has not responded completely.
         #[serde(with = "Since::<3>")]
         broken_off: Option<BrokenOff>,
+        /// How long the job ran. `None`: since it was assigned.
+        #[serde(with = "Since::<10>")]
+        ran: Option<Millis>,
     },
     Cancel {
         call: CallId,
@@ -112,8 +119,7 @@ pub enum Command {
         replace: bool,
     },
     Schedule(ScheduleCommand),
-    /// The function will get the request of a waiting client next. If its node goes down before this command, the request
-    /// can be sent again.
+    /// The function gets the request. If its node goes down before this command, the attempt does not count.
     Send {
         call: CallId,
         attempt: u32,
@@ -130,6 +136,28 @@ pub enum Command {
         call: NewCall,
         after: KeyDigest,
     },
+    /// Gives a host the next jobs of a function: as many as fill its instances, or until it holds `ahead`.
+    Claim {
+        to: Worker,
+        function: FunctionName,
+        ahead: u32,
+    },
+    /// Takes a job back from its node without counting the attempt. Refused once its start is recorded.
+    Release {
+        call: CallId,
+        attempt: u32,
+        /// Whether the node went down. Otherwise it gives the job back itself.
+        is_lost: bool,
+    },
+}
+
+/// What [`Command::End`] reports.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ending<'a> {
+    pub(crate) outcome: &'a Outcome,
+    pub(crate) next: NextStep,
+    pub(crate) follow_ups: &'a [NewCall],
+    pub(crate) ran: Option<Millis>,
 }
 
 /// What happens to a call after an attempt.
@@ -202,6 +230,11 @@ pub struct Calls {
     /// Whether the ended calls of all accounts share their blocks.
     #[serde(with = "Since::<3>")]
     is_pooled: bool,
+    /// What jobs get that are not assigned ahead.
+    #[serde(with = "Since::<10>")]
+    assignment: Assignment,
+    #[serde(with = "Since::<10>")]
+    pub(crate) feeds: Feeds,
 }
 
 impl Calls {
@@ -246,7 +279,8 @@ impl Calls {
     }
 
     pub fn counts(&self) -> Counts {
-        Counts { waiting: self.waiting, running: self.running.len(), dead: self.dead }
+        let ahead: usize = self.lanes.values().map(|lane| lane.ahead as usize).sum();
+        Counts { waiting: self.waiting + ahead, running: self.running.len() - ahead, dead: self.dead }
     }
 
     pub fn len(&self) -> usize {
@@ -290,12 +324,20 @@ impl Calls {
 
     /// The number of running calls of an account in a lane. Calls for which a client waits run from the start.
     pub fn running_in(&self, lane: &LaneKey, account: &AccountName) -> u32 {
-        self.lanes.get(lane).and_then(|lane| lane.accounts.get(account)).map_or(0, |queue| queue.running)
+        let running = |lane: &Lane| Some(lane.accounts.get(account)?.running.saturating_sub(lane.ahead));
+        self.lanes.get(lane).and_then(running).unwrap_or_default()
     }
 
-    /// Whether a content of `bytes` should be kept in the state.
-    pub fn has_inline_room(&self, bytes: usize) -> bool {
-        bytes <= INLINE_MAX && self.inline_bytes < INLINE_TOTAL_MAX
+    /// Whether a content of `bytes` should be kept in the state. `saved`: a recent [`Calls::inline_bytes_saved`].
+    pub fn has_inline_room(&self, bytes: usize, saved: impl FnOnce() -> u64) -> bool {
+        bytes <= INLINE_MAX
+            && self.inline_bytes.checked_sub(INLINE_TOTAL_MAX).is_none_or(|excess| excess < saved())
+    }
+
+    /// About how much smaller the contents in the state are through compression. Visits every block.
+    pub fn inline_bytes_saved(&self) -> u64 {
+        let (before, after) = self.all.block_bytes();
+        before.min(self.inline_bytes).saturating_sub(after)
     }
 
     /// Whether there are calls that [`Command::Forget`] removes.
@@ -329,6 +371,12 @@ impl Calls {
     fn in_order(&self, key: KeyDigest) -> impl DoubleEndedIterator<Item = (u64, CallId)> {
         let all = (key, 0, CallId(0))..=(key, u64::MAX, CallId(u128::MAX));
         self.ordered.range(all).map(|(_, turn, id)| (*turn, *id))
+    }
+
+    /// The number of unfinished calls with the ordering key of this one, or 1 if it has none.
+    pub(crate) fn sharing_order(&self, id: CallId) -> usize {
+        let key = self.all.plain(id).and_then(|call| call.ordering_key());
+        key.map_or(1, |key| self.in_order(key).count())
     }
 
     /// Lets a call wait, behind all unfinished ones with the same ordering key.
@@ -413,7 +461,7 @@ impl Calls {
         self.queue(new.id, &mut call, now);
         let is_next = call.phase == Phase::Waiting { due: now } && !has_due && running < slots;
         if let Some(worker) = new.worker.filter(|_| is_next || new.kind == CallKind::Awaited) {
-            call.begin(worker, now);
+            call.begin(worker, self.assignment, now);
         }
         self.replace(new.id, Some(call));
         Ok(new.id)
@@ -432,7 +480,7 @@ impl Calls {
             let has_slot = self.lanes.get(&key).is_some_and(|lane| lane.running < slots(&key));
             if matches!(call.phase, Phase::Waiting { due } if due <= now) && has_slot {
                 let mut call = Arc::unwrap_or_clone(call);
-                call.begin(to, now);
+                call.begin(to, self.assignment, now);
                 self.replace(*id, Some(call));
             }
         }
@@ -457,13 +505,11 @@ impl Calls {
         &mut self,
         id: CallId,
         attempt: u32,
-        outcome: &Outcome,
-        next: NextStep,
-        follow_ups: &[NewCall],
+        Ending { outcome, next, follow_ups, ran }: Ending<'_>,
         now: Timestamp,
     ) -> Result<(), Rejection> {
         let (mut call, since) = self.running_attempt(id, attempt)?;
-        call.run_time += now.since(since);
+        call.run_time += ran.unwrap_or(now.since(since));
         call.last = Some(Box::new(outcome.clone()));
         call.ended_at = now;
         call.follow_ups = follow_ups.iter().map(|new| new.id).collect();
@@ -471,8 +517,7 @@ impl Calls {
             NextStep::Succeeded => Phase::Succeeded,
             NextStep::Retry { due } if !mutant!("failed-call-forgotten") => Phase::Waiting { due },
             NextStep::Postpone { due } => {
-                call.attempts_before += 1;
-                call.refused += 1;
+                call.refund_attempt();
                 Phase::Waiting { due }
             }
             NextStep::Dead => Phase::Dead,
@@ -481,11 +526,7 @@ impl Calls {
                 return Ok(());
             }
         };
-        if let Phase::Waiting { due } = call.phase
-            && self.abandoned.holds_back(id, &call)
-        {
-            (call.phase, call.not_before) = (Phase::Waiting { due: NOT_YET }, due);
-        }
+        self.hold_back(id, &mut call);
         self.replace(id, Some(call));
         for new in follow_ups {
             // Not refused at a limit: the answer of an accepted call must be delivered.
@@ -496,6 +537,15 @@ impl Calls {
         Ok(())
     }
 
+    /// Lets a waiting call wait for an abandoned attempt too, if it must.
+    fn hold_back(&self, id: CallId, call: &mut Call) {
+        if let Phase::Waiting { due } = call.phase
+            && self.abandoned.holds_back(id, call)
+        {
+            (call.phase, call.not_before) = (Phase::Waiting { due: NOT_YET }, due);
+        }
+    }
+
     pub(crate) fn cancel(&mut self, id: CallId, now: Timestamp) -> Result<(), Rejection> {
         let call = self.get(id).ok_or_else(|| Rejection::missing(ResourceKind::Invocation, id))?;
         match call.phase {
@@ -504,8 +554,11 @@ impl Calls {
                 Err(Rejection::Conflict(format!("the invocation {id} has already ended")))
             }
             Phase::Waiting { .. } | Phase::Running { .. } => {
-                let call = Call { phase: Phase::Cancelled, ended_at: now, ..Arc::unwrap_or_clone(call) };
-                self.replace(id, Some(call));
+                let mut call = Arc::unwrap_or_clone(call);
+                if call.is_ahead() {
+                    call.refund_attempt();
+                }
+                self.replace(id, Some(Call { phase: Phase::Cancelled, ended_at: now, ..call }));
                 Ok(())
             }
         }
@@ -568,6 +621,7 @@ impl Calls {
     }
 
     pub(crate) fn forget(&mut self, now: Timestamp) {
+        self.feeds.forget(now);
         for _ in 0..BATCH_MAX {
             let Some((_, id)) = self.ended.first().filter(|(at, _)| *at <= now) else { return };
             self.replace(id, None);

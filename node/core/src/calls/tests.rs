@@ -26,12 +26,13 @@ fn accept(calls: &mut Calls, call: &NewCall, slots: u32) -> CallId {
     calls.accept(call, slots, false, Timestamp(100)).unwrap()
 }
 
-fn outcome(status: u16) -> Outcome {
-    Outcome { at: Timestamp(200), status: Some(status), problem: None, answer: None }
+fn ending(next: NextStep, follow_ups: &[NewCall]) -> Ending<'_> {
+    static OUTCOME: Outcome = Outcome { at: Timestamp(200), status: Some(200), problem: None, answer: None };
+    Ending { outcome: &OUTCOME, next, follow_ups, ran: None }
 }
 
 fn end(calls: &mut Calls, id: u128, attempt: u32, next: NextStep) -> bool {
-    calls.end(CallId(id), attempt, &outcome(200), next, &[], Timestamp(200)).is_ok()
+    calls.end(CallId(id), attempt, ending(next, &[]), Timestamp(200)).is_ok()
 }
 
 /// A queue of a million calls is in every node's memory.
@@ -51,13 +52,27 @@ fn a_waiting_call_takes_little_memory() {
     check_indexes(&calls);
 }
 
+#[test]
+fn contents_count_by_their_size_after_compression() {
+    for is_random in [false, true] {
+        let (mut calls, mut rng) = (Calls::default(), rng(1));
+        for id in 0..1_000 {
+            let request =
+                Content::Inline((0..1_000).map(|_| if is_random { rng() as u8 } else { 7 }).collect());
+            accept(&mut calls, &NewCall { request, ..new(id, "f") }, 1);
+        }
+        calls.inline_bytes = INLINE_TOTAL_MAX + 200_000;
+        assert_eq!(calls.has_inline_room(1, || calls.inline_bytes_saved()), !is_random);
+    }
+}
+
 /// Accepts a call that succeeds at once.
 fn run(calls: &mut Calls, number: u64, account: &str, random: u64) -> CallId {
     let now = Timestamp(1_766_000_000_000 + number);
     let id = CallId::new(now, u128::from(random) << 64);
     let call = NewCall { account: account.parse().unwrap(), worker: Some(ONE), ..new(id.0, "f") };
     calls.accept(&call, 1, false, now).unwrap();
-    calls.end(id, 1, &outcome(200), NextStep::Succeeded, &[], now).unwrap();
+    calls.end(id, 1, ending(NextStep::Succeeded, &[]), now).unwrap();
     id
 }
 
@@ -141,7 +156,7 @@ fn long_queues_behave_like_short_ones() {
                             1 => NextStep::Retry { due: Timestamp(now.0 + rng() % 5_000) },
                             _ => NextStep::Succeeded,
                         };
-                        calls.end(id, attempt, &outcome(200), next, &[], now).unwrap();
+                        calls.end(id, attempt, ending(next, &[]), now).unwrap();
                     }
                 }
                 95..97 => drop(any(&known, rng()).map(|id| calls.cancel(id, now))),
@@ -365,9 +380,9 @@ fn answers_are_delivered_and_slow_receivers_hold_back_only_their_account() {
         accept(&mut calls, &NewCall { worker: Some(ONE), ..new(of, "f") }, 9);
     }
     let both = [callback(3), callback(4)];
-    calls.end(CallId(1), 1, &outcome(200), NextStep::Succeeded, &both, Timestamp(200)).unwrap();
+    calls.end(CallId(1), 1, ending(NextStep::Succeeded, &both), Timestamp(200)).unwrap();
     let of_bob = [NewCall { account: "bob".parse().unwrap(), ..callback(5) }];
-    calls.end(CallId(2), 1, &outcome(200), NextStep::Succeeded, &of_bob, Timestamp(200)).unwrap();
+    calls.end(CallId(2), 1, ending(NextStep::Succeeded, &of_bob), Timestamp(200)).unwrap();
     assert_eq!(calls.get(CallId(1)).unwrap().follow_ups, [CallId(3), CallId(4)]);
     assert_eq!(calls.startable(Timestamp(200), 9, |_| 1), [CallId(3), CallId(5)]);
     check_indexes(&calls);

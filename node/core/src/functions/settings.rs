@@ -153,7 +153,7 @@ impl Function {
     /// The retries, maximum age and destinations for an async invocation.
     pub fn background_for(&self, kind: &CallKind) -> &Background {
         let own = match kind {
-            CallKind::Qualified(qualifier) => {
+            CallKind::Qualified(qualifier) | CallKind::Message(Some(qualifier)) => {
                 self.settings(qualifier).and_then(|own| own.background.as_ref())
             }
             _ => None,

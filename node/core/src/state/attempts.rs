@@ -22,6 +22,9 @@ impl ClusterState {
 
     /// `random` spreads the retries of invocations that failed together.
     pub fn after_attempt(&self, call: &Call, result: AttemptResult, now: Timestamp, random: u64) -> NextStep {
+        if let Some(postponed) = self.postpone_message(call, result, now, random) {
+            return postponed;
+        }
         let verdict = if call.is_callback() { callback_verdict } else { function_verdict };
         let is_busy =
             || result.status.is_some_and(|status| self.is_temporary_refusal(&call.function, status));
@@ -45,6 +48,15 @@ impl ClusterState {
             Some(Verdict::TryAgain) | None => {}
         }
         self.after_failure(call, Some(result), now, random)
+    }
+
+    /// Whether a job may not start before that is committed. An unrecorded run is repeated for free if its node goes down, which
+    /// must not happen twice, or to the last attempt.
+    pub fn must_record_start(&self, call: &Call) -> bool {
+        let function = self.functions.get(call.function.as_str());
+        call.was_lost()
+            || function
+                .is_none_or(|function| call.tries() >= function.background_for(&call.kind).retry.attempts)
     }
 
     /// Whether another call may have crashed the instance on which this one ran.
@@ -76,7 +88,7 @@ impl ClusterState {
         let is_owed = result.is_some_and(|result| result.crashed)
             && retry.attempts > 1
             && self.may_have_had_company(call);
-        if (call.tries() < retry.attempts || is_owed) && due < self.call_deadline(call) {
+        if (call.tries() < retry.attempts || is_owed) && due < self.retry_deadline(call) {
             NextStep::Retry { due }
         } else {
             NextStep::Dead
@@ -89,7 +101,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::calls::{Content, Phase};
+    use crate::calls::{Assignment, Content, Phase};
     use crate::units::Millis;
 
     fn call(kind: CallKind, attempts: u32) -> Call {
@@ -115,6 +127,7 @@ mod tests {
             not_before: Timestamp(0),
             runs_alone: false,
             recipient: None,
+            assignment: Assignment::Slot,
         }
     }
 

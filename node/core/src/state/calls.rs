@@ -3,8 +3,8 @@
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::Action;
 use crate::calls::{
-    AbandonedAttempts, BrokenOff, CALLBACKS_RUNNING_MAX, Call, CallId, CallKind, Command, LIFETIME, LaneKey,
-    NewCall, Run, ScheduleCommand, ScheduleKey,
+    AbandonedAttempts, BrokenOff, CALLBACKS_RUNNING_MAX, Call, CallId, CallKind, Command, Ending, LIFETIME,
+    LaneKey, NewCall, Run, ScheduleCommand, ScheduleKey,
 };
 use crate::functions::Functions;
 use crate::ids::{AccountName, FunctionName, NodeId};
@@ -56,12 +56,13 @@ impl ClusterState {
                     self.calls.assign(*to, calls, slots, self.clock);
                 }
             }
-            Command::End { call, attempt, outcome, next, follow_ups, broken_off } => {
+            Command::End { call, attempt, outcome, next, follow_ups, broken_off, ran } => {
                 if let Some(broken_off) = broken_off {
                     self.calls.running_attempt(*call, *attempt)?;
                     self.abandon(*call, *broken_off);
                 }
-                self.calls.end(*call, *attempt, outcome, *next, follow_ups, self.clock)?;
+                let ending = Ending { outcome, next: *next, follow_ups, ran: *ran };
+                self.calls.end(*call, *attempt, ending, self.clock)?;
             }
             Command::Cancel { call } => {
                 self.abandon(*call, BrokenOff::default());
@@ -78,6 +79,11 @@ impl ClusterState {
             Command::Schedule(command) => return self.schedule_command(command),
             Command::Send { call, attempt } => self.calls.send(*call, *attempt)?,
             Command::Stopped { call, attempt, host } => self.calls.stopped(*call, *attempt, *host),
+            Command::Claim { to, function, ahead } => {
+                let jobs = self.claimable(*to, function, *ahead, self.clock);
+                self.calls.claim(*to, jobs, self.clock);
+            }
+            Command::Release { call, attempt, is_lost } => self.release_job(*call, *attempt, *is_lost)?,
         }
         Ok(Reply::Done)
     }
@@ -85,13 +91,17 @@ impl ClusterState {
     /// The slots within which a new call begins at once on the node that it names.
     pub(super) fn slots_at_once(&self, new: &NewCall) -> u32 {
         match new.worker.is_some_and(|worker| self.takes_calls(worker.node)) {
-            true => slots(&self.functions, self.paused, self.calls.abandoned(), &new.function.clone().into()),
+            true => self.lane_slots(&new.function.clone().into()),
             false => 0,
         }
     }
 
+    pub(super) fn lane_slots(&self, lane: &LaneKey) -> u32 {
+        slots(&self.functions, self.paused, self.calls.abandoned(), lane)
+    }
+
     /// A node that is drained, down or impaired gets no new calls.
-    fn takes_calls(&self, node: NodeId) -> bool {
+    pub(super) fn takes_calls(&self, node: NodeId) -> bool {
         self.version < Version::THIRD || self.nodes.get(node).is_some_and(|node| self.nodes.takes_calls(node))
     }
 
@@ -116,6 +126,12 @@ impl ClusterState {
 
     /// After this time, a call begins no attempt.
     pub fn call_deadline(&self, call: &Call) -> Timestamp {
+        // Its broker would have kept a message, so waiting here must not cost it the first attempt.
+        let is_owed = matches!(call.kind, CallKind::Message(_)) && call.tries() <= 1;
+        if is_owed { Timestamp(u64::MAX) } else { self.retry_deadline(call) }
+    }
+
+    pub(super) fn retry_deadline(&self, call: &Call) -> Timestamp {
         let function = self.functions.get(call.function.as_str()).filter(|_| !call.is_callback());
         let max_age = function.and_then(|function| function.background_for(&call.kind).max_age);
         Timestamp(call.deadline.0.saturating_sub(LIFETIME.0 - max_age.unwrap_or(LIFETIME).0))
@@ -123,8 +139,8 @@ impl ClusterState {
 
     /// The waiting calls that may begin now, at most `max`.
     pub fn startable_calls(&self, now: Timestamp, max: usize) -> Vec<CallId> {
-        self.calls
-            .startable(now, max, |lane| slots(&self.functions, self.paused, self.calls.abandoned(), lane))
+        let is_held = |lane: &LaneKey| lane.callbacks_for.is_none() && self.awaits_return(&lane.function);
+        self.calls.startable(now, max, |lane| if is_held(lane) { 0 } else { self.lane_slots(lane) })
     }
 
     /// The limit on an account's running calls of a function, if it is reached. `None` if there is room for another

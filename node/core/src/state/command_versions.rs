@@ -23,6 +23,11 @@ impl Command {
                 kind: calls::CallKind::Qualified(_),
                 ..
             })) => Version(7),
+            Command::Calls(calls::Command::Accept(call) | calls::Command::AcceptAfter { call, .. })
+                if matches!(call.kind, calls::CallKind::Message(_)) =>
+            {
+                crate::connectors::MESSAGES_SINCE
+            }
             Command::Functions(command) if command.has_worker() => functions::WORKERS_SINCE,
             Command::Functions(
                 functions::Command::Put { .. }
@@ -147,6 +152,9 @@ impl Command {
                 | instances::Command::MarkAwake { .. },
             ) => Version(6),
             Command::Calls(calls::Command::AcceptAfter { .. }) => Version(7),
+            Command::Calls(calls::Command::Claim { .. } | calls::Command::Release { .. }) => {
+                calls::CLAIMS_SINCE
+            }
             Command::Members(members::Command::Rebuild { .. }) => crate::rebuild::REBUILDS_SINCE,
             Command::Rotation(
                 rotation::Command::RotatePeerSecret { .. }

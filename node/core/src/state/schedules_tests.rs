@@ -82,7 +82,7 @@ fn run(due: u64, in_order: bool) -> NewCall {
 fn end(state: &mut ClusterState, call: u128) {
     let outcome = Outcome { at: Timestamp(1), status: Some(200), problem: None, answer: None };
     let (call, next, follow_ups) = (CallId(call), NextStep::Succeeded, Vec::new());
-    let command = Command::End { call, attempt: 1, outcome, next, follow_ups, broken_off: None };
+    let command = Command::End { call, attempt: 1, outcome, next, follow_ups, broken_off: None, ran: None };
     state.execute(&state::Command::Calls(command)).unwrap();
 }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use muster_core::calls::{
-    BrokenOff, CallId, CallKind, Command, Content, KeyDigest, NOT_YET, NewCall, NextStep, Outcome, Phase,
-    Worker,
+    BrokenOff, CLAIMS_SINCE, CallId, CallKind, Command, Content, KeyDigest, NOT_YET, NewCall, NextStep,
+    Outcome, Phase, Worker,
 };
 use muster_core::ids::{AccountName, FunctionName, NodeId};
 use muster_core::units::{Millis, Timestamp};
@@ -35,7 +35,15 @@ pub(crate) fn command(
     let worker = Worker { node, incarnation };
     let call = CallId(id.into());
     let is_third = state.version >= Version::THIRD;
+    let may_claim = state.version >= CLAIMS_SINCE;
     Any::Calls(match act {
+        CallAction::Assign if may_claim && id.is_multiple_of(2) => {
+            Command::Claim { to: worker, function, ahead: 3 }
+        }
+        CallAction::End(NextStep::Postpone { due }) if may_claim && due.0.is_multiple_of(2) => {
+            let attempt = state.calls.get(call).map_or(1, |call| call.attempts);
+            Command::Release { call, attempt, is_lost: due.0.is_multiple_of(4) }
+        }
         CallAction::Accept => Command::Accept(NewCall {
             id: call,
             account,
@@ -61,7 +69,7 @@ pub(crate) fn command(
             let crashed = state.instances.live().next().map(|(id, _)| id).filter(|_| id.is_multiple_of(3));
             let broken_off = Some(BrokenOff { host: Some(node), crashed })
                 .filter(|_| is_third && next != NextStep::Succeeded && state.clock.0.is_multiple_of(2));
-            Command::End { call, attempt, outcome, next, follow_ups: Vec::new(), broken_off }
+            Command::End { call, attempt, outcome, next, follow_ups: Vec::new(), broken_off, ran: None }
         }
         CallAction::Cancel => Command::Cancel { call },
         CallAction::Redrive => Command::Redrive { call },

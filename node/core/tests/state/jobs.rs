@@ -1,5 +1,7 @@
 //! Order and exclusion of async invocations whose attempts end without a response, and delays.
 
+mod claims;
+
 use std::collections::BTreeSet;
 
 use muster_core::calls::{
@@ -99,7 +101,7 @@ impl Jobs {
     fn end(&mut self, id: u128, next: NextStep, broken_off: Option<BrokenOff>) {
         let outcome = Outcome { at: self.now(), status: Some(504), problem: None, answer: None };
         let (call, attempt) = (CallId(id), self.0.state.calls.get(CallId(id)).unwrap().attempts);
-        self.call(Calls::End { call, attempt, outcome, next, follow_ups: Vec::new(), broken_off });
+        self.call(Calls::End { call, attempt, outcome, next, follow_ups: Vec::new(), broken_off, ran: None });
     }
 
     fn stopped(&mut self, id: u128, attempt: u32) {

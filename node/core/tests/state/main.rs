@@ -3,6 +3,7 @@
 
 mod billing;
 mod calls;
+mod connectors;
 mod edits;
 mod export;
 mod formats;

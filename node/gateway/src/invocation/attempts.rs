@@ -27,19 +27,30 @@ const RUNS_MAX: u32 = 3;
 
 impl Invocation<'_> {
     /// `wait` is set to the time from when the request was first queued until it got its last slot, or gave up.
-    pub(super) async fn serve(
+    pub(super) fn serve(
         &self,
+        held: &mut RequestPermits,
+        wait: &mut Option<Duration>,
+    ) -> impl Future<Output = Result<Response<ResponseBody>, InvocationError>> {
+        self.serve_in(None, held, wait)
+    }
+
+    /// Like [`serve`](Self::serve). The first attempt uses `slot`, if there is one.
+    pub(super) async fn serve_in(
+        &self,
+        slot: Option<Box<Slot>>,
         held: &mut RequestPermits,
         wait: &mut Option<Duration>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let _outstanding = self.pool.count_outstanding();
         let mut earlier = None;
-        self.attempt_until_served(held, wait, &mut earlier).await.map_err(|error| error.after(earlier))
+        self.attempt_until_served(slot, held, wait, &mut earlier).await.map_err(|error| error.after(earlier))
     }
 
     /// `earlier` is set to the state after attempts that were followed by another.
     async fn attempt_until_served(
         &self,
+        slot: Option<Box<Slot>>,
         held: &mut RequestPermits,
         wait: &mut Option<Duration>,
         earlier: &mut Option<InvocationState>,
@@ -47,9 +58,13 @@ impl Invocation<'_> {
         let mut queued_at: Option<Instant> = None;
         let mut guesses = GUESSES_MAX;
         let mut runs = 0;
-        let (mut elsewhere, mut may_move) = (None, self.job().is_some());
+        let mut may_move = self.job().is_some();
+        let mut chosen = slot.map(|slot| {
+            let flight = self.pool.track(&slot);
+            (Route::Slot(*slot), flight)
+        });
         loop {
-            let (route, flight) = match elsewhere.take() {
+            let (route, flight) = match chosen.take() {
                 Some(chosen) => chosen,
                 None => {
                     let route = self.route(&mut queued_at, &mut guesses).await;
@@ -57,11 +72,13 @@ impl Invocation<'_> {
                     route?
                 }
             };
-            if let Origin::Background { waiter: Waiter::Client(may_send), .. } = &self.caller.origin
-                && !may_send.clone().await
-            {
-                let detail = "no leader has recorded that the function gets the request; retry it";
-                return Err(InvocationError::not_started(ErrorKind::NoQuorum, detail).retry_after(SOON_S));
+            if let Origin::Background { waiter, .. } = &self.caller.origin {
+                let (Waiter::Client(may_send) | Waiter::Nobody { may_send, .. }) = waiter;
+                if !may_send.clone().await {
+                    let detail = "no leader has recorded that the function gets the request; retry it";
+                    return Err(InvocationError::not_started(ErrorKind::NoQuorum, detail).retry_after(SOON_S));
+                }
+                self.check_again()?;
             }
             let Some(body) = self.request.payload.body() else {
                 // An attempt that failed has read a part of a streamed body, which cannot be sent again.
@@ -89,9 +106,9 @@ impl Invocation<'_> {
             held.set_charged(runs > 0);
             // Another job has the instance to itself.
             if error.kind == ErrorKind::NoCapacity && is_safe && std::mem::take(&mut may_move) {
-                elsewhere = Box::pin(self.choose(Scope::Elsewhere, &mut 1)).await;
+                chosen = Box::pin(self.choose(Scope::Elsewhere, &mut 1)).await;
             }
-            if error.kind != ErrorKind::Broken && elsewhere.is_none() || !is_safe {
+            if error.kind != ErrorKind::Broken && chosen.is_none() || !is_safe {
                 return Err(error);
             }
             self.gateway.metrics.retries.fetch_add(1, Relaxed);

@@ -11,7 +11,7 @@ use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use muster_api::InvocationState;
 use muster_net::{Body, ClientConnection};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::background_request::{BackgroundRequest, Waiter};
 use super::payload::Payload;
@@ -29,12 +29,14 @@ use crate::headers::forwarded::client_address;
 use crate::metrics::recent::counted_function;
 use crate::proxy::response_body::ResponseBody;
 use crate::proxy::timer::InvocationTimer;
-use crate::queue::pool::Pool;
+use crate::queue::pool::{Pool, Slot};
 
 /// How long a background call yields to clients that wait for the same function.
 const YIELD_MAX: Duration = Duration::from_secs(10);
 /// How long a job waits for a slot in addition to the start of an instance. Then it is postponed.
 const QUEUED_MAX: Duration = Duration::from_secs(60);
+/// How long a job that was assigned ahead waits for a spare slot. Then another host may do better.
+const AHEAD_WAIT_MAX: Duration = Duration::from_millis(500);
 const YIELD_PAUSE: Duration = Duration::from_millis(20);
 
 /// A request that may run later, once [`Gateway::verify`] has seen its body.
@@ -63,6 +65,8 @@ pub struct AttemptResult {
     pub failure: Option<InvocationState>,
     /// Whether the instance got the request, and then closed the connection or was removed.
     pub has_crashed: bool,
+    /// The jobs that still wait for a spare slot of the same instances.
+    pub jobs_ahead: u32,
 }
 
 impl AttemptResult {
@@ -148,7 +152,8 @@ impl Gateway {
         error.into_response(invocation)
     }
 
-    /// Invokes a function on behalf of an account, if the account still has the right to.
+    /// Invokes a function on behalf of an account, if the account still has the right to. The caller must commit this
+    /// node's usage before it commits the result.
     pub async fn attempt(
         self: &Arc<Self>,
         invocation: &str,
@@ -157,26 +162,62 @@ impl Gateway {
         waiter: Waiter,
     ) -> AttemptResult {
         let pool = self.instances.pool(&request.callee);
-        if matches!(waiter, Waiter::Nobody(_)) {
+        if matches!(waiter, Waiter::Nobody { .. }) {
             let_callers_go_first(&pool).await;
         }
+        self.attempt_in(None, invocation, request, body, waiter).await
+    }
+
+    /// Like [`attempt`](Self::attempt), for a job that was assigned ahead. It counts towards no limit until it has a slot.
+    /// `None` if the instances on this node have none to spare.
+    pub async fn attempt_ahead(
+        self: &Arc<Self>,
+        invocation: &str,
+        request: BackgroundRequest,
+        body: Bytes,
+        waiter: Waiter,
+    ) -> Option<AttemptResult> {
+        let pool = self.instances.pool(&request.callee);
+        // The state does not know which version a job is for, so it would assign the job here again.
+        if !pool.can_serve() {
+            return Some(Box::pin(self.attempt(invocation, request, body, waiter)).await);
+        }
+        let slot = timeout(AHEAD_WAIT_MAX, pool.spare_slot(&request.account)).await.ok()??;
+        Some(Box::pin(self.attempt_in(Some(Box::new(slot)), invocation, request, body, waiter)).await)
+    }
+
+    async fn attempt_in(
+        self: &Arc<Self>,
+        slot: Option<Box<Slot>>,
+        invocation: &str,
+        request: BackgroundRequest,
+        body: Bytes,
+        waiter: Waiter,
+    ) -> AttemptResult {
+        let pool = self.instances.pool(&request.callee);
         let mut timer = InvocationTimer::start(&self.metrics);
         pool.function_counts().started();
-        timer.pool = Some(pool);
+        timer.pool = Some(Arc::clone(&pool));
+        timer.wait = slot.as_ref().map(|_| Duration::ZERO);
         timer.function = counted_function(&self.control.state(), request.callee.function.as_str());
-        match invoke_in_background(self, invocation, request, body, waiter, &mut timer).await {
+        match invoke_in_background(self, slot, invocation, request, body, waiter, &mut timer).await {
             Ok((response, held)) => {
                 self.metrics.answered();
                 timer.answered(&response);
                 let response = response.map(|body| held.until_end_of(body.with_timer(timer)));
-                AttemptResult { response, failure: None, has_crashed: false }
+                AttemptResult { response, failure: None, has_crashed: false, jobs_ahead: pool.jobs_ahead() }
             }
             Err(error) => {
                 self.metrics.failed(error.kind);
                 timer.failed(error.kind);
                 let failure = Some(error.state);
                 let has_crashed = error.kind == ErrorKind::Broken && error.state == InvocationState::Started;
-                AttemptResult { response: error.into_response(invocation), failure, has_crashed }
+                AttemptResult {
+                    response: error.into_response(invocation),
+                    failure,
+                    has_crashed,
+                    jobs_ahead: 0,
+                }
             }
         }
     }
@@ -185,6 +226,7 @@ impl Gateway {
 /// Invokes a function for an account that does not wait for the response.
 async fn invoke_in_background(
     gateway: &Arc<Gateway>,
+    mut slot: Option<Box<Slot>>,
     id: &str,
     request: BackgroundRequest,
     body: Bytes,
@@ -203,7 +245,7 @@ async fn invoke_in_background(
         Some(called) => called.version,
         // The version was removed since the invocation was accepted.
         None => {
-            callee.version = None;
+            (callee.version, slot) = (None, None);
             function.current()
         }
     };
@@ -224,7 +266,7 @@ async fn invoke_in_background(
         invocation.deadline =
             timer.arrived + invocation.spec.startup_timeout.to_duration() + job.limit.min(QUEUED_MAX);
     }
-    let served = invocation.serve(&mut held, &mut timer.wait).await;
+    let served = invocation.serve_in(slot, &mut held, &mut timer.wait).await;
     served.map(|response| (response, held)).map_err(|error| {
         let (reader, function) = (invocation.caller.reader(), &invocation.callee.function);
         error.disclosed(reader.and_then(|reader| gateway.control.state().clearance(reader, function)))

@@ -32,7 +32,12 @@ pub struct BackgroundRequest {
 #[derive(Clone, Debug)]
 pub enum Waiter {
     /// Nobody. Callers who wait for the function go first, and the time limit begins when the function gets the request.
-    Nobody(Job),
+    Nobody {
+        job: Job,
+        may_send: MaySend,
+        /// Whether `may_send` commits the start, so that it must not be polled on a guess that another node has a slot.
+        records_start: bool,
+    },
     /// A client with an idempotency key.
     Client(MaySend),
 }

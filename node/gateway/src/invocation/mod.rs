@@ -107,12 +107,13 @@ impl<'a> Invocation<'a> {
             durability: self.spec.usage_durability,
             may_retry,
             is_result_kept: self.caller.is_background(),
+            is_forwarded: false,
         }
     }
 
     fn job(&self) -> Option<TimedJob> {
         match self.caller.origin {
-            Origin::Background { waiter: Waiter::Nobody(job), .. } => {
+            Origin::Background { waiter: Waiter::Nobody { job, .. }, .. } => {
                 Some(TimedJob { job, limit: self.spec.time_limit().to_duration() })
             }
             _ => None,

@@ -6,6 +6,7 @@ use muster_core::functions::Callee;
 use muster_core::ids::{AliasName, NodeId};
 use tokio::time::Instant;
 
+use super::background_request::Waiter;
 use super::{Invocation, Origin};
 use crate::admission::admit::{check_owner, other_version, permitted, still_admitted};
 use crate::admission::fresh::permissions;
@@ -37,14 +38,19 @@ impl Invocation<'_> {
         guesses: &mut u32,
     ) -> Result<(Route, Flight<'_>), InvocationError> {
         let route = self.find_route(queued_at, guesses).await?;
+        self.check_again()?;
+        Ok(route)
+    }
+
+    /// Checks that the caller is still permitted, after a wait.
+    pub(super) fn check_again(&self) -> Result<(), InvocationError> {
         let needs = if self.caller.is_background() {
             Needs::Quorum
         } else {
             Needs::Instance(self.callee.function.as_str())
         };
         self.gateway.check_lease(needs)?;
-        self.check_rights()?;
-        Ok(route)
+        self.check_rights()
     }
 
     /// Changes to another version of an alias if the present one cannot serve. Returns whether there is one.
@@ -102,7 +108,7 @@ impl Invocation<'_> {
                 Choice::Node { node, is_doubtful } => (node, is_doubtful),
             };
             *guesses -= 1;
-            if self.request.payload.is_replayable() && !is_doubtful {
+            if self.may_guess() && !is_doubtful {
                 return Some((Route::Node(node), flight));
             }
             match Box::pin(self.confirm(node)).await {
@@ -112,11 +118,20 @@ impl Invocation<'_> {
         }
     }
 
+    /// Whether it is harmless if a node refuses the attempt.
+    fn may_guess(&self) -> bool {
+        self.request.payload.is_replayable()
+            && !matches!(
+                self.caller.origin,
+                Origin::Background { waiter: Waiter::Nobody { records_start: true, .. }, .. }
+            )
+    }
+
     /// Spends a round trip where a wrong guess would cost the request: if the node is unreachable, or refuses a body that
     /// cannot be sent again.
     async fn confirm(&self, node: NodeId) -> Result<Route, Ending> {
         let remote = &self.gateway.remote;
-        match self.request.payload.is_replayable() {
+        match self.may_guess() {
             true => remote.ping(node).await.map(|()| Route::Node(node)),
             false => Ok(Route::Slot(Slot::Remote(
                 remote.free_slot(node, &self.callee, &self.caller.account).await?,

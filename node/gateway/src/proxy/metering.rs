@@ -44,6 +44,8 @@ pub(crate) struct Billing {
     pub(crate) may_retry: bool,
     /// The result will be committed, which must not happen before the usage is.
     pub(crate) is_result_kept: bool,
+    /// Whether the request entered at another node. Otherwise this node commits the result, together with the usage.
+    pub(crate) is_forwarded: bool,
 }
 
 impl Billing {
@@ -141,7 +143,7 @@ impl AttemptMeter {
         slot.mark_served();
         slot.has_response = self.has_response;
         let row = self.row(&slot, outcome);
-        let recording = match self.billing.is_result_kept {
+        let recording = match self.billing.is_result_kept && self.billing.is_forwarded {
             true => self.meter.record_before_result(row, self.billing.durability),
             false => self.meter.record(row, self.billing.durability),
         };

@@ -321,7 +321,7 @@ fn give_up_at(attempt: &Attempt<'_>) -> Instant {
 
 fn envelope(attempt: &Attempt<'_>) -> Envelope {
     let left = attempt.deadline.saturating_duration_since(Instant::now());
-    let Billing { account, is_anonymous, function, durability, may_retry, is_result_kept } =
+    let Billing { account, is_anonymous, function, durability, may_retry, is_result_kept, is_forwarded: _ } =
         attempt.billing.clone();
     Envelope {
         invocation: attempt.invocation.to_string(),

@@ -200,7 +200,15 @@ fn attempt<'a>(
     let waited = envelope.waited_us.map(Duration::from_micros);
     Attempt {
         invocation: &envelope.invocation,
-        billing: Billing { account, is_anonymous, function, durability, may_retry, is_result_kept },
+        billing: Billing {
+            account,
+            is_anonymous,
+            function,
+            durability,
+            may_retry,
+            is_result_kept,
+            is_forwarded: true,
+        },
         queued_at: waited.map(|waited| now.checked_sub(waited).unwrap_or(now)),
         deadline: now + Duration::from_millis(envelope.left_ms),
         client,

@@ -115,6 +115,14 @@ impl State {
         (!is_shunned).then(|| self.members[index].take(now))
     }
 
+    /// Takes a slot on this node for a job that can go to another host if the instances here are failing.
+    pub(super) fn take_healthy(&mut self) -> Option<Taken> {
+        let now = Instant::now();
+        self.list_members(now, Tier::Asleep, |member| member.in_flight);
+        let Place::Member(index) = self.pick(self.balance.policy(), now)?.target else { return None };
+        Some(self.members[index].take(now))
+    }
+
     fn choose(
         &mut self,
         scope: Scope,

@@ -14,6 +14,7 @@ mod reports;
 mod self_calls;
 pub(crate) mod sessions;
 mod slot;
+mod spare;
 mod state;
 
 use std::collections::{BTreeSet, VecDeque};

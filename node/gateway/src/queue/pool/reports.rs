@@ -1,5 +1,6 @@
 //! What a pool reports to the leader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -25,15 +26,18 @@ impl Pool {
     /// `None` if no request is queued.
     pub(crate) fn queue_load(&self) -> Option<QueueLoad> {
         let state = self.state.lock();
-        let waiting = state.queue.requests();
+        let waiting = state.queue.requests() + state.ahead.requests();
         if waiting == 0 {
             return None;
         }
-        let mut accounts: Vec<_> =
-            state.queue.requests_by_account().map(|(name, n)| (name.clone(), n)).collect();
+        let mut accounts = BTreeMap::<_, u32>::new();
+        for (name, requests) in state.queue.requests_by_account().chain(state.ahead.requests_by_account()) {
+            *accounts.entry(name.clone()).or_default() += requests;
+        }
+        let mut accounts = Vec::from_iter(accounts);
         accounts.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
         accounts.truncate(CAUSE_ACCOUNTS_MAX);
-        let oldest_ms = whole_ms(state.queue.oldest_wait());
+        let oldest_ms = whole_ms(state.queue.oldest_wait().max(state.ahead.oldest_wait()));
         Some(QueueLoad { callee: self.callee.clone(), waiting, oldest_ms, accounts })
     }
 
@@ -63,7 +67,7 @@ impl Pool {
         let loads =
             state.members.iter_mut().filter(|member| member.rest() != Rest::Asleep).map(load).collect();
         // An ejection may have expired as well.
-        if is_lifted || !state.queue.is_empty() {
+        if is_lifted || !state.queue.is_empty() || !state.ahead.is_empty() {
             self.grant_slots(state);
         }
         loads

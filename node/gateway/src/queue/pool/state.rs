@@ -19,6 +19,8 @@ pub(super) struct State {
     pub(super) members: Vec<Member>,
     pub(super) balance: Balance,
     pub(super) queue: Queue,
+    /// Jobs that wait for a [spare](super::spare) slot.
+    pub(super) ahead: Queue,
     /// Nodes that are polled for slots, and the accounts for which they are polled.
     pub(super) polled: BTreeMap<NodeId, BTreeSet<AccountName>>,
     pub(super) durations: Durations,
@@ -58,11 +60,15 @@ impl State {
                 return Some((member.queue.pop()?, member.take(now)));
             }
         }
+        if common.is_none() && !self.ahead.is_empty() {
+            let instance = self.take_healthy()?;
+            return Some((self.ahead.pop().expect("the queue is not empty"), instance));
+        }
         let instance = common.and_then(|_| self.take_free())?;
         Some((self.queue.pop().expect("the queue is not empty"), instance))
     }
 
-    /// Whether nothing waits in any queue.
+    /// Whether no request and no poll waits.
     pub(super) fn has_no_waiters(&self) -> bool {
         self.queue.is_empty() && self.members.iter().all(|member| member.queue.is_empty())
     }

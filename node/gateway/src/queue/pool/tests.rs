@@ -1,3 +1,4 @@
+use futures_util::FutureExt;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::ledger::UsageRow;
@@ -266,4 +267,20 @@ async fn other_nodes_are_polled_for_each_account() {
     waiting.clear();
     assert_eq!(next(Some("a")), None);
     assert!(pool.is_unused());
+}
+
+#[tokio::test]
+async fn a_job_that_was_assigned_ahead_is_demand_and_yields_to_later_requests() {
+    let ((instances, pool), alice) = (instances(), account("alice"));
+    add(&instances, 1, 1);
+    let taken = pool.try_take();
+    let mut job = Box::pin(pool.spare_slot(&alice));
+    assert!(job.as_mut().now_or_never().is_none());
+    assert!(pool.spare_slot(&alice).now_or_never().is_none(), "this one gives up");
+    let mut request = pool.queue(&alice, Instant::now(), Some(1)).unwrap();
+    assert_eq!(pool.queue_load().unwrap().accounts, [(alice.clone(), 2)]);
+    drop(taken);
+    drop(granted(&mut request).unwrap());
+    assert!(job.now_or_never().flatten().is_some());
+    assert_eq!(pool.metrics.waiting.load(Relaxed), 0);
 }

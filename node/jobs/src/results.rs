@@ -1,0 +1,83 @@
+//! Commits the ends of this node's attempts in batches. Each batch also carries their usage, and claims the next jobs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_controller::metering::Meter;
+use muster_core::Command as Any;
+use muster_core::calls::{AHEAD_MAX, CLAIMS_SINCE, Command};
+use muster_core::ids::FunctionName;
+use muster_storage::blobs::FileGuard;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::ending::Attempt;
+use super::worker::RETRY;
+use super::{AnswerWithStream, Calls};
+
+/// How long an end waits for others while its instances have work.
+const LINGER: Duration = Duration::from_millis(20);
+const BATCH_MAX: usize = AHEAD_MAX as usize;
+
+/// Holds at most one report for each attempt of this node.
+pub(super) type Reports = mpsc::UnboundedSender<Report>;
+
+/// The end of an attempt.
+pub(super) struct Report {
+    pub(super) command: Command,
+    /// The function whose next jobs this node has room for.
+    pub(super) claims: Option<FunctionName>,
+    /// The jobs that keep the same instances busy meanwhile.
+    pub(super) jobs_ahead: u32,
+    /// The files that the command refers to.
+    pub(super) files: Vec<Arc<FileGuard>>,
+    /// A client that gets the response after the commit.
+    pub(super) client: Option<(oneshot::Sender<AnswerWithStream>, Attempt)>,
+}
+
+impl Calls {
+    /// Returns once the worker has stopped.
+    pub(super) async fn commit_results(self, meter: Meter, mut reports: mpsc::UnboundedReceiver<Report>) {
+        let mut batch = Vec::new();
+        while reports.recv_many(&mut batch, BATCH_MAX).await > 0 {
+            linger(&mut reports, &mut batch).await;
+            // A refusal is no error: that call was cancelled, or belongs to another node.
+            let commit = || meter.commit_with_usage(self.commands_for(&batch));
+            let failed = |error| tracing::debug!(%error, "the outcomes of async invocations could not be committed yet");
+            RETRY.until_ok(commit, failed).await;
+            for Report { files, client, .. } in batch.drain(..) {
+                drop(files);
+                if let Some((client, Attempt { answer: Some(answer), body, .. })) = client {
+                    let _client_gone = client.send((answer, body.into_inner()));
+                }
+            }
+        }
+    }
+
+    fn commands_for(&self, batch: &[Report]) -> Vec<Any> {
+        let mut commands: Vec<Any> = batch.iter().map(|report| Any::Calls(report.command.clone())).collect();
+        if self.consensus.version() >= CLAIMS_SINCE {
+            let functions: BTreeSet<_> = batch.iter().filter_map(|report| report.claims.as_ref()).collect();
+            let pace = self.pace.lock();
+            commands.extend(functions.into_iter().map(|function| {
+                Any::Calls(Command::Claim {
+                    to: self.own,
+                    function: function.clone(),
+                    ahead: pace.ahead(function),
+                })
+            }));
+        }
+        commands
+    }
+}
+
+/// Adds reports until half of the jobs that this node holds have ended. The other half runs during the commit.
+async fn linger(reports: &mut mpsc::UnboundedReceiver<Report>, batch: &mut Vec<Report>) {
+    let filling = async {
+        while batch.iter().all(|report| report.jobs_ahead as usize > batch.len())
+            && reports.recv_many(batch, BATCH_MAX).await > 0
+        {}
+    };
+    let _elapsed = timeout(LINGER, filling).await;
+}
