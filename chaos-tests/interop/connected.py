@@ -31,6 +31,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         with socket.create_connection((host, int(port))) as sink:
             sink.sendall(json.dumps(event).encode() + b"\\n")
             self.send_response(204 if sink.recv(1) else 500)
+        self.send_header("Content-Length", "0")
         self.end_headers()
     def log_message(self, *_): pass
 http.server.ThreadingHTTPServer.request_queue_size = 128
@@ -64,13 +65,17 @@ class Sink(socketserver.ThreadingTCPServer):
     request_queue_size = 128
 
     def __init__(self, cluster):
-        events = self.events = []
+        sink, self.events, self.succeeds = self, [], True
+        # While it is cleared, the recorders keep their requests.
+        self.responds = threading.Event()
+        self.responds.set()
 
         class Handler(socketserver.StreamRequestHandler):
             def handle(self):
                 with contextlib.suppress(ValueError, OSError):
-                    events.append(json.loads(self.rfile.readline()))
-                    self.wfile.write(b".")
+                    sink.events.append(json.loads(self.rfile.readline()))
+                    sink.responds.wait()
+                    self.wfile.write(b"." * sink.succeeds)
 
         super().__init__(("127.0.0.1", 0), Handler)
         threading.Thread(target=self.serve_forever, daemon=True).start()

@@ -2,9 +2,11 @@
 
 import base64
 import contextlib
+import ctypes
 import http.server
 import json
 import re
+import socket
 import sys
 import threading
 from datetime import UTC, datetime
@@ -17,6 +19,9 @@ import pytest
 import requests
 from connected import BROKERS, CONNECTORS, KINDS, assert_in_order, broker, numbered
 from offline import offline
+from paho.mqtt import client as paho
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
 from support import background, free_port, until
 
 
@@ -25,6 +30,8 @@ class Events(http.server.ThreadingHTTPServer):
 
     def __init__(self):
         self.status, self.refused, self.accepted = 202, [], []
+        # The response to a request without events, and the number of accepted events from which all are refused.
+        self.check_status, self.sources, self.limit = 202, [], sys.maxsize
         server = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -35,10 +42,13 @@ class Events(http.server.ThreadingHTTPServer):
                     events[0].update(data=body, datacontenttype=self.headers["Content-Type"])
                 else:
                     events = [{**event, "data": base64.b64decode(event["data_base64"])} for event in json.loads(body)]
-                status = 400 if any(event["data"] == b"poison" for event in events) else server.status if events else 202
+                status = 400 if any(event["data"] == b"poison" for event in events) else server.status if events else server.check_status
+                if events and len(server.accepted) >= server.limit:
+                    status = 429
                 (server.accepted if status == 202 else server.refused).extend(events)
                 self.send_response(status)
                 self.end_headers()
+                self.wfile.write(json.dumps({"sources": server.sources}).encode())
 
             def log_message(self, *_):
                 pass
@@ -58,12 +68,14 @@ def events():
 
 
 @contextlib.contextmanager
-def connector(source, events, **options):
+def connector(source, events, first_port=None, **options):
     """Runs until the block ends, and is then killed. Yields a function that returns its report."""
     path, _, query = source.path.partition("?")
     settings = dict.fromkeys(["service", "user", "tls", "password_secret", "ca_secret", "cert_secret"])
     settings.update(kind=source.scheme, source="/test", host="127.0.0.1", port=source.port, path=path)
     settings["options"] = options or dict([query.split("=")] if query else [])
+    if first_port:
+        settings.update(port=first_port, other_hosts=[{"host": "127.0.0.1", "port": source.port, "service": None}])
     port = free_port()
     env = {"CONNECTOR": json.dumps(settings), "PYTHONPATH": str(CONNECTORS), "PORT": str(port), "MUSTER_FUNCTION": "feed",
            "MUSTER_URL": f"http://127.0.0.1:{events.server_port}", "MUSTER_KEY": "key"}
@@ -232,6 +244,7 @@ def test_kafka_records_with_binary_keys_and_headers_or_without_a_value_pass(even
     tombstone = events.accepted[0]
     assert {name: value for name, value in tombstone.items() if name.startswith("header")} == {"headerordertype": "tea"}
     assert tombstone["partitionkey"].startswith("sha256:")
+    assert (tombstone["tombstone"], tombstone["keybase64"]) == ("true", "AIY=") and "tombstone" not in events.accepted[2]
 
 
 @pytest.mark.slow
@@ -264,3 +277,224 @@ def test_an_mqtt_backlog_of_large_messages_fits_into_the_memory(events, tmp_path
             until(lambda: report()["sent"] == 50)
             peak_kib = int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{report.pid}/status").read_text())[1])
             assert peak_kib < 128 << 10 and (report()["set_aside"], report()["reconnects"]) == (0, 0)
+
+
+@pytest.mark.parametrize("kind", ["mqtt", "nats", "redis", "kafka"])
+def test_only_the_first_start_skips_old_messages_and_a_second_host_is_tried(kind, events, tmp_path):
+    with broker(kind, tmp_path) as source:
+        source.publish([("a", b"old")])
+        if kind == "mqtt":
+            client = source.client()
+            retained = client.publish("orders/state", b"old", qos=1, retain=True)
+            until(lambda: client.loop() == 0 and retained.is_published())
+        with connector(source, events, first_port=free_port(), start="newest", field="data") as report:
+            assert (report()["state"], report()["lag"] or 0) == ("connected", 0)
+        source.publish([("a", b"while away")])
+        with connector(source, events, start="newest", field="data", order="none"):
+            until(events.data)
+    assert events.data() == [b"while away"] and "partitionkey" not in events.accepted[0]
+
+
+def test_nats_reads_every_stream_under_a_wildcard_and_any_header(events, tmp_path):
+    with broker("nats", tmp_path) as source:
+        source.path = "*.new"
+        source.run(lambda jetstream: jetstream.add_stream(name="EU", subjects=["eu.new"]))
+        with connector(source, events) as report, socket.create_connection(("127.0.0.1", source.port)) as raw:
+            source.run(lambda jetstream: jetstream.add_stream(name="US", subjects=["us.*", "other"]))
+            raw.sendall(b'CONNECT {"verbose":false,"headers":true}\r\nPUB us.old 1\r\nx\r\n')
+            heads = [b"NATS/1.0\r\nStatus: 404\r\nReply-To: me\r\n\r\n", b"NATS/1.0 408 \xff\r\n\r\n", b"NATS/1.0\r\n\xff: \xff\r\n\r\n", b"x"]
+            for subject in (b"orders.new", b"eu.new", b"us.new"):
+                for head in heads:
+                    raw.sendall(b"HPUB %s %d %d\r\n%s\r\n" % (subject, len(head), len(head), head))
+            until(lambda: report()["problem"] or (len(events.accepted), report()["lag"]) == (12, 0))
+            assert (report()["problem"], report()["reconnects"]) == (None, 0)
+    assert (events.accepted[0]["headerstatus"], events.accepted[0]["replyto"]) == ("404", "me")
+
+
+@pytest.mark.parametrize("kind", ["nats", "redis"])
+def test_what_cannot_be_read_is_named(kind, events, tmp_path):
+    with broker(kind, tmp_path) as source:
+        source.kill()
+        words, name = {
+            "nats": (["-a", "127.0.0.1", "-p", source.port], "NATS without JetStream"),
+            "redis": (["--bind", "127.0.0.1", "--port", source.port, "--cluster-enabled", "yes", "--cluster-port", free_port()], "Redis Cluster"),
+        }[kind]
+        source.spawn(source.find(), *words)
+        with connector(source, events) as report:
+            assert report()["state"] == "unsupported" and name in report()["problem"], report()
+
+
+def test_a_full_redis_is_read_beginning_with_what_another_consumer_has_left(events, tmp_path):
+    with broker("redis", tmp_path) as source:
+        source.publish(numbered(range(700)))
+        source.client.xgroup_create("orders", "muster-feed", "0")
+        taken = source.client.xreadgroup("muster-feed", "former", {"orders": ">"}, 600)[0][1]
+        source.client.xclaim("orders", "muster-feed", "former", 0, [entry[0] for entry in taken], idle=4000)
+        source.client.config_set("maxmemory", 1)
+        with connector(source, events) as report:
+            until(lambda: report()["lag"] == 0)
+    assert_in_order(events.data(), 700)
+
+
+def test_mqtt_properties_arrive(events, tmp_path):
+    with broker("mqtt", tmp_path) as source, connector(source, events):
+        properties = Properties(PacketTypes.PUBLISH)
+        properties.ResponseTopic, properties.CorrelationData = "replies/7", b"\xff"
+        properties.UserProperty = [("marked", "\ufeffa"), ("Content-Encoding", "gzip")]
+        client = paho.Client(paho.CallbackAPIVersion.VERSION2, protocol=paho.MQTTv5)
+        client.connect("127.0.0.1", source.port)
+        client.publish("orders/a", b"x", qos=1, properties=properties)
+        until(lambda: client.loop(0.05) == 0 and events.accepted)
+    assert events.accepted[0].items() >= {"replyto": "replies/7", "correlationidbase64": "/w==", "contentencoding": "gzip"}.items()
+
+
+def test_a_valid_cloudevent_passes_and_any_other_message_is_wrapped(events, tmp_path):
+    own = {"specversion": "1.0", "id": "1", "source": "/shop", "type": "order.paid"}
+    start = json.dumps(own)[:-1].encode()
+    passed = {b', "data" : {"sum": 1.10} }': b'{"sum": 1.10}', b', "data_base64": "/w=="}': b"\xff", b', "time": null}': b"",
+              b', "datacontenttype": "text/plain", "data": "tea"}': b"tea"}
+    wrapped = [start + end for end in (b"", b', "Bad": 1}', b', "a": {}}', b', "a": "\\ud800"}', b', "data_base64": 1}', b', "id": ""}')]
+    with broker("kafka", tmp_path) as source, connector(source, events, cloudevents="pass") as report:
+        producer = confluent_kafka.Producer(source.config)
+        producer.produce("orders", b"binary", "k", headers={"X-Tenant": "7", **{f"ce_{name}": value for name, value in own.items()}})
+        assert producer.flush(30) == 0
+        source.publish([("k", data) for data in [*(start + end for end in passed), *wrapped]])
+        until(lambda: report()["sent"] == 11)
+    assert events.data() == [b"binary", *passed.values(), *wrapped]
+    assert {name: value for name, value in events.accepted[0].items() if name.startswith("header")} == {"headerxtenant": "7"}
+    assert [event.items() >= {**own, "partitionkey": "k"}.items() for event in events.accepted] == [True] * 5 + [False] * 6
+
+
+@pytest.mark.slow
+def test_kafka_offsets_are_committed_again_while_nothing_is_accepted(events, tmp_path):
+    with broker("kafka", tmp_path) as source, connector(source, events) as report:
+        source.publish([("a", b"first")])
+        partition = int(until(lambda: events.accepted)[0]["partition"])
+        events.status = 429
+        source.publish([("a", b"held")])
+        until(lambda: report()["state"] == "blocked")
+        with contextlib.closing(confluent_kafka.Consumer({**source.config, "group.id": "muster-feed"})) as group:
+            position = [confluent_kafka.TopicPartition("orders", partition, 0)]
+            until(lambda: group.committed(position)[0].offset == 1)
+            # The mock lets no offset expire, so this stands for it.
+            group.commit(offsets=position, asynchronous=False)
+            until(lambda: group.committed(position)[0].offset == 1)
+
+
+@pytest.mark.slow
+def test_mqtt_heartbeats_continue_while_the_inbox_is_full(events, tmp_path):
+    events.status = 429
+    with broker("mqtt", tmp_path) as source:
+        source.kill()
+        settings = (source.folder / "broker.conf").read_text() + "max_keepalive 10\nlog_type all\n"
+        source.spawn(source.find(), "-c", source.configure(settings))
+        with connector(source, events) as report:
+            source.publish([("a", b"x" * (1 << 20))] * 60)
+            until(lambda: (source.folder / "log").read_text().count("Received PINGREQ from muster-feed") > 8)
+            events.status = 202
+            until(lambda: report()["sent"] == 60)
+            assert report()["reconnects"] == 0
+
+
+@pytest.mark.slow
+def test_rabbitmq_keeps_the_large_messages_that_would_stop_the_heartbeats(events, tmp_path):
+    events.status = 429
+    with broker("amqp", tmp_path) as source, source.connect() as connection:
+        source.publish([("a", bytes([number]) * (1 << 20)) for number in range(60)])
+        with connector(source, events) as report:
+            until(lambda: report()["state"] == "blocked")
+            channel = connection.channel()
+            until(lambda: channel.queue_declare("orders", passive=True).method.message_count == 52)
+            events.status = 202
+            until(lambda: report()["sent"] == 60)
+            assert [data[0] for data in events.data()] == list(range(60)) and report()["reconnects"] == 0
+
+
+@pytest.mark.slow
+def test_a_rabbitmq_stream_is_read_once_from_its_position(events, tmp_path):
+    with broker("amqp", tmp_path) as source, source.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+
+        def create(kind):
+            channel.queue_delete("orders")
+            channel.queue_declare("orders", durable=True, arguments={"x-queue-type": kind})
+
+        def arrive(numbers, **options):
+            sent = [b"%d" % number for number in numbers]
+            for data in sent:
+                channel.basic_publish("", "orders", data)
+            events.accepted.clear()
+            with connector(source, events, **options) as report:
+                until(lambda: report()["problem"] or (report()["sent"] >= len(sent) and report()["lag"] == 0))
+                assert (report()["problem"], events.data()) == (None, sent)
+
+        create("stream")
+        arrive(range(600))
+        arrive(range(600, 610))
+        with connector(source, events, group="late", start="newest"):
+            events.accepted.clear()
+            channel.basic_publish("", "orders", b"new")
+            assert until(events.data) == [b"new"]
+        for kind in ("stream", "quorum"):
+            create(kind)
+            arrive(range(3))
+
+
+@pytest.mark.parametrize("first_check", [202, 404])
+def test_the_backlog_of_an_earlier_mqtt_topic_arrives_and_a_foreign_message_is_counted(first_check, events, tmp_path, capfd):
+    with broker("mqtt", tmp_path) as source:
+        with connector(source, events, group="fixed"):
+            pass
+        source.publish([("foreign", b"foreign"), ("old", b"old"), ("new", b"new")])
+        source.path = "orders/new"
+        events.check_status, events.sources = first_check, ["mqtt://broker/orders/old", "mqtt://broker/orders/new"]
+        with connector(source, events, group="fixed") as report:
+            events.check_status = 202
+            until(lambda: b"new" in events.data())
+            assert (events.data(), report()["set_aside"]) == ([b"old", b"new"], 1)
+    assert "of orders/foreign: no version" in capfd.readouterr().err
+
+
+@pytest.mark.slow
+def test_the_rabbitmq_prefetch_follows_the_target_without_a_redelivery(events, tmp_path):
+    with broker("amqp", tmp_path) as source, source.connect() as connection:
+        channel = connection.channel()
+
+        def prefetched():
+            return 2000 - len(events.accepted) - channel.queue_declare("orders", passive=True).method.message_count
+
+        for kind in ("classic", "quorum"):
+            channel.queue_delete("orders")
+            channel.queue_declare("orders", durable=True, arguments={"x-queue-type": kind})
+            channel.queue_bind("orders", "amq.topic", "#")
+            source.publish(numbered(range(2000)))
+            events.accepted, events.limit = [], 0
+            with connector(source, events) as report:
+                until(lambda: prefetched() == 32)
+                events.limit = 600
+                until(lambda: len(events.accepted) >= 600 and prefetched() == 500)
+                events.limit = 2000
+                until(lambda: (report()["sent"], report()["lag"]) == (2000, 0))
+            assert_in_order(events.data(), 2000)
+            assert all("deliveryid" in event for event in events.accepted)
+
+
+def test_a_kafka_header_name_that_is_not_utf8_does_not_block(events, tmp_path):
+    with broker("kafka", tmp_path) as source, connector(source, events) as report:
+        # The C library writes a name as it is. The numbers are those of `rd_kafka_vtype_t`.
+        library, data = source.library, b"odd"
+        topic, value, header = (1, b"orders"), (4, data, ctypes.c_size_t(len(data))), (9, b"\xff", b"x", ctypes.c_ssize_t(1))
+        library.rd_kafka_brokers_add(source.handle, source.config["bootstrap.servers"].encode())
+        assert library.rd_kafka_producev(source.handle, *topic, *value, *header, 0) == 0
+        until(lambda: events.data() or report()["reconnects"])
+        assert (events.data(), report()["reconnects"]) == ([data], 0)
+
+
+def test_kafka_keys_and_headers_count_for_the_memory(monkeypatch):
+    monkeypatch.syspath_prepend(CONNECTORS)
+    from connector.message import Message
+    from connector.sources.kafka import memory_of
+
+    large = b"x" * (1 << 20)
+    assert memory_of(Message("1", large, "orders", b"", None, headers={"large": large, "null": None})) > 2 << 20

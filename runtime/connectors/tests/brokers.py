@@ -16,8 +16,8 @@ import ssl
 import subprocess
 import sys
 import threading
-import time
 from pathlib import Path
+from urllib.parse import urlencode
 
 import confluent_kafka
 import nats
@@ -36,8 +36,8 @@ RABBITMQ = CACHE / "servers/rabbitmq-server"
 
 
 class Broker:
-    """`publish` takes pairs of a key and data, and returns when the broker has them. `consume` is a bare consumer that
-    acknowledges: it subscribes, calls `fill`, and returns the seconds in which it then reads `count` messages."""
+    """`publish` takes pairs of a key and data, and returns when the broker has them. `publisher` connects, and yields a
+    function that sends one message with the key `k0`."""
 
     has_ids = True
     program = None
@@ -62,8 +62,9 @@ class Broker:
     def __exit__(self, *_):
         Broker.kill(self)
 
-    def url(self, host="127.0.0.1"):
-        return f"{self.scheme}://{host}:{self.port}/{self.path}"
+    def url(self, host="127.0.0.1", **options):
+        query = ("&" if "?" in self.path else "?") + urlencode(options) if options else ""
+        return f"{self.scheme}://{host}:{self.port}/{self.path}{query}"
 
     def spawn(self, *words, port=None, env=None):
         with open(self.folder / "log", "ab") as log:
@@ -127,25 +128,22 @@ class Mqtt(Broker):
                 assert client.loop() == 0
         client.disconnect()
 
-    def consume(self, fill, count):
-        client, got = self.client("bare"), []
-        client.on_subscribe = lambda *_: client.disconnect()
-        client.subscribe(self.path, qos=1)
-        client.loop_forever()
-        fill()
-        began, client = time.monotonic(), self.client("bare")
-        client.on_message = lambda *_: got.append(None)
-        while len(got) < count:
-            assert client.loop() == 0
+    @contextlib.contextmanager
+    def publisher(self):
+        client = self.client()
+        client.socket().setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        client.loop_start()
+        yield lambda data: client.publish("orders/k0", data, qos=1).wait_for_publish(30)
         client.disconnect()
-        return time.monotonic() - began
+        client.loop_stop()
 
 
 class Nats(Broker):
     scheme, path, program = "nats", "orders.>", "nats-server"
+    max_payload = "8MB"
 
     def start(self):
-        text = f"listen: '127.0.0.1:{self.port}'\njetstream {{ store_dir: '{self.folder}' }}\nmax_payload: 8MB\n"
+        text = f"listen: '127.0.0.1:{self.port}'\njetstream {{ store_dir: '{self.folder}' }}\nmax_payload: {self.max_payload}\n"
         if self.tls:
             clients = f", verify: true, ca_file: '{self.tls}/server.pem'" if self.client_pem else ""
             text += f"tls {{ cert_file: '{self.tls}/server.pem', key_file: '{self.tls}/server.key'{clients} }}\n"
@@ -169,18 +167,12 @@ class Nats(Broker):
 
         self.run(work)
 
-    def consume(self, fill, count):
-        async def work(jetstream):
-            subscription, left = await jetstream.pull_subscribe(self.path, "bare"), count
-            while left:
-                for message in await subscription.fetch(min(WINDOW, left)):
-                    await message.ack()
-                    left -= 1
-
-        fill()
-        began = time.monotonic()
-        self.run(work)
-        return time.monotonic() - began
+    @contextlib.contextmanager
+    def publisher(self):
+        with asyncio.Runner() as runner:
+            client = runner.run(nats.connect(f"nats://127.0.0.1:{self.port}"))
+            yield lambda data: runner.run(client.jetstream().publish("orders.k0", data))
+            runner.run(client.close())
 
 
 class Redis(Broker):
@@ -203,14 +195,9 @@ class Redis(Broker):
             pipeline.xadd("orders", {"key": key, "data": data})
         pipeline.execute()
 
-    def consume(self, fill, count):
-        self.client.xgroup_create("orders", "bare", mkstream=True)
-        fill()
-        began = time.monotonic()
-        while count:
-            entries = self.client.xreadgroup("bare", "bare", {"orders": ">"}, WINDOW)[0][1]
-            count -= self.client.xack("orders", "bare", *(entry[0] for entry in entries))
-        return time.monotonic() - began
+    @contextlib.contextmanager
+    def publisher(self):
+        yield lambda data: self.publish([("k0", data)])
 
 
 class Amqp(Broker):
@@ -258,17 +245,11 @@ class Amqp(Broker):
                 channel.basic_publish("amq.topic", key, data, pika.BasicProperties(delivery_mode=2, message_id=str(self.published)))
             channel.tx_commit()
 
-    def consume(self, fill, count):
-        fill()
-        began = time.monotonic()
+    @contextlib.contextmanager
+    def publisher(self):
         with self.connect() as connection:
             channel = connection.channel()
-            channel.basic_qos(prefetch_count=WINDOW)
-            for method, _, _ in channel.consume("orders"):
-                if method.delivery_tag % 100 == 0 or method.delivery_tag == count:
-                    channel.basic_ack(method.delivery_tag, multiple=True)
-                if method.delivery_tag == count:
-                    return time.monotonic() - began
+            yield lambda data: channel.basic_publish("amq.topic", "k0", data, pika.BasicProperties(delivery_mode=2))
 
 
 class Kafka(Broker):
@@ -336,17 +317,10 @@ class Kafka(Broker):
             producer.produce("orders", data, key)
         assert producer.flush(60) == 0
 
-    def consume(self, fill, count):
-        fill()
-        began = time.monotonic()
-        consumer = confluent_kafka.Consumer({**self.config, "group.id": "bare", "enable.auto.commit": False})
-        consumer.assign([confluent_kafka.TopicPartition("orders", partition, 0) for partition in range(4)])
-        while count:
-            count -= len(consumer.consume(min(WINDOW, count), 30))
-            consumer.commit()
-        seconds = time.monotonic() - began
-        consumer.close()
-        return seconds
+    @contextlib.contextmanager
+    def publisher(self):
+        producer = confluent_kafka.Producer({**self.config, "linger.ms": 0})
+        yield lambda data: (producer.produce("orders", data, "k0"), producer.flush(30))
 
 
 BROKERS = {broker.scheme: broker for broker in (Mqtt, Nats, Redis, Amqp, Kafka)}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use muster_core::ids::{FunctionName, InvalidId};
+use muster_core::ids::{AliasName, FunctionName, InvalidId};
 use muster_core::secrets::SecretName;
 use serde::Deserialize;
 
@@ -34,6 +34,8 @@ pub(super) struct Settings {
 pub(crate) struct Connector {
     name: String,
     pub(super) source: Source,
+    /// The alias of the target. `settings.to` has only the function.
+    pub(super) alias: Option<String>,
     pub(super) settings: Settings,
 }
 
@@ -65,6 +67,11 @@ impl Connector {
 
     pub(super) fn new(name: String, mut settings: Settings) -> Result<Connector, String> {
         let invalid = |error: InvalidId| error.to_string();
+        let mut alias = None;
+        if let Some((function, named)) = settings.to.clone().split_once(':') {
+            AliasName::new(named).map_err(invalid)?;
+            (settings.to, alias) = (function.to_owned(), Some(named.to_owned()));
+        }
         FunctionName::new(&name).and(FunctionName::new(&settings.to)).map_err(invalid)?;
         if name == settings.to {
             return Err(format!("the connector needs another name than its target, such as `{name}-feed`"));
@@ -83,7 +90,7 @@ impl Connector {
         if source.broker.scheme == "kafka" && source.user.is_some() != settings.password_secret.is_some() {
             return Err("Kafka needs both a user in the URL and a password, or neither".to_owned());
         }
-        let connector = Connector { name, source, settings };
+        let connector = Connector { name, source, alias, settings };
         connector.secrets().try_for_each(|secret| secret.parse::<SecretName>().map(drop)).map_err(invalid)?;
         Ok(connector)
     }
@@ -124,6 +131,8 @@ mod tests {
             ("from = 'redis://:hunter2@h/s'\nto = 'f'", "`password_secret`"),
             ("from = 'redis://h/s'\nto = 'feed'", "another name"),
             ("from = 'redis://h/s'\nto = 'f g'", "f g"),
+            ("from = 'redis://h/s'\nto = 'feed:live'", "another name"),
+            ("from = 'redis://h/s'\nto = 'f:'", "alias"),
             ("from = 'kafka://ada@h/t'\nto = 'f'", "or neither"),
             ("from = 'redis://h/s'\nto = 'f'\nca = 'x'", "ca"),
             ("from = 'redis://h/s'", "`to`"),

@@ -9,9 +9,11 @@ mod source;
 mod status;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::Subcommand;
 use muster_client::api::Function;
+use tokio::time::{Instant, sleep};
 
 pub(super) use connector::{Connector, FILE};
 pub(super) use project::is_connector;
@@ -25,6 +27,10 @@ use super::ticket::Ticket;
 use super::{completion, up};
 use connector::{Settings, own_secret};
 
+/// How long the command waits for the new instance to take over from the earlier one.
+const HANDOVER_LIMIT: Duration = Duration::from_secs(30);
+const HANDOVER_PAUSE: Duration = Duration::from_millis(200);
+
 const HELP: &str = "Examples:
   muster connect orders-feed --from 'mqtt://broker.internal:1883/orders/#' --to orders
   muster connect list
@@ -32,12 +38,18 @@ const HELP: &str = "Examples:
 Sources:
   mqtt://HOST:PORT/TOPIC    nats://HOST:PORT/SUBJECT   redis://HOST:PORT/STREAM
   amqp://HOST:PORT/QUEUE    kafka://HOST:PORT/TOPIC
-For TLS, add +tls to the scheme. A host NAME.internal is the service NAME.";
+For TLS, add +tls to the scheme. A host NAME.internal is the service NAME. Separate several hosts with commas.
+
+Options in the URL:
+  ?order=none         run messages concurrently, even if they have the same key
+  ?start=newest       skip the messages that the broker already has
+  ?cloudevents=pass   deliver a publisher's own CloudEvent with its attributes";
 
 /// Send the messages of a broker to a function
 ///
 /// Deploys a connector, or changes the one with this name. Each message becomes an event, and is acknowledged to the broker
-/// once the cluster has stored it. This machine needs pip or uv, and the nodes need Python.
+/// once the cluster has stored it. What the function cannot run soon waits in the broker.
+/// This machine needs pip or uv, and the nodes need Python.
 #[derive(clap::Args)]
 #[command(after_help = HELP, subcommand_negates_reqs = true, disable_help_subcommand = true)]
 pub(super) struct Arguments {
@@ -49,7 +61,7 @@ pub(super) struct Arguments {
     /// The broker and its topic, subject, stream or queue. A password in it is moved to the secret NAME.password
     #[arg(long, value_name = "URL", required = true)]
     from: Option<String>,
-    /// The function that gets the messages
+    /// The function that gets the messages, or FUNCTION:ALIAS
     #[arg(long, value_name = "FUNCTION", required = true, add = completion::functions())]
     to: Option<String>,
     /// The secret with the password of the URL's user, or with a NATS token
@@ -143,6 +155,12 @@ async fn deploy(context: &Context, connector: &Connector, owners: &Owners) -> Re
         Err(error) if error.status() == Some(403) => {}
         found => drop(found.doing(format_args!("look up function `{target}`"))?),
     }
+    if let Some(alias) = &connector.alias {
+        match client.alias(target, alias).await {
+            Err(error) if error.status() == Some(403) => {}
+            found => drop(found.doing(format_args!("look up alias `{target}:{alias}`"))?),
+        }
+    }
     if let Some(password) = &connector.source.password {
         let secret = own_secret(name);
         client.set_secret(&secret, password.clone()).await.changing(format_args!("set secret `{secret}`"))?;
@@ -150,9 +168,33 @@ async fn deploy(context: &Context, connector: &Connector, owners: &Owners) -> Re
     }
     let project = connector.write_project()?;
     up::deploy(context, project.path(), owners).await?;
-    let status = status::ask(context, find(context, name).await?).await;
-    status.warn();
+    let status = after_handover(context, name).await?;
+    status.check()?;
+    if let Some(messages) = connector.source.serial_messages() {
+        note(&format!(
+            "{messages} run one at a time: if their order does not matter, add `?order=none` to the URL"
+        ));
+    }
+    if connector.source.broker.scheme == "mqtt" {
+        note(
+            "a backlog waits in the broker, which drops what exceeds its limit (Mosquitto: `max_queued_messages`)",
+        );
+    }
     status.show(context)
+}
+
+async fn after_handover(context: &Context, name: &str) -> Result<status::Status, Failure> {
+    let deadline = Instant::now() + HANDOVER_LIMIT;
+    loop {
+        let function = find(context, name).await?;
+        // Otherwise the earlier instance may be the one that reports.
+        let is_alone = function.instances.ready <= 1;
+        let status = status::ask(context, function).await;
+        if is_alone && !status.is_starting() || Instant::now() > deadline {
+            return Ok(status);
+        }
+        sleep(HANDOVER_PAUSE).await;
+    }
 }
 
 async fn delete(context: &Context, name: &str, confirmation: &Confirmation) -> Result<(), Failure> {

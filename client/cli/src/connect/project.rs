@@ -1,18 +1,20 @@
 //! Makes an ordinary Python project of a connector. The same settings give the same files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use muster_client::api::FunctionSpec;
+use muster_core::connectors::SOURCE_LABEL;
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::connector::Connector;
+use super::source::Address;
 use crate::failure::Failure;
 use crate::function_file;
 
-/// Marks a function as a connector. Its value is the URL, for people.
-pub(super) const SOURCE_LABEL: &str = "com.muster.connector.from";
+/// The alias of the target, for people.
+pub(super) const ALIAS_LABEL: &str = "com.muster.connector.alias";
 /// Enough for the messages that the code holds at most.
 const MEMORY_MB: u32 = 256;
 
@@ -23,16 +25,18 @@ macro_rules! embedded {
 }
 
 const REQUIREMENTS: (&str, &str) = embedded!("requirements.txt");
-const CODE: [(&str, &str); 14] = [
+const CODE: [(&str, &str); 16] = [
     embedded!("connector/__init__.py"),
     embedded!("connector/__main__.py"),
     embedded!("connector/bridge.py"),
+    embedded!("connector/cloudevents.py"),
     embedded!("connector/message.py"),
     embedded!("connector/sender.py"),
     embedded!("connector/settings.py"),
     embedded!("connector/status.py"),
     embedded!("connector/sources/__init__.py"),
     embedded!("connector/sources/amqp.py"),
+    embedded!("connector/sources/amqp_stream.py"),
     embedded!("connector/sources/kafka.py"),
     embedded!("connector/sources/mqtt.py"),
     embedded!("connector/sources/nats.py"),
@@ -64,13 +68,16 @@ impl Connector {
 
     fn function_file(&self) -> String {
         let (source, settings) = (&self.source, &self.settings);
+        let address = |of: &Address| json!({ "host": of.host, "port": of.port, "service": of.service() });
         // `Settings.from_environment` in settings.py reads this.
         let for_code = json!({
             "kind": source.broker.scheme,
             "source": source.identity(),
-            "host": source.host,
-            "port": source.port,
-            "service": source.service(),
+            "host": source.first.host,
+            "port": source.first.port,
+            "service": source.first.service(),
+            "other_hosts": source.others.iter().map(address).collect::<Vec<_>>(),
+            "alias": self.alias,
             "path": source.path,
             "options": source.options,
             "user": source.user,
@@ -79,13 +86,19 @@ impl Connector {
             "ca_secret": settings.ca_secret,
             "cert_secret": settings.cert_secret,
         });
-        let services: BTreeSet<&str> =
-            settings.services.iter().map(String::as_str).chain(source.service()).collect();
+        let services: BTreeSet<&str> = settings
+            .services
+            .iter()
+            .map(String::as_str)
+            .chain(source.addresses().filter_map(Address::service))
+            .collect();
+        let mut labels = BTreeMap::from([(SOURCE_LABEL, source.shown())]);
+        labels.extend(self.alias.clone().map(|alias| (ALIAS_LABEL, alias)));
         let function = json!({
             "name": self.name(),
             "command": ["python3", "-m", "connector"],
             "env": { "CONNECTOR": for_code.to_string() },
-            "labels": { SOURCE_LABEL: source.shown() },
+            "labels": labels,
             "sends_events_to": self.target(),
             "secrets": self.secrets().collect::<BTreeSet<_>>(),
             "services": services,

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
+use std::{fmt, iter};
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
@@ -13,6 +14,18 @@ const PATH_MAX_BYTES: usize = 255;
 const ESCAPED: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'@').add(b'\\');
 const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
+/// The options of every broker, with their values. The first is the default.
+const CHOICES: [(&str, [&str; 2]); 3] =
+    [("order", ["key", "none"]), ("start", ["oldest", "newest"]), ("cloudevents", ["wrap", "pass"])];
+/// Each may cost a timeout before a connector reports its first state.
+const HOSTS_MAX: usize = 9;
+/// Parts of the schemes that other clients use for what no connector can read.
+const UNSUPPORTED: [(&str, &str); 4] = [
+    ("cluster", "Redis Cluster"),
+    ("sentinel", "Redis Sentinel"),
+    ("amqp1", "AMQP 1.0"),
+    ("ws", "WebSocket"),
+];
 
 #[derive(Debug)]
 pub(super) struct Broker {
@@ -53,7 +66,7 @@ pub(super) const BROKERS: [Broker; 5] = [
         libraries: &["pika"],
         path: "queue",
         ports: [5672, 5671],
-        options: &["vhost", "tls_name"],
+        options: &["group", "vhost", "tls_name"],
     },
     Broker {
         scheme: "kafka",
@@ -69,10 +82,28 @@ pub(super) struct Source {
     pub(super) tls: bool,
     pub(super) user: Option<String>,
     pub(super) password: Option<String>,
-    pub(super) host: String,
-    pub(super) port: u16,
+    pub(super) first: Address,
+    /// More hosts of the same broker.
+    pub(super) others: Vec<Address>,
     pub(super) path: String,
     pub(super) options: BTreeMap<String, String>,
+}
+
+pub(super) struct Address {
+    pub(super) host: String,
+    pub(super) port: u16,
+}
+
+impl Address {
+    pub(super) fn service(&self) -> Option<&str> {
+        self.host.strip_suffix(".internal").filter(|name| !name.contains('.'))
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
 }
 
 impl Source {
@@ -85,7 +116,7 @@ impl Source {
         if rest.contains('@') {
             return Err("write `/` in a password as %2F, and `@` after the host as %40".to_owned());
         }
-        let (credentials, address) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (credentials, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = match credentials.split_once(':') {
             Some(both) => both,
             // NATS takes a lone word for a token.
@@ -93,37 +124,57 @@ impl Source {
             None => (credentials, ""),
         };
         let given = |text: &str| decode(text).map(|text| Some(text).filter(|text| !text.is_empty()));
-        let (host, port) = host_and_port(address)?;
+        let addresses = hosts.split(',').map(|text| address(text, broker.ports[usize::from(tls)]));
+        let mut addresses = addresses.collect::<Result<Vec<_>, _>>()?;
+        if addresses.len() > HOSTS_MAX {
+            return Err(format!("it may have at most {HOSTS_MAX} hosts"));
+        }
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let source = Source {
             broker,
             tls,
             user: given(user)?,
             password: given(password)?,
-            host,
-            port: port.unwrap_or(broker.ports[usize::from(tls)]),
+            first: addresses.remove(0),
+            others: addresses,
             path: decode(path)?,
             options: options(broker, query)?,
         };
         source.check_path().map(|()| source)
     }
 
-    pub(super) fn service(&self) -> Option<&str> {
-        self.host.strip_suffix(".internal").filter(|name| !name.contains('.'))
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {
+        iter::once(&self.first).chain(&self.others)
+    }
+
+    /// Which messages share one ordering key although the publisher has chosen none.
+    pub(super) fn serial_messages(&self) -> Option<String> {
+        let option = |name: &str| self.options.get(name).map(String::as_str);
+        match self.broker.scheme {
+            _ if option("order") == Some("none") => None,
+            "mqtt" if self.path.contains(['+', '#']) => None,
+            "nats" if self.path.contains(['*', '>']) => None,
+            "redis" => Some(format!("all entries without the field `{}`", option("key").unwrap_or("key"))),
+            "amqp" => Some("all messages with the same routing key, as in a work queue,".to_owned()),
+            "kafka" => Some("all records of a partition that have no key".to_owned()),
+            _ => Some(format!("all messages have the same {}, so they", self.broker.path)),
+        }
     }
 
     /// For people: without credentials and options.
     pub(super) fn shown(&self) -> String {
         let tls = if self.tls { "+tls" } else { "" };
-        format!("{}{tls}://{}:{}/{}", self.broker.scheme, self.host, self.port, self.path)
+        let hosts: Vec<String> = self.addresses().map(Address::to_string).collect();
+        format!("{}{tls}://{}/{}", self.broker.scheme, hosts.join(","), self.path)
     }
 
     /// The `source` of events, within which their ids are unique. It names what is read, but not how or by which connector.
+    /// It has only the first host, so that adding one changes no id.
     pub(super) fn identity(&self) -> String {
         let escaped = |text| utf8_percent_encode(text, ESCAPED);
         let space = self.options.iter().find(|(name, _)| ["db", "vhost"].contains(&name.as_str()));
         let space = space.map(|(name, value)| format!("?{name}={}", escaped(value))).unwrap_or_default();
-        format!("{}://{}:{}/{}{space}", self.broker.scheme, self.host, self.port, escaped(&self.path))
+        format!("{}://{}/{}{space}", self.broker.scheme, self.first, escaped(&self.path))
     }
 
     fn check_path(&self) -> Result<(), String> {
@@ -162,16 +213,21 @@ fn broker(scheme: &str) -> Result<(&'static Broker, bool), String> {
         "s" | "+tls" => Some((broker, true)),
         _ => None,
     });
-    found.ok_or_else(|| "it must begin with mqtt://, nats://, redis://, amqp:// or kafka://".to_owned())
+    found.ok_or_else(|| {
+        let named =
+            UNSUPPORTED.iter().find(|(part, _)| scheme.split(['+', '-']).any(|word| word.starts_with(part)));
+        let named = named.map(|(_, name)| format!("{name} is not supported: ")).unwrap_or_default();
+        format!("{named}it must begin with mqtt://, nats://, redis://, amqp:// or kafka://")
+    })
 }
 
-fn host_and_port(address: &str) -> Result<(String, Option<u16>), String> {
+fn address(address: &str, default_port: u16) -> Result<Address, String> {
     let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
         Some((host, port)) => {
             let port = port.parse().ok().filter(|port| *port > 0);
-            (host, Some(port.ok_or("the port must be 1 to 65535")?))
+            (host, port.ok_or("the port must be 1 to 65535")?)
         }
-        None => (address, None),
+        None => (address, default_port),
     };
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let is_valid = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
@@ -179,9 +235,9 @@ fn host_and_port(address: &str) -> Result<(String, Option<u16>), String> {
         None => !host.is_empty() && host.bytes().all(is_plain),
     };
     if is_valid {
-        Ok((host.to_ascii_lowercase(), port))
+        Ok(Address { host: host.to_ascii_lowercase(), port })
     } else {
-        Err("it needs one host name or address".into())
+        Err("it needs a host name or address, or several between commas".into())
     }
 }
 
@@ -189,9 +245,16 @@ fn options(broker: &Broker, query: &str) -> Result<BTreeMap<String, String>, Str
     let option = |pair: &str| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = decode(value)?;
+        if let Some((_, [default, other])) = CHOICES.iter().find(|(known, _)| *known == name) {
+            return match value == *default || value == *other {
+                true => Ok((name.to_owned(), value)),
+                false => Err(format!("the option `{name}` must be `{default}` or `{other}`")),
+            };
+        }
         match name {
             _ if !broker.options.contains(&name) => {
-                Err(format!("the options of {} are {}", broker.scheme, broker.options.join(", ")))
+                let common = CHOICES.map(|(name, _)| name).join(", ");
+                Err(format!("the options of {} are {common}, {}", broker.scheme, broker.options.join(", ")))
             }
             _ if value.is_empty() => Err(format!("the option `{name}` needs a value")),
             "db" if value.parse::<u32>().is_err() => Err("the option `db` must be a number".to_owned()),
@@ -232,6 +295,35 @@ mod tests {
     }
 
     #[test]
+    fn more_hosts_and_options_change_no_id() {
+        let source =
+            Source::parse("nats://a,[::1],c:1/s?order=none&start=newest&cloudevents=pass", false, false)
+                .unwrap();
+        assert_eq!(
+            [source.identity(), source.shown()],
+            ["nats://a:4222/s", "nats://a:4222,[::1]:4222,c:1/s"]
+        );
+    }
+
+    #[test]
+    fn a_source_tells_whether_its_messages_may_all_have_one_key() {
+        for (url, is_serial) in [
+            ("nats://h/jobs", true),
+            ("nats://h/jobs.*", false),
+            ("mqtt://h/jobs", true),
+            ("mqtt://h/jobs/#", false),
+            ("amqp://h/jobs", true),
+            ("amqp://h/jobs?order=none", false),
+        ] {
+            assert_eq!(
+                Source::parse(url, false, false).unwrap().serial_messages().is_some(),
+                is_serial,
+                "{url}"
+            );
+        }
+    }
+
+    #[test]
     fn an_error_gives_the_rule_but_never_the_password() {
         for (url, rule) in [
             ("a:hunter2@h/t", "must begin with"),
@@ -243,7 +335,11 @@ mod tests {
             ("mqtt://a:hunter2@h/#/a", "only at the end"),
             ("mqtt://h/a%00", "control"),
             ("nats://h/a..b", "between dots"),
-            ("kafka://a:1,b:2/t", "one host"),
+            ("kafka://a:1,/t", "between commas"),
+            ("kafka://a,b,c,d,e,f,g,h,i,j/t", "at most 9 hosts"),
+            ("redis+cluster://:hunter2@h/s", "Redis Cluster is not supported"),
+            ("nats://h/a?order=off", "`key` or `none`"),
+            ("nats://h/a?start", "`oldest` or `newest`"),
             ("kafka://h/a/b", "only letters"),
             ("redis://h/s?password=hunter2", "the options of redis"),
             ("redis://h/s?db=x", "a number"),

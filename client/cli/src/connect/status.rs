@@ -5,10 +5,11 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use muster_client::api::Function;
 use muster_client::{Error, Request};
+use muster_core::connectors::SOURCE_LABEL;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::project::{SOURCE_LABEL, is_connector};
+use super::project::{ALIAS_LABEL, is_connector};
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
 use crate::output::{Table, note};
@@ -72,7 +73,8 @@ pub(super) async fn ask(context: &Context, function: Function) -> Status {
         },
     };
     let from = spec.labels.remove(SOURCE_LABEL).unwrap_or_default();
-    Status { name: name.clone(), from, to: spec.sends_events_to.unwrap_or_default(), report }
+    let to: Vec<String> = spec.sends_events_to.into_iter().chain(spec.labels.remove(ALIAS_LABEL)).collect();
+    Status { name: name.clone(), from, to: to.join(":"), report }
 }
 
 impl Status {
@@ -93,14 +95,26 @@ impl Status {
         })
     }
 
+    pub(super) fn is_starting(&self) -> bool {
+        self.report.state == "starting"
+    }
+
     /// A broker that is down does not fail a deployment, because the connector retries.
-    pub(super) fn warn(&self) {
-        if self.report.state != "connected" {
-            let name = &self.name;
-            note(&format!(
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        let (name, problem) = (&self.name, self.report.problem.as_deref().unwrap_or_default());
+        match self.report.state.as_str() {
+            "connected" => {}
+            "unsupported" => {
+                return Err(Failure::failed(format!(
+                    "`{name}` reads nothing: {problem}. Change it, or run `muster connect delete {name}`"
+                )));
+            }
+            "blocked" => note(&format!("the messages wait in the broker: see `muster connect show {name}`")),
+            _ => note(&format!(
                 "warning: `{name}` is not connected yet, and keeps trying: see `muster connect show {name}`"
-            ));
+            )),
         }
+        Ok(())
     }
 }
 

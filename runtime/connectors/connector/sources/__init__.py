@@ -18,6 +18,14 @@ TIMEOUT_SECONDS = 10
 HEARTBEAT_SECONDS = 60
 
 
+class Unsupported(Exception):
+    """No connector can read this broker with these settings."""
+
+
+class Resubscribe(Exception):
+    """Nothing has failed, but the source needs a new connection."""
+
+
 class Source(Protocol):
     """One connection. After any exception it is closed, and another one is made."""
 
@@ -28,10 +36,10 @@ class Source(Protocol):
         """The next messages, if any. None may overtake one that is not acknowledged, even if another instance got that."""
 
     def acknowledge(self, messages: list[Message]) -> None:
-        """Takes all messages of the last `fetch`."""
+        """Takes the messages of the last `fetch` in their order, at once or in parts."""
 
     def keep_alive(self) -> None:
-        """Is called often while Muster accepts nothing."""
+        """Is called often while fetched messages wait for Muster."""
 
     def lag(self) -> int | None:
         """The messages that are not acknowledged, if the broker tells."""
