@@ -1,14 +1,13 @@
 #!/usr/bin/env python3
-"""Measures how many messages per second a connector commits, beside a bare consumer with the same library.
+"""Measures how many of a broker's messages a function finishes per second, and the time from sending one to its start.
 
-Each drains a backlog and acknowledges it. The connector's process is stopped while the backlog is published. Muster has three
-nodes, and its function never responds, so nearly all events stay in their queues. Kafka is librdkafka's mock cluster. The
-libraries are installed with pip.
+Muster has three nodes, and the function has the settings of the Python template. It only notes when it starts. The
+connector's process is stopped while a backlog is published. Kafka is librdkafka's mock cluster. The libraries are
+installed with pip.
 """
 
 import argparse
 import importlib
-import json
 import os
 import signal
 import subprocess
@@ -24,9 +23,15 @@ from support.scope import Scope, wait_for
 CONNECTORS = ROOT / "runtime/connectors"
 KINDS = ["mqtt", "nats", "redis", "amqp", "kafka"]
 KEYS = 16
-DATA = json.dumps({"text": "x" * 188}).encode()
-# Longer than the benchmark.
-TIMEOUT_MS = 3_600_000
+SIZE = 200
+# Each start is a line of this length, with the seconds since the message was sent.
+LINE_BYTES = 16
+HANDLER = """
+import os, time
+starts = os.open(os.environ["STARTS"], os.O_WRONLY | os.O_APPEND)
+def handle(event, context):
+    os.write(starts, b"%15.6f\\n" % (time.monotonic() - float(context.body)))
+"""
 
 
 def load_brokers(scope: Scope) -> Any:
@@ -37,9 +42,9 @@ def load_brokers(scope: Scope) -> Any:
     return importlib.import_module("brokers").BROKERS
 
 
-def connect(muster: Muster, *words: str) -> None:
+def cli(muster: Muster, *words: str) -> None:
     env = {**os.environ, "MUSTER_URL": f"http://{muster.http[1]}", "MUSTER_KEY": str(muster.key)}
-    subprocess.run([binary("muster"), "connect", *words], env=env, check=True, stdout=subprocess.DEVNULL)
+    subprocess.run([binary("muster"), *words], env=env, check=True, stdout=subprocess.DEVNULL)
 
 
 def process_of(instance: str) -> int:
@@ -52,47 +57,84 @@ def process_of(instance: str) -> int:
     raise LookupError(f"{instance} has no process")
 
 
-def through_connector(muster: Muster, broker: Any, messages: list[tuple[str, bytes]]) -> float:
-    """The seconds until all messages are committed."""
-    name, api = broker.scheme, muster.api(1)
-    target = {"command": [str(binary("faulty"))], "env": {"MODE": "hang"}, "timeout_ms": TIMEOUT_MS, "scaling": {"max": 1}}
-    muster.deploy(name, target)
-    connect(muster, f"{name}-feed", "--from", broker.url(), "--to", name)
-    pid = process_of(muster.instances(f"{name}-feed")[0]["id"])
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        broker.publish(messages)
-    finally:
-        os.kill(pid, signal.SIGCONT)
-    began = time.monotonic()
-    wait_for("all are committed", lambda: api.json("GET", f"/function/{name}-feed")["sent"] >= len(messages), 300, 0.05)
-    seconds = time.monotonic() - began
-    connect(muster, "delete", f"{name}-feed")
-    return seconds
+def stamped() -> bytes:
+    return str(time.monotonic()).encode().ljust(SIZE)
 
 
-def measure(muster: Muster, broker: Any, count: int) -> dict[str, int]:
-    messages = [(f"k{number % KEYS}", DATA) for number in range(count)]
-    connector = through_connector(muster, broker, messages)
-    bare = broker.consume(lambda: broker.publish(messages), count)
-    return {"connector": round(count / connector), "bare": round(count / bare)}
+class Target:
+    """The function `work`."""
+
+    def __init__(self, scope: Scope, muster: Muster) -> None:
+        self.muster, self.starts = muster, scope.dir / "starts"
+        self.starts.touch()
+        project = scope.dir / "work"
+        project.mkdir()
+        template = (ROOT / "client/cli/templates/python/function.toml").read_text().replace("__NAME__", "work")
+        (project / "function.toml").write_text(f"{template}\nenv.STARTS = '{self.starts}'\n")
+        (project / "handler.py").write_text(HANDLER)
+        cli(muster, "up", str(project))
+
+    def wait_until_finished(self, count: int) -> None:
+        wait_for("all have started", lambda: self.starts.stat().st_size >= count * LINE_BYTES, 300, 0.005)
+        api = self.muster.api(1)
+        wait_for("all have finished", lambda: not api.json("GET", "/v1/functions/work/uses")["unfinished"], 60, 0.005)
+        api.close()
+
+    def finished_per_second(self, broker: Any, count: int, keys: int) -> int:
+        self.starts.write_text("")
+        pid = process_of(self.muster.instances("feed")[0]["id"])
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            broker.publish([(f"k{number % keys}", stamped()) for number in range(count)])
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        began = time.monotonic()
+        self.wait_until_finished(count)
+        return round(count / (time.monotonic() - began))
+
+    def delays(self, broker: Any, count: int) -> list[float]:
+        """Each message is sent once the one before it has finished."""
+        self.starts.write_text("")
+        with broker.publisher() as send:
+            for number in range(count):
+                send(stamped())
+                self.wait_until_finished(number + 1)
+        return [float(line) for line in self.starts.read_text().splitlines()]
+
+
+def measure(target: Target, broker: Any, count: int, samples: int) -> dict[str, float]:
+    cli(target.muster, "connect", "feed", "--from", broker.url(), "--to", "work")
+    # It starts or wakes the function's instances.
+    target.finished_per_second(broker, count // 10, KEYS)
+    found: dict[str, float] = {"keys": target.finished_per_second(broker, count // 2, KEYS)}
+    found["one key"] = target.finished_per_second(broker, count // 10, 1)
+    delays = target.delays(broker, samples)
+    found |= {"start p50 ms": report.ms(report.median(delays)), "start p99 ms": report.ms(report.percentile(delays, 0.99))}
+    cli(target.muster, "connect", "feed", "--from", broker.url(order="none"), "--to", "work")
+    found["unordered"] = target.finished_per_second(broker, count, KEYS)
+    cli(target.muster, "connect", "delete", "feed")
+    return found
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--messages", type=int, default=20_000, help=f"of {len(DATA)} bytes, with {KEYS} keys")
+    parser.add_argument("--messages", type=int, default=4000, help=f"without order; half as many have {KEYS} keys, and a tenth one")
+    parser.add_argument("--samples", type=int, default=100, help="of the time to the start")
     parser.add_argument("--only", nargs="+", choices=KINDS, default=KINDS)
     arguments = parser.parse_args()
     run = report.Run("connectors", arguments)
     results = {}
     with Scope() as scope:
-        brokers, muster = load_brokers(scope), Muster(scope).start()
+        brokers, target = load_brokers(scope), Target(scope, Muster(scope).start())
+        # The server's default.
+        brokers["nats"].max_payload = "1MB"
         for kind in arguments.only:
             with brokers[kind](scope.dir / kind, scope.port) as broker:
-                results[kind] = measure(muster, broker, arguments.messages)
+                results[kind] = measure(target, broker, arguments.messages, arguments.samples)
             report.say(f"{kind}: {results[kind]}")
-        rows = [[kind, found["connector"], found["bare"]] for kind, found in results.items()]
-        report.table("Messages per second", ["broker", "connector", "bare consumer"], rows)
+        columns = ["unordered", "keys", "one key", "start p50 ms", "start p99 ms"]
+        rows = [[kind, *(found[column] for column in columns)] for kind, found in results.items()]
+        report.table("Finished messages per second, and the time from sending to the start", ["broker", *columns], rows)
         run.finish(scope, results)
 
 

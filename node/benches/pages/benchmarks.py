@@ -66,6 +66,23 @@ def beside_etcd(title: str) -> Callable[[Json], Iterator[Row]]:
     return rows
 
 
+def jobs(results: Json) -> Iterator[Row]:
+    names = {"dramatiq": "Dramatiq", "celery": "Celery", "writes": "writes of 1 client", "tenth": "of 10,000"}
+    for part, title, unit in (
+        ("finished", "Finished jobs, Python template", "/s"),
+        ("ordered", "… with one ordering key", "/s"),
+        ("backlog", "… of a backlog of 100,000", "/s"),
+        ("start", "From sending a job to its start, p50", " ms"),
+    ):
+        ours = results[part]["muster"]
+        others = (
+            f"{names[name]}: {number(statistics.median(theirs))}{unit} ({ratio(ours, theirs)})"
+            for name, theirs in results[part].items()
+            if name != "muster"
+        )
+        yield title, number(statistics.median(ours)) + unit, "; ".join(others)
+
+
 def cold_start(results: Json) -> Iterator[Row]:
     for engine, result in results.items():
         p50 = {name: f"{number(statistics.median(times))} ms" for name, times in result["times_ms"].items()}
@@ -161,8 +178,9 @@ def sleep(storage: str) -> Callable[[Json], Iterator[Row]]:
 
 def connectors(results: Json) -> Iterator[Row]:
     for kind, found in results.items():
-        compared = f"bare consumer: {number(found['bare'])}/s ({ratio([found['connector']], [found['bare']])})"
-        yield f"Messages committed by a connector, `{kind}`", f"{number(found['connector'])}/s", compared
+        ordered = f"16 keys: {number(found['keys'])}/s; one key: {number(found['one key'])}/s"
+        yield f"Finished messages, `{kind}` with `order=none`", f"{number(found['unordered'])}/s", ordered
+        yield "… from sending one to its start, p50", f"{number(found['start p50 ms'])} ms", f"p99: {number(found['start p99 ms'])} ms"
 
 
 BENCHMARKS = (
@@ -189,20 +207,22 @@ BENCHMARKS = (
         "each client sets an account's limits in a closed loop. Revocations are slower: they wait for every node.",
     ),
     Benchmark(
-        "calls.py --rounds 3 --seconds 2 --clients 256",
-        "--rounds 1 --seconds 1",
-        ("etcd", "redis-server", "redis-benchmark", "redis-cli"),
-        beside_etcd("Async invocations accepted/s"),
-        "bodies of 200 bytes, synced by a majority.",
+        "jobs.py",
+        "--rounds 1 --jobs 100 --backlog 500",
+        ("redis-server",),
+        jobs,
+        """jobs of 200 bytes that do nothing, with the Python template's settings, a longer timeout and the `process` engine.
+        Running workers drain a backlog of 3,000. Dramatiq 1.18 and Celery 5.5 have their default concurrency, acknowledge
+        after the job and keep no results, each on one Redis server with `appendfsync always`. The time to the start is
+        measured at up to 50 jobs a second, where Dramatiq's workers poll. The writes are the mean over the three nodes.""",
     ),
     Benchmark(
-        "connectors.py --messages 20000",
-        "--messages 500",
+        "connectors.py --messages 4000",
+        "--messages 200 --samples 5",
         ("mosquitto", "nats-server", "redis-server", "rabbitmq-server"),
         connectors,
-        """a backlog of messages of 200 bytes with 16 keys, until a majority has synced them. The bare consumer uses the same
-        Python library, and only acknowledges. Kafka is librdkafka's mock cluster. NATS has a `max_payload` of 8 MiB, which
-        limits the connector's batches to 12 messages.""",
+        """a backlog of messages of 200 bytes, until a function with the Python template's settings has finished them. The time
+        to the start is measured with one message at a time. Kafka is librdkafka's mock cluster.""",
     ),
     Benchmark(
         "cold_start.py --engine process --trials 15",
@@ -289,7 +309,7 @@ def page(records: Mapping[Benchmark, Json], not_run: Mapping[Benchmark, str]) ->
     ]
     methods += [bullet(f"Not run: `{benchmark.command}` {reason}.") for benchmark, reason in not_run.items()]
     others = """`run.py --only TEXT` repeats the commands that contain the text, and keeps the other results.
-        `compare.py OTHER/muster-node` compares two builds in alternating rounds. `fairness.py`, `growth.py`,
+        `compare.py OTHER/muster-node` compares two builds in alternating rounds. `calls.py`, `fairness.py`, `growth.py`,
         `launches.py`, `memory.py`, `allocations.py` and `cargo bench -p muster-bench --bench billing` or `placements`
         measure more, and are not part of this run. The scripts take built binaries from `MUSTER_BIN_DIR`.
         `replay.py` measures [scaling](scaling-policies.md) with real arrivals."""

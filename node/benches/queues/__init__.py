@@ -1,0 +1,1 @@
+"""The job queues that `jobs.py` compares."""
