@@ -60,6 +60,8 @@ fn find(dir: &Path, suffix: &str) -> Vec<PathBuf> {
 async fn file(cluster: &Cluster, n: u64, dir: &str, suffix: &str) -> PathBuf {
     let is_there = || async {
         let mut found = find(&cluster.data_dir(n).join(dir), suffix);
+        // A process has its own copy of its package, in `DIGEST.SUFFIX`.
+        found.retain(|file| file.parent().and_then(Path::extension).is_none());
         ensure!(found.len() == 1 && !found[0].to_string_lossy().contains(".partial"), "{found:?}");
         Ok(found.remove(0))
     };
