@@ -121,7 +121,9 @@ async fn a_new_project_charges_a_burst_and_each_time_awake_to_its_callers() {
     let cluster = &desk.cluster;
     let server = SERVER.replace("count += 1", "import time; time.sleep(1)");
     desk.write("a", &[("Procfile", "web: python3 server.py"), ("server.py", &server)]);
-    desk.shell("muster up a && sed -i '1i payer = \"callers\"' a/function.toml && muster up a");
+    // `up` does not know this server, so it leaves sleep off.
+    let settings = r#"payer = "callers"\nscaling.sleep_after_ms = "adaptive""#;
+    desk.shell(&format!("muster up a && sed -i '1i {settings}' a/function.toml && muster up a"));
     let mut keys = Vec::new();
     for account in ["alice", "bob"] {
         keys.push(cluster.key_for(account).await.unwrap());
