@@ -63,6 +63,74 @@ async fn a_server_with_a_fixed_address_is_moved() {
     assert_eq!(desk.up(desk.cluster.name("node"), &[("server.js", node)]).0, "moved");
 }
 
+#[test(needs(PHP))]
+async fn php_follows_htaccess() {
+    let desk = Desk::shared().await;
+    let site = desk.cluster.name("rules");
+    let rules = r#"
+        RewriteEngine On
+        Redirect 301 /old /new
+        RewriteRule ^drafts/ - [F]
+        RewriteRule ^v\d+/(.*) $1 [L]
+        RewriteRule ^loop(.*) loops$1 [L]
+        RewriteRule ^(shop)/$ /$1 [R=308,L]
+        RewriteCond %{REQUEST_FILENAME} !-f
+        RewriteRule ^(\w+)$ page.php/more?name=$1 [QSA,L]
+        <FilesMatch "\.bak$">
+            Order allow,deny
+        </FilesMatch>"#;
+    let files = [
+        (".htaccess", rules),
+        (".env", "WORD=private"),
+        ("index.php", "<?php echo 'home', filesize('.env');"),
+        ("page.php", "<?php echo implode(',', $_GET), $_SERVER['PATH_INFO'];"),
+        ("data/.htaccess", "Require all denied\n<Files *.css>\nRequire all granted\n</Files>"),
+        ("data/a.css", "styles"),
+        ("data/a.txt", ""),
+        ("staff/.htaccess", "AuthType Basic\nRequire valid-user"),
+        ("a.bak", ""),
+        ("a.db", ""),
+        ("plain", "as it is"),
+    ];
+    assert_eq!(desk.up(site, &files).0, "home0");
+    for (path, status, part) in [
+        ("/tea?size=2", 200, "tea,2/more"),
+        ("/plain", 200, "as it is"),
+        ("/feed.xml", 200, "home"),
+        ("/v1/data/a.css", 200, "text/css"),
+        ("/old/a?b", 301, "/new/a?b"),
+        ("/shop/", 308, "/shop"),
+        ("/drafts/a", 403, ""),
+        ("/%64ata//a.txt", 403, ""),
+        ("/data/a.txt/b.css", 403, ""),
+        ("/v1/data/a.txt", 403, ""),
+        ("/staff/", 403, ""),
+        ("/a.bak", 403, ""),
+        ("/v1/a.db", 404, ""),
+        ("/loop", 500, ""),
+    ] {
+        let response = get(&desk, site, path);
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(part),
+            "{path}\n{response}"
+        );
+    }
+}
+
+#[test(needs(NODE))]
+async fn a_random_key_lasts_and_a_preview_has_its_own() {
+    let desk = Desk::shared().await;
+    let (name, preview) = (desk.cluster.name("keyed"), desk.cluster.name("trial"));
+    let code =
+        "require('http').createServer((_, response) => response.end(process.env.SECRET_KEY)).listen(1)";
+    let (key, _) = desk.up(name, &[("server.js", code), (".env.example", "SECRET_KEY=published")]);
+    assert_eq!(key.len(), 64, "{key}");
+    assert_eq!(desk.up(name, &[("more.txt", "")]).0, key);
+    let (other, _) =
+        desk.shell(&format!("muster up {name} --name {preview} >/dev/null; muster invoke {preview}"));
+    assert!(other.trim().len() == 64 && other.trim() != key, "{other}");
+}
+
 #[test(slow, needs(SANDBOX, PHP, COMPOSER))]
 #[ignore = "left to .ci/full: runs slow external tools"]
 async fn php_has_its_extensions_and_libraries() {

@@ -4,6 +4,7 @@ mod address;
 pub(super) mod chosen_name;
 pub(super) mod overrides;
 mod preview;
+pub(super) mod random_secrets;
 mod targets;
 pub(super) mod workers;
 
@@ -124,6 +125,7 @@ async fn deploy_with(
     for package in packages {
         package.upload(client).await?;
     }
+    random_secrets::create_missing(&ticket, &spec, targets.app.as_ref()).await?;
     super::unknown::warn_of_reset(client);
     let version = targets.put(&ticket, &name, &spec).await?;
     let app = wait(context, &name, &spec, &version).await?;

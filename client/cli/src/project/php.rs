@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::tools::{self, Built, cannot_write, check};
-use super::{inputs, platform, walk};
+use super::{Files, detect, inputs, platform, walk};
 use crate::failure::Failure;
 use crate::output::note;
 
@@ -61,5 +61,16 @@ pub(super) async fn install(dir: &Path, spec: &FullSpec, built: &mut Built) -> R
     }
     built.add_dependencies(VENDOR, copy.join(VENDOR), wanted);
     built.environment.add_path("PATH", "vendor/bin");
+    Ok(())
+}
+
+/// PHP's loaders for `.env` fail without the file, even if the environment has every variable.
+pub(super) fn add_empty_dotenv(files: &mut Files, spec: &FullSpec) -> Result<(), Failure> {
+    let path = Path::new(".env");
+    let is_expected = [".env", ".env.example"].iter().any(|name| files.dir.join(name).is_file());
+    let is_packed = files.own.iter().any(|own| own.starts_with(path)) || files.built.files.contains_key(path);
+    if detect::helpers::is_php(spec) && is_expected && !is_packed {
+        files.built.add_file(path, b"")?;
+    }
     Ok(())
 }

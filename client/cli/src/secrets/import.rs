@@ -42,7 +42,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             |_: &Failure| note(&format!("{done} of {} secrets were stored: repeat the import", names.len()));
         super::set(&context.client, name, file.variables[*variable].as_bytes()).await.inspect_err(stopped)?;
     }
-    note("to pass them as variables, add this to the end of function.toml:");
+    note(
+        "to pass them as variables, add this to the end of function.toml, and move any other `secret_env` into it:",
+    );
     let table = BTreeMap::from([("secret_env", names)]);
     context.output.show(&table, || toml::to_string(&table).expect("strings can be written as TOML"))
 }

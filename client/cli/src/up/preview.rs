@@ -3,8 +3,8 @@
 use muster_client::Client;
 use muster_client::api::FullSpec;
 
-use super::chosen_name;
 use super::overrides::Given;
+use super::{chosen_name, random_secrets};
 use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
@@ -35,6 +35,11 @@ impl Preview {
             found => found.map(|_| true).doing(format_args!("look up function `{production}`"))?,
         };
         spec.annotations.remove(chosen_name::ANNOTATION);
+        for (variable, secret) in &mut spec.secret_env {
+            if random_secrets::is_random(secret) {
+                *secret = random_secrets::name_for(name, variable);
+            }
+        }
         note(&format!("deploying as `{name}`; function.toml keeps the name `{production}`"));
         for (key, count) in [
             ("routes", spec.routes.drain(..).count()),
@@ -63,7 +68,7 @@ fn way_to_data(spec: &FullSpec) -> Option<&'static str> {
     let own = Given::of(spec).env;
     let mut env = spec.env.iter().filter(|(name, _)| !own.contains(*name));
     [
-        ("secret_env", !spec.secret_env.is_empty()),
+        ("secret_env", spec.secret_env.values().any(|secret| !random_secrets::is_random(secret))),
         ("secrets", !spec.secrets.is_empty()),
         ("services", !spec.services.is_empty()),
         (

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::procfile::Procfile;
 use super::shell::words_of;
 use super::tree::{self, Tree, matches, regex};
+use super::{helpers, htaccess, variables};
 use crate::function_file::{self, FunctionFile};
 use crate::project::walk::IGNORE_FILE;
 
@@ -47,15 +48,24 @@ pub(in crate::project) fn unused(dir: &Path, spec: &FullSpec) -> Vec<String> {
     let mut all = of_procfile(&tree, &file);
     all.extend(of_other_platforms(&tree, &set));
     let commands = tree::read(&dir.join(function_file::NAME));
+    let followed =
+        if commands.contains(helpers::PHP_ROUTER) { tree.paths(r"(^|/)\.htaccess$") } else { Vec::new() };
+    let root =
+        tree::capture(r#"-t[", ]+([\w/-]+)"#, &commands).map(|root| format!("{root}/")).unwrap_or_default();
+    let followed = Vec::from_iter(followed.into_iter().filter(|path| path.starts_with(&root)));
+    all.extend(followed.iter().filter_map(|path| message(path, &htaccess::not_followed(tree.text(path)))));
     for (pattern, advice) in FOR_IMAGES.iter().filter(|_| spec.image.is_none()) {
-        let paths = tree.paths(pattern).into_iter().filter(|path| !commands.contains(path));
+        let paths = tree
+            .paths(pattern)
+            .into_iter()
+            .filter(|path| !commands.contains(path) && !followed.contains(path));
         all.extend(paths.map(|path| format!("not used: {path}: {advice}")));
     }
     let package: Value = serde_json::from_str(tree.text("package.json")).unwrap_or_default();
     let scripts = package["scripts"].as_object().into_iter().flatten().map(|(name, _)| name);
     let hooks = scripts.filter(|name| matches("^(heroku|gcp|vercel)-", name) && !commands.contains(*name));
     all.extend(message("package.json", &Vec::from_iter(hooks.map(|name| format!("the script `{name}`")))));
-    for path in tree.paths(r"^(\.env[.-](example|sample|template|production)|\.flaskenv)$") {
+    for path in tree.paths(&format!(r"{}|^(\.env[.-]production|\.flaskenv)$", variables::EXAMPLES)) {
         all.extend(message(path, &unset(tree.text(path), &set)));
     }
     if !all.is_empty() {

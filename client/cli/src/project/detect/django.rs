@@ -7,7 +7,9 @@ use super::{helpers, imports, migrations, python, shell};
 pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     // Flask-Script has a file of this name too.
     let is_django = |path: &&str| tree.text(path).contains("DJANGO") || tree.needs("django").is_some();
-    let manage = tree.sources(r"(^|/)manage\.py$").into_iter().find(is_django)?;
+    let Some(manage) = tree.sources(r"(^|/)manage\.py$").into_iter().find(is_django) else {
+        return single_file(tree);
+    };
     let root = parent(manage);
     let settings: String = tree
         .sources(r"(settings[^/]*|settings/[^/]+|production)\.py$")
@@ -49,6 +51,21 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     if matches(r"backends\.(postg|mysql|oracle)|DATABASE_URL|dj_database_url|\.db(_url)?\(", &settings) {
         found.set("release", command("migrate"));
     }
+    complete(&settings, &mut found);
+    Some(found)
+}
+
+/// A file that has its own settings and views.
+fn single_file(tree: &Tree) -> Option<Detected> {
+    const APPLICATION: &str = r"^(\w+) *= *(?:get_wsgi_application|WSGIHandler)\(";
+    let file = tree.needs("django").and_then(|_| tree.find(r"^[^/]+\.py$", APPLICATION))?;
+    let object = format!("{}:{}", stem(file), capture(APPLICATION, tree.text(file))?);
+    let mut found = python::gunicorn(tree, &format!("a Django app in {file}"), &object);
+    complete(tree.text(file), &mut found);
+    Some(found)
+}
+
+fn complete(settings: &str, found: &mut Detected) {
     if settings.contains("sqlite") {
         found.single_instance(migrations::SQLITE);
     }
@@ -57,11 +74,15 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
         "{} adds the function's host names to ALLOWED_HOSTS, serves static files, and migrates an SQLite database at each start",
         helpers::DJANGO_VARIABLE
     ));
-    if matches("^DEBUG *= *True", &settings) {
+    if matches(r"^\s*DEBUG *=( *|.*default=)True", settings) {
         found.notes.push(
             "warning: with `DEBUG = True`, Django's error pages show code and settings to every visitor"
                 .to_owned(),
         );
     }
-    Some(found)
+    if matches(r#"^SECRET_KEY *= *["']"#, settings) {
+        found.notes.push(
+            "warning: SECRET_KEY is in the settings, so their readers can forge what Django signs; read it from `secret_env`".to_owned(),
+        );
+    }
 }

@@ -12,10 +12,12 @@ mod dockerfile;
 mod functions_framework;
 pub(super) mod go;
 pub(super) mod helpers;
+mod htaccess;
 mod imports;
 mod jar;
 mod migrations;
 mod node;
+mod old_pins;
 mod php;
 mod procfile;
 mod python;
@@ -33,12 +35,14 @@ mod streamlit;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod variables;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(super) use declared::unused;
+pub(super) use requirements::{OLD_FLASK, OLD_STARLETTE};
 pub(super) use tree::{matches, regex};
 
 use super::FUNCTION_FILE;
@@ -123,6 +127,15 @@ pub(super) fn write_function_file(dir: &Path, file: &Path) -> Result<(), Failure
     write(dir, file, &name_of(dir), &found)
 }
 
+/// The path and the code of each Python file that may be part of the app.
+pub(super) fn python_sources(dir: &Path) -> Vec<(String, String)> {
+    let Ok(tree) = Tree::read(dir) else { return Vec::new() };
+    tree.sources(python::SOURCES)
+        .into_iter()
+        .map(|path| (path.to_owned(), tree.text(path).to_owned()))
+        .collect()
+}
+
 /// A Dockerfile says most about a project. If it cannot be built, it counts only if nothing else does.
 fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
     match (from_sources(tree), dockerfile::detect(tree)) {
@@ -151,7 +164,8 @@ fn by_kind(tree: &Tree) -> Found {
     let kind = KINDS.iter().find_map(|detect| detect(tree).transpose()).transpose();
     let Some(mut found) = procfile::apply(tree, kind)? else { return Ok(None) };
     app_json::apply(tree, &mut found);
-    found.notes.extend(requirements::too_open(tree));
+    variables::apply(tree, &mut found);
+    old_pins::apply(tree, &mut found);
     servers::fit(tree, &mut found);
     sleep::apply(tree, &mut found);
     Ok(Some(found))

@@ -26,7 +26,7 @@ pub(super) fn detect(tree: &Tree) -> Found {
         found.set("env.MUSTER_PHP_INDEX", only);
     }
     node::add_build(tree, &mut found);
-    if let Some(file) = tree.find(r"\.php$", r"session_start\(|sqlite:|SQLite3") {
+    if let Some(file) = tree.find(r"\.php$", r"session_start\(|sqlite:|SQLite3|file_put_contents\(") {
         found.single_instance(&format!(
             "{file} keeps sessions or data in files, which end with their instance"
         ));

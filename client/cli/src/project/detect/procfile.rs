@@ -112,6 +112,11 @@ fn with_line(tree: &Tree, kind: Found, line: String) -> Detected {
     {
         found.server = Server::Unknown;
     }
+    if found.line.contains(" upgrade") && !matches("upgrade|^release", tree.text("Procfile")) {
+        found
+            .notes
+            .push("warning: the Procfile runs no migrations; for SQLite, add them to `command`".to_owned());
+    }
     found.line = line;
     // As much as a Procfile's author can expect on Heroku.
     found.memory_mb = found.memory_mb.max(512);

@@ -17,9 +17,10 @@ const OPTIONAL: [(&str, &str, &str); 7] = [
     ("wtforms", r"\bEmail\(", "email-validator"),
 ];
 /// What Flask 2.3 and Flask-SQLAlchemy 3 refuse: this hook, and creating tables without an application context.
-const OLD_FLASK: &str = r"\.before_first_request|^(if __name__.*\s+)?db\.create_all\(|create_all\(app\b";
+pub(in crate::project) const OLD_FLASK: &str =
+    r"\.before_first_request|^(if __name__.*\s+)?db\.create_all\(|create_all\(app\b";
 /// Starlette 1 expects the request before the template's name.
-const OLD_STARLETTE: &str = r#"\.TemplateResponse\(\s*f?["']"#;
+pub(in crate::project) const OLD_STARLETTE: &str = r#"\.TemplateResponse\(\s*f?["']"#;
 
 pub(super) struct Inferred {
     pub(super) text: String,
@@ -101,18 +102,4 @@ fn limit_versions(code: &str, lines: &mut BTreeSet<String>) {
             lines.extend(["flask-sqlalchemy<3", "sqlalchemy<2"].map(str::to_owned));
         }
     }
-}
-
-/// A warning if the project's own list allows a release that its code cannot use.
-pub(super) fn too_open(tree: &Tree) -> Option<String> {
-    let list = tree.text(FILE);
-    if !matches(r"(?i)^(fastapi|starlette)\b", list)
-        || matches(r"(?i)^(fastapi|starlette)(\[.*\])? *(>.*)?(<|==|~=)", list)
-    {
-        return None;
-    }
-    let file = tree.find(python::SOURCES, OLD_STARLETTE)?;
-    Some(format!(
-        "warning: {file} calls `TemplateResponse` in a way that Starlette 1 refuses: add `starlette<1` to {FILE}"
-    ))
 }

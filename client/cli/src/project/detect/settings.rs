@@ -1,10 +1,11 @@
 //! What detection finds, and its form as a `function.toml`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use toml::Value;
 
 use super::shell;
+use crate::up::random_secrets;
 
 /// A kind of project, and the settings for it.
 #[derive(Debug, Default)]
@@ -18,6 +19,8 @@ pub(super) struct Detected {
     pub(super) server: Server,
     /// Further settings, by their dotted keys.
     pub(super) more: BTreeMap<String, Value>,
+    /// The variables that get a secret with a random value.
+    pub(super) random: BTreeSet<String>,
     /// The text of a `requirements.txt` to write, for a project that lacks one.
     pub(super) requirements: Option<String>,
     /// What the user should know about these choices.
@@ -80,6 +83,9 @@ impl Detected {
         let mut more = Vec::from_iter(&self.more);
         more.sort_by_key(|(key, _)| key.contains('.'));
         text.extend(more.iter().map(|(key, value)| format!("{key} = {value}\n")));
+        for variable in &self.random {
+            text += &format!("secret_env.{variable} = \"{}\"\n", random_secrets::name_for(name, variable));
+        }
         text
     }
 }

@@ -93,6 +93,8 @@ fn databases_get_their_tables_where_instances_see_them() {
         |url| [("requirements.txt", "Flask_Migrate"), FLASK, ("migrations/env.py", ""), ("config.py", url)];
     check(&flask("'sqlite:///a'"), &["flask db upgrade && exec gunicorn", "!release"]);
     check(&flask("'postgresql://a'"), &["release = \"FLASK_APP=app:app flask db upgrade"]);
+    let [list, app, scripts, url] = flask("'sqlite:///a'");
+    check(&[list, app, scripts, url, ("Procfile", "web: a")], &["runs no migrations"]);
     let procfile = ("Procfile", "web: a\nrelease: flask db upgrade");
     check(&[procfile, ("a.py", "'sqlite:///a'")], &["|| flask db upgrade && exec a", "release = "]);
     let reset = ("db.py", "sqlite3.connect(a)\n@click.command('init-db')\ndef reset(): pass");
@@ -205,7 +207,7 @@ fn what_is_declared_and_unused_is_named_without_its_values() {
         ("Procfile", "web: a\nrelease: b\nworker: c"),
         (
             "app.json",
-            r#"{"name": "a", "addons": ["redis"], "env": {"MODE": {"value": "1"}, "SALT": {"generator": "secret"}}}"#,
+            r#"{"name": "a", "addons": ["redis"], "env": {"MODE": {"value": "1"}, "SALT": {"required": true}}}"#,
         ),
         ("compose.yaml", "services:\n  db:\n    environment: [A=hunter2]"),
         ("fly.toml", "[deploy]\nrelease_command = 'hunter2'"),
@@ -310,8 +312,6 @@ fn a_site_is_built_unless_its_output_is_committed() {
 fn old_template_calls_need_an_old_starlette() {
     let app = ("main.py", "import fastapi\napp = FastAPI()\npages.TemplateResponse('a.html', {})");
     check(&[app], &["starlette<1", "!warning"]);
-    check(&[app, (NEEDS.0, "fastapi\njinja2==3")], &["add `starlette<1`"]);
-    check(&[app, (NEEDS.0, "fastapi[all]==0.99")], &["!starlette<1"]);
 }
 
 #[test]
@@ -320,4 +320,67 @@ fn a_lone_php_script_is_the_index() {
     for other in ["index.html", "public/index.php", "mail.php"] {
         check(&[("wiki.php", ""), (other, "")], &["!MUSTER_PHP_INDEX"]);
     }
+}
+
+#[test]
+fn signing_keys_are_random_unless_the_user_has_chosen_one() {
+    let (random, example) = ("secret_env.SECRET_KEY = \"random.My_App.SECRET_KEY\"", "SECRET_KEY=hunter2");
+    let code = ("a.py", "a = os.getenv('SECRET_KEY', 'dev')\nb = os.environ['BANK_SECRET_KEY']");
+    check(&[NEEDS, FLASK, code], &[random, "!BANK"]);
+    check(&[NEEDS, FLASK, (".env.example", example), (".env", example)], &[random, "!hunter2"]);
+    check(&[NEEDS, FLASK, code, (".env", example)], &["!secret_env"]);
+    check(&[NEEDS, FLASK, ("app.json", r#"{"env": {"A": {"generator": "secret"}}}"#)], &["secret_env.A "]);
+}
+
+#[test]
+fn an_example_provides_only_the_settings_that_the_code_requires() {
+    for (line, code, part) in [
+        ("A=b", "a = config('A', cast=Csv())", "env.A = \"b\""),
+        ("A=b", "a = os.getenv('A').split()", "env.A = \"b\""),
+        ("A=b", "a = config('A', cast=Csv(), default='')", "!env.A"),
+        ("A=b", "a = os.getenv('A') or 'c'", "!env.A"),
+        ("A=postgres://b:c@d", "a = env('A')", "!env.A"),
+        ("A=sqlite:///b", "a = env('A')", "scaling.max = 1"),
+        ("DEBUG=True", "a = env.bool('DEBUG')", "env.DEBUG = \"0\""),
+        ("DEBUG=True", "a = os.getenv('DEBUG')", "!env.DEBUG"),
+        ("ADMIN_PASS=b", "a = os.environ['ADMIN_PASS']", "!ADMIN"),
+        ("OWN=b", "a = os.environ['OWN']", "!OWN"),
+    ] {
+        check(&[NEEDS, FLASK, (".env.sample", line), (".env", "OWN=c"), ("a.py", code)], &[part]);
+    }
+}
+
+#[test]
+fn old_pins_get_a_python_of_their_time() {
+    let old = (NEEDS.0, "numpy==1.22.0\nPillow == 8.1.0");
+    check(&[FLASK, old], &["interpreters.python = \"3.9\"", "Pillow"]);
+    check(&[FLASK, (NEEDS.0, "-r base.txt"), ("base.txt", old.1)], &["interpreters.python = \"3.9\""]);
+    check(&[FLASK, old, ("runtime.txt", "python-3.7.1")], &["!interpreters"]);
+    check(
+        &[FLASK, (NEEDS.0, "numpy>=1.1\npillow==10.0\nlxml==4.*\ncffi==1.0 ; os_name == 'nt'")],
+        &["!interpreters"],
+    );
+}
+
+#[test]
+fn django_in_a_single_file() {
+    let file = ("tiny.py", "SECRET_KEY = 'a'\nsettings.configure()\nsite = get_wsgi_application()");
+    check(&[(NEEDS.0, "Django"), file], &["gunicorn tiny:site", "MUSTER_DJANGO", "warning: SECRET_KEY"]);
+}
+
+#[test]
+fn what_the_php_router_does_not_follow_is_named() {
+    let rules =
+        "Options -Indexes\nHeader set A b\nRequire valid-user\nRewriteCond %{TIME} >1\nRewriteRule a b [L,P]";
+    let dir = folder(&[
+        ("web/index.php", ""),
+        ("web/.htaccess", rules),
+        ("web/a/.htaccess", "Deny from all"),
+        (".htaccess", ""),
+    ]);
+    let file = dir.path().join(FUNCTION_FILE);
+    write_function_file(dir.path(), &file).unwrap();
+    let said = unused(dir.path(), &function_file::read(&file, false).unwrap().spec).join("\n");
+    contains(&said, &["`Header`", "admits nobody", "%{TIME}", "`>`", "`P`", ": .htaccess: its rules"]);
+    contains(&said, &["!Options", "!`L`", "!Rewrite", "!web/a/"]);
 }

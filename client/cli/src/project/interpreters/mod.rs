@@ -95,6 +95,10 @@ impl Chosen {
     }
 }
 
+pub(super) fn declares_python(dir: &Path) -> bool {
+    declared::read(Language::Python, dir).is_ok_and(|all| !all.is_empty())
+}
+
 /// `setting` is that of the function file. Says what is used, unless the nodes have what the project asks for.
 pub(super) async fn choose(
     language: Language,

@@ -29,9 +29,11 @@ pub(in super::super) struct Dependencies {
     /// The file that lists them, for messages.
     pub(in super::super) file: &'static str,
     /// The lines of a requirements file.
-    pub(super) requirements: Vec<String>,
+    pub(in super::super) requirements: Vec<String>,
     /// The lines of a constraints file, which pins versions and sources.
     pub(super) constraints: Vec<String>,
+    /// Further constraints, which yield to the others, and what needs each.
+    pub(super) ceilings: Vec<(&'static str, String)>,
     /// Everything to install, if a lock file says it. Then nothing is resolved.
     pub(super) locked: Option<Vec<String>>,
     /// The versions of Python for which `locked` is complete.

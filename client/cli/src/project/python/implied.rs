@@ -87,10 +87,12 @@ pub(super) async fn install(
     Ok(true)
 }
 
-/// The same release with its own libpq, for `psycopg2`, which needs a compiler and PostgreSQL's headers.
+/// A near release with its own libpq, for `psycopg2`, which needs a compiler and PostgreSQL's headers.
 pub(super) fn prebuilt(line: &str) -> Option<String> {
     // Early releases of 2.9 have no wheels for later Pythons.
     let versions = line::versions(line).replace("==2.9.", "<2.10,>=2.9.").replace(">=2.9.*", ">=2.9");
+    // Those of 2.7 have none for Python 3.8, and the first ones have no such twin.
+    let versions = if versions.starts_with("==2.7") { "<2.10".to_owned() } else { versions };
     (distribution(line) == "psycopg2" && !versions.starts_with('@'))
         .then(|| line::only_if(&format!("psycopg2-binary{versions}"), line::marker(line)))
 }
@@ -117,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn psycopg2_is_replaced_within_its_series() {
+    fn psycopg2_is_replaced_by_a_near_release() {
         for (line, replaced) in [
             ("psycopg2", Some("psycopg2-binary")),
             (
@@ -125,6 +127,7 @@ mod tests {
                 Some("psycopg2-binary==2.8.6 ; os_name == 'posix'"),
             ),
             ("psycopg2==2.9.1", Some("psycopg2-binary<2.10,>=2.9.1")),
+            ("psycopg2==2.7.1", Some("psycopg2-binary<2.10")),
             ("psycopg2-binary", None),
         ] {
             assert_eq!(prebuilt(line).as_deref(), replaced);

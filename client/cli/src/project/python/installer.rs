@@ -68,7 +68,13 @@ impl Installer<'_> {
             ));
         }
         let constraints = locked.is_none().then_some(&needs.constraints[..]);
-        let mut result = self.install(&lines, constraints, to).await;
+        for (bound, reason) in &needs.ceilings {
+            note(&format!(
+                "warning: choosing `{bound}`, because {reason} needs it; a version in {} overrides that",
+                needs.file
+            ));
+        }
+        let mut result = self.install_bounded(&lines, constraints, to).await;
         if result.is_err() && lines.iter().any(|line| implied::prebuilt(line).is_some()) {
             note(
                 "warning: trying psycopg2-binary in place of psycopg2, which must be compiled for the nodes",
@@ -77,7 +83,7 @@ impl Installer<'_> {
             let constraints = constraints.filter(|_| !lines.iter().any(|line| line.contains("--hash")));
             let lines =
                 Vec::from_iter(lines.into_iter().map(|line| implied::prebuilt(&line).unwrap_or(line)));
-            result = self.install(&lines, constraints, to).await;
+            result = self.install_bounded(&lines, constraints, to).await;
         }
         if result.is_err() {
             note(&format!(
@@ -85,6 +91,23 @@ impl Installer<'_> {
             ));
         }
         result
+    }
+
+    async fn install_bounded(
+        &self,
+        lines: &[String],
+        constraints: Option<&[String]>,
+        to: &Path,
+    ) -> Result<(), Failure> {
+        if let Some(own) = constraints.filter(|_| !self.needs.ceilings.is_empty()) {
+            let bounds = self.needs.ceilings.iter().map(|(bound, _)| (*bound).to_owned());
+            let all = Vec::from_iter(own.iter().cloned().chain(bounds));
+            if self.install(lines, Some(&all), to).await.is_ok() {
+                return Ok(());
+            }
+            note("warning: trying without the versions that Muster chose");
+        }
+        self.install(lines, constraints, to).await
     }
 
     /// Adds distributions to `to`. With `constraints`, their dependencies are resolved and added too.

@@ -3,8 +3,10 @@
 //! [`dependencies`] says what it needs, from [`requirements`], [`pyproject`] with its [`lock`] file, or [`pipfile`], and from
 //! which [`indexes`] and other [`sources`]. The [`installer`] fetches that for the [`interpreter`], with what is [`implied`], into
 //! a [`site`] directory that versions share. The project's [`own`] metadata goes with its code, and [`bytecode`] compiles.
+//! [`ceilings`] keeps out the releases that old code cannot use.
 
 mod bytecode;
+mod ceilings;
 mod dependencies;
 mod implied;
 mod indexes;
@@ -99,6 +101,7 @@ async fn install_for(
     if let Some(mut needs) = needs.or_else(|| chosen.packed.map(|_| Dependencies::of("function.toml"))) {
         let build = built.lock(dir).await?;
         own::install(dir, &mut needs, &interpreter, built).await?;
+        needs.ceilings = ceilings::of(dir, &needs);
         let name = if dir.join("packages").exists() { "python_packages" } else { "packages" };
         let mut packages = build.join("python").join(name);
         let wanted =
@@ -132,8 +135,16 @@ async fn fill(packages: &Path, installer: &Installer<'_>, words: &Words) -> Resu
     let Installer { needs, interpreter, .. } = installer;
     let (to, name) = packages.parent().zip(packages.file_name()).expect("it is in the build directory");
     let servers = Vec::from_iter(implied::servers(words).filter(|server| !needs.has(server)));
-    let settings =
-        (name, &needs.requirements, &needs.constraints, &needs.locked, &needs.indexes, &servers, site::HOOK);
+    let settings = (
+        name,
+        &needs.requirements,
+        &needs.constraints,
+        &needs.ceilings,
+        &needs.locked,
+        &needs.indexes,
+        &servers,
+        site::HOOK,
+    );
     let wanted = inputs::hash(&format!("{settings:?} {}", interpreter.describe().await), &needs.local)?;
     if tools::is_current(to, &wanted) {
         return Ok(wanted);

@@ -50,6 +50,11 @@ fn flatten(dir: &Path, file: &Path, depth: usize, needs: &mut Dependencies) -> R
                 "{} is left out, because it does not exist for Linux",
                 line::distribution(line)
             ));
+        } else if matches!(line, "sklearn" | "sklearn==0.0") {
+            needs
+                .warnings
+                .push("scikit-learn is installed for sklearn, which is its retired alias".to_owned());
+            add(dir, "scikit-learn", needs);
         } else {
             add(dir, line, needs);
         }

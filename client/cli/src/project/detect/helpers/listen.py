@@ -3,8 +3,7 @@
 usage: listen.py FILE.py | MODULE | MODULE:FUNCTION | --mcp MODULE:SERVER [ARGUMENT...]
 """
 
-from __future__ import annotations
-
+# Old projects run this with Python 3.6.
 import importlib
 import os
 import runpy
@@ -38,7 +37,8 @@ def if_installed(name: str) -> Any:
 
 def turn_debugger_off() -> None:
     """Werkzeug's debugger lets visitors run code, and the program meant it for loopback."""
-    if serving := if_installed("werkzeug.serving"):
+    serving = if_installed("werkzeug.serving")
+    if serving:
         run = serving.run_simple
         off = {"use_debugger": False, "use_reloader": False}
         serving.run_simple = if_installed("werkzeug").run_simple = lambda *given, **named: run(*given, **{**named, **off})
@@ -46,7 +46,8 @@ def turn_debugger_off() -> None:
 
 def allow_own_hosts() -> None:
     """An MCP server that was meant for loopback refuses every other host name."""
-    if security := if_installed("mcp.server.transport_security"):
+    security = if_installed("mcp.server.transport_security")
+    if security:
         create = security.TransportSecurityMiddleware.__init__
         hosts = [host + port for host in os.environ.get("MUSTER_HOSTS", "").split(",") if host for port in ("", ":*")]
 

@@ -31,9 +31,16 @@ pub(in crate::project) fn is_static(dir: &Path, spec: &FullSpec) -> bool {
         && !tools::read(&dir.join("index.html")).is_ok_and(|page| page.contains("node_modules/"))
 }
 
+pub(in crate::project) fn is_php(spec: &FullSpec) -> bool {
+    spec.command.iter().flatten().any(|word| word.contains(PHP_ROUTER))
+}
+
 pub(in crate::project) fn add(spec: &FullSpec, built: &mut Built) -> Result<(), Failure> {
     let is_named = |(path, _): &(&str, &str)| spec.command.iter().flatten().any(|word| word.contains(path));
     let mut files = Vec::from_iter(SCRIPTS.into_iter().filter(is_named));
+    if is_php(spec) {
+        files.push((".muster/helpers/htaccess.php", include_str!("htaccess.php")));
+    }
     if spec.env.contains_key(DJANGO_VARIABLE) {
         files.extend(DJANGO);
         built.environment.add_path("PYTHONPATH", DJANGO_FOLDER);

@@ -1,7 +1,6 @@
 """Does for a Django project what `runserver` or a web server would do. MUSTER_DJANGO lists the parts that are wanted."""
 
-from __future__ import annotations
-
+# Old projects run this with Python 3.6.
 import fcntl
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +17,8 @@ def django(module: str) -> Any:
 
 
 def complete(settings: Any) -> None:
-    if unknown := set(PARTS) - {"hosts", "static", "sqlite"}:
+    unknown = set(PARTS) - {"hosts", "static", "sqlite"}
+    if unknown:
         raise ValueError(f"MUSTER_DJANGO has {', '.join(unknown)}, but its parts are hosts, static and sqlite")
     if "hosts" in PARTS:
         own = filter(None, os.environ.get("MUSTER_HOSTS", "").split(","))
@@ -64,14 +64,14 @@ def static_files(get_response: Any) -> Any:
         file = find(request.path[len(prefix) :], settings.STATIC_ROOT) if is_static else None
         if not file:
             return get_response(request)
-        response = django("views.static").serve(request, file.name, document_root=file.parent)
+        response = django("views.static").serve(request, file.name, document_root=str(file.parent))
         response["Cache-Control"] = "no-cache"
         return response
 
     return respond
 
 
-def find(path: str, root: str | None) -> Path | None:
+def find(path: str, root: "str | None") -> "Path | None":
     if any(part[:1] in ("", ".") or part == "function.toml" for part in path.split("/")):
         return None
     # A STATIC_ROOT that is the project itself has its code and its database.
