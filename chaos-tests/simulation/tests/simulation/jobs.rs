@@ -148,6 +148,28 @@ fn a_request_passes_the_jobs_that_are_held_ahead() {
     });
 }
 
+/// One of the nodes has no instance.
+#[test]
+fn a_request_through_any_node_passes_the_jobs_that_are_held_ahead() {
+    scenario(3, |cluster| {
+        cluster.deploy("f", json!({ "concurrency": 1, "scaling": { "min": 2, "max": 2 } }));
+        backlog(cluster, 200, job("f?work_ms=20"));
+        for node in [1, 2, 3].repeat(3) {
+            // A host with one slot holds at most six of these jobs.
+            cluster.until("each host holds jobs ahead", |cluster| {
+                cluster.ready("f").iter().all(|host| held_ahead(cluster, *host) >= 4)
+            });
+            let before = cluster.executions().len();
+            let response = cluster.invoke(node, request("f"));
+            assert_eq!(response.status, 200);
+            let on_host =
+                cluster.executions().into_iter().skip(before).filter(|run| Some(run.node) == response.host);
+            // The request itself, two jobs while it tries the other hosts before it queues, and one while its response travels.
+            assert_within(on_host.count(), 1..=4);
+        }
+    });
+}
+
 #[test]
 fn jobs_that_a_crashed_node_had_not_started_keep_their_attempt() {
     check_crash(5);
