@@ -9,7 +9,6 @@ use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use muster_consensus::Member;
 use muster_core::ids::NodeId;
-#[cfg(debug_assertions)]
 use muster_core::version::{NEXT_RELEASE, Range, Version};
 use muster_engine::SandboxEngine;
 use muster_telemetry::log_output::LogOutput;
@@ -202,7 +201,6 @@ fn execute(arguments: Arguments, log: &LogOutput) -> anyhow::Result<()> {
         }),
         (None, Some(file)) => {
             let config = Config::load(&file)?;
-            #[cfg(debug_assertions)]
             let config = claim_versions(config)?;
             runtime.block_on(run_node(config, &file, log))
         }
@@ -277,9 +275,11 @@ fn enable_mutant() {
 }
 
 /// Lets a node of a debug build pretend to be another release: `MUSTER_CLAIM_VERSIONS=1..2` sets the cluster versions that
-/// it claims to support. For tests of rolling upgrades.
-#[cfg(debug_assertions)]
+/// it claims to support. For tests of rolling upgrades. A release build can do so if it was compiled with `MUSTER_TEST_HOOKS=1`.
 fn claim_versions(mut config: Config) -> anyhow::Result<Config> {
+    if !cfg!(debug_assertions) && option_env!("MUSTER_TEST_HOOKS").is_none() {
+        return Ok(config);
+    }
     let Ok(claimed) = std::env::var("MUSTER_CLAIM_VERSIONS") else { return Ok(config) };
     let (oldest, newest) = claimed.split_once("..").context("MUSTER_CLAIM_VERSIONS is OLDEST..NEWEST")?;
     let version = |text: &str| text.parse().map(Version).context("MUSTER_CLAIM_VERSIONS is OLDEST..NEWEST");
