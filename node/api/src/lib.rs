@@ -4,6 +4,9 @@
 //! so that a misspelled field is an error. The client reads responses with a deserializer that skips what these types do not
 //! know.
 
+#[doc(hidden)]
+pub mod ahead;
+
 mod accounts;
 mod audit;
 mod cluster;

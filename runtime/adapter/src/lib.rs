@@ -2,7 +2,7 @@
 //!
 //! * [`stdio`] starts a process for each request.
 //! * [`lines`] keeps one process, and exchanges a line of JSON with it for each request and answer; [`message`] has
-//!   their form.
+//!   their form, and [`pending`] keeps those that wait.
 //! * [`lambda`] serves the Runtime API of AWS Lambda to the program.
 //! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
 //! * [`exec`] runs one command of a user or a release, and not the program.
@@ -23,6 +23,7 @@ mod handlers;
 mod lambda;
 mod lines;
 mod message;
+mod pending;
 mod process;
 mod stdio;
 
@@ -30,6 +31,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::{HeaderName, HeaderValue};
 use muster_runtime::{Failure, Server};
 use nix::sys::signal::Signal;
 use tokio::net::TcpListener;
@@ -38,6 +40,7 @@ use tokio::sync::Semaphore;
 
 use lines::Lines;
 
+const INVOCATION_ID: HeaderName = HeaderName::from_static(muster_api::headers::INVOCATION_ID);
 const USAGE: &str = "usage: muster-adapter stdio|lines|lambda COMMAND [ARGUMENT…]";
 /// The exit status for wrong usage, and for a program that cannot be started, as shells have it.
 const BAD_USAGE: u8 = 2;
@@ -49,6 +52,7 @@ struct Settings {
     command: Vec<String>,
     /// How long the program may take for a request.
     timeout: Duration,
+    concurrency: usize,
     /// A permit for each request that the program may have at the same time.
     slots: Arc<Semaphore>,
 }
@@ -118,6 +122,7 @@ impl Settings {
         let settings = Settings {
             command,
             timeout: muster_runtime::duration_ms("MUSTER_TIMEOUT_MS", 30_000)?,
+            concurrency,
             slots: Arc::new(Semaphore::new(concurrency.clamp(1, Semaphore::MAX_PERMITS))),
         };
         // With `stdio`, only the first request would notice.
@@ -173,15 +178,9 @@ where
     F: Future<Output = Result<muster_runtime::Response, Failure>> + Send + 'static,
 {
     let handler = move |request: muster_runtime::Request| {
-        let invocation = request.headers().get("muster-invocation-id").cloned();
+        let invocation = request.headers().get(INVOCATION_ID).cloned();
         let answering = handler(request);
-        async move {
-            let answered = answering.await;
-            if let (Err(_), Some(id)) = (&answered, invocation) {
-                eprintln!("the invocation {} has failed", String::from_utf8_lossy(id.as_bytes()));
-            }
-            answered
-        }
+        async move { answering.await.inspect_err(|_| log_failure(invocation.as_ref())) }
     };
     let server = Server::from_env()?;
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -198,6 +197,12 @@ where
     })?;
     server.serve_until(stop, listener, handler).await;
     Ok(())
+}
+
+fn log_failure(invocation: Option<&HeaderValue>) {
+    if let Some(id) = invocation {
+        eprintln!("the invocation {} has failed", String::from_utf8_lossy(id.as_bytes()));
+    }
 }
 
 /// How a process ended, as text.

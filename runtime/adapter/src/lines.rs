@@ -1,16 +1,19 @@
 //! The protocol `lines`: the program stays alive and exchanges one line of JSON for each request and answer. If it ends, or
 //! does not answer in time, the next request starts it again.
 
-use std::collections::HashMap;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use http::StatusCode;
-use muster_runtime::{Failure, Request, Response, read_body};
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderName, HeaderValue, StatusCode};
+use muster_api::ahead::{self, PATIENCE};
+use muster_runtime::{Failure, IntoResponse, Request, Response, read_body};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;
@@ -19,15 +22,19 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::message::{self, MessageId, ProgramMessage};
+use crate::pending::{Pending, Reply, Timed};
 use crate::process::{Group, Process};
-use crate::{Settings, StartupFailure, describe, handlers};
+use crate::{INVOCATION_ID, Settings, StartupFailure, describe, handlers, log_failure};
+
+const MAY_WAIT: HeaderName = HeaderName::from_static(ahead::MAY_WAIT);
+const RAN: HeaderName = HeaderName::from_static(ahead::RAN);
 
 /// The node has a limit of its own, which is usually lower.
 const BODY_MAX_BYTES: usize = 32 << 20;
 /// JSON needs up to six bytes for one, but such texts are rare.
 const LINE_MAX_BYTES: u64 = 64 << 20;
 /// How many requests may be queued for the program's stdin.
-const UNREAD_MAX: usize = 16;
+const UNREAD_MAX: usize = ahead::WAITING_MAX as usize + 1;
 /// A broken program, for example with a missing module, usually exits within this time.
 const STARTUP_WAIT: Duration = Duration::from_millis(200);
 /// How long a program may take to end after its stdin was closed, and again after SIGTERM.
@@ -45,7 +52,7 @@ pub(crate) struct Lines {
 /// A running program. When this is dropped, its stdin is closed, and it ends.
 struct Program {
     input: mpsc::Sender<Vec<u8>>,
-    waiting: Arc<PendingReplies>,
+    pending: Arc<Mutex<Pending>>,
     end: Mutex<Option<JoinHandle<u8>>>,
     /// Whether it may take any time to end, because the node limits it.
     has_grace: Arc<AtomicBool>,
@@ -54,15 +61,12 @@ struct Program {
 type Input = Box<dyn AsyncWrite + Send + Unpin>;
 type Output = Box<dyn AsyncRead + Send + Unpin>;
 
-/// The requests without an answer, by their ids. `None` once the program has ended.
-type PendingReplies = Mutex<Option<HashMap<u64, oneshot::Sender<Result<ProgramMessage, String>>>>>;
+/// Abandons a request when dropped.
+struct PendingGuard<'p>(&'p Mutex<Pending>, u64);
 
-/// Removes a request from the pending ones when dropped.
-struct PendingReplyGuard<'w>(&'w PendingReplies, u64);
-
-impl Drop for PendingReplyGuard<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock().as_mut().map(|waiting| waiting.remove(&self.1));
+        self.0.lock().abandon(self.1);
     }
 }
 
@@ -100,56 +104,86 @@ impl Lines {
     }
 
     pub(crate) async fn answer(&self, request: Request) -> Result<Response, Failure> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let body = read_body(body, BODY_MAX_BYTES).await?;
-        let _permit = self.settings.slots.acquire().await?;
-        let id = self.next_id.fetch_add(1, Relaxed);
-        let line = message::line(id, &head, &body);
-        drop(body);
-
-        let (answered, answer) = oneshot::channel();
-        let program = self.register(id, answered)?;
-        let _pending = PendingReplyGuard(&program.waiting, id);
-        let exchange = async {
-            // If the program has ended, `answer` fails too.
-            let _sent = program.input.send(line).await;
-            answer.await
-        };
-        match timeout(self.settings.timeout, exchange).await {
-            Ok(Ok(answer)) => message::response(answer),
-            Ok(Err(_ended)) => {
+        let may_wait = head.headers.remove(MAY_WAIT).is_some() && self.settings.concurrency == 1;
+        let _permit = if may_wait { None } else { Some(self.settings.slots.acquire().await?) };
+        let program = self.running()?;
+        let (reply, ran) = self.exchange(&program, &head, body, may_wait).await;
+        let result = match reply {
+            Reply::Answered(answer) => message::response(answer),
+            Reply::Exited => {
                 let detail = "the function exited before it responded; its log says why";
                 Err(Failure::new(StatusCode::BAD_GATEWAY, detail))
             }
-            Err(_elapsed) => {
-                eprintln!(
-                    "restarting the process: it took longer than {} ms for a request",
-                    self.settings.timeout.as_millis()
-                );
+            Reply::TimedOut => {
+                eprintln!("restarting the process: it took longer than {} ms for a request", ran.as_millis());
                 self.replace(&program);
                 Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, "the function took too long"))
             }
-        }
+            Reply::Returned => {
+                let mut response = StatusCode::SERVICE_UNAVAILABLE.into_response();
+                response.headers_mut().insert(RAN, HeaderValue::from_static(ahead::RETURNED));
+                return Ok(response);
+            }
+        };
+        let mut response =
+            result.inspect_err(|_| log_failure(head.headers.get(INVOCATION_ID))).into_response();
+        match may_wait && program.pending.lock().is_serial() {
+            true => {
+                response.headers_mut().insert(RAN, u64::try_from(ran.as_micros()).unwrap_or(u64::MAX).into())
+            }
+            false => response.headers_mut().remove(RAN),
+        };
+        Ok(response)
     }
 
-    /// Adds a request to those of the running program, which is started if it does not run.
-    fn register(
-        &self,
-        id: u64,
-        answered: oneshot::Sender<Result<ProgramMessage, String>>,
-    ) -> io::Result<Arc<Program>> {
+    async fn exchange(&self, program: &Program, head: &Parts, body: Bytes, may_wait: bool) -> Timed {
+        let id = self.next_id.fetch_add(1, Relaxed);
+        let (has_ticket, reply) = {
+            let mut pending = program.pending.lock();
+            let is_behind = may_wait && !pending.is_empty();
+            if !may_wait && !pending.is_empty() {
+                pending.take_back();
+            } else if is_behind && !pending.issue_ticket(id) {
+                return (Reply::Returned, Duration::ZERO);
+            }
+            (is_behind, pending.add(id))
+        };
+        let _pending = PendingGuard(&program.pending, id);
+        let line = message::line(id, has_ticket, head, &body);
+        drop(body);
+        // Without yielding, so that lines and tickets have the same order.
+        let unsent = program.input.try_send(line).err();
+        let mut exchange = pin!(async {
+            if let Some(unsent) = unsent {
+                program.pending.lock().fall_behind(id);
+                if !has_ticket {
+                    // If the program has ended, the reply says so.
+                    let _sent = program.input.send(unsent.into_inner()).await;
+                }
+            }
+            reply.await.unwrap_or((Reply::Exited, Duration::ZERO))
+        });
+        let mut left = self.settings.timeout;
+        if has_ticket {
+            if let Ok(reply) = timeout(PATIENCE, &mut exchange).await {
+                return reply;
+            }
+            program.pending.lock().take_back();
+            left = left.saturating_sub(PATIENCE);
+        }
+        timeout(left, exchange).await.unwrap_or((Reply::TimedOut, self.settings.timeout))
+    }
+
+    /// The program, which is started if it does not run.
+    fn running(&self) -> io::Result<Arc<Program>> {
         let mut current = self.program.lock();
-        if let Some(program) = &*current
-            && let Some(waiting) = program.waiting.lock().as_mut()
-        {
-            waiting.insert(id, answered);
+        if let Some(program) = current.as_ref().filter(|program| !program.pending.lock().has_exited) {
             return Ok(Arc::clone(program));
         }
         let (program, _loaded) = Program::start(&self.settings)?;
-        program.waiting.lock().get_or_insert_default().insert(id, answered);
-        let program = Arc::new(program);
-        *current = Some(Arc::clone(&program));
-        Ok(program)
+        Ok(Arc::clone(current.insert(Arc::new(program))))
     }
 
     /// Gives no further request to a program that hangs. It ends when its other requests are done.
@@ -164,10 +198,11 @@ impl Lines {
 impl Program {
     /// The receiver gets a message when the program says that it has loaded.
     fn start(settings: &Settings) -> io::Result<(Program, oneshot::Receiver<()>)> {
-        let (process, stdin, stdout) = spawn(&settings.command)?;
+        let mut pending = Pending::new();
+        let (process, stdin, stdout) = spawn(settings, &mut pending)?;
         let (input, lines) = mpsc::channel(UNREAD_MAX);
         let (loaded, loading) = oneshot::channel();
-        let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
+        let pending = Arc::new(Mutex::new(pending));
         let has_grace = Arc::new(AtomicBool::new(false));
         let writing = write(stdin, lines);
         let end = tokio::spawn(supervise(
@@ -175,18 +210,23 @@ impl Program {
             writing,
             stdout,
             loaded,
-            Arc::clone(&waiting),
+            Arc::clone(&pending),
             Arc::clone(&has_grace),
         ));
-        Ok((Program { input, waiting, end: Mutex::new(Some(end)), has_grace }, loading))
+        Ok((Program { input, pending, end: Mutex::new(Some(end)), has_grace }, loading))
     }
 }
 
-fn spawn(words: &[String]) -> io::Result<(Process, Input, Output)> {
+fn spawn(settings: &Settings, pending: &mut Pending) -> io::Result<(Process, Input, Output)> {
+    let words = &settings.command;
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]);
+    let mut inherited = Vec::new();
+    if settings.concurrency == 1 && handlers::has_builtin_handler(words) {
+        inherited.push(pending.offer_tickets(&mut command)?);
+    }
     if !handlers::takes_socket(words) {
-        let (process, stdin, stdout) = Process::start(command, Group::Adapter, None)?;
+        let (process, stdin, stdout) = Process::start(command, Group::Adapter, inherited)?;
         return Ok((process, Box::new(stdin), Box::new(stdout)));
     }
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
@@ -196,7 +236,8 @@ fn spawn(words: &[String]) -> io::Result<(Process, Input, Output)> {
         .env("MUSTER_PROTOCOL_FD", theirs.as_raw_fd().to_string())
         .stdin(Stdio::null())
         .stdout(io::stderr());
-    Ok((Process::spawn(command, Group::Adapter, Some(theirs.into()))?, Box::new(input), Box::new(output)))
+    inherited.push(theirs.into());
+    Ok((Process::spawn(command, Group::Adapter, inherited)?, Box::new(input), Box::new(output)))
 }
 
 /// Exchanges lines with a program until it has ended. Returns its exit status.
@@ -205,11 +246,11 @@ async fn supervise(
     writing: impl Future<Output = bool>,
     stdout: Output,
     loaded: oneshot::Sender<()>,
-    waiting: Arc<PendingReplies>,
+    pending: Arc<Mutex<Pending>>,
     has_grace: Arc<AtomicBool>,
 ) -> u8 {
     let is_asked_to_end = AtomicBool::new(false);
-    let mut reading = std::pin::pin!(read(stdout, loaded, &waiting));
+    let mut reading = pin!(read(stdout, loaded, &pending));
     tokio::select! {
         () = process.ended() => {
             // Answers that it has written just before.
@@ -221,7 +262,7 @@ async fn supervise(
             sleep(END_DEADLINE).await;
         } => {}
     }
-    drop(waiting.lock().take());
+    pending.lock().exit();
     if has_grace.load(Relaxed) {
         process.ended().await;
     }
@@ -249,7 +290,7 @@ async fn write(stdin: Input, mut lines: mpsc::Receiver<Vec<u8>>) -> bool {
 }
 
 /// Reads answers until the program closes its stdout. Lines that are no answers go to the log.
-async fn read(stdout: Output, loaded: oneshot::Sender<()>, waiting: &PendingReplies) {
+async fn read(stdout: Output, loaded: oneshot::Sender<()>, pending: &Mutex<Pending>) {
     let (mut stdout, mut loaded) = (BufReader::new(stdout), Some(loaded));
     loop {
         let mut line = Vec::new();
@@ -262,7 +303,10 @@ async fn read(stdout: Output, loaded: oneshot::Sender<()>, waiting: &PendingRepl
             return;
         }
         let (id, answer) = match serde_json::from_slice::<ProgramMessage>(&line) {
-            Ok(ProgramMessage { ready: true, .. }) => {
+            Ok(ProgramMessage { ready: true, tickets, .. }) => {
+                if tickets {
+                    pending.lock().accept_tickets();
+                }
                 let _loading = loaded.take().map(|loaded| loaded.send(()));
                 continue;
             }
@@ -277,8 +321,6 @@ async fn read(stdout: Output, loaded: oneshot::Sender<()>, waiting: &PendingRepl
             eprint!("{}", String::from_utf8_lossy(&line));
             continue;
         };
-        // A late answer has no waiter and is dropped.
-        let waiter = waiting.lock().as_mut().and_then(|waiting| waiting.remove(&id));
-        let _sent = waiter.map(|waiter| waiter.send(answer));
+        pending.lock().answer(id, answer);
     }
 }

@@ -1,5 +1,6 @@
 //! The messages of the protocol `lines`. Each is a JSON object on one line.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
@@ -9,14 +10,19 @@ use muster_runtime::{Failure, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+const USUAL_HEAD_BYTES: usize = 768;
+
 /// A request, for the program.
 #[derive(Debug, Serialize)]
 struct Call<'a> {
     id: u64,
+    /// Whether the program must take a [ticket](crate::pending) first.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ticket: bool,
     method: &'a str,
     path: &'a str,
     query: &'a str,
-    headers: BTreeMap<&'a str, String>,
+    headers: BTreeMap<&'a str, Cow<'a, str>>,
     #[serde(flatten)]
     body: CallBody<'a>,
 }
@@ -36,6 +42,9 @@ pub(crate) struct ProgramMessage {
     pub(crate) id: Option<u64>,
     #[serde(default)]
     pub(crate) ready: bool,
+    /// With `ready`: it takes tickets.
+    #[serde(default)]
+    pub(crate) tickets: bool,
     status: Option<u16>,
     #[serde(default)]
     headers: BTreeMap<String, OneOrMore>,
@@ -60,9 +69,10 @@ enum OneOrMore {
 }
 
 /// The line for a request, with its line break.
-pub(crate) fn line(id: u64, head: &Parts, body: &[u8]) -> Vec<u8> {
+pub(crate) fn line(id: u64, ticket: bool, head: &Parts, body: &[u8]) -> Vec<u8> {
     let call = Call {
         id,
+        ticket,
         method: head.method.as_str(),
         path: head.uri.path(),
         query: head.uri.query().unwrap_or_default(),
@@ -72,15 +82,16 @@ pub(crate) fn line(id: u64, head: &Parts, body: &[u8]) -> Vec<u8> {
             Err(_) => CallBody::BodyBase64(BASE64.encode(body)),
         },
     };
-    let mut line = serde_json::to_vec(&call).expect("texts and numbers always serialize");
+    let mut line = Vec::with_capacity(USUAL_HEAD_BYTES + body.len());
+    serde_json::to_writer(&mut line, &call).expect("texts and numbers always serialize");
     line.push(b'\n');
     line
 }
 
-fn joined(headers: &HeaderMap, name: &HeaderName) -> String {
-    let values: Vec<_> =
-        headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
-    values.join(if name == header::COOKIE { "; " } else { ", " })
+fn joined<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Cow<'h, str> {
+    let separator = if name == header::COOKIE { "; " } else { ", " };
+    let values = headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+    values.reduce(|all, value| all + separator + value).unwrap_or_default()
 }
 
 /// The response for an answer. If the answer is invalid or the function has failed, the reason goes to the log alone.
@@ -153,7 +164,7 @@ mod tests {
         for (body, field) in
             [(&b"two\nlines"[..], r#""body":"two\nlines""#), (b"\xff\n", r#""body_base64":"/wo=""#)]
         {
-            let line = String::from_utf8(line(7, &head, body)).unwrap();
+            let line = String::from_utf8(line(7, false, &head, body)).unwrap();
             let want = format!(
                 r#"{{"id":7,"method":"POST","path":"/a/b","query":"c=%0A","headers":{{"cookie":"a=b","x-a":"1, 2"}},{field}}}"#
             );

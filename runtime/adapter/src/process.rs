@@ -1,7 +1,7 @@
 //! Processes that end with the adapter.
 
 use std::io::{self, PipeReader, PipeWriter, Read};
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -50,14 +50,14 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts a program with pipes for its stdin and stdout. `inherited`: a pipe that it can write to.
+    /// Starts a program with pipes for its stdin and stdout. It also gets the descriptors in `inherited`.
     pub(crate) fn start(
         mut command: Command,
         group: Group,
-        inherited: Option<PipeWriter>,
+        inherited: Vec<OwnedFd>,
     ) -> io::Result<(Process, ChildStdin, ChildStdout)> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = Process::spawn(command, group, inherited.map(OwnedFd::from))?;
+        let mut process = Process::spawn(command, group, inherited)?;
         let child = process.child.as_mut().expect("it has just started");
         let stdin = ChildStdin::from_std(child.stdin.take().expect("it is piped"))?;
         let stdout = ChildStdout::from_std(child.stdout.take().expect("it is piped"))?;
@@ -65,11 +65,7 @@ impl Process {
     }
 
     /// Starts a program with the streams that `command` names.
-    pub(crate) fn spawn(
-        mut command: Command,
-        group: Group,
-        inherited: Option<OwnedFd>,
-    ) -> io::Result<Process> {
+    pub(crate) fn spawn(mut command: Command, group: Group, inherited: Vec<OwnedFd>) -> io::Result<Process> {
         // Before the start, so that the end is not missed.
         let ends = signal(SignalKind::child())?;
         for name in OWN_VARIABLES {
@@ -172,9 +168,9 @@ pub(crate) fn kill_marked(mark: &str) {
     }
 }
 
-/// Makes the child end with the adapter, and lets it inherit a descriptor.
-#[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it makes three system calls")]
-fn prepare(command: &mut Command, inherited: Option<OwnedFd>) {
+/// Makes the child end with the adapter, and lets it inherit descriptors.
+#[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it makes only system calls")]
+fn prepare(command: &mut Command, inherited: Vec<OwnedFd>) {
     let parent = Pid::this();
     let in_child = move || {
         set_pdeathsig(Signal::SIGKILL)?;
@@ -182,7 +178,7 @@ fn prepare(command: &mut Command, inherited: Option<OwnedFd>) {
         if getppid() != parent {
             return Err(Errno::ESRCH.into());
         }
-        if let Some(descriptor) = &inherited {
+        for descriptor in &inherited {
             fcntl(descriptor, FcntlArg::F_SETFD(FdFlag::empty()))?;
         }
         Ok(())
@@ -215,8 +211,7 @@ impl SidePipe {
     }
 }
 
-fn set_nonblocking(pipe: &PipeReader) -> io::Result<()> {
-    let pipe: BorrowedFd<'_> = std::os::fd::AsFd::as_fd(pipe);
+pub(crate) fn set_nonblocking(pipe: &impl AsFd) -> io::Result<()> {
     let flags = OFlag::from_bits_retain(fcntl(pipe, FcntlArg::F_GETFL)?);
     fcntl(pipe, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
     Ok(())

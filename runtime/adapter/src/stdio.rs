@@ -39,7 +39,7 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
     let (mut headers, writer) = SidePipe::new()?;
     let mut command = Command::new(&settings.command[0]);
     command.args(&settings.command[1..]).envs(environment(&head)).env("MUSTER_HEADERS", &headers.path);
-    let (process, stdin, stdout) = Process::start(command, Group::Own, Some(writer))?;
+    let (process, stdin, stdout) = Process::start(command, Group::Own, vec![writer.into()])?;
     let upload = Some(Box::pin(upload(body, stdin)) as Upload);
     let mut call = RequestProcess {
         process: Some(process),

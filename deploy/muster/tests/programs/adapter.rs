@@ -1,5 +1,6 @@
 //! The adapter with real programs, over real connections.
 
+mod ahead;
 mod handlers;
 
 use std::fs;

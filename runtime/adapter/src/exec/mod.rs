@@ -129,7 +129,7 @@ async fn respond(session: Arc<Session>, mut connection: TcpStream) -> io::Result
 /// Returns the exit code, as a shell reports it. Dropping the future kills the command.
 async fn run(streams: &Streams, mut orders: mpsc::Receiver<Order>, own: &str) -> u8 {
     let Some(Order::Start { words, is_logged }) = orders.recv().await else { return 1 };
-    let started = Process::start(command(&words, own), Group::Own, None)
+    let started = Process::start(command(&words, own), Group::Own, Vec::new())
         .and_then(|(mut process, stdin, stdout)| Ok((process.stderr()?, process, stdin, stdout)));
     let (stderr, mut process, stdin, stdout) = match started {
         Ok(started) => started,

@@ -1,4 +1,5 @@
 // Calls `handle(event, context)` of a file for each request. See docs/guides/functions.md.
+const { fstatSync, readFileSync, readSync } = require("node:fs");
 const path = require("node:path");
 const { pathToFileURL } = require("node:url");
 const { inspect } = require("node:util");
@@ -58,13 +59,50 @@ async function answer(handle, request) {
   send(message);
 }
 
+// Requests with a ticket run one at a time, unless the adapter has taken them back. See pending.rs.
+const [tickets, inode] = (process.env.MUSTER_TICKETS ?? "").split(" ").map(Number);
+delete process.env.MUSTER_TICKETS;
+const ticket = Buffer.alloc(8);
+const queued = [];
+let running = 0;
+
+function holds(check) {
+  try {
+    return check();
+  } catch {
+    return false;
+  }
+}
+
+async function serve(handle, request) {
+  running++;
+  try {
+    await answer(handle, request);
+  } catch (error) {
+    send({ id: request.id, error: inspect(error) });
+  }
+  // The rest of a long response must not wait for the next request.
+  if (output.writableLength > 0) await new Promise((written) => write("", written));
+  running--;
+  advance(handle);
+}
+
+function advance(handle) {
+  while (running === 0 && queued.length > 0) {
+    const request = queued.shift();
+    if (holds(() => readSync(tickets, ticket, 0, 8, null))) serve(handle, request);
+  }
+}
+
 async function main() {
   const file = path.resolve(process.argv[1]);
   process.argv[1] = file;
-  const module = await import(pathToFileURL(file));
+  // The loader of ES modules takes a third of the start. A file without this keyword cannot export a handler as one.
+  const isCommonJs = /\.c?js$/.test(file) && holds(() => !/\bexport\b/.test(readFileSync(file, "utf8")));
+  const module = isCommonJs ? { default: require(file) } : await import(pathToFileURL(file));
   const handle = module.handle ?? module.default?.handle ?? module.default;
   if (typeof handle !== "function") throw new Error(`${file} exports no function \`handle\``);
-  send({ ready: true });
+  send({ ready: true, tickets: holds(() => fstatSync(tickets).ino === inode) });
   let unread = "";
   const input = (socket || process.stdin).setEncoding("utf8");
   input.on("end", shutDown).on("data", (piece) => {
@@ -72,7 +110,14 @@ async function main() {
     for (let end; (end = piece.indexOf("\n", start)) >= 0; start = end + 1) {
       const request = JSON.parse(unread + piece.slice(start, end));
       unread = "";
-      answer(handle, request).catch((error) => send({ id: request.id, error: inspect(error) }));
+      if (request.ticket) {
+        queued.push(request);
+        advance(handle);
+      } else {
+        // All that are still queued have been taken back.
+        queued.length = 0;
+        serve(handle, request);
+      }
     }
     unread += piece.slice(start);
   });

@@ -26,6 +26,16 @@ os.dup2(2, 1)
 os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
 sys.stdout = sys.stderr
 
+parallel = int(os.environ.get("MUSTER_CONCURRENCY", "1")) > 1
+try:
+    tickets, inode = map(int, os.environ.pop("MUSTER_TICKETS", "").split())
+    has_tickets = os.fstat(tickets).st_ino == inode and not parallel
+except (ValueError, OSError):
+    has_tickets = False
+if has_tickets:
+    os.set_inheritable(tickets, False)
+READY = {"ready": True, "tickets": has_tickets}
+
 # The adapter closes stdin when all requests are done.
 postpone = lambda *_: None
 signal.signal(signal.SIGTERM, postpone)
@@ -65,6 +75,22 @@ def import_on_use(package, parts):
 import_on_use("urllib", ["parse"])
 import_on_use("importlib", ["util"])
 
+if parallel:
+    import _thread, threading
+
+    class WatchedLocal(local):
+        """Handlers may keep a caller's data in a `threading.local`. Once there is one, no thread serves a second request."""
+
+        __slots__ = ()
+
+        def __new__(*arguments: type, **keywords: object) -> "WatchedLocal":
+            global has_locals
+            has_locals = True
+            return local.__new__(*arguments, **keywords)
+
+    has_locals = False
+    threading.local = _thread._local = WatchedLocal
+
 file = sys.argv[1]
 sys.argv = sys.argv[1:]
 sys.path[0] = os.path.dirname(os.path.abspath(file))
@@ -77,7 +103,6 @@ lock = Lock()
 # The function's own handler runs after the last request.
 if signal.getsignal(signal.SIGTERM) is not postpone:
     shutdown_hook = signal.signal(signal.SIGTERM, postpone) or signal.SIG_DFL
-parallel = int(os.environ.get("MUSTER_CONCURRENCY", "1")) > 1
 CO_COROUTINE = 0x80
 is_async = bool(getattr(getattr(handle, "__code__", None), "co_flags", 0) & CO_COROUTINE)
 loop = None
@@ -205,8 +230,18 @@ def complete(awaitable):
     return result
 
 
+def take_ticket() -> bool:
+    """There is none if the adapter has taken the request back. See pending.rs."""
+    try:
+        return bool(os.read(tickets, 8))
+    except BlockingIOError:
+        return False
+
+
 def serve(line):
     request = scan(line.decode(), 0)[0]
+    if "ticket" in request and not take_ticket():
+        return
     try:
         result = call(request)
         answer(request, complete(result) if hasattr(result, "__await__") else result)
@@ -215,12 +250,32 @@ def serve(line):
 
 
 def serve_in_threads():
-    """Each request gets a new thread, because handlers may keep a caller's data in `threading.local`."""
-    import threading
+    from contextvars import Context
 
-    send({"ready": True})
+    try:
+        # The function may have a module `queue` of its own.
+        from _queue import SimpleQueue
+    except ImportError:
+        from queue import SimpleQueue
+
+    lines, idle = SimpleQueue(), []
+
+    def work() -> None:
+        attributes = vars(threading.current_thread())
+        own = len(attributes)
+        while True:
+            Context().run(serve, lines.get())
+            if has_locals or threading.local is not WatchedLocal or len(attributes) != own:
+                return
+            idle.append(None)
+
+    send(READY)
     for line in requests:
-        threading.Thread(target=serve, args=(line,), daemon=True).start()
+        lines.put(line)
+        if idle:
+            idle.pop()
+        else:
+            threading.Thread(target=work, daemon=True).start()
 
 
 def serve_on_loop():
@@ -230,6 +285,8 @@ def serve_on_loop():
 
     async def serve(line):
         request = scan(line.decode(), 0)[0]
+        if "ticket" in request and not take_ticket():
+            return
         try:
             answer(request, await call(request))
         except BaseException as error:
@@ -256,7 +313,7 @@ def serve_on_loop():
         advance()
 
     event_loop().add_reader(requests.fileno(), read)
-    loop.call_soon(send, {"ready": True})
+    loop.call_soon(send, READY)
     loop.run_forever()
 
 
@@ -265,7 +322,7 @@ if is_async:
 elif parallel:
     serve_in_threads()
 else:
-    send({"ready": True})
+    send(READY)
     for line in requests:
         serve(line)
 if callable(shutdown_hook):

@@ -76,7 +76,7 @@ impl Runtime {
         command.args(&settings.command[1..]).stdin(Stdio::null());
         environment::add_to(&mut command, address, concurrency);
         output.attach(&mut command).map_err(failed)?;
-        let mut process = Process::spawn(command, Group::Adapter, None).map_err(failed)?;
+        let mut process = Process::spawn(command, Group::Adapter, Vec::new()).map_err(failed)?;
         let pid = process.pid();
         let (events, unread) = mpsc::channel(1);
         let api = Arc::new(Api {

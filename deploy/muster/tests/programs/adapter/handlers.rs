@@ -100,7 +100,7 @@ fn check_handler(program: &str, option: &str, file: &str, text: &str) {
 }
 
 /// Starts the built-in handler for a file in Python or JavaScript.
-fn start(file: &str, text: &str, concurrency: &str) -> (Adapter, TempDir) {
+pub(super) fn start(file: &str, text: &str, concurrency: &str) -> (Adapter, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(file);
     fs::write(&path, text).unwrap();
@@ -319,6 +319,25 @@ user, thread = contextvars.ContextVar("user"), threading.local()
         let calls = [(); 3].map(|()| adapter.post("ann").1);
         assert_eq!(calls, if kind.is_empty() { ["1", "1", "1"] } else { ["1", "2", "3"] });
     }
+}
+
+#[test(needs(Need::program("python3")))]
+fn python_reuses_threads_that_keep_nothing() {
+    let code = r#"
+import contextvars, threading
+user, threads = contextvars.ContextVar("user"), []
+def handle(event, context):
+    thread = threading.current_thread()
+    assert user.get(None) is None and not hasattr(thread, "user")
+    user.set(event)
+    if event == "mark": thread.user = event
+    threads.append(thread)
+    return threads.count(thread)
+"#;
+    let (adapter, _dir) = start("queue.py", code, "4");
+    let adapter = adapter.ready();
+    holds_blocking(|| adapter.post("ann") == (200, "3".to_owned()));
+    assert_eq!([(); 10].map(|()| adapter.post("mark").0), [200; 10]);
 }
 
 #[test(needs(Need::program("python3")))]

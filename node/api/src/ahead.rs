@@ -1,0 +1,15 @@
+//! What a node and the adapter agree on to send requests ahead to a serial handler. Neither header reaches a caller or a handler.
+
+use std::time::Duration;
+
+/// On a request that may wait behind others, and that the adapter may return.
+pub const MAY_WAIT: &str = "muster-may-wait";
+/// On its response: the microseconds for which the handler worked on it, or [`RETURNED`].
+pub const RAN: &str = "muster-ran";
+/// The handler has not seen the request, and never will.
+pub const RETURNED: &str = "never";
+
+/// The most requests that wait in an instance.
+pub const WAITING_MAX: u32 = 31;
+/// Once a request has been in the instance for this long, all that have not started are returned.
+pub const PATIENCE: Duration = Duration::from_millis(20);
