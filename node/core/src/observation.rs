@@ -24,7 +24,8 @@ pub struct NodeReport {
     pub queues: Vec<QueueLoad>,
     /// Container images and packages that the node has already.
     pub images: BTreeSet<String>,
-    /// The calls that entered at the node and named a version, by themselves or through an alias.
+    /// The calls that entered at the node: always for the versions of an alias with automatic rollback, and for other callees
+    /// while they are among its busiest.
     pub calls: Vec<VersionCalls>,
     #[serde(with = "Since::<8>")]
     pub launches: LaunchLoad,
@@ -65,12 +66,23 @@ pub struct Signals {
     pub outcomes: Outcomes,
 }
 
-/// Calls of one version of a function. Cumulative, from zero when its node starts.
+/// Calls of one callee. Cumulative, from zero when its node starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionCalls {
     pub function: FunctionName,
+    /// 0 for calls that named no version. No version has this number, so a leader that only judges aliases ignores the row.
     pub version: u64,
     pub calls: Calls,
+}
+
+impl VersionCalls {
+    pub fn new(callee: &Callee, calls: Calls) -> Self {
+        VersionCalls { function: callee.function.clone(), version: callee.version.unwrap_or(0), calls }
+    }
+
+    pub fn callee(&self) -> Callee {
+        Callee { function: self.function.clone(), version: (self.version > 0).then_some(self.version) }
+    }
 }
 
 /// Requests for one callee that wait on one node.

@@ -71,8 +71,9 @@ impl Canaries {
         let mut new = Counters::new();
         self.reported.retain(|node, _| observed.nodes.contains_key(node));
         for (node, ReceivedReport { report, .. }) in &observed.nodes {
+            let rows = report.calls.iter().filter(|row| row.version > 0);
             let counters: Counters =
-                report.calls.iter().map(|row| ((row.function.clone(), row.version), row.calls)).collect();
+                rows.map(|row| ((row.function.clone(), row.version), row.calls)).collect();
             let before = self.reported.insert(*node, (report.incarnation, counters.clone()));
             let Some((_, before)) = before.filter(|(incarnation, _)| *incarnation == report.incarnation)
             else {

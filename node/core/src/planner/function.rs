@@ -16,6 +16,7 @@ use std::sync::Arc;
 use super::concurrency_histogram;
 use super::context::{Context, InstanceActivity};
 use super::demand::Queue;
+use super::entries::Inflow;
 use super::function_memory::FunctionMemory;
 use super::inventory::{Inventory, WantedInstance};
 use super::memory::Memory;
@@ -113,6 +114,7 @@ pub(super) fn plan(
         placed,
         preemptions: &mut memory.preemptions,
         counters: &memory.counters,
+        inflow: memory.entries.of(callee, demand.duration),
         room,
         commands,
     };
@@ -206,6 +208,7 @@ struct FunctionPlanner<'t, 'a> {
     placed: BTreeMap<NodeId, u32>,
     preemptions: &'t mut Preemptions,
     counters: &'t BTreeMap<InstanceId, InstanceActivity>,
+    inflow: Option<&'t Inflow>,
     room: usize,
     commands: Vec<Command>,
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::functions::{Affinity, Spec};
 
-fn secs(seconds: u64) -> Millis {
+pub(super) fn secs(seconds: u64) -> Millis {
     Millis::from_secs(seconds)
 }
 
@@ -22,7 +22,7 @@ fn joined(edit: impl FnOnce(&mut Spec)) -> World {
     world
 }
 
-fn hosts(world: &World, name: &str) -> Vec<u64> {
+pub(super) fn hosts(world: &World, name: &str) -> Vec<u64> {
     let mut nodes: Vec<_> = world.of(name, Phase::Ready).iter().map(|(_, i)| i.node.0).collect();
     nodes.sort_unstable();
     nodes
@@ -32,7 +32,7 @@ fn sleepy(spec: &mut Spec) {
     spec.scaling.sleep_after = Some(KeepAlive::Fixed(secs(5)));
 }
 
-fn sticky(spec: &mut Spec) {
+pub(super) fn sticky(spec: &mut Spec) {
     spec.traffic.affinity = Some(Affinity::Header("x-session".into()));
 }
 
