@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
+mod ahead;
 mod commands;
 mod configuration;
 pub(crate) mod guides;

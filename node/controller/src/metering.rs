@@ -23,6 +23,7 @@ use muster_core::units::Hour;
 use muster_gateway::MeterError;
 use muster_net::MESSAGE_MAX_BYTES;
 use muster_net::rpc::{Codec, Endpoint, Router};
+use muster_net::shards::PerWorker;
 use muster_net::tasks::{Retry, Tasks, repeat};
 use muster_storage::{Journal, codec};
 use parking_lot::Mutex;
@@ -82,6 +83,9 @@ struct Inner {
     flusher: tokio::sync::Mutex<Flusher>,
     consensus: Consensus,
     sums: Mutex<Sums>,
+    /// More usage for rows that `sums` has already, so that a worker locks `sums` only once for each row and interval. Where
+    /// both are locked, `sums` is locked first.
+    additions: PerWorker<BTreeMap<SumKey, Usage>>,
     /// An answer waits for its usage: flush now.
     urgent: Notify,
     /// There is something to flush.
@@ -127,6 +131,7 @@ impl Meter {
             flusher: flusher.into(),
             consensus: consensus.clone(),
             sums: Mutex::default(),
+            additions: PerWorker::default(),
             urgent: Notify::new(),
             recorded: Notify::new(),
             journaled: Notify::new(),
@@ -207,6 +212,14 @@ impl Meter {
         }
     }
 
+    fn take_rows(&self, sums: &mut Sums) -> BTreeMap<SumKey, Usage> {
+        let mut rows = std::mem::take(&mut sums.rows);
+        for (key, usage) in self.0.additions.all().flat_map(|mut added| std::mem::take(&mut *added)) {
+            rows.entry(key).or_default().add(&usage);
+        }
+        rows
+    }
+
     fn wait_for(
         &self,
         durability: UsageDurability,
@@ -252,15 +265,24 @@ impl muster_gateway::Meter for Meter {
                 .0
                 .consensus
                 .with_state(|state| state.functions.serves_without_quorum(row.function.as_str()));
+        let key = (row.account, row.function, row.instance, row.hour);
+        if durability == UsageDurability::Interval
+            && let Some(added) = self.0.additions.local().get_mut(&key)
+        {
+            added.add(&row.usage);
+            return None;
+        }
         let mut sums = self.0.sums.lock();
         if sums.rows.is_empty() {
             sums.since = Some(Instant::now());
             self.0.recorded.notify_one();
         }
-        let key = (row.account, row.function, row.instance, row.hour);
-        sums.rows.entry(key).or_default().add(&row.usage);
+        sums.rows.entry(key.clone()).or_default().add(&row.usage);
         match durability {
-            UsageDurability::Interval => None,
+            UsageDurability::Interval => {
+                self.0.additions.local().entry(key).or_default();
+                None
+            }
             UsageDurability::Replicated if outlives_quorum => Some(self.wait_while_quorum(&mut sums)),
             UsageDurability::Acknowledged | UsageDurability::Replicated => {
                 Some(self.wait_for(durability, &mut sums))
@@ -307,7 +329,7 @@ impl Flusher {
             && *meter.0.shipped.borrow() >= self.journaled_through;
         let mut sums = meter.0.sums.lock();
         (is_next && sums.waiting.is_empty() && sums.rows.len() <= ROWS_PER_BATCH_MAX)
-            .then(|| std::mem::take(&mut sums.rows).into_iter().map(row).collect())
+            .then(|| meter.take_rows(&mut sums).into_iter().map(row).collect())
     }
 
     async fn flush(&mut self, meter: &Meter) {
@@ -320,7 +342,11 @@ impl Flusher {
             sums.since = None;
             return Self::answer(meter, std::mem::take(&mut sums.waiting), Err(error));
         }
-        let Sums { rows, waiting, .. } = std::mem::take(&mut *meter.0.sums.lock());
+        let (rows, waiting) = {
+            let mut sums = meter.0.sums.lock();
+            sums.since = None;
+            (meter.take_rows(&mut sums), std::mem::take(&mut sums.waiting))
+        };
         let mut through = Ok(self.journaled_through);
         let mut rows = rows.into_iter().map(row).peekable();
         while rows.peek().is_some() {
@@ -438,6 +464,9 @@ fn command(owner: NodeId, record: &[u8]) -> Command {
         decode(owner, record).expect("the journal returns the records that were written to it");
     batch.into_command(node)
 }
+
+#[cfg(test)]
+mod unwritten_tests;
 
 #[cfg(test)]
 mod tests {

@@ -12,9 +12,9 @@ use muster_core::ids::{AccountName, FunctionName};
 use muster_core::plans::Decimal;
 use muster_core::quota::{Grant, Limit, Refusal, Request, Subject};
 use muster_gateway::{BoxFuture, CallLimitError, LimitedCall};
+use muster_net::shards::Striped;
 use muster_net::tasks::{Retry, Tasks, repeat, tick_within};
 use muster_util::time::time;
-use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -48,7 +48,7 @@ pub struct Quotas(Arc<Inner>);
 struct Inner {
     consensus: Consensus,
     controller: Controller,
-    calls: Mutex<HashMap<Subject, SubjectCalls>>,
+    calls: Striped<HashMap<Subject, SubjectCalls>>,
     /// There is something to request or to report.
     changed: Notify,
 }
@@ -68,7 +68,7 @@ struct SubjectCalls {
 
 impl Quotas {
     pub fn new(consensus: Consensus, controller: Controller) -> Self {
-        Quotas(Arc::new(Inner { consensus, controller, calls: Mutex::default(), changed: Notify::new() }))
+        Quotas(Arc::new(Inner { consensus, controller, calls: Striped::default(), changed: Notify::new() }))
     }
 
     /// Reserves a call if it is limited. `None`: it is not.
@@ -99,7 +99,7 @@ impl Quotas {
     /// `None`: no leader has answered.
     async fn take(&self, subject: &Subject) -> Option<Result<CallPermit, Refusal>> {
         let granted = {
-            let mut all = self.0.calls.lock();
+            let (mut all, _) = self.0.calls.of(subject);
             let calls = all.entry(subject.clone()).or_insert_with(SubjectCalls::new);
             calls.used_at = Instant::now();
             if calls.unused > 0 {
@@ -172,29 +172,30 @@ impl Quotas {
     }
 
     fn requests(&self) -> Vec<Request> {
-        let mut all = self.0.calls.lock();
-        all.retain(|_, calls| !calls.is_idle());
         let mut requests = Vec::new();
-        for (subject, calls) in all.iter_mut() {
-            if calls.used_at.elapsed() >= UNUSED_MAX {
-                calls.unused = 0;
+        for mut all in self.0.calls.all() {
+            all.retain(|_, calls| !calls.is_idle());
+            for (subject, calls) in all.iter_mut() {
+                if calls.used_at.elapsed() >= UNUSED_MAX {
+                    calls.unused = 0;
+                }
+                calls.waiting.retain(|waiting| !waiting.is_closed());
+                requests.push(Request {
+                    subject: subject.clone(),
+                    waiting: u32::try_from(calls.waiting.len()).unwrap_or(u32::MAX),
+                    ahead: std::mem::take(&mut calls.recent).saturating_sub(calls.unused),
+                    unused: calls.unused,
+                    in_flight: calls.in_flight,
+                    ended: calls.ended,
+                });
             }
-            calls.waiting.retain(|waiting| !waiting.is_closed());
-            requests.push(Request {
-                subject: subject.clone(),
-                waiting: u32::try_from(calls.waiting.len()).unwrap_or(u32::MAX),
-                ahead: std::mem::take(&mut calls.recent).saturating_sub(calls.unused),
-                unused: calls.unused,
-                in_flight: calls.in_flight,
-                ended: calls.ended,
-            });
         }
         requests
     }
 
     fn apply(&self, grant: Grant) {
         let (mut granted, mut refused) = (Vec::new(), Vec::new());
-        if let Some(calls) = self.0.calls.lock().get_mut(&grant.subject) {
+        if let Some(calls) = self.0.calls.of(&grant.subject).0.get_mut(&grant.subject) {
             calls.unused += grant.calls;
             while calls.unused > 0
                 && let Some(waiting) = calls.waiting.pop_front()
@@ -308,7 +309,7 @@ struct CallPermit {
 
 impl Drop for CallPermit {
     fn drop(&mut self) {
-        if let Some(calls) = self.quotas.0.calls.lock().get_mut(&self.subject) {
+        if let Some(calls) = self.quotas.0.calls.of(&self.subject).0.get_mut(&self.subject) {
             calls.in_flight = calls.in_flight.saturating_sub(1);
             calls.ended += u64::from(self.is_charged);
         }

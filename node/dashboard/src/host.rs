@@ -34,7 +34,19 @@ impl Settings {
     pub const LOCAL_HOST: &str = LOCAL_HOST;
 
     /// Whether a request is for the host of the dashboard, so that no function may answer it.
+    #[inline]
     pub fn is_own_host(&self, uri: &Uri, headers: &HeaderMap) -> bool {
+        // Each invocation asks, and its host rarely even begins like that of the dashboard.
+        if uri.authority().is_none()
+            && self.host.is_none()
+            && let Some(host) = headers.get(HOST)
+            && !host
+                .as_bytes()
+                .get(..LOCAL_HOST.len())
+                .is_some_and(|start| start.eq_ignore_ascii_case(LOCAL_HOST.as_bytes()))
+        {
+            return false;
+        }
         let name = name_of(host_of(uri, headers));
         let own = self.host.as_deref().map(name_of);
         [Some(LOCAL_HOST), own].into_iter().flatten().any(|own| own.eq_ignore_ascii_case(name))

@@ -1,7 +1,8 @@
 //! The gateway of one node: its parts, and what the rest of the node sees of them.
 
+use std::cmp::Reverse;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use http::{HeaderMap, StatusCode};
 use muster_core::functions::{Callee, InvalidSpec, Spec};
 use muster_core::observation::{QueueLoad, VersionCalls};
 use muster_net::PeerClient;
+use muster_net::shards::PerWorker;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use tokio::sync::Notify;
@@ -27,8 +29,12 @@ use crate::metrics::{MetricWriter, Metrics, functions};
 use crate::queue::instances::Instances;
 use crate::remote::client::RemoteGateways;
 
+/// A report names this many of the busiest callees, so that its size does not grow with the number of functions.
+const BUSY_CALLEES_MAX: usize = 64;
 /// Hexadecimal digits of an invocation id: 128 bits, so that no two are ever equal.
 const ID_DIGITS: usize = 32;
+/// How many ids one system call provides.
+const IDS_AT_ONCE: usize = 256;
 
 /// One node's invocation path. Both listeners pass requests to it. The agent adds and removes [`Instances`].
 pub struct Gateway {
@@ -59,7 +65,7 @@ impl Gateway {
         Arc::new(Gateway {
             instances: Instances::new(&config, meter, Arc::clone(&metrics), peers.simulated()),
             remote: RemoteGateways::new(&config, Arc::clone(&control), peers),
-            ids: InvocationIds::new(),
+            ids: InvocationIds::default(),
             anonymous: AnonymousLimits::new(&config),
             alias_calls: AliasCalls::default(),
             queue_grew: Arc::default(),
@@ -97,7 +103,8 @@ impl Gateway {
         self.instances.pools().iter().filter_map(|pool| pool.queue_load()).collect()
     }
 
-    /// The calls of the versions for which an alias has `rollback_above`.
+    /// The calls of the versions for which an alias has `rollback_above`, and of the callees with the most calls since this
+    /// method was last called.
     pub fn version_calls(&self) -> Vec<VersionCalls> {
         let state = self.control.state();
         let is_watched = |callee: &Callee| {
@@ -106,8 +113,16 @@ impl Gateway {
             let version = callee.version.unwrap_or_default();
             aliases.any(|alias| alias.rollback_above_ppm.is_some() && alias.weights.contains_key(&version))
         };
-        let pools = self.instances.pools();
-        pools.iter().filter(|pool| is_watched(&pool.callee)).filter_map(|pool| pool.version_calls()).collect()
+        let (mut watched, mut busy) = (Vec::new(), Vec::new());
+        for pool in self.instances.pools() {
+            match is_watched(&pool.callee) {
+                true => watched.extend(pool.report_calls(true)),
+                false => busy.extend(pool.report_calls(false)),
+            }
+        }
+        busy.sort_by_key(|(_, new)| Reverse(*new));
+        busy.truncate(BUSY_CALLEES_MAX);
+        watched.into_iter().chain(busy).map(|(row, _)| row).collect()
     }
 
     /// Notified when a request is queued, so that the node can report it to the leader at once.
@@ -168,25 +183,19 @@ impl InvocationId {
     }
 }
 
-/// Makes invocation ids that are unique in the cluster. They are hashes of a counter: this needs no random numbers for
-/// each request, and an id reveals neither the number of invocations nor other ids.
-pub(crate) struct InvocationIds {
-    key: [u8; 32],
-    next: AtomicU64,
-}
+/// Makes random invocation ids.
+#[derive(Default)]
+pub(crate) struct InvocationIds(PerWorker<Vec<[u8; ID_DIGITS / 2]>>);
 
 impl InvocationIds {
-    fn new() -> Self {
-        let mut key = [0; 32];
-        getrandom::fill(&mut key).expect("the system's random generator works");
-        InvocationIds { key, next: AtomicU64::new(1) }
-    }
-
     pub(crate) fn next(&self) -> InvocationId {
-        let number = self.next.fetch_add(1, Relaxed);
-        let hash = blake3::keyed_hash(&self.key, &number.to_le_bytes());
+        let mut unused = self.0.local();
+        if unused.is_empty() {
+            unused.resize(IDS_AT_ONCE, [0; ID_DIGITS / 2]);
+            getrandom::fill(unused.as_flattened_mut()).expect("the system's random generator works");
+        }
         let mut digits = [0; ID_DIGITS];
-        data_encoding::HEXLOWER.encode_mut(&hash.as_bytes()[..ID_DIGITS / 2], &mut digits);
+        data_encoding::HEXLOWER.encode_mut(&unused.pop().expect("it was filled"), &mut digits);
         InvocationId(digits)
     }
 }
@@ -199,7 +208,7 @@ mod tests {
 
     #[test]
     fn invocation_ids_are_unique_and_unpredictable() {
-        let ids = InvocationIds::new();
+        let ids = InvocationIds::default();
         let made: Vec<_> = (0..1_000).map(|_| ids.next()).collect();
         for digits in [0..8, 8..16, 16..24, 24..32] {
             let parts: HashSet<&str> = made.iter().map(|id| &id.as_str()[digits.clone()]).collect();

@@ -7,8 +7,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use muster_net::shards::PerWorker;
 use muster_net::workers::Home;
-use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -26,16 +26,16 @@ pub(crate) struct Removal {
     pub(crate) token: CancellationToken,
     /// Left by earlier attempts, and still registered. Moving a timer to a later time is much cheaper than starting
     /// one.
-    spare: Mutex<Vec<Alarms>>,
+    spare: PerWorker<Vec<Alarms>>,
 }
 
 impl Removal {
     pub(crate) fn new(token: CancellationToken) -> Arc<Self> {
-        Arc::new(Removal { token, spare: Mutex::default() })
+        Arc::new(Removal { token, spare: PerWorker::default() })
     }
 
     fn alarms(&self, deadline: Instant) -> Alarms {
-        let (home, mut spare) = (Home::current(), self.spare.lock());
+        let (home, mut spare) = (Home::current(), self.spare.local());
         let found =
             spare.iter().rposition(|alarms| alarms.home == home).map(|index| spare.swap_remove(index));
         drop(spare);
@@ -70,7 +70,7 @@ pub(crate) struct Limits {
 impl Drop for Limits {
     fn drop(&mut self) {
         if let Some(alarms) = self.alarms.take() {
-            self.removal.spare.lock().push(alarms);
+            self.removal.spare.of(alarms.home).push(alarms);
         }
     }
 }
@@ -149,6 +149,6 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(limits(1).apply(pending::<()>()).await, Err(Interruption::Removed));
         }
-        assert_eq!(removal.spare.lock().len(), 1);
+        assert_eq!(removal.spare.local().len(), 1);
     }
 }

@@ -1,11 +1,12 @@
 //! The messages between gateways.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
 use muster_core::functions::{Callee, UsageDurability};
-use muster_core::ids::{AccountName, FunctionName};
+use muster_core::ids::{AccountName, FunctionName, KeyId};
 use muster_core::load::admission::ServiceTime;
 use muster_net::rpc::{Codec, Endpoint};
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,8 @@ pub(crate) const RELEASE_SLOTS: Endpoint<SlotTokens, ()> =
 /// Followed by a token, or [`ANY_SLOT`], and the path for the function. Not an [`Endpoint`], because an invocation keeps
 /// its method and headers, and streams its bodies.
 pub(crate) const INVOKE_PATH: &str = "/peer/gateway/invoke/";
-/// In place of a token: run the invocation if a slot is free and the queue is empty, otherwise refuse it.
+/// In place of a token: run the invocation if a slot is free and the queue is empty, otherwise refuse it. With
+/// [`Envelope::wait_key`] it may wait briefly first.
 pub(crate) const ANY_SLOT: &str = "any";
 
 /// The largest message, except for bodies of invocations.
@@ -76,22 +78,29 @@ pub(crate) struct HostQueue {
 /// Describes an attempt to the node that runs it, as JSON in the header
 /// [`PEER_INVOCATION`](crate::headers::PEER_INVOCATION).
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Envelope {
-    pub(crate) invocation: String,
+pub(crate) struct Envelope<'a> {
+    #[serde(borrow)]
+    pub(crate) invocation: Cow<'a, str>,
     pub(crate) account: AccountName,
     pub(crate) is_anonymous: bool,
     pub(crate) function: FunctionName,
     pub(crate) durability: UsageDurability,
     pub(crate) may_retry: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) waited_us: Option<u64>,
     pub(crate) left_ms: u64,
     /// The version that the request names. `None`: the current one.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<u64>,
-    /// Nodes of earlier releases neither send nor read this field and the next.
+    /// Nodes of earlier releases neither send nor read this field and the following ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_result_kept: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) job: Option<TimedJob>,
+    /// Set if the request may wait at the host: the caller's key, which the host checks after the wait. `NO_KEY` if the caller
+    /// is anonymous.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) wait_key: Option<KeyId>,
 }
 
 /// Identifies a slot that a node has promised to another. Random, so that tokens cannot be guessed.

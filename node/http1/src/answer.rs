@@ -76,7 +76,7 @@ pub(crate) fn parse(head: &Bytes, is_head_request: bool, headers_max: usize) -> 
         .and_then(|code| StatusCode::from_u16(code).ok())
         .ok_or(Error::Answer("the status is not a number from 100 to 999"))?;
     parts.version = if answer.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
-    parts.headers.reserve(answer.headers.len() + HEADERS_ADDED);
+    parts.headers = HeaderMap::with_capacity(answer.headers.len() + HEADERS_ADDED);
     let found = read_headers(head, answer.headers, parts.status, &mut parts.headers)?;
     let (framing, keeps_open) = found.framing(parts.status, parts.version, is_head_request)?;
     Ok(Head { parts, framing, keeps_open })
@@ -105,9 +105,13 @@ fn read_headers(
     for line in lines {
         let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| invalid())?;
         if name == CONNECTION {
+            if !is_upgrade && matches!(line.value, b"keep-alive" | b"Keep-Alive") {
+                found.keep_alive = true;
+                continue;
+            }
             found.close |= has_token(line.value, b"close");
             found.keep_alive |= has_token(line.value, b"keep-alive");
-            if !is_upgrade && matches!(line.value, b"close" | b"keep-alive" | b"Close" | b"Keep-Alive") {
+            if !is_upgrade && matches!(line.value, b"close" | b"Close") {
                 continue;
             }
             names_others = !is_upgrade;

@@ -18,7 +18,7 @@ impl HeaderLines {
 
     /// Adds a header whose value `fill` appends. Leaves it out if the value has a control character, or if the header
     /// concerns the length of the body.
-    #[inline]
+    #[inline(always)]
     pub fn push_with(&mut self, name: &HeaderName, fill: impl FnOnce(&mut BytesMut)) {
         let line = self.0.len();
         self.0.extend_from_slice(name.as_str().as_bytes());
@@ -32,7 +32,7 @@ impl HeaderLines {
     }
 
     /// Like [`push_with`](Self::push_with), for a value that consists of `parts`.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, name: &HeaderName, parts: &[&str]) {
         self.push_with(name, |value| parts.iter().for_each(|part| value.extend_from_slice(part.as_bytes())));
     }

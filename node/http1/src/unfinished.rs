@@ -1,6 +1,7 @@
 use std::future::poll_fn;
 use std::io;
 
+use http::response::Parts;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use crate::connection::Connection;
@@ -27,12 +28,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Unfinished<S> {
         self.incoming.connection.io.shutdown().await
     }
 
+    /// Waits for the final head of the answer. `None` if it has been read already.
+    pub async fn head(&mut self) -> Result<Option<Parts>, Error> {
+        let mut head = None;
+        while self.incoming.framing.is_none() {
+            head = Some(poll_fn(|context| self.incoming.poll_head(context)).await?);
+        }
+        Ok(head)
+    }
+
     /// Reads the answer to its end without keeping it. Returns the connection if it can carry another request. After
     /// `max_bytes` of the body the connection is closed, which tells the server to stop. Sets no limit of time.
     pub async fn wait(mut self, max_bytes: u64) -> Result<Option<Connection<S>>, Error> {
-        while self.incoming.framing.is_none() {
-            poll_fn(|context| self.incoming.poll_head(context)).await?;
-        }
+        self.head().await?;
         let end = self.incoming.body_bytes.saturating_add(max_bytes);
         while poll_fn(|context| self.incoming.poll_frame(context)).await?.is_some() {
             if self.incoming.body_bytes > end {

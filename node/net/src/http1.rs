@@ -1,7 +1,7 @@
 //! The client's end of HTTP/1.1 connections between nodes, and a pool of idle ones for each server.
 //!
-//! A request runs in the task of its caller, who always learns whether it was sent. One small pool per server, instead
-//! of one for all, needs no lock that every request of the node takes.
+//! A request runs in the task of its caller, who always learns whether it was sent. Each worker has its own idle
+//! connections, and takes those of another only when it has none.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -13,7 +13,6 @@ use http::Response;
 pub use muster_http1::Request;
 use muster_http1::{End, Error, Finish, Outcome, Upload};
 use muster_tls::{ClientTlsStream, PeerTls};
-use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_util::either::Either;
@@ -21,10 +20,11 @@ use tokio_util::either::Either;
 use crate::body::Body;
 use crate::error::SendError;
 use crate::listener::client::ClientConnection;
+use crate::shards::PerWorker;
 use crate::simulated;
 use crate::workers::Home;
 
-/// Idle connections kept to one server.
+/// Idle connections that a worker keeps to one server.
 const IDLE_MAX: usize = 1024;
 
 /// Boxed, because it is large and moves with each request.
@@ -76,7 +76,7 @@ impl Finish<Socket> for Lease {
 /// Idle connections to one server.
 #[derive(Debug)]
 pub struct Pool {
-    idle: Mutex<Vec<IdlePeerConnection>>,
+    idle: PerWorker<Vec<IdlePeerConnection>>,
     idle_timeout: Duration,
     head_max_bytes: usize,
     /// `None` in a simulation.
@@ -92,7 +92,7 @@ struct IdlePeerConnection {
 
 impl Pool {
     pub(crate) fn new(idle_timeout: Duration, head_max_bytes: usize, tls: Option<PeerTls>) -> Arc<Self> {
-        Arc::new(Pool { idle: Mutex::default(), idle_timeout, head_max_bytes, tls })
+        Arc::new(Pool { idle: PerWorker::default(), idle_timeout, head_max_bytes, tls })
     }
 
     /// Sends a request over an idle connection, or over the one that `connect` makes, and waits for the head of its
@@ -151,11 +151,9 @@ impl Pool {
     /// The idle connection that was used last, so that surplus connections reach their timeout.
     pub(crate) fn take(&self) -> Option<Connection> {
         loop {
-            let mut idle = self.idle.lock();
-            let last = idle.len().checked_sub(1)?;
-            let found = idle.iter().rposition(|idle| idle.home == Home::current()).unwrap_or(last);
-            let IdlePeerConnection { mut connection, since, home } = idle.remove(found);
-            drop(idle);
+            let own = self.idle.local().pop();
+            let IdlePeerConnection { mut connection, since, home } =
+                own.or_else(|| self.idle.all().find_map(|mut idle| idle.pop()))?;
             if since.elapsed() < self.idle_timeout
                 && connection.is_idle()
                 && match connection.get_mut() {
@@ -173,29 +171,32 @@ impl Pool {
 
     /// Keeps a connection whose last request and response have ended.
     pub(crate) fn put(&self, connection: Connection) {
-        self.close_expired();
-        let mut idle = self.idle.lock();
+        let (mut idle, now) = (self.idle.local(), Instant::now());
+        let expired = self.take_expired(&mut idle, now);
         if idle.len() < IDLE_MAX {
-            idle.push(IdlePeerConnection { connection, since: Instant::now(), home: Home::current() });
+            idle.push(IdlePeerConnection { connection, since: now, home: Home::current() });
         }
-    }
-
-    pub(crate) fn close_expired(&self) {
-        let mut idle = self.idle.lock();
-        let count = idle.iter().take_while(|idle| idle.since.elapsed() >= self.idle_timeout).count();
-        let expired: Vec<_> = idle.drain(..count).collect();
         // Closed after the lock is released.
         drop(idle);
         drop(expired);
     }
 
+    pub(crate) fn close_expired(&self) {
+        let now = Instant::now();
+        self.idle.all().map(|mut idle| self.take_expired(&mut idle, now)).for_each(drop);
+    }
+
     /// Closes all idle connections.
     pub(crate) fn clear(&self) {
-        let idle = std::mem::take(&mut *self.idle.lock());
-        drop(idle);
+        self.idle.all().map(|mut idle| std::mem::take(&mut *idle)).for_each(drop);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.idle.lock().is_empty()
+        self.idle.all().all(|idle| idle.is_empty())
+    }
+
+    fn take_expired(&self, idle: &mut Vec<IdlePeerConnection>, now: Instant) -> Vec<IdlePeerConnection> {
+        let count = idle.iter().take_while(|idle| now - idle.since >= self.idle_timeout).count();
+        idle.drain(..count).collect()
     }
 }

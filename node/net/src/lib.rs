@@ -9,6 +9,7 @@
 //! * [`tasks`]: supervises background tasks, and schedules their rounds and retries.
 //! * [`http1`]: the client's end of HTTP/1.1 connections, and a pool of idle ones.
 //! * [`workers`]: the threads that serve busy connections.
+//! * [`shards`]: state that those threads change without waiting for each other.
 //! * [`Body`]: the body of each request and response.
 //! * `lingering_close`: answers a request before its body has been read.
 //! * [`LogLimiter`]: limits warnings that any client can cause.
@@ -22,6 +23,7 @@ pub mod listener;
 mod log_limiter;
 pub mod peers;
 pub mod rpc;
+pub mod shards;
 pub mod simulated;
 pub mod socket;
 pub mod tasks;

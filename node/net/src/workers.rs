@@ -19,7 +19,7 @@ thread_local! {
 
 /// The runtime that waits for a socket's events. Another one can use the socket, but each event then wakes two threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Home(usize);
+pub struct Home(pub(crate) usize);
 
 impl Home {
     #[inline]

@@ -32,6 +32,19 @@ fn instances_return_to_drained_nodes_one_at_a_time() {
 }
 
 #[test]
+fn an_instance_moves_to_the_node_at_which_its_requests_enter() {
+    scenario(3, |cluster| {
+        cluster.deploy("f", like_up(json!({ "scaling": { "min": 1 } })));
+        let entry = cluster.others(cluster.ready("f")[0])[1];
+        let load = cluster.offer(&[entry], 20, request("f?work_ms=1"));
+        cluster.until("it has moved", |cluster| cluster.ready("f") == [entry]);
+        cluster.stop_served(load);
+        let reasons = cluster.reasons("f", "launch");
+        assert!(matches!(&reasons[..], [_, moved] if moved.ends_with("a second enter there")), "{reasons:?}");
+    });
+}
+
+#[test]
 fn a_deployment_launches_one_instance_for_many_sleepers() {
     scenario(1, |cluster| {
         let spec = like_up(json!({ "concurrency": 1 }));

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Method, Uri};
+use http::{HeaderMap, HeaderName, Method, Uri};
 use muster_api::{ErrorCode, OPENFAAS_NAMESPACE, ProblemSubject};
 use muster_core::accounts::{Action, Role, Unauthenticated};
 use muster_core::functions::{Callee, Function, Protocol, Qualifier, Spec, Version, Webhook};
@@ -30,6 +30,7 @@ const TARGET_MAX_BYTES: usize = 32 * 1024;
 /// With these headers, `muster-adapter` lets a caller with a key choose the event that a Lambda function receives. Such
 /// functions trust their events.
 const LAMBDA_EVENT_HEADERS: [&str; 3] = ["x-amz-invocation-type", "x-function-name", "ce-type"];
+const SERVICE_WORKER: HeaderName = HeaderName::from_static("service-worker");
 
 /// An admitted request.
 pub(crate) struct AdmittedRequest {
@@ -90,7 +91,7 @@ pub(crate) fn admit(
     if head.method == Method::CONNECT {
         return Err(InvocationError::not_started(ErrorKind::Malformed, "functions do not support CONNECT"));
     }
-    if head.headers.get("service-worker").is_some_and(|kind| kind == "script") && !target.starts_with('/') {
+    if head.headers.get(SERVICE_WORKER).is_some_and(|kind| kind == "script") && !target.starts_with('/') {
         let detail = "a service worker needs a path below its function, such as `/function/NAME/worker.js`: at this one, it would \
                       get the requests to other functions too";
         return Err(InvocationError::not_started(ErrorKind::Malformed, detail));

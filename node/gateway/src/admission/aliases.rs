@@ -1,16 +1,16 @@
 //! Chooses the version that serves a call to an alias.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use muster_core::ClusterState;
 use muster_core::functions::Alias;
 use muster_core::ids::{AccountName, AliasName, FunctionName};
-use parking_lot::Mutex;
+use muster_net::shards::Striped;
 
 /// Counts the calls to each alias, so that the versions get exactly their shares of this node's calls.
 #[derive(Default)]
-pub(crate) struct AliasCalls(Mutex<HashMap<(FunctionName, AliasName), u64>>);
+pub(crate) struct AliasCalls(Striped<BTreeMap<(FunctionName, AliasName), u64>>);
 
 /// Who sent a call: an account, or else an address.
 #[derive(Clone, Copy)]
@@ -39,7 +39,7 @@ impl AliasCalls {
             let first = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
             return alias.version_of_caller(u64::from_le_bytes(*first));
         }
-        let mut calls = self.0.lock();
+        let (mut calls, _) = self.0.of(function);
         let number = calls.entry((function.clone(), name.clone())).or_default();
         *number = number.wrapping_add(1);
         alias.version_of_call(*number)
@@ -53,6 +53,6 @@ impl AliasCalls {
                 .get(function.as_str())
                 .is_some_and(|function| function.aliases().contains_key(alias))
         };
-        self.0.lock().retain(|(function, alias), _| exists(function, alias));
+        self.0.all().for_each(|mut calls| calls.retain(|(function, alias), _| exists(function, alias)));
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -12,6 +13,7 @@ use muster_api::ErrorCode;
 use muster_core::functions::Spec;
 use muster_core::ids::FunctionName;
 use muster_net::network;
+use muster_net::shards::{STRIPES, Striped};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -20,8 +22,8 @@ use crate::admission::webhook::BODY_MAX_BYTES;
 use crate::config::Config;
 use crate::error::{ErrorKind, InvocationError};
 
-/// Addresses that are remembered. If there are more, new ones are not limited until others have paused for a second.
-const ADDRESSES_MAX: usize = 100_000;
+/// Addresses that a stripe remembers. If there are more, new ones are not limited until others have paused for a second.
+const ADDRESSES_MAX: usize = 100_000 / STRIPES;
 /// An address may send the requests of one second at once.
 const BURST: Duration = Duration::from_secs(1);
 /// What a slot can serve if a request takes 0.2 ms.
@@ -39,8 +41,7 @@ pub(crate) struct AnonymousLimits {
     /// The operator's limits.
     per_second: Option<u32>,
     in_flight_max: Option<u32>,
-    rates: Mutex<Rates>,
-    in_flight: Mutex<BTreeMap<FunctionName, u32>>,
+    rates: Striped<Rates>,
     unverified: Arc<Semaphore>,
     unverified_by: Mutex<HashMap<IpAddr, u32>>,
 }
@@ -56,29 +57,26 @@ pub(crate) struct UnverifiedMemory {
 
 /// For each address, the time at which its requests so far would have arrived if they kept to the rate. Known as the
 /// generic cell rate algorithm.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Rates {
-    due: HashMap<Sender, Instant>,
-    cleaned_at: Instant,
+    /// By the hash of an address and, unless the rate is for all functions together, the function.
+    due: BTreeMap<u64, Instant>,
+    cleaned_at: Option<Instant>,
 }
 
-/// An address, and the function that it invokes. `None` for all functions together.
-type Sender = (IpAddr, Option<FunctionName>);
+/// The number of requests without a key that are in flight to one function.
+pub(crate) type InFlight = Arc<AtomicU32>;
 
 /// A request without a key that was admitted. It is in flight until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Permit {
-    limits: Arc<AnonymousLimits>,
-    function: FunctionName,
-}
+pub(crate) struct Permit(InFlight);
 
 impl AnonymousLimits {
     pub(crate) fn new(config: &Config) -> Arc<Self> {
         Arc::new(AnonymousLimits {
             per_second: Some(config.anonymous_requests_per_second).filter(|limit| *limit > 0),
             in_flight_max: Some(config.anonymous_in_flight).filter(|limit| *limit > 0),
-            rates: Mutex::new(Rates { due: HashMap::new(), cleaned_at: Instant::now() }),
-            in_flight: Mutex::default(),
+            rates: Striped::default(),
             unverified: Arc::new(Semaphore::new(UNVERIFIED_KIB as usize)),
             unverified_by: Mutex::default(),
         })
@@ -86,10 +84,11 @@ impl AnonymousLimits {
 
     /// Admits a request from `client` to a public function.
     pub(crate) fn admit(
-        self: &Arc<Self>,
+        &self,
         client: IpAddr,
         function: &FunctionName,
         spec: &Spec,
+        in_flight: &InFlight,
     ) -> Result<Permit, InvocationError> {
         let refused = |code, detail: String| {
             Err(InvocationError::not_started(ErrorKind::RateLimited, detail)
@@ -103,7 +102,8 @@ impl AnonymousLimits {
             (self.per_second, None, "`gateway."),
         ] {
             if let Some(limit) = limit
-                && !self.rates.lock().admits((client, function.cloned()), limit)
+                && let (mut rates, sender) = self.rates.of((client, function))
+                && !rates.admits(sender, limit)
             {
                 return refused(
                     ErrorCode::RateLimited,
@@ -122,9 +122,7 @@ impl AnonymousLimits {
                 "the function's `",
             ),
         };
-        let mut in_flight = self.in_flight.lock();
-        let count = in_flight.entry(function.clone()).or_default();
-        if *count >= limit {
+        if in_flight.fetch_update(Relaxed, Relaxed, |count| (count < limit).then(|| count + 1)).is_err() {
             return refused(
                 ErrorCode::ConcurrencyLimited,
                 format!(
@@ -133,8 +131,7 @@ impl AnonymousLimits {
                 ),
             );
         }
-        *count += 1;
-        Ok(Permit { limits: Arc::clone(self), function: function.clone() })
+        Ok(Permit(Arc::clone(in_flight)))
     }
 
     /// Reserves memory for a body, until its signature is checked.
@@ -175,22 +172,16 @@ impl Drop for UnverifiedMemory {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut in_flight = self.limits.in_flight.lock();
-        if let Some(count) = in_flight.get_mut(&self.function) {
-            *count -= 1;
-            if *count == 0 {
-                in_flight.remove(&self.function);
-            }
-        }
+        self.0.fetch_sub(1, Relaxed);
     }
 }
 
 impl Rates {
-    fn admits(&mut self, sender: Sender, per_second: u32) -> bool {
+    fn admits(&mut self, sender: u64, per_second: u32) -> bool {
         let now = Instant::now();
-        if self.due.len() >= ADDRESSES_MAX && now.duration_since(self.cleaned_at) >= BURST {
+        if self.due.len() >= ADDRESSES_MAX && self.cleaned_at.is_none_or(|at| now - at >= BURST) {
             self.due.retain(|_, due| *due > now);
-            self.cleaned_at = now;
+            self.cleaned_at = Some(now);
         }
         let Some(due) = self.due.get_mut(&sender) else {
             if self.due.len() < ADDRESSES_MAX {
@@ -232,9 +223,11 @@ mod tests {
             spec.scaling.max = slots;
             let admitted = |config: &Config, spec: &Spec, is_kept: bool| {
                 let (limits, name) = (AnonymousLimits::new(config), FunctionName::new("f").unwrap());
+                let count = InFlight::default();
                 // Requests that stay in flight each have an address of their own.
                 let address = |number: u32| IpAddr::from((number * u32::from(is_kept)).to_be_bytes());
-                let permits = (0..).map_while(|number| limits.admit(address(number), &name, spec).ok());
+                let permits =
+                    (0..).map_while(|number| limits.admit(address(number), &name, spec, &count).ok());
                 permits.map(|permit| is_kept.then_some(permit)).collect::<Vec<_>>().len()
             };
             (spec.traffic.anonymous_in_flight, config.anonymous_in_flight) = (own, operator);
@@ -249,10 +242,16 @@ mod tests {
     async fn each_address_and_each_function_has_a_limit() {
         let config = Config { anonymous_requests_per_second: 4, anonymous_in_flight: 6, ..Config::default() };
         let limits = AnonymousLimits::new(&config);
-        let [alpha, beta] = ["alpha", "beta"].map(|name| FunctionName::new(name).unwrap());
+        let [alpha, beta] =
+            ["alpha", "beta"].map(|name| (FunctionName::new(name).unwrap(), InFlight::default()));
         let address = |text: &str| text.parse::<IpAddr>().unwrap();
         let mut permits = Vec::new();
-        let mut admit = |from: &str, function| match limits.admit(address(from), function, &spec()) {
+        let mut admit = |from: &str, (name, count): &(FunctionName, InFlight)| match limits.admit(
+            address(from),
+            name,
+            &spec(),
+            count,
+        ) {
             Ok(permit) => {
                 permits.push(permit);
                 "admitted"
@@ -271,16 +270,16 @@ mod tests {
             ("192.0.2.1", &beta, "rate", 1),
         ] {
             for _ in 0..times {
-                assert_eq!(admit(from, function), outcome, "{from} calls {function}");
+                assert_eq!(admit(from, function), outcome, "{from} calls {function:?}");
             }
         }
         tokio::time::advance(BURST / 4).await;
         assert_eq!(admit("192.0.2.1", &beta), "admitted");
         assert_eq!(admit("192.0.2.1", &beta), "rate");
         permits.clear();
-        assert!(limits.in_flight.lock().is_empty());
+        assert_eq!([alpha.1.load(Relaxed), beta.1.load(Relaxed)], [0, 0]);
         tokio::time::advance(BURST).await;
-        assert!(limits.admit(address("192.0.2.1"), &alpha, &spec()).is_ok());
+        assert!(limits.admit(address("192.0.2.1"), &alpha.0, &spec(), &alpha.1).is_ok());
     }
 
     #[test]

@@ -53,7 +53,7 @@ impl Gateway {
 impl CorsRequest {
     pub fn of(head: &Parts) -> Self {
         let get = |name: HeaderName| head.headers.get(name).cloned();
-        let method = get(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| head.method == Method::OPTIONS);
+        let method = if head.method == Method::OPTIONS { get(ACCESS_CONTROL_REQUEST_METHOD) } else { None };
         let preflight =
             method.map(|method| Preflight { method, headers: get(ACCESS_CONTROL_REQUEST_HEADERS) });
         CorsRequest { uri: head.uri.clone(), origin: get(ORIGIN), preflight }

@@ -1,14 +1,16 @@
 //! Notes which API keys are used, for the list of keys. A request costs a few reads of memory that rarely changes.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use muster_core::accounts::parse_key;
 use muster_core::ids::KeyId;
 
 /// Keys that can be noted between two calls of [`KeyUses::take`]. The uses of more are lost.
 const SLOTS: usize = 8_192;
 /// How many slots a key may use. It takes the first free one.
 const PROBES: usize = 16;
+/// Where `mk_<id>_<secret>` has the id.
+const ID_IN_KEY: Range<usize> = 3..19;
 
 /// A set of ids of keys, without a lock.
 pub struct KeyUses(Box<[AtomicU64]>);
@@ -22,8 +24,11 @@ impl Default for KeyUses {
 impl KeyUses {
     /// Notes that a valid key was used.
     pub fn note(&self, key: &str) {
-        if let Some((id, _)) = parse_key(key) {
-            self.add(id.0);
+        // The key was checked already. Those of instances and of identity providers have no number here.
+        if let Some(digits) = key.get(ID_IN_KEY)
+            && let Ok(id) = u64::from_str_radix(digits, 16)
+        {
+            self.add(id);
         }
     }
 

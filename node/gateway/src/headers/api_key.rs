@@ -79,12 +79,17 @@ const AWS_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
 
 /// Removes the API key, which a function could use. Credentials of another kind stay.
 pub(crate) fn remove_api_key(headers: &mut HeaderMap) {
-    headers.remove(KEY);
-    if headers.get_all(AWS_TOKEN).iter().any(|token| token.as_bytes().starts_with(PREFIX.as_bytes())) {
-        headers.remove(AWS_TOKEN);
+    // Most requests have neither, and one pass costs less than two look-ups.
+    if headers.keys().any(|name| *name == KEY || *name == AWS_TOKEN) {
+        headers.remove(KEY);
+        if headers.get_all(AWS_TOKEN).iter().any(|token| token.as_bytes().starts_with(PREFIX.as_bytes())) {
+            headers.remove(AWS_TOKEN);
+        }
     }
     let mut values = headers.get_all(AUTHORIZATION).iter();
-    if values.any(|value| !matches!(credentials(value), Credentials::Others)) {
+    if values.any(|value| {
+        value.as_bytes().starts_with(b"Bearer mk_") || !matches!(credentials(value), Credentials::Others)
+    }) {
         headers.remove(AUTHORIZATION);
     }
 }
@@ -108,6 +113,14 @@ enum Credentials<'a> {
 }
 
 fn credentials(value: &HeaderValue) -> Credentials<'_> {
+    // The usual form. Without an early exit, the compiler checks many bytes at once.
+    if let Some(key) = value.as_bytes().strip_prefix(b"Bearer ")
+        && key.starts_with(PREFIX.as_bytes())
+        && key.iter().fold(true, |all, byte| all & byte.is_ascii_graphic())
+        && let Ok(key) = str::from_utf8(key)
+    {
+        return Credentials::Bearer(key);
+    }
     let Ok(text) = value.to_str() else { return Credentials::Others };
     let text = text.trim();
     let (scheme, rest) = text.split_once([' ', '\t']).unwrap_or(("", text));

@@ -206,13 +206,20 @@ fn write_for(text: &mut BytesMut, address: Option<IpAddr>) {
 /// Writes IPv4 addresses without `fmt`, because each request needs two.
 fn write_address(text: &mut BytesMut, address: IpAddr) {
     let IpAddr::V4(address) = address else { return append(text, [&address.to_string()]) };
+    let (mut dotted, mut length) = ([b'.'; 16], 0);
     for octet in address.octets() {
-        append(text, [itoa::Buffer::new().format(octet), "."]);
+        for unit in [100, 10, 1] {
+            if octet >= unit || unit == 1 {
+                dotted[length] = b'0' + octet / unit % 10;
+                length += 1;
+            }
+        }
+        length += 1;
     }
-    text.truncate(text.len() - 1);
+    text.extend_from_slice(&dotted[..length - 1]);
 }
 
-#[inline]
+#[inline(always)]
 fn append<const N: usize>(text: &mut BytesMut, parts: [&str; N]) {
     for part in parts {
         text.extend_from_slice(part.as_bytes());
@@ -281,6 +288,15 @@ pub(crate) fn add_prefix_to_location(answer: &mut HeaderMap, request: &HeaderMap
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn addresses_are_written_as_usual() {
+        for address in (0..=u8::MAX).map(|octet| IpAddr::from([octet, 255, 100, octet])) {
+            let mut text = BytesMut::new();
+            write_address(&mut text, address);
+            assert_eq!(text, address.to_string());
+        }
+    }
 
     fn map(rows: &[(&str, &str)]) -> HeaderMap {
         let mut map = HeaderMap::new();

@@ -27,6 +27,7 @@ pub(crate) const COLD_START: HeaderName = HeaderName::from_static(muster_api::he
 pub(crate) const WAKE: HeaderName = HeaderName::from_static(muster_api::headers::WAKE);
 pub(crate) const ACCOUNT: HeaderName = HeaderName::from_static(muster_api::headers::ACCOUNT);
 pub(crate) const MUSTER_KEEP_ALIVE: HeaderName = HeaderName::from_static(muster_api::headers::KEEP_ALIVE);
+const INTERNAL: HeaderName = HeaderName::from_static(muster_api::headers::INTERNAL);
 /// Describes an attempt to the node of the instance. Not forwarded.
 pub(crate) const PEER_INVOCATION: HeaderName = HeaderName::from_static("muster-peer-invocation");
 /// The result of such an attempt: `answer`, `failed` or `refused`. Not forwarded.
@@ -54,7 +55,7 @@ pub(crate) fn strip_from_client(headers: &mut HeaderMap) {
         concerns_connection(name)
             || belongs_to_muster(name)
             // CGI turns it into the variable `HTTP_PROXY`, which configures a proxy in many programs.
-            || *name == "proxy"
+            || name.as_str() == "proxy"
             // gunicorn takes them for the request's path, because it trusts the node.
             || matches!(name.as_str(), "script_name" | "path_info")
             // The entry node sends `100 Continue` when it reads the body.
@@ -65,14 +66,12 @@ pub(crate) fn strip_from_client(headers: &mut HeaderMap) {
 
 /// Removes the headers of a function's answer that the client must not get.
 pub(crate) fn strip_from_function(headers: &mut HeaderMap) {
-    // Many functions send it with each answer, and this way needs no allocation.
-    headers.remove(MUSTER_KEEP_ALIVE);
     strip_named_in_connection(headers);
     remove_where(headers, |name| {
         concerns_connection(name)
             || belongs_to_muster(name)
             || HOST_WIDE_HEADERS.contains(&name.as_str())
-            || name == muster_api::headers::INTERNAL
+            || *name == INTERNAL
     });
 }
 
@@ -90,7 +89,8 @@ impl Stamp {
             printable(invocation)
         });
         let mut digits = itoa::Buffer::new();
-        let now = digits.format(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
+        let now_ns = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+        let now = digits.format(u64::try_from(now_ns).unwrap_or(u64::MAX));
         lines.push(&START_TIME, &[now]);
         Stamp { call_id, start_time: printable(now) }
     }
@@ -108,6 +108,7 @@ pub(crate) struct OptionalHeaders<'a, const N: usize> {
 }
 
 impl<'a, const N: usize> OptionalHeaders<'a, N> {
+    #[inline(always)]
     pub(crate) fn new(all: [(HeaderName, Option<&'a [u8]>); N]) -> Self {
         let (mut headers, mut count) = ([const { (HOST, b"" as &[u8]) }; N], 0);
         for (name, value) in all {
@@ -126,8 +127,12 @@ impl<'a, const N: usize> OptionalHeaders<'a, N> {
 
 /// Removes all headers with matching names. Most messages have none, so this is faster than a look-up for each name.
 pub(crate) fn remove_where(headers: &mut HeaderMap, matches: impl Fn(&HeaderName) -> bool) {
-    let found: Vec<HeaderName> = headers.keys().filter(|name| matches(name)).cloned().collect();
-    for name in found {
+    let mut found = headers.keys().filter(|name| matches(name)).cloned();
+    // A single one, such as `Connection`, needs no allocation.
+    let Some(first) = found.next() else { return };
+    let others: Vec<HeaderName> = found.collect();
+    headers.remove(first);
+    for name in others {
         headers.remove(name);
     }
 }
@@ -222,7 +227,7 @@ fn is_similar_to_own(name: &str) -> bool {
 
 /// Whether a header says who the client is, or which URL it used.
 pub(crate) fn is_forwarding_header(name: &HeaderName) -> bool {
-    *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with(FORWARDED_PREFIX)
+    *name == FORWARDED || name.as_str() == REAL_IP || name.as_str().starts_with(FORWARDED_PREFIX)
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! One instance on this node.
 
+pub(crate) mod ahead;
 pub(crate) mod connections;
 pub(crate) mod h2c;
 pub(crate) mod health;
@@ -19,6 +20,7 @@ use muster_core::ids::{Generation, InstanceId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::instance::ahead::Pipeline;
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
 use crate::instance::health::Health;
@@ -35,6 +37,7 @@ pub(crate) struct Instance {
     /// The version of the function that it runs.
     pub(crate) version: u64,
     pub(crate) concurrency: u32,
+    pub(crate) pipeline: Option<Pipeline>,
     pub(crate) memory_mb: u64,
     pub(crate) ready_at: Instant,
     pub(crate) adopted: bool,

@@ -2,10 +2,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use muster_core::ids::{FunctionName, InstanceId};
-use parking_lot::Mutex;
+use muster_net::shards::PerWorker;
+use muster_net::workers::Home;
 
 /// The most attempts that a node remembers: 3 MiB. The busiest functions lose theirs first.
 const RUNS_MAX: usize = 65_536;
@@ -16,18 +18,24 @@ const RUNNING: u64 = u64::MAX;
 
 /// Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Runs(Arc<Mutex<Recent>>);
+pub struct Runs(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    recent: PerWorker<Recent>,
+    /// The attempts of all workers. Changed only under the lock of one of them.
+    count: AtomicUsize,
+}
 
 #[derive(Debug, Default)]
 struct Recent {
     /// Ordered by `number`.
     by_function: HashMap<FunctionName, VecDeque<Run>>,
-    count: usize,
     next_number: u64,
 }
 
 /// One attempt. Times are nanoseconds since 1970 by the host's clock, like those of log lines.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Run {
     number: u64,
     invocation: u128,
@@ -39,6 +47,7 @@ struct Run {
 /// An attempt that ends when this is dropped.
 pub(crate) struct RunGuard {
     runs: Runs,
+    home: Home,
     function: FunctionName,
     number: u64,
 }
@@ -46,14 +55,20 @@ pub(crate) struct RunGuard {
 impl Runs {
     /// For each attempt of an invocation: its instance, and from when to when that instance's output belongs to it.
     pub fn of(&self, function: &FunctionName, invocation: u128) -> Vec<(InstanceId, u64, u64)> {
-        let recent = self.0.lock();
-        let Some(runs) = recent.by_function.get(function) else { return Vec::new() };
-        let attempts = runs.iter().enumerate().filter(|(_, run)| run.invocation == invocation);
-        let periods = attempts.map(|(index, run)| {
-            let mut later = runs.range(index + 1..);
-            let next = later.find(|next| next.instance == run.instance && next.began_ns >= run.ended_ns);
-            let end = run.ended_ns.saturating_add(GRACE_NS);
-            (run.instance, run.began_ns, next.map_or(end, |next| next.began_ns.min(end)))
+        let mut attempts = Vec::new();
+        self.visit(function, |run| attempts.extend((run.invocation == invocation).then_some(*run)));
+        attempts.sort_by_key(|run| run.began_ns);
+        let periods = attempts.iter().map(|run| {
+            let mut end = run.ended_ns.saturating_add(GRACE_NS);
+            self.visit(function, |next| {
+                if next.instance == run.instance
+                    && next.began_ns >= run.ended_ns
+                    && next.began_ns > run.began_ns
+                {
+                    end = end.min(next.began_ns);
+                }
+            });
+            (run.instance, run.began_ns, end)
         });
         periods.collect()
     }
@@ -64,46 +79,73 @@ impl Runs {
         instance: InstanceId,
         invocation: &str,
     ) -> Option<RunGuard> {
-        let (invocation, began_ns) = (u128::from_str_radix(invocation, 16).ok()?, now_ns());
-        let mut recent = self.0.lock();
-        if recent.count >= RUNS_MAX {
-            recent.forget_older();
+        let (invocation, began_ns, home) = (parse_id(invocation)?, now_ns(), Home::current());
+        if self.0.count.load(Relaxed) >= RUNS_MAX {
+            self.forget_older();
         }
+        let mut recent = self.0.recent.of(home);
         let number = recent.next_number;
         recent.next_number += 1;
-        recent.count += 1;
+        self.0.count.fetch_add(1, Relaxed);
         let run = Run { number, invocation, instance, began_ns, ended_ns: RUNNING };
-        recent.by_function.entry(function.clone()).or_default().push_back(run);
-        Some(RunGuard { runs: self.clone(), function: function.clone(), number })
+        match recent.by_function.get_mut(function) {
+            Some(runs) => runs.push_back(run),
+            None => drop(recent.by_function.insert(function.clone(), [run].into())),
+        }
+        Some(RunGuard { runs: self.clone(), home, function: function.clone(), number })
     }
-}
 
-impl Recent {
-    /// Forgets the older half of each function that has at least half the average. That is a quarter of all or more, so
+    fn visit(&self, function: &FunctionName, mut visit: impl FnMut(&Run)) {
+        for recent in self.0.recent.all() {
+            recent.by_function.get(function).into_iter().flatten().for_each(&mut visit);
+        }
+    }
+
+    /// Forgets the older half of each list that has at least half the average length. That is a quarter of all or more, so
     /// it is rarely needed. Attempts that still run are kept.
-    fn forget_older(&mut self) {
-        let large = self.count / self.by_function.len() / 2;
-        self.by_function.retain(|_, runs| {
-            if runs.len() >= large {
-                let first_kept = runs.get(runs.len().div_ceil(2)).map_or(u64::MAX, |run| run.number);
-                runs.retain(|run| run.number >= first_kept || run.ended_ns == RUNNING);
-                runs.shrink_to_fit();
-            }
-            !runs.is_empty()
-        });
-        self.count = self.by_function.values().map(VecDeque::len).sum();
+    fn forget_older(&self) {
+        let mut all: Vec<_> = self.0.recent.all().collect();
+        let count = self.0.count.load(Relaxed);
+        // Another worker may have been first.
+        if count < RUNS_MAX {
+            return;
+        }
+        let large = count / all.iter().map(|recent| recent.by_function.len()).sum::<usize>() / 2;
+        let mut kept = 0;
+        for recent in &mut all {
+            recent.by_function.retain(|_, runs| {
+                if runs.len() >= large {
+                    let first_kept = runs.get(runs.len().div_ceil(2)).map_or(u64::MAX, |run| run.number);
+                    runs.retain(|run| run.number >= first_kept || run.ended_ns == RUNNING);
+                    runs.shrink_to_fit();
+                }
+                kept += runs.len();
+                !runs.is_empty()
+            });
+        }
+        self.0.count.store(kept, Relaxed);
     }
 }
 
 impl Drop for RunGuard {
     fn drop(&mut self) {
-        let ended_ns = now_ns();
-        if let Some(runs) = self.runs.0.lock().by_function.get_mut(&self.function)
+        if let Some(runs) = self.runs.0.recent.of(self.home).by_function.get_mut(&self.function)
             && let Some(run) = runs.iter_mut().rfind(|run| run.number == self.number)
         {
-            run.ended_ns = ended_ns;
+            run.ended_ns = now_ns();
         }
     }
+}
+
+fn parse_id(text: &str) -> Option<u128> {
+    let Ok(digits) = <&[u8; 32]>::try_from(text.as_bytes()) else {
+        return u128::from_str_radix(text, 16).ok();
+    };
+    // Without an early exit, the compiler handles many digits at once.
+    let is_valid = digits.iter().fold(true, |all, digit| all & digit.is_ascii_hexdigit());
+    let values = digits.map(|digit| (digit & 0xf) + 9 * (digit >> 6));
+    is_valid
+        .then(|| u128::from_be_bytes(std::array::from_fn(|at| (values[2 * at] << 4) | values[2 * at + 1])))
 }
 
 fn now_ns() -> u64 {
@@ -128,6 +170,19 @@ mod tests {
     }
 
     #[test]
+    fn ids_are_hexadecimal_numbers() {
+        for id in [
+            "0123456789abcdefFEDCBA9876543210",
+            "0123456789abcdefgedcba9876543210",
+            &"é".repeat(16),
+            "1f",
+            "",
+        ] {
+            assert_eq!(parse_id(id), u128::from_str_radix(id, 16).ok(), "{id}");
+        }
+    }
+
+    #[test]
     fn a_busy_function_displaces_only_its_own_ended_attempts() {
         let [quiet, busy] = ["quiet", "busy"].map(|name| FunctionName::new(name).unwrap());
         let runs = Runs::default();
@@ -136,7 +191,7 @@ mod tests {
         for id in 1..=2 * RUNS_MAX {
             drop(runs.begin(&busy, InstanceId(2), &format!("{id:x}")));
         }
-        assert!(runs.0.lock().count <= RUNS_MAX);
+        assert!(runs.0.count.load(Relaxed) <= RUNS_MAX);
         let known = [(&quiet, 0), (&busy, 0), (&busy, 1), (&busy, 2 * RUNS_MAX as u128)];
         assert_eq!(known.map(|(function, id)| runs.of(function, id).len()), [1, 1, 0, 1]);
     }

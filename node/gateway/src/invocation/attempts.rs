@@ -21,6 +21,7 @@ use crate::proxy::response_body::ResponseBody;
 use crate::queue::pool::Slot;
 use crate::queue::pool::choice::Scope;
 use crate::queue::pool::flight::Flight;
+use crate::remote::client::Destination;
 
 /// How often an idempotent function may run for one invocation.
 const RUNS_MAX: u32 = 3;
@@ -149,7 +150,7 @@ impl Invocation<'_> {
             upgrade: self.request.upgrade.clone(),
             hints_to: self.caller.connection().filter(|_| self.request.accepts_hints).map(|client| &**client),
         };
-        let (node, token) = match route {
+        let to = match route {
             Route::Slot(Slot::Local(slot)) => {
                 let result = forward(self.gateway, slot, attempt, message).await;
                 flight.end(&result);
@@ -157,13 +158,17 @@ impl Invocation<'_> {
             }
             Route::Slot(Slot::Remote(slot)) => {
                 let (node, token) = slot.into_token();
-                (node, Some(token))
+                Destination { node, token: Some(token), wait_key: self.wait_key() }
             }
-            Route::Node(node) => (node, None),
+            Route::Slot(Slot::AtHost(node)) => Destination { node, token: None, wait_key: self.wait_key() },
+            // Another target may have a free slot.
+            Route::Node(node) if flight.accepts.is_some() => {
+                Destination { node, token: None, wait_key: None }
+            }
+            Route::Node(node) => Destination { node, token: None, wait_key: self.wait_key() },
         };
         // Boxed, so that the future of an attempt on this node stays small.
-        let result =
-            muster_net::boxed(|| remote.invoke(node, token, attempt, message, &mut flight, metrics)).await;
+        let result = muster_net::boxed(|| remote.invoke(to, attempt, message, &mut flight, metrics)).await;
         flight.end(&result);
         result
     }

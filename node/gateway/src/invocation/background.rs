@@ -103,9 +103,15 @@ impl Gateway {
                 None
             }
             (None, Some(_)) => {
+                let pool = self.instances.pool(&admitted.callee);
                 let permit = self
                     .anonymous
-                    .admit(address, &admitted.callee.function, &admitted.spec)
+                    .admit(
+                        address,
+                        &admitted.callee.function,
+                        &admitted.spec,
+                        &pool.function_metrics.anonymous,
+                    )
                     .map_err(refused)?;
                 Some((permit, self.anonymous.reserve_memory(address, &head.headers).map_err(refused)?))
             }

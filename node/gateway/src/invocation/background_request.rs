@@ -45,17 +45,17 @@ pub enum Waiter {
 /// Resolves to whether the request may be sent to the function. First polled when the request has a slot.
 pub type MaySend = Shared<BoxFuture<'static, bool>>;
 
-/// Counts a call in the background while it waits in the queue.
-pub(crate) struct BackgroundWaitGuard<'a>(&'a AtomicU32);
+/// Counts a request while it waits in the queue.
+pub(crate) struct WaitGuard<'a>(&'a AtomicU32);
 
-impl<'a> BackgroundWaitGuard<'a> {
+impl<'a> WaitGuard<'a> {
     pub(crate) fn new(count: &'a AtomicU32) -> Self {
         count.fetch_add(1, Relaxed);
-        BackgroundWaitGuard(count)
+        WaitGuard(count)
     }
 }
 
-impl Drop for BackgroundWaitGuard<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use muster_core::accounts::{NO_KEY, parse_key};
 use muster_core::functions::Callee;
-use muster_core::ids::{AliasName, NodeId};
+use muster_core::ids::{AliasName, KeyId, NodeId};
 use tokio::time::Instant;
 
 use super::background_request::Waiter;
@@ -25,7 +26,7 @@ pub(super) const GUESSES_MAX: u32 = 3;
 pub(super) enum Route {
     Slot(Slot),
     /// A node that probably has a free slot. The attempt is sent without asking for one first, which saves a round
-    /// trip. If no slot is free, the node refuses it.
+    /// trip. If no slot is free, the node refuses it, unless it is short and has nowhere else to go.
     Node(NodeId),
 }
 
@@ -116,6 +117,14 @@ impl Invocation<'_> {
                 Err(ending) => flight.ending = ending,
             }
         }
+    }
+
+    /// `None` if the request cannot wait at a host: it could not be sent again, or the host could not check its caller.
+    pub(super) fn wait_key(&self) -> Option<KeyId> {
+        if self.caller.is_background() || !self.request.payload.is_replayable() {
+            return None;
+        }
+        self.caller.key().map_or(Some(NO_KEY), |key| parse_key(key).map(|(id, _)| id))
     }
 
     /// Whether it is harmless if a node refuses the attempt.

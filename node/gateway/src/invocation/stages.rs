@@ -64,10 +64,11 @@ pub(super) fn limit_caller(
     invocation: &Invocation<'_>,
     address: IpAddr,
 ) -> Result<RequestPermits, InvocationError> {
-    let Invocation { gateway, caller, callee, .. } = invocation;
+    let Invocation { gateway, caller, callee, spec, pool, .. } = invocation;
+    let in_flight = &pool.function_metrics.anonymous;
     let permit = match (caller.key(), caller.connection()) {
         // Connections of anonymous callers do not count for the owner, and are closed first if there are too many.
-        (None, _) => Some(Arc::new(gateway.anonymous.admit(address, &callee.function, &invocation.spec)?)),
+        (None, _) => Some(Arc::new(gateway.anonymous.admit(address, &callee.function, spec, in_flight)?)),
         (Some(_), Some(client)) => {
             client.set_account(&caller.account).map_err(too_many_connections)?;
             None

@@ -11,7 +11,7 @@ use muster_core::load::chains;
 use muster_core::units::Millis;
 use tokio::time::{Instant, timeout_at};
 
-use super::background_request::BackgroundWaitGuard;
+use super::background_request::WaitGuard;
 use super::{Invocation, Origin};
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::sessions::Session;
@@ -30,8 +30,8 @@ impl Invocation<'_> {
     pub(super) async fn wait_for_slot(&self, queued_at: &mut Option<Instant>) -> Grant {
         // Invocations in the background have a bounded queue of their own.
         let max = (queued_at.is_none() && !self.caller.is_background()).then_some(self.spec.max_waiting);
-        let _waiting =
-            self.caller.is_background().then(|| BackgroundWaitGuard::new(&self.pool.background_waiting));
+        let _waiting = self.caller.is_background().then(|| WaitGuard::new(&self.pool.background_waiting));
+        let _needs_slot = self.wait_key().is_none().then(|| WaitGuard::new(&self.pool.needing_slots));
         let (began, earlier, mut was_queued) = (Instant::now(), *queued_at, false);
         let since = *queued_at.get_or_insert(began);
         let grant =

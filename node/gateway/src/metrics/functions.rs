@@ -12,7 +12,9 @@ use muster_api::OPENFAAS_NAMESPACE;
 use muster_core::ClusterState;
 use prometheus_client::metrics::MetricType;
 
-use super::{Histogram, MetricWriter, gauge};
+use super::histogram::{Histogram, TracedHistogram};
+use super::{MetricWriter, gauge};
+use crate::admission::anonymous::InFlight;
 
 /// The label of the functions without a name. No function can be called this.
 const OTHERS: &str = "(other)";
@@ -34,6 +36,7 @@ pub(crate) struct FunctionMetrics {
     recent: AtomicU64,
     /// Invocations of the last minutes. Older ones count less.
     usage: AtomicU64,
+    pub(crate) anonymous: InFlight,
 }
 
 /// The counts of one function, or of all that are not named.
@@ -41,7 +44,7 @@ pub(crate) struct FunctionMetrics {
 pub(crate) struct Counts {
     codes: [CodeCount; CODES_MAX],
     other_codes: AtomicU64,
-    durations: Histogram,
+    durations: TracedHistogram,
     waits: Histogram,
     cold_starts: AtomicU64,
     started: AtomicU64,
@@ -123,7 +126,7 @@ impl Counts {
     }
 
     pub(crate) fn lasted(&self, status: u16, span: Duration, trace: Option<u128>) {
-        self.durations.observe_traced(span, trace);
+        self.durations.observe(span, trace);
         if let Some(place) = self.codes.iter().find(|place| place.takes(status)) {
             place.durations.observe(span);
         }

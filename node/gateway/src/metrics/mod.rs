@@ -1,6 +1,7 @@
 //! The gateway's metrics.
 
 pub(crate) mod functions;
+mod histogram;
 pub(crate) mod recent;
 pub(crate) mod tally;
 pub(crate) mod traces;
@@ -13,18 +14,12 @@ use http::StatusCode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::exemplar::HistogramWithExemplars;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use self::functions::Counts;
+use self::histogram::Histogram;
 use self::recent::Recent;
 use crate::error::ErrorKind;
-
-/// Upper bounds of the latency buckets in seconds.
-const BUCKETS: [f64; 18] = [
-    0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0,
-    60.0,
-];
 
 /// Statuses for missing authentication or permissions, and their labels.
 const REFUSALS: [(StatusCode, &str); 2] =
@@ -138,36 +133,6 @@ impl Metrics {
 
     pub(crate) fn waited(&self, span: Duration) {
         self.waits.observe(span);
-    }
-}
-
-/// Durations. Each bucket has the id of its last trace as exemplar.
-#[derive(Debug)]
-struct Histogram(HistogramWithExemplars<[(&'static str, String); 1]>);
-
-impl Default for Histogram {
-    fn default() -> Self {
-        Histogram(HistogramWithExemplars::new(BUCKETS.into_iter()))
-    }
-}
-
-impl Histogram {
-    fn observe(&self, span: Duration) {
-        self.observe_traced(span, None);
-    }
-
-    fn observe_traced(&self, span: Duration, trace: Option<u128>) {
-        self.0.observe(span.as_secs_f64(), trace.map(|id| [("trace_id", format!("{id:032x}"))]), None);
-    }
-}
-
-impl EncodeMetric for &Histogram {
-    fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.0.encode(encoder)
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Histogram
     }
 }
 

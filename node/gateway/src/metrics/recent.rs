@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use muster_core::ClusterState;
 use muster_core::ids::FunctionName;
 use muster_core::units::Timestamp;
-use parking_lot::Mutex;
+use muster_net::shards::PerWorker;
 
 use super::tally::{Ended, Tally};
 
@@ -14,16 +14,20 @@ pub type CountedFunction = (FunctionName, Timestamp);
 
 /// `None` stands for all names that no function has, so callers cannot make it grow.
 #[derive(Debug, Default)]
-pub struct Recent(Mutex<HashMap<Option<CountedFunction>, Tally>>);
+pub struct Recent(PerWorker<HashMap<Option<CountedFunction>, Tally>>);
 
 impl Recent {
     /// Returns the counts, and begins again.
     pub fn take(&self) -> HashMap<Option<CountedFunction>, Tally> {
-        std::mem::take(&mut self.0.lock())
+        let mut all = HashMap::<_, Tally>::new();
+        for (function, tally) in self.0.all().flat_map(|mut counts| std::mem::take(&mut *counts)) {
+            all.entry(function).or_default().merge(&tally);
+        }
+        all
     }
 
     pub(crate) fn count(&self, function: Option<CountedFunction>, request: &Ended) {
-        self.0.lock().entry(function).or_default().count(request);
+        self.0.local().entry(function).or_default().count(request);
     }
 }
 

@@ -25,6 +25,7 @@ use crate::gateway::Gateway;
 use crate::headers::header_value::printable;
 use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders, WAKE};
 use crate::instance::Instance;
+use crate::instance::ahead::{MAY_WAIT, RAN, Report};
 use crate::instance::h2c::H2cClient;
 use crate::instance::sessions::Session;
 use crate::limits::{Interruption, Limits};
@@ -37,6 +38,7 @@ use crate::proxy::metering::{AttemptMeter, Outcome};
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::response_body::ResponseBody;
 use crate::proxy::tunnel::Upgrade;
+use crate::proxy::turn;
 use crate::queue::instances::Instances;
 use crate::queue::pool::SlotGuard;
 
@@ -55,6 +57,18 @@ pub(crate) async fn forward(
     let was_queued_for_it = attempt.queued_at.is_some_and(|since| since < instance.ready_at);
     let cold_start = was_queued_for_it && !instance.adopted;
     let location = Location { node, instance: instance.id, version: instance.version, cold_start };
+    let turn = match &instance.pipeline {
+        None => None,
+        Some(pipeline) if turn::may_wait(&attempt, &message) => {
+            Some(pipeline.share(&attempt.billing.account).ok_or_else(turn::busy)?)
+        }
+        Some(pipeline) => {
+            let is_bound = attempt.billing.is_forwarded && message.body.whole().is_none();
+            Some(Box::pin(turn::alone(pipeline, attempt.deadline, is_bound)).await?)
+        }
+    };
+    let (may_wait, is_behind) =
+        turn.as_ref().map_or((false, false), |turn| (turn.may_wait(), turn.is_behind));
     let mut job = None;
     if let Some(timed) = attempt.job {
         job = Some(Box::pin(begin_job(gateway, &instance, timed)).await?);
@@ -80,11 +94,13 @@ pub(crate) async fn forward(
     let upgrade = message.upgrade.take();
     let billing = attempt.billing;
     let caller = billing.caller().cloned();
-    // An invocation whose result is kept has retries of its own, or must run only once.
-    let is_safe = message.method.is_safe() && !billing.is_result_kept;
+    // An invocation whose result is kept has retries of its own, or must run only once. A copy that the adapter
+    // returned would hide that the first may have started.
+    let is_safe = message.method.is_safe() && !billing.is_result_kept && !may_wait;
     let run = instances.runs.begin(&billing.function, instance.id, attempt.invocation);
-    let mut meter = AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body);
-    (meter.job, meter.run) = (job, run);
+    let mut meter =
+        Box::new(AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body));
+    (meter.job, meter.run, meter.turn) = (job, run, turn);
     let reuse = instance.connections.reuse;
     let is_last = !reuse.allows_request(caller.is_none(), message.body.whole().map(|body| &body[..]));
     let request = InstanceRequest {
@@ -94,6 +110,7 @@ pub(crate) async fn forward(
         protocol: upgrade.as_ref().map(|upgrade| &upgrade.protocol),
         closes: is_last && !instance.connections.is_shared(),
         is_safe,
+        may_wait,
         head_max_bytes: instances.config.upstream_head_max_bytes,
     };
     let pending = instance.health.begin(meter.began);
@@ -106,17 +123,25 @@ pub(crate) async fn forward(
             sent.map(|response| response.map(Incoming::Instance))
         }
         Some(client) => {
-            let sent = Box::pin(request.send_h2c(client, message, meter, &mut limits)).await;
+            let sent = Box::pin(request.send_h2c(client, message, *meter, &mut limits)).await;
             sent.map(|response| response.map(|body| Incoming::H2c(Box::new(body))))
         }
     };
+    if may_wait
+        && sent
+            .as_ref()
+            .is_ok_and(|response| Report::of(response.status(), response.headers()) == Some(Report::Returned))
+    {
+        pending.end(Ending::Returned);
+        return Err(turn::busy());
+    }
     pending.end(match &sent {
         Ok(response) if response.status().is_server_error() => Ending::ServerError,
         Ok(_) => Ending::Succeeded,
         Err(_) if streamed.as_deref().and_then(StreamedBody::error).is_some() => Ending::Abandoned,
         Err(failure) => failure.ending(),
     });
-    let response = sent.map_err(|failure| failure.into_error(streamed.as_deref()).at(location))?;
+    let response = sent.map_err(|failure| failure.into_error(streamed.as_deref(), is_behind).at(location))?;
     if let Some(body) = &streamed {
         body.answer_began();
     }
@@ -131,7 +156,11 @@ pub(crate) async fn forward(
     }
     // The client's connection has a version of its own.
     head.version = Version::HTTP_11;
-    let protocol = head.headers.get(UPGRADE).cloned();
+    let is_upgrade = head.status == StatusCode::SWITCHING_PROTOCOLS;
+    let protocol = if is_upgrade { head.headers.get(UPGRADE).cloned() } else { None };
+    if may_wait {
+        head.headers.remove(RAN);
+    }
     headers::strip_from_function(&mut head.headers);
     headers::buffering::mark_stream(&mut head.headers);
     headers::announce_grpc_trailers(&mut head.headers);
@@ -140,7 +169,7 @@ pub(crate) async fn forward(
     if has_woken {
         head.headers.insert(WAKE, HeaderValue::from_static("true"));
     }
-    if head.status == StatusCode::SWITCHING_PROTOCOLS
+    if is_upgrade
         && let Incoming::Instance(body) = &mut incoming
         && let Some((mut upgraded, upgrade)) = body.upgrade().zip(upgrade)
     {
@@ -192,6 +221,7 @@ struct InstanceRequest<'a> {
     closes: bool,
     /// Whether it may be sent twice (RFC 9110, section 9.2.1).
     is_safe: bool,
+    may_wait: bool,
     head_max_bytes: usize,
 }
 
@@ -233,6 +263,7 @@ impl InstanceRequest<'_> {
             (HOST, host.as_deref().map(str::as_bytes)),
             (TE, accepts_trailers.then_some(&b"trailers"[..])),
             (CONNECTION, connection),
+            (MAY_WAIT, self.may_wait.then_some(&b"1"[..])),
             (UPGRADE, self.protocol.map(HeaderValue::as_bytes)),
         ]);
         let target = target.path_and_query().map_or("/", |target| target.as_str());
@@ -263,10 +294,10 @@ impl InstanceRequest<'_> {
                 },
             };
             let mut exchange = connection.send(&request, body, call, self.head_max_bytes);
+            // This wait is too short to need the limits.
+            let is_held = || hints_to.is_some_and(ClientConnection::holds_write);
+            poll_fn(|_| if is_held() { Poll::Pending } else { Poll::Ready(()) }).await;
             let responding = poll_fn(|context| {
-                if !exchange.is_sent() && hints_to.is_some_and(ClientConnection::holds_write) {
-                    return Poll::Pending;
-                }
                 let polled = Pin::new(&mut exchange).poll(context);
                 if let Some((hints, client)) = exchange.take_early_hints().zip(hints_to) {
                     client.send_early_hints(&hints);
@@ -377,8 +408,8 @@ impl Failure {
         }
     }
 
-    /// Ends the metering of the attempt.
-    fn into_error(self, streamed: Option<&StreamedBody>) -> InvocationError {
+    /// Ends the metering of the attempt. `is_behind`: the request may still have been waiting in the instance.
+    fn into_error(self, streamed: Option<&StreamedBody>, is_behind: bool) -> InvocationError {
         let (was_sent, kind, detail) = match self {
             Failure::Unreachable(error, call) => {
                 if let Some(meter) = &call.meter {
@@ -420,6 +451,7 @@ impl Failure {
             }
         };
         match was_sent {
+            true if is_behind && kind == ErrorKind::Broken => InvocationError::unknown(kind, detail),
             true => InvocationError::started(kind, detail),
             false => InvocationError::not_started(kind, detail),
         }

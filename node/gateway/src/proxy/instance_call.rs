@@ -28,8 +28,8 @@ pub(crate) type InstanceResponse = muster_http1::ResponseBody<InstanceSocket, Re
 /// Owns the slot of a request until the function has finished, also if the caller gave up before.
 pub(crate) struct InstanceCall {
     instance: Arc<Instance>,
-    /// `None` after the exchange has ended.
-    pub(crate) meter: Option<AttemptMeter>,
+    /// `None` after the exchange has ended. Boxed, because the call is moved often.
+    pub(crate) meter: Option<Box<AttemptMeter>>,
     /// `None` if the caller is anonymous.
     caller: Option<AccountName>,
     /// Whether the connection may be used again although the server does not share its connections.
@@ -43,7 +43,7 @@ pub(crate) struct InstanceCall {
 impl InstanceCall {
     pub(crate) fn new(
         instance: Arc<Instance>,
-        meter: AttemptMeter,
+        meter: Box<AttemptMeter>,
         caller: Option<AccountName>,
         deadline: Instant,
         is_reusable: bool,
@@ -54,7 +54,7 @@ impl InstanceCall {
 
     /// Waits until the function has finished, and then frees the slot. The connection stays open meanwhile: it is the
     /// only way to see when the function has finished.
-    fn await_end(&self, mut unfinished: Unfinished<InstanceSocket>, mut meter: AttemptMeter) {
+    fn await_end(&self, mut unfinished: Unfinished<InstanceSocket>, mut meter: Box<AttemptMeter>) {
         let outcome = match meter.has_response && !self.has_failed {
             true => Outcome::Answered,
             false => Outcome::Failed,
@@ -76,6 +76,9 @@ impl InstanceCall {
                 // Otherwise the function would wait for the rest of the request, or do work that is discarded.
                 if !is_awaited {
                     unfinished.end_request().await.map_err(muster_http1::Error::Write)?;
+                }
+                if let Some(head) = unfinished.head().await? {
+                    meter.read_report(&head);
                 }
                 unfinished.wait(max_bytes).await.map(drop)
             };
@@ -106,6 +109,7 @@ impl Finish<InstanceSocket> for InstanceCall {
         self.instance.unanswered.store(0, Relaxed);
         if let Some(meter) = &mut self.meter {
             meter.is_error = head.status.is_server_error();
+            meter.read_report(head);
         }
         let Instance { connections, connection_token, .. } = &*self.instance;
         self.is_reusable &= connections.reuse.allows_response(head);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::response::Parts;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::ledger::{Usage, UsageRow};
@@ -10,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::deps::{BoxFuture, Meter, MeterError};
 use crate::error::ErrorKind;
+use crate::instance::ahead::{Report, Turn};
 use crate::instance::jobs::RunningJob;
 use crate::instance::runs::RunGuard;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
@@ -28,7 +30,7 @@ pub(crate) enum Outcome {
     Answered,
     /// There was no response, or an incomplete one.
     Failed,
-    /// It failed and the entry node tries again. Its time counts, but not as an invocation.
+    /// It failed and the entry node tries again, or it may never have started. Its time counts, but not as an invocation.
     Retried,
 }
 
@@ -79,6 +81,7 @@ pub(crate) struct AttemptMeter {
     /// Set for an attempt of an async invocation.
     pub(crate) job: Option<Box<RunningJob>>,
     pub(crate) run: Option<RunGuard>,
+    pub(crate) turn: Option<Turn>,
 }
 
 impl AttemptMeter {
@@ -106,6 +109,7 @@ impl AttemptMeter {
             is_error: false,
             job: None,
             run: None,
+            turn: None,
         }
     }
 
@@ -113,6 +117,13 @@ impl AttemptMeter {
     pub(crate) fn may_go_on(&mut self) {
         if let Some(job) = &mut self.job {
             job.may_go_on = true;
+        }
+    }
+
+    /// Notes what the adapter says about a request that may have waited in the instance.
+    pub(crate) fn read_report(&mut self, response: &Parts) {
+        if let Some(turn) = self.turn.as_mut().filter(|turn| turn.may_wait()) {
+            turn.report = Report::of(response.status, &response.headers);
         }
     }
 
@@ -131,8 +142,10 @@ impl AttemptMeter {
     }
 
     /// Frees the slot and records the usage. If a future is returned, the end of the response must wait for it.
-    pub(crate) fn end(&mut self, outcome: Outcome) -> Option<UsageWrite> {
+    pub(crate) fn end(&mut self, mut outcome: Outcome) -> Option<UsageWrite> {
         let mut slot = self.slot.take()?;
+        // Dropped before the slot, whose next request must find the instance free.
+        let turn = self.turn.take();
         self.run = None;
         if let Some(mut job) = self.job.take() {
             job.may_go_on &= self.sent;
@@ -140,9 +153,16 @@ impl AttemptMeter {
         if !self.sent {
             return None;
         }
+        let now = Instant::now();
+        if let Some((turn, pipeline)) = turn.zip(slot.instance.pipeline.as_ref()) {
+            slot.ran = Some(pipeline.end(&turn, self.began, now)?);
+            if outcome == Outcome::Failed && turn.is_doubtful() {
+                outcome = Outcome::Retried;
+            }
+        }
         slot.mark_served();
         slot.has_response = self.has_response;
-        let row = self.row(&slot, outcome);
+        let row = self.row(&slot, outcome, slot.ran.unwrap_or(now - self.began));
         let recording = match self.billing.is_result_kept && self.billing.is_forwarded {
             true => self.meter.record_before_result(row, self.billing.durability),
             false => self.meter.record(row, self.billing.durability),
@@ -186,9 +206,9 @@ impl AttemptMeter {
         }
     }
 
-    fn row(&self, slot: &SlotGuard, outcome: Outcome) -> UsageRow {
+    fn row(&self, slot: &SlotGuard, outcome: Outcome, busy: Duration) -> UsageRow {
         // Rounded up: no attempt is free, and a busy instance is never billed as idle.
-        let busy_ms = u64::try_from(self.began.elapsed().as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+        let busy_ms = u64::try_from(busy.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         let invocations = u64::from(outcome != Outcome::Retried);
         UsageRow {
             account: self.billing.account.clone(),

@@ -14,3 +14,4 @@ pub(crate) mod request_body;
 pub(crate) mod response_body;
 pub(crate) mod timer;
 pub(crate) mod tunnel;
+mod turn;

@@ -31,7 +31,11 @@ impl From<Interruption> for ResponseError {
     }
 }
 
-pub(crate) struct ResponseBody {
+/// Boxed, because each stage moves the response.
+pub(crate) struct ResponseBody(Box<Delivery>);
+
+#[derive(Default)]
+struct Delivery {
     /// `None` after the end of the body or an error, and for a response without a body.
     incoming: Option<CoalescedBody>,
     limits: Option<Limits>,
@@ -47,25 +51,20 @@ impl ResponseBody {
     /// The response fails when a limit is reached.
     pub(crate) fn new(incoming: Incoming, limits: Limits, client: Option<Arc<ClientConnection>>) -> Self {
         let incoming = (!incoming.is_end_stream()).then(|| CoalescedBody::new(incoming));
-        ResponseBody { incoming, limits: Some(limits), timer: None, client, abort_timer: None, error: None }
+        ResponseBody(Box::new(Delivery { incoming, limits: Some(limits), client, ..Delivery::default() }))
     }
 
     pub(crate) fn empty() -> Self {
-        ResponseBody {
-            incoming: None,
-            limits: None,
-            timer: None,
-            client: None,
-            abort_timer: None,
-            error: None,
-        }
+        ResponseBody(Box::default())
     }
 
     pub(crate) fn with_timer(mut self, timer: InvocationTimer) -> Self {
-        self.timer = Some(timer);
+        self.0.timer = Some(timer);
         self
     }
+}
 
+impl Delivery {
     /// Aborts the client's connection if the client does not read the rest in time.
     fn start_abort_timer(&mut self) {
         if let Some((client, limits)) = self.client.take().zip(self.limits.as_ref()) {
@@ -104,7 +103,7 @@ impl HttpBody for ResponseBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
-        let this = &mut *self;
+        let this = &mut *self.0;
         if let Some(error) = this.error.take() {
             return Poll::Ready(Some(Err(error)));
         }
@@ -146,13 +145,13 @@ impl HttpBody for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.incoming.is_none() && self.error.is_none()
+        self.0.incoming.is_none() && self.0.error.is_none()
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.incoming {
+        match &self.0.incoming {
             Some(incoming) => incoming.size_hint(),
-            None if self.error.is_some() => SizeHint::default(),
+            None if self.0.error.is_some() => SizeHint::default(),
             None => SizeHint::with_exact(0),
         }
     }

@@ -12,6 +12,7 @@ use muster_core::functions::{Callee, Protocol};
 use muster_core::ids::{Generation, InstanceId};
 use muster_core::mutant;
 use muster_core::observation::InstanceLoad;
+use muster_net::shards::PerWorker;
 use muster_net::simulated::Network;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::config::Config;
 use crate::deps::{InstancePauser, Meter};
 use crate::instance::Instance;
+use crate::instance::ahead::Pipeline;
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
 use crate::instance::health::Health;
@@ -64,6 +66,8 @@ pub struct Instances {
     pub(crate) jobs: Arc<Jobs>,
     pub runs: Runs,
     pools: RwLock<HashMap<Callee, Arc<Pool>>>,
+    /// The pools that each worker has used since the last [`remove_unused_pools`](Self::remove_unused_pools).
+    used_pools: PerWorker<HashMap<Callee, Arc<Pool>>>,
     instances: Mutex<HashMap<InstanceId, Entry>>,
     pub(super) pauser: SharedPauser,
     simulated: Option<Arc<dyn Network>>,
@@ -90,6 +94,7 @@ impl Instances {
             jobs: Arc::default(),
             runs: Runs::default(),
             pools: RwLock::default(),
+            used_pools: PerWorker::default(),
             instances: Mutex::default(),
             pauser: SharedPauser::default(),
             simulated,
@@ -115,6 +120,7 @@ impl Instances {
             generation: ready.generation,
             version: ready.version,
             concurrency: ready.concurrency,
+            pipeline: Pipeline::of(ready.protocol, ready.concurrency),
             memory_mb: ready.memory_mb,
             ready_at: Instant::now(),
             adopted: ready.adopted,
@@ -269,6 +275,15 @@ impl Instances {
 
     /// The pool of a callee, created if needed. The caller must have checked that the callee exists.
     pub(crate) fn pool(&self, callee: &Callee) -> Arc<Pool> {
+        if let Some(pool) = self.used_pools.local().get(callee) {
+            return Arc::clone(pool);
+        }
+        let pool = self.find_or_add_pool(callee);
+        self.used_pools.local().insert(callee.clone(), Arc::clone(&pool));
+        pool
+    }
+
+    fn find_or_add_pool(&self, callee: &Callee) -> Arc<Pool> {
         if let Some(pool) = self.pools.read().get(callee) {
             return Arc::clone(pool);
         }
@@ -292,6 +307,7 @@ impl Instances {
 
     /// Removes unused pools of callees that do not exist.
     pub(crate) fn remove_unused_pools(&self, exists: impl Fn(&Callee) -> bool) {
+        self.used_pools.all().for_each(|mut used| used.clear());
         // Under this lock, a count of one means that the pool is not in use.
         self.pools
             .write()

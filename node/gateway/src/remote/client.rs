@@ -12,11 +12,12 @@ use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
 use muster_core::functions::Callee;
-use muster_core::ids::{AccountName, NodeId};
+use muster_core::ids::{AccountName, KeyId, NodeId};
 use muster_core::nodes::Condition;
 use muster_core::{ClusterState, mutant, with_causes};
 use muster_net::http1::{Request, ResponseBody as NodeResponse};
 use muster_net::peers::Peer;
+use muster_net::shards::PerWorker;
 use muster_net::{BoxError, CallError, PeerClient, SendError};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -40,7 +41,7 @@ use crate::proxy::response_body::ResponseBody;
 use crate::proxy::tunnel::Upgrade;
 use crate::queue::pool::flight::{Ending, Flight};
 use crate::queue::remote_slot::RemoteSlot;
-use crate::remote::hints::{Hint, PEER_ACCEPTS, PEER_LOAD, tier_name};
+use crate::remote::hints::{Hint, PEER_ACCEPTS, PEER_LOAD, PEER_ROOM, Room, tier_name};
 
 /// Added to the deadline or the length of a poll, which the other node enforces itself.
 const EXTRA_TIME: Duration = Duration::from_millis(250);
@@ -51,6 +52,15 @@ const RESTART_NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Enough for most envelopes.
 const ENVELOPE_BYTES: usize = 320;
 
+/// Where an attempt is sent.
+pub(crate) struct Destination {
+    pub(crate) node: NodeId,
+    /// Without one, the node may refuse the attempt.
+    pub(crate) token: Option<Token>,
+    /// As in the [`Envelope`].
+    pub(crate) wait_key: Option<KeyId>,
+}
+
 /// Calls the gateways of other nodes, and avoids nodes that could not be reached.
 pub(crate) struct RemoteGateways {
     control: Arc<dyn ControlPlane>,
@@ -58,8 +68,21 @@ pub(crate) struct RemoteGateways {
     connect_timeout: Duration,
     avoid_for: Duration,
     avoided: Mutex<BTreeMap<NodeId, Instant>>,
-    /// Kept from one attempt to the next, with their timers.
-    removals: Mutex<BTreeMap<NodeId, Arc<Removal>>>,
+    /// Whether `avoided` has entries, so that requests seldom lock it.
+    avoids_any: AtomicBool,
+    links: PerWorker<BTreeMap<NodeId, Arc<Link>>>,
+}
+
+/// What a worker keeps of a node from one attempt to the next.
+struct Link {
+    peer: Peer,
+    removal: Arc<Removal>,
+}
+
+impl Link {
+    fn is_lost(&self) -> bool {
+        self.removal.token.is_cancelled()
+    }
 }
 
 impl RemoteGateways {
@@ -70,22 +93,32 @@ impl RemoteGateways {
             connect_timeout: config.connect_timeout(),
             avoid_for: Duration::from_millis(config.avoid_ms),
             avoided: Mutex::default(),
-            removals: Mutex::default(),
+            avoids_any: AtomicBool::new(false),
+            links: PerWorker::default(),
         }
     }
 
     /// Until when no requests are sent to a node, because it could not be reached.
     pub(crate) fn avoided_until(&self, node: NodeId) -> Option<Instant> {
-        self.avoided.lock().get(&node).copied().filter(|until| *until > Instant::now())
+        if !self.avoids_any.load(Relaxed) {
+            return None;
+        }
+        let (mut avoided, now) = (self.avoided.lock(), Instant::now());
+        avoided.retain(|_, until| *until > now);
+        self.avoids_any.store(!avoided.is_empty(), Relaxed);
+        avoided.get(&node).copied()
     }
 
     pub(crate) fn avoid(&self, node: NodeId) {
-        self.avoided.lock().insert(node, Instant::now() + self.avoid_for);
+        let mut avoided = self.avoided.lock();
+        avoided.insert(node, Instant::now() + self.avoid_for);
+        self.avoids_any.store(true, Relaxed);
     }
 
     /// Tells the client about nodes that went down, moved or were restarted.
     pub(crate) fn observe(&self, state: &ClusterState) {
         self.client.observe(state);
+        self.links.all().for_each(|mut links| links.retain(|_, link| !link.is_lost()));
     }
 
     /// Keeps a connection to each node ready, so that invocations do not wait for one.
@@ -149,37 +182,37 @@ impl RemoteGateways {
             .map_err(|_| Ending::Unreachable)
     }
 
-    /// Sends an attempt to another node. Without a token, the node runs it only if a slot is free.
+    /// Sends an attempt to another node.
     pub(crate) async fn invoke(
         &self,
-        node: NodeId,
-        token: Option<Token>,
+        Destination { node, token, wait_key }: Destination,
         attempt: Attempt<'_>,
         message: Message<'_>,
         flight: &mut Flight<'_>,
         metrics: &Metrics,
     ) -> Result<Response<ResponseBody>, InvocationError> {
-        let peer = self.peer(node).ok_or_else(|| not_started(format!("node {node} has no address")))?;
+        let link = self.link(node).ok_or_else(|| not_started(format!("node {node} has no address")))?;
+        let peer = &link.peer;
         let Message { method, target, headers, lines, body, accepts_trailers, upgrade, hints_to } = message;
         let streamed = body.streamed().cloned();
         let token = token.map(|token| token.to_string());
         let target = target.path_and_query().map_or("/", |target| target.as_str());
         let target = [INVOKE_PATH, token.as_deref().unwrap_or(ANY_SLOT), target].concat();
         let mut envelope = Vec::with_capacity(ENVELOPE_BYTES);
-        serde_json::to_writer(&mut envelope, &self::envelope(&attempt)).expect("an envelope is plain data");
+        serde_json::to_writer(&mut envelope, &self::envelope(&attempt, wait_key))
+            .expect("an envelope is plain data");
         let protocol = upgrade.as_ref().map(|upgrade| upgrade.protocol.clone());
-        let address = (!headers.contains_key(HOST)).then(|| peer.address().to_owned());
         let added = OptionalHeaders::new([
             (PEER_INVOCATION, Some(&envelope)),
             (PEER_ACCEPTS, flight.accepts.map(|tier| tier_name(tier).as_bytes())),
-            (HOST, address.as_deref().map(str::as_bytes)),
+            (HOST, (!headers.contains_key(HOST)).then(|| peer.address().as_bytes())),
             (TE, accepts_trailers.then_some(b"trailers")),
             (CONNECTION, protocol.is_some().then_some(b"upgrade")),
             (UPGRADE, protocol.as_ref().map(HeaderValue::as_bytes)),
         ]);
         let request = Request { lines, added: added.present(), ..Request::new(&method, &target, headers) };
         metrics.forwarded.fetch_add(1, Relaxed);
-        let mut limits = Limits::new(give_up_at(&attempt), self.removal(node, &peer));
+        let mut limits = Limits::new(give_up_at(&attempt), Arc::clone(&link.removal));
         let began = Instant::now();
         let is_sent = AtomicBool::new(false);
         let failed = |kind, detail| match is_sent.load(Relaxed) {
@@ -207,7 +240,7 @@ impl RemoteGateways {
             }
         };
         let response = sent.map_err(|error| self.send_failed(node, &error, streamed.as_deref()))?;
-        if peer.lost().is_cancelled() {
+        if link.is_lost() {
             limits.ignore_removal();
         }
         let forwarded = ForwardedAttempt { node, limits, streamed, attempt, upgrade };
@@ -224,6 +257,7 @@ impl RemoteGateways {
         let (mut head, mut incoming) = response.into_parts();
         let result = head.headers.remove(PEER_RESULT);
         flight.hint = flight.accepts.and_then(|_| Hint::parse(&head.headers.remove(PEER_LOAD)?));
+        flight.room = head.headers.remove(PEER_ROOM).and_then(|room| Room::parse(&room));
         match result.as_ref().map(HeaderValue::as_bytes) {
             Some(b"answer") => {
                 if let Some(body) = &streamed {
@@ -285,13 +319,19 @@ impl RemoteGateways {
         }
     }
 
-    fn removal(&self, node: NodeId, peer: &Peer) -> Arc<Removal> {
-        let mut removals = self.removals.lock();
-        if let Some(known) = removals.get(&node).filter(|known| !known.token.is_cancelled()) {
-            return Arc::clone(known);
+    fn link(&self, node: NodeId) -> Option<Arc<Link>> {
+        let (state, mut links) = (self.control.state(), self.links.local());
+        if let Some(link) = links.get(&node)
+            && !link.is_lost()
+            && state.nodes.get(node).is_some_and(|known| known.profile.peer == link.peer.address())
+        {
+            return Some(Arc::clone(link));
         }
-        removals.retain(|_, removal| !removal.token.is_cancelled());
-        Arc::clone(removals.entry(node).or_insert(Removal::new(peer.lost().clone())))
+        let peer = self.peer(node)?;
+        // A child token has a lock of its own.
+        let link = Arc::new(Link { removal: Removal::new(peer.lost().child_token()), peer });
+        links.insert(node, Arc::clone(&link));
+        Some(link)
     }
 
     /// How long a call may take if the other node responds at once.
@@ -319,12 +359,12 @@ fn give_up_at(attempt: &Attempt<'_>) -> Instant {
     attempt.deadline + for_job.unwrap_or_default() + EXTRA_TIME
 }
 
-fn envelope(attempt: &Attempt<'_>) -> Envelope {
+fn envelope<'a>(attempt: &Attempt<'a>, wait_key: Option<KeyId>) -> Envelope<'a> {
     let left = attempt.deadline.saturating_duration_since(Instant::now());
     let Billing { account, is_anonymous, function, durability, may_retry, is_result_kept, is_forwarded: _ } =
         attempt.billing.clone();
     Envelope {
-        invocation: attempt.invocation.to_string(),
+        invocation: attempt.invocation.into(),
         account,
         is_anonymous,
         function,
@@ -335,6 +375,7 @@ fn envelope(attempt: &Attempt<'_>) -> Envelope {
         version: attempt.version,
         is_result_kept,
         job: attempt.job,
+        wait_key,
     }
 }
 

@@ -12,6 +12,17 @@ use crate::headers::header_value::printable;
 pub(crate) const PEER_ACCEPTS: HeaderName = HeaderName::from_static("muster-peer-accepts");
 /// A [`Hint`], if the request had [`PEER_ACCEPTS`].
 pub(crate) const PEER_LOAD: HeaderName = HeaderName::from_static("muster-peer-load");
+/// A [`Room`], if the envelope had a `wait_key` and the request has waited on either node.
+pub(crate) const PEER_ROOM: HeaderName = HeaderName::from_static("muster-peer-room");
+
+/// What a host says about its [queue for short requests](crate::queue::pool::forwarded) when it responds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Room {
+    /// How many queued requests the entry node may send now.
+    pub(crate) places: u8,
+    /// How long this request waited there, which says nothing about the speed of the instance.
+    pub(crate) waited_us: u32,
+}
 
 /// A host's load for one callee when it responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +55,20 @@ impl Hint {
             health: parse_tier(words.next()?.as_bytes())?,
             avoided_for: Duration::from_millis(words.next()?.parse::<u32>().ok()?.into()),
         })
+    }
+}
+
+impl Room {
+    pub(crate) fn to_header(self) -> HeaderValue {
+        printable(
+            &[itoa::Buffer::new().format(self.places), itoa::Buffer::new().format(self.waited_us)].join(" "),
+        )
+    }
+
+    /// Ignores further words, which later releases may add.
+    pub(crate) fn parse(value: &HeaderValue) -> Option<Room> {
+        let mut words = value.to_str().ok()?.split(' ');
+        Some(Room { places: words.next()?.parse().ok()?, waited_us: words.next()?.parse().ok()? })
     }
 }
 

@@ -6,3 +6,4 @@ pub(crate) mod polling;
 pub(crate) mod server;
 pub(crate) mod sessions;
 mod traffic;
+mod waiting;

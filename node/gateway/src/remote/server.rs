@@ -31,7 +31,8 @@ use crate::queue::pool::admission::HeardFrom;
 use crate::queue::pool::choice::{Choice, Scope};
 use crate::queue::pool::flight::Flight;
 use crate::queue::pool::{Pool, SlotGuard, Ticket};
-use crate::remote::hints::{PEER_ACCEPTS, PEER_LOAD, parse_tier};
+use crate::remote::hints::{PEER_ACCEPTS, PEER_LOAD, PEER_ROOM, Room, parse_tier};
+use crate::remote::waiting::wait_for_slot;
 
 /// The longest time that a poll for slots stays open.
 const POLL_MAX: Duration = Duration::from_secs(60);
@@ -109,8 +110,9 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
     let (mut head, body) = request.into_parts();
     let Some(rest) = head.uri.path().strip_prefix(INVOKE_PATH) else { return status(StatusCode::NOT_FOUND) };
     let token = rest.split('/').next().unwrap_or_default();
-    let envelope: Option<Envelope> =
-        head.headers.get(PEER_INVOCATION).and_then(|v| serde_json::from_slice(v.as_bytes()).ok());
+    let text = head.headers.remove(PEER_INVOCATION);
+    let envelope: Option<Envelope<'_>> =
+        text.as_ref().and_then(|text| serde_json::from_str(str::from_utf8(text.as_bytes()).ok()?).ok());
     let target = target(&head.uri, token);
     let (Some(envelope), Some(target)) = (envelope, target) else {
         linger(body);
@@ -120,18 +122,32 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
     let spec =
         gateway.control.state().functions.called(&callee).map(|called| Arc::clone(&called.version.spec));
     let pool = spec.as_ref().map(|_| gateway.instances.pool(&callee));
-    let accepts = head.headers.get(PEER_ACCEPTS).and_then(|name| parse_tier(name.as_bytes()));
+    let accepts = head.headers.remove(PEER_ACCEPTS).and_then(|name| parse_tier(name.as_bytes()));
     let with_hint = |mut response: Response<Body>, ahead| {
         if let Some(pool) = accepts.and(pool.as_ref()) {
             response.headers_mut().insert(PEER_LOAD, pool.hint(ahead).to_header());
         }
         response
     };
-    let Some((slot, flight)) = take_slot(&gateway, pool.as_ref(), token, accepts) else {
+    let mut attempt = attempt(&envelope, spec.as_deref(), Some(Arc::clone(&caller.connection)));
+    let (mut taken, mut waited_us) = (take_slot(&gateway, pool.as_ref(), token, accepts), 0);
+    if taken.is_none()
+        && token == ANY_SLOT
+        && let (Some(key), Some(pool), Some(spec)) = (envelope.wait_key, &pool, &spec)
+    {
+        let began = Instant::now();
+        taken = wait_for_slot(&gateway, pool, spec, &mut attempt, key).await.map(|slot| {
+            let flight = pool.track_promised(slot.instance.id);
+            (slot, Some(flight))
+        });
+        waited_us = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
+    }
+    let tells_room =
+        envelope.wait_key.is_some() && attempt.queued_at.is_some() && gateway.control.may_admit();
+    let Some((slot, flight)) = taken else {
         linger(body);
         return with_hint(with_result(status(StatusCode::CONFLICT), "refused"), 0);
     };
-    let attempt = attempt(&envelope, spec.as_deref(), Some(Arc::clone(&caller.connection)));
     let upgrade = Upgrade::take(&mut head, None);
     let mut headers = head.headers;
     let accepts_trailers = accept_trailers(&headers);
@@ -159,7 +175,14 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
         flight.end(&result);
     }
     let response = match result {
-        Ok(response) => with_result(response.map(Body::stream), "answer"),
+        Ok(mut response) => {
+            if tells_room
+                && let Some(places) = pool.as_ref().and_then(|pool| pool.places_for(&envelope.account))
+            {
+                response.headers_mut().insert(PEER_ROOM, Room { places, waited_us }.to_header());
+            }
+            with_result(response.map(Body::stream), "answer")
+        }
         Err(error) => {
             if let Some(rest) = streamed.as_deref().and_then(StreamedBody::take_unread) {
                 linger(rest);
@@ -178,7 +201,8 @@ fn take_slot<'a>(
     accepts: Option<Tier>,
 ) -> Option<(SlotGuard, Option<Flight<'a>>)> {
     if token != ANY_SLOT {
-        let slot = gateway.instances.promised.take(token.parse().ok()?)?;
+        let mut slot = gateway.instances.promised.take(token.parse().ok()?)?;
+        slot.used_at = Instant::now();
         let flight = pool.map(|pool| pool.track_promised(slot.instance.id));
         return Some((slot, flight));
     }
@@ -190,7 +214,7 @@ fn take_slot<'a>(
 }
 
 fn attempt<'a>(
-    envelope: &'a Envelope,
+    envelope: &'a Envelope<'_>,
     spec: Option<&'a Spec>,
     client: Option<Arc<ClientConnection>>,
 ) -> Attempt<'a> {

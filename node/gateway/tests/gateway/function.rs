@@ -57,7 +57,7 @@ impl Function {
                     let this = this.clone();
                     let service = service_fn(move |request| {
                         let this = this.upgrade().expect("the function outlives its requests");
-                        async move { Ok::<_, Infallible>(this.answer(request).await) }
+                        async move { Ok::<_, Infallible>(this.report(request).await) }
                     });
                     connections.spawn(async move {
                         let _ended =
@@ -86,6 +86,16 @@ impl Function {
         self.seen.lock().unwrap().clear();
     }
 
+    /// Like the adapter, for requests that may wait.
+    async fn report(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        let may_wait = request.headers().contains_key("muster-may-wait");
+        let mut response = self.answer(request).await;
+        if may_wait {
+            response.headers_mut().entry("muster-ran").or_insert(10.into());
+        }
+        response
+    }
+
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let running = self.running.fetch_add(1, SeqCst) + 1;
         self.peak.fetch_max(running, SeqCst);
@@ -112,6 +122,13 @@ impl Function {
         let Ok(body) = body.collect().await else { return text("cut") };
         self.seen.lock().unwrap()[index].body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
         match path.as_str() {
+            "/hold" if running > 1 && head.uri.query() == Some("alone") => {
+                tokio::time::sleep(muster_api::ahead::PATIENCE).await;
+                let mut response = text("");
+                *response.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;
+                response.headers_mut().insert("muster-ran", "never".parse().unwrap());
+                response
+            }
             "/hold" => {
                 self.gate.acquire().await.unwrap().forget();
                 text("held")

@@ -7,10 +7,12 @@ mod cluster;
 mod function;
 
 mod affinity;
+mod ahead;
 mod answers;
 mod callers;
 mod early_hints;
 mod failures;
+mod host_queue;
 mod limits;
 mod pausing;
 mod protocols;

@@ -27,6 +27,8 @@ pub enum Ending {
     Refused,
     /// The caller gave up, or the deadline passed.
     Abandoned,
+    /// The instance gave it back unstarted, because it works on another one.
+    Returned,
 }
 
 /// A request that waits for its response head.
@@ -113,6 +115,12 @@ impl Record {
 
     pub fn end(&mut self, begun: Begun, ending: Ending, now: Millis) {
         self.waiting -= 1;
+        if ending == Ending::Returned {
+            let silence = self.silence.unwrap_or(Silence { since: now, ..Silence::default() });
+            let is_silent = self.waiting > 0 || silence.abandoned > 0;
+            self.silence = is_silent.then_some(Silence { unanswered: 1, ..silence });
+            return;
+        }
         let took = between(begun.at, now);
         if ending == Ending::Abandoned {
             let silence = self.silence.get_or_insert(Silence { since: now, ..Silence::default() });
@@ -131,6 +139,7 @@ impl Record {
             Ending::Succeeded => self.succeed(took, begun.sharing, now),
             // An impatient caller says nothing about the instance.
             Ending::Abandoned if took.0 <= self.latency.usual_ms.map_or(OVERDUE_MIN.0, slow_above_ms) => {}
+            Ending::Returned => unreachable!("it has no outcome"),
             Ending::ServerError => self.fail(None, now),
             Ending::Broken | Ending::Refused | Ending::Abandoned => self.fail(Some(Standing::Suspect), now),
         }

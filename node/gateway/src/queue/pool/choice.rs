@@ -102,25 +102,40 @@ impl Pool {
 }
 
 impl State {
-    /// Takes a slot on this node for the queue.
-    pub(super) fn take_free(&mut self) -> Option<Taken> {
+    /// Takes a slot on this node for the queue. A poll gets no place behind another request.
+    pub(super) fn take_free(&mut self, is_for_poll: bool) -> Option<Taken> {
         let now = Instant::now();
         // Slots are granted in batches, before their requests are pending.
         self.list_members(now, Tier::Ejected, |member| member.in_flight);
+        if is_for_poll {
+            self.drop_places_ahead();
+        }
         let chosen = self.pick(self.balance.policy(), now)?;
         let Place::Member(index) = chosen.target else { return None };
         // A node that polls has decided for itself that it has nothing better.
         let is_shunned = chosen.tier == Tier::Ejected
             && (self.serves_here(now) || self.queue.requests() > 0 && self.serves_elsewhere(now));
-        (!is_shunned).then(|| self.members[index].take(now))
+        (!is_shunned).then(|| {
+            self.members[index].is_promised = is_for_poll;
+            self.members[index].take(now)
+        })
     }
 
     /// Takes a slot on this node for a job that can go to another host if the instances here are failing.
     pub(super) fn take_healthy(&mut self) -> Option<Taken> {
         let now = Instant::now();
         self.list_members(now, Tier::Asleep, |member| member.in_flight);
+        // A job is never sent ahead.
+        self.drop_places_ahead();
         let Place::Member(index) = self.pick(self.balance.policy(), now)?.target else { return None };
         Some(self.members[index].take(now))
+    }
+
+    /// For candidates that were listed with their requests in flight.
+    fn drop_places_ahead(&mut self) {
+        self.balance.candidates.retain(|candidate| {
+            matches!(candidate.target, Place::Member(index) if candidate.pending < self.members[index].instance.concurrency)
+        });
     }
 
     fn choose(

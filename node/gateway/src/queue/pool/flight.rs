@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::state::State;
 use super::{Pool, Slot};
 use crate::error::InvocationError;
-use crate::remote::hints::Hint;
+use crate::remote::hints::{Hint, Room};
 
 #[derive(Clone, Copy)]
 pub(super) enum Target {
@@ -38,6 +38,7 @@ pub(crate) struct Flight<'a> {
     /// The worst tier that another host may use. `None` if there is no choice, so that its load does not matter either.
     pub(crate) accepts: Option<Tier>,
     pub(crate) hint: Option<Hint>,
+    pub(crate) room: Option<Room>,
     pub(crate) ending: Ending,
 }
 
@@ -47,6 +48,7 @@ impl Pool {
         let target = match slot {
             Slot::Local(slot) => Target::Instance(slot.instance.id),
             Slot::Remote(slot) => Target::Node(slot.node),
+            Slot::AtHost(node) => Target::Node(*node),
         };
         Flight::begin(self, &mut self.state.lock(), target, Tier::Ejected, Instant::now())
     }
@@ -80,6 +82,7 @@ impl<'a> Flight<'a> {
             ahead: ahead.unwrap_or(0),
             accepts: has_choice.then_some(tier.max(Tier::Awake)),
             hint: None,
+            room: None,
             ending: Ending::Abandoned,
         }
     }
@@ -99,7 +102,8 @@ impl Drop for Flight<'_> {
         let Some(target) = self.target else { return };
         let mut state = self.pool.state.lock();
         let now = state.balance.moment(Instant::now());
-        let took_us = now.us.saturating_sub(self.began_us);
+        let waited_us = self.room.map_or(0, |room| u64::from(room.waited_us));
+        let took_us = now.us.saturating_sub(self.began_us + waited_us);
         let Some(gauge) = state.gauge(target) else { return };
         if self.ending == Ending::Served {
             let ahead = self.hint.map_or(self.ahead, |hint| hint.ahead);
@@ -111,12 +115,19 @@ impl Drop for Flight<'_> {
         if let Target::Node(node) = target
             && let Some(host) = state.balance.hosts.others.get_mut(&node)
         {
+            let places = self.room.map(|room| room.places);
+            let is_full = self.ending == Ending::Refused || places == Some(0);
             match (self.ending, self.hint) {
                 (Ending::Abandoned, None) => {}
                 (Ending::Unreachable, _) => host.mark_unreachable(now.us),
                 (Ending::Failed, None) => host.suspect(now.us),
-                (Ending::Refused, hint) => host.hear(now.us, hint, self.accepts.or(Some(Tier::Ejected))),
+                (_, hint) if is_full => host.hear(now.us, hint, self.accepts.or(Some(Tier::Ejected))),
                 (_, hint) => host.hear(now.us, hint, None),
+            }
+            if let Some(places) = places
+                && host.health(now.us) == Tier::Awake
+            {
+                self.pool.grant_places(state, node, places);
             }
         }
     }

@@ -130,6 +130,11 @@ impl Host {
         self.health.map_or(Tier::Awake, |(tier, until_us)| if now_us < until_us { tier } else { Tier::Trial })
     }
 
+    /// The pending requests of this node beyond the host's slots.
+    pub(super) fn excess(&self) -> u32 {
+        self.gauge.pending().saturating_sub(self.instances.awake.saturating_mul(self.instances.concurrency))
+    }
+
     pub(super) fn is_in_contact(&self, now_us: u64) -> bool {
         self.heard_within(CONTACT_HOLDS_US, now_us)
     }

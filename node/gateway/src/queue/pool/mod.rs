@@ -8,6 +8,7 @@
 pub(crate) mod admission;
 pub(crate) mod choice;
 pub(crate) mod flight;
+pub(crate) mod forwarded;
 mod hosts;
 mod queue;
 mod reports;
@@ -53,6 +54,8 @@ const POLLED_ACCOUNTS_MAX: usize = 8;
 pub(crate) enum Slot {
     Local(SlotGuard),
     Remote(RemoteSlot),
+    /// Only a place in the queue of another node, which may still refuse the request.
+    AtHost(NodeId),
 }
 
 /// What a queued request gets.
@@ -66,8 +69,12 @@ pub(crate) struct Pool {
     /// Calls that entered at this node.
     ended_calls: AtomicU64,
     failed_calls: AtomicU64,
+    /// `ended_calls` at the last report.
+    reported_calls: AtomicU64,
     /// Queued requests for which no client waits.
     pub(crate) background_waiting: AtomicU32,
+    /// Queued requests that cannot use a [`Slot::AtHost`].
+    pub(crate) needing_slots: AtomicU32,
     /// Where the sessions that entered at this node were served last, on any node.
     pub(crate) sessions: Sessions<InstanceId>,
     state: Mutex<State>,
@@ -109,7 +116,9 @@ impl Pool {
             function_metrics,
             ended_calls: AtomicU64::new(0),
             failed_calls: AtomicU64::new(0),
+            reported_calls: AtomicU64::new(0),
             background_waiting: AtomicU32::new(0),
+            needing_slots: AtomicU32::new(0),
             sessions: Sessions::default(),
             state: Mutex::default(),
             admission: Admission::default(),
@@ -149,7 +158,7 @@ impl Pool {
         if !state.queue.is_empty() {
             return None;
         }
-        state.take_free().map(|instance| self.guard(instance))
+        state.take_free(false).map(|instance| self.guard(instance))
     }
 
     /// Queues a request that has waited since `since`. If `max` requests are queued already, it displaces a request of
@@ -259,6 +268,7 @@ impl Pool {
             instance,
             in_flight: 0,
             draining: false,
+            is_promised: false,
             avoided_until: None,
             busy: Duration::ZERO,
             counted_at: Instant::now(),
@@ -326,7 +336,7 @@ impl Pool {
         while let Some((waiter, instance)) = state.take_next() {
             let slot = self.guard(instance);
             match waiter {
-                Waiter::Request(grant) => {
+                Waiter::Request(grant) | Waiter::Forwarded(grant) => {
                     self.metrics.waiting.fetch_sub(1, Relaxed);
                     grants.local.push((grant, Slot::Local(slot)));
                 }
@@ -335,7 +345,7 @@ impl Pool {
                     // More than one only if the queue is empty: otherwise it is the turn of another account, and that
                     // node polls again.
                     while slots.len() < wanted.min(SLOTS_MAX) as usize && state.has_no_waiters() {
-                        let Some(instance) = state.take_free() else { break };
+                        let Some(instance) = state.take_free(true) else { break };
                         slots.push(self.guard(instance));
                     }
                     grants.polls.push((grant, slots));
@@ -354,8 +364,12 @@ impl<T> Ticket<T> {
 
 impl<T> Drop for Ticket<T> {
     fn drop(&mut self) {
+        // It has left the queue already.
+        if self.grant.is_terminated() {
+            return;
+        }
         let waiter = self.pool.state.lock().queue.remove(&self.position);
-        if let Some(Waiter::Request(_)) = waiter {
+        if let Some(Waiter::Request(_) | Waiter::Forwarded(_)) = waiter {
             self.pool.metrics.waiting.fetch_sub(1, Relaxed);
         }
     }

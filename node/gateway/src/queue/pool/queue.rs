@@ -29,6 +29,8 @@ pub(super) struct Position {
 pub(super) enum Waiter {
     /// A request that entered at this node.
     Request(oneshot::Sender<Grant>),
+    /// A request that entered at another node, and can only get a slot of this one.
+    Forwarded(oneshot::Sender<Grant>),
     /// A poll of another node, for the requests that one account has there.
     Poll { slots: u32, grant: oneshot::Sender<Vec<SlotGuard>> },
 }
@@ -46,6 +48,7 @@ pub(super) struct Queue {
     by_requests: BTreeSet<(u32, AccountName)>,
     next_arrival: u64,
     requests: u32,
+    forwarded: u32,
     polls: usize,
 }
 
@@ -53,6 +56,7 @@ pub(super) struct Queue {
 struct Waiters {
     round: u64,
     requests: BTreeMap<Age, oneshot::Sender<Grant>>,
+    forwarded: BTreeMap<Age, oneshot::Sender<Grant>>,
     polls: BTreeMap<Age, (u32, oneshot::Sender<Vec<SlotGuard>>)>,
 }
 
@@ -60,7 +64,12 @@ impl Waiters {
     fn oldest(&self) -> Option<Age> {
         let request = self.requests.first_key_value().map(|(age, _)| *age);
         let poll = self.polls.first_key_value().map(|(age, _)| *age);
-        request.into_iter().chain(poll).min()
+        let forwarded = self.forwarded.first_key_value().map(|(age, _)| *age);
+        request.into_iter().chain(forwarded).chain(poll).min()
+    }
+
+    fn forwarded_count(&self) -> u32 {
+        u32::try_from(self.forwarded.len()).expect("bounded by the length of the queue")
     }
 
     fn request_count(&self) -> u32 {
@@ -73,23 +82,30 @@ impl Queue {
         self.accounts.is_empty()
     }
 
-    /// The number of requests. Polls do not count.
+    /// The number of requests that entered at this node.
     pub(super) fn requests(&self) -> u32 {
         self.requests
+    }
+
+    pub(super) fn forwarded(&self) -> u32 {
+        self.forwarded
     }
 
     pub(super) fn polls(&self) -> usize {
         self.polls
     }
 
-    /// The accounts with waiting requests and their number.
+    /// The accounts with waiting requests and their number. Forwarded requests are listed separately.
     pub(super) fn requests_by_account(&self) -> impl Iterator<Item = (&AccountName, u32)> {
-        self.by_requests.iter().rev().map(|(count, account)| (account, *count))
+        let own = self.by_requests.iter().rev().map(|(count, account)| (account, *count));
+        let forwarded = self.accounts.iter().map(|(account, waiters)| (account, waiters.forwarded_count()));
+        own.chain(forwarded.filter(|(_, count)| *count > 0))
     }
 
     /// How long the oldest request has waited.
     pub(super) fn oldest_wait(&self) -> Duration {
-        let oldest = self.accounts.values().filter_map(|waiters| waiters.requests.first_key_value());
+        let all = self.accounts.values().flat_map(|waiters| [&waiters.requests, &waiters.forwarded]);
+        let oldest = all.filter_map(BTreeMap::first_key_value);
         oldest.map(|((since, _), _)| *since).min().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
@@ -100,12 +116,23 @@ impl Queue {
         self.requests.min(own.saturating_add(1).saturating_mul(accounts))
     }
 
-    /// The requests of an account that wait here, and on the nodes that poll for it.
+    /// How many slots are granted until an account's requests on this node, forwarded or not, have theirs. At most.
+    pub(super) fn turns_before(&self, account: &AccountName) -> u32 {
+        let own = self.accounts.get(account).map_or(0, |own| own.request_count() + own.forwarded_count());
+        let accounts = u32::try_from(self.accounts.len()).unwrap_or(u32::MAX);
+        (self.requests + self.forwarded).min(own.saturating_mul(accounts))
+    }
+
+    /// The waiting requests of an account that entered here, and those that entered at other nodes.
     pub(super) fn waiting_of(&self, account: &AccountName) -> (u32, u32) {
         self.accounts.get(account).map_or((0, 0), |waiters| {
             (
                 waiters.request_count(),
-                waiters.polls.values().map(|(slots, _)| *slots).fold(0, u32::saturating_add),
+                waiters
+                    .polls
+                    .values()
+                    .map(|(slots, _)| *slots)
+                    .fold(waiters.forwarded_count(), u32::saturating_add),
             )
         })
     }
@@ -115,6 +142,7 @@ impl Queue {
         self.next_arrival += 1;
         self.change(account, |waiters| match waiter {
             Waiter::Request(grant) => drop(waiters.requests.insert(age, grant)),
+            Waiter::Forwarded(grant) => drop(waiters.forwarded.insert(age, grant)),
             Waiter::Poll { slots, grant } => drop(waiters.polls.insert(age, (slots, grant))),
         });
         Position { account: account.clone(), age }
@@ -128,6 +156,14 @@ impl Queue {
     /// Since when the waiter whose turn it is has waited.
     pub(super) fn next_since(&self) -> Option<Instant> {
         self.turns.first().map(|(_, (since, _), _)| *since)
+    }
+
+    pub(super) fn is_poll_next(&self) -> bool {
+        self.polls > 0
+            && self
+                .turns
+                .first()
+                .is_some_and(|(_, age, account)| self.accounts[account].polls.contains_key(age))
     }
 
     /// Takes the waiter whose turn it is.
@@ -146,7 +182,7 @@ impl Queue {
         let (account, round, age) = preferred.and_then(oldest).or_else(next)?;
         match self.serve(&account, round, age)? {
             Waiter::Request(grant) => Some(grant),
-            Waiter::Poll { .. } => unreachable!("the age of a request was given"),
+            Waiter::Forwarded(_) | Waiter::Poll { .. } => unreachable!("the age of a request was given"),
         }
     }
 
@@ -196,13 +232,16 @@ impl Queue {
         let mut waiters = self.accounts.remove(account).unwrap_or_else(|| Waiters {
             round: self.round + u64::from(self.served.remove(account)),
             requests: BTreeMap::new(),
+            forwarded: BTreeMap::new(),
             polls: BTreeMap::new(),
         });
         let (requests_before, polls_before) = (waiters.request_count(), waiters.polls.len());
         if let Some(oldest) = waiters.oldest() {
             self.turns.remove(&(waiters.round, oldest, account.clone()));
         }
+        self.forwarded -= waiters.forwarded_count();
         let changed = change(&mut waiters);
+        self.forwarded += waiters.forwarded_count();
         let requests = waiters.request_count();
         self.requests = self.requests - requests_before + requests;
         self.polls = self.polls - polls_before + waiters.polls.len();
@@ -222,5 +261,6 @@ impl Queue {
 
 fn take(waiters: &mut Waiters, age: Age) -> Option<Waiter> {
     let request = waiters.requests.remove(&age).map(Waiter::Request);
+    let request = request.or_else(|| waiters.forwarded.remove(&age).map(Waiter::Forwarded));
     request.or_else(|| waiters.polls.remove(&age).map(|(slots, grant)| Waiter::Poll { slots, grant }))
 }

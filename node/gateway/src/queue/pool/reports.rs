@@ -17,22 +17,31 @@ use super::{Pool, whole_ms};
 use crate::instance::pause::Rest;
 
 impl Pool {
-    /// `None` if the pool is not for one version.
-    pub(crate) fn version_calls(&self) -> Option<VersionCalls> {
+    /// The calls that entered at this node, and how many of them since the last report. `None` if there are no new ones,
+    /// unless the pool `is_watched`.
+    pub(crate) fn report_calls(&self, is_watched: bool) -> Option<(VersionCalls, u64)> {
         let calls = Calls { ended: self.ended_calls.load(Relaxed), failed: self.failed_calls.load(Relaxed) };
-        Some(VersionCalls { function: self.callee.function.clone(), version: self.callee.version?, calls })
+        let new = calls.ended.saturating_sub(self.reported_calls.swap(calls.ended, Relaxed));
+        (is_watched || new > 0).then(|| (VersionCalls::new(&self.callee, calls), new))
     }
 
     /// `None` if no request is queued.
     pub(crate) fn queue_load(&self) -> Option<QueueLoad> {
         let state = self.state.lock();
-        let waiting = state.queue.requests() + state.ahead.requests();
+        let in_instances: u32 = state.members.iter().map(Member::sent_ahead).sum();
+        let waiting =
+            state.queue.requests() + state.queue.forwarded() + state.ahead.requests() + in_instances;
         if waiting == 0 {
             return None;
         }
         let mut accounts = BTreeMap::<_, u32>::new();
         for (name, requests) in state.queue.requests_by_account().chain(state.ahead.requests_by_account()) {
             *accounts.entry(name.clone()).or_default() += requests;
+        }
+        for member in &state.members {
+            for name in member.instance.pipeline.iter().flat_map(|line| line.waiters(member.sent_ahead())) {
+                *accounts.entry(name).or_default() += 1;
+            }
         }
         let mut accounts = Vec::from_iter(accounts);
         accounts.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
@@ -48,9 +57,9 @@ impl Pool {
         let mut is_lifted = false;
         let load = |member: &mut Member| {
             member.count(now);
-            is_lifted |= member.limit.review(self.clock(now), member.in_flight);
+            is_lifted |= member.limit.review(self.clock(now), member.running());
             let running = Running { oldest_ms: member.taken_at.front().map_or(0, |at| whole_ms(now - *at)) };
-            let is_saturated = member.limit.has_inner_queue(member.in_flight, Millis(running.oldest_ms));
+            let is_saturated = member.limit.has_inner_queue(member.running(), Millis(running.oldest_ms));
             InstanceLoad {
                 instance: member.instance.id,
                 in_flight: member.occupied(),

@@ -18,12 +18,16 @@ pub(crate) struct SlotGuard {
     pub(super) pool: Arc<Pool>,
     pub(crate) instance: Arc<Instance>,
     pub(super) taken_at: Instant,
+    /// When its request was here. For a promised slot, that is a round trip after it was taken.
+    pub(crate) used_at: Instant,
     /// The instance's requests in flight at that time, including this one.
     position: u32,
     /// From the request's arrival until its deadline.
     allowed: Option<Range<Instant>>,
     served: bool,
     pub(crate) has_response: bool,
+    /// How long the request ran, if that differs from how long it held the slot.
+    pub(crate) ran: Option<Duration>,
 }
 
 impl SlotGuard {
@@ -63,17 +67,28 @@ impl Pool {
     pub(super) fn guard(self: &Arc<Self>, (instance, taken_at, position): Taken) -> SlotGuard {
         self.metrics.in_flight.fetch_add(1, Relaxed);
         let pool = Arc::clone(self);
-        SlotGuard { pool, instance, taken_at, position, allowed: None, served: false, has_response: false }
+        SlotGuard {
+            pool,
+            instance,
+            taken_at,
+            used_at: taken_at,
+            position,
+            allowed: None,
+            served: false,
+            has_response: false,
+            ran: None,
+        }
     }
 
     fn release(self: &Arc<Self>, slot: &SlotGuard) {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        let (at, duration) = (self.clock(now), Millis(whole_ms(now - slot.taken_at)));
+        let (at, duration) = (self.clock(now), Millis(whole_ms(slot.ran.unwrap_or(now - slot.used_at))));
         self.metrics.in_flight.fetch_sub(1, Relaxed);
         let mut is_idle = true;
         if let Some(member) = state.member(&slot.instance) {
             member.count(now);
             member.in_flight -= 1;
+            member.is_promised = false;
             member.taken_at.remove(member.taken_at.partition_point(|at| *at < slot.taken_at));
             member.completed += u64::from(slot.served);
             is_idle = member.in_flight == 0;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_api::ahead::PATIENCE;
 use muster_core::ids::{AccountName, NodeId};
 use muster_core::load::admission::{ConcurrencyLimit, Durations};
 use muster_core::load::balance::Gauge;
@@ -34,6 +35,8 @@ pub(super) struct Member {
     pub(super) in_flight: u32,
     pub(super) gauge: Gauge,
     pub(super) draining: bool,
+    /// A poll has its slot. Nothing is sent ahead meanwhile, because the poll's request may be one that cannot go elsewhere.
+    pub(super) is_promised: bool,
     /// The instance failed, and gets no requests until then.
     pub(super) avoided_until: Option<Instant>,
     /// The integral of `in_flight` over time.
@@ -57,6 +60,7 @@ impl State {
                 && let now = Instant::now()
                 && member.has_free_slot(now)
             {
+                member.is_promised = true;
                 return Some((member.queue.pop()?, member.take(now)));
             }
         }
@@ -64,7 +68,7 @@ impl State {
             let instance = self.take_healthy()?;
             return Some((self.ahead.pop().expect("the queue is not empty"), instance));
         }
-        let instance = common.and_then(|_| self.take_free())?;
+        let instance = common.and_then(|_| self.take_free(self.queue.is_poll_next()))?;
         Some((self.queue.pop().expect("the queue is not empty"), instance))
     }
 
@@ -92,19 +96,35 @@ impl Member {
         self.count(now);
         self.in_flight += 1;
         self.taken_at.insert(self.taken_at.partition_point(|at| *at <= now), now);
-        (Arc::clone(&self.instance), now, self.in_flight)
+        (Arc::clone(&self.instance), now, self.running())
     }
 
     pub(super) fn has_free_slot(&self, now: Instant) -> bool {
         !self.draining
-            && self.occupied() < self.instance.concurrency
+            && (self.occupied() < self.instance.concurrency || self.takes_one_ahead(now))
             && self.avoided_until.is_none_or(|until| until <= now)
             && (self.in_flight > 0 || self.instance.may_wake())
     }
 
+    fn takes_one_ahead(&self, now: Instant) -> bool {
+        self.instance.pipeline.as_ref().is_some_and(|pipeline| self.sent_ahead() < pipeline.depth())
+            && !self.is_promised
+            && self.queue.is_empty()
+            && self.taken_at.front().is_some_and(|oldest| now < *oldest + PATIENCE)
+    }
+
+    /// The requests that wait in the instance's [pipeline](crate::instance::ahead).
+    pub(super) fn sent_ahead(&self) -> u32 {
+        self.in_flight.saturating_sub(self.instance.concurrency)
+    }
+
     /// The slots that are not free. At the limit that is all of them, so that the leader adds instances.
     pub(super) fn occupied(&self) -> u32 {
-        if self.limit.admits(self.in_flight) { self.in_flight } else { self.instance.concurrency }
+        if self.limit.admits(self.in_flight) { self.running() } else { self.instance.concurrency }
+    }
+
+    pub(super) fn running(&self) -> u32 {
+        self.in_flight.min(self.instance.concurrency)
     }
 
     /// A sleeper that has a request counts as awake, because it is being woken.

@@ -1,0 +1,191 @@
+//! Sends short requests ahead to an instance with a serial handler, so that it need not idle between two of them.
+//!
+//! They wait in the adapter, which reports how long each one ran, and returns those that are stuck behind a slow one. An instance
+//! that reports nothing never gets a second request.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, StatusCode};
+use muster_api::ahead::{self, PATIENCE, RETURNED, WAITING_MAX};
+use muster_core::functions::Protocol;
+use muster_core::ids::AccountName;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
+
+use crate::messages::as_us;
+
+pub(crate) const MAY_WAIT: HeaderName = HeaderName::from_static(ahead::MAY_WAIT);
+pub(crate) const RAN: HeaderName = HeaderName::from_static(ahead::RAN);
+
+/// With longer requests, the idle time between them does not matter.
+const SHORT_US: u64 = 1_000;
+/// How much work may wait in the instance. Far below [`PATIENCE`], so that returns are rare.
+const BACKLOG_US: u64 = 5_000;
+/// The average at the start and after a return. It takes 22 short requests to bring it below [`SHORT_US`].
+const UNKNOWN_US: u64 = 4_000;
+/// Each duration has this share in the average.
+const AVERAGED: u64 = 16;
+/// More than the requests that share an instance. So none is left only if a request has it alone, or waits for that.
+const PERMITS: u32 = WAITING_MAX + 2;
+
+pub(crate) struct Pipeline {
+    permits: Arc<Semaphore>,
+    average_us: AtomicU64,
+    epoch: Instant,
+    /// When a request last ended.
+    ended_us: AtomicU64,
+    /// The accounts of the latest requests that had to wait, newest first.
+    waiters: Mutex<VecDeque<AccountName>>,
+}
+
+/// The presence of a request in the instance.
+pub(crate) struct Turn {
+    permit: OwnedSemaphorePermit,
+    /// Whether other requests were there first.
+    pub(crate) is_behind: bool,
+    pub(crate) report: Option<Report>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Report {
+    Ran(Duration),
+    Returned,
+}
+
+impl Pipeline {
+    /// `None` for instances that cannot have a serial handler.
+    pub(crate) fn of(protocol: Protocol, concurrency: u32) -> Option<Self> {
+        (protocol == Protocol::Lines && concurrency == 1).then(|| Pipeline {
+            permits: Arc::new(Semaphore::new(PERMITS as usize)),
+            average_us: AtomicU64::new(UNKNOWN_US),
+            epoch: Instant::now(),
+            ended_us: AtomicU64::new(0),
+            waiters: Mutex::default(),
+        })
+    }
+
+    /// How many requests may wait behind the running one.
+    pub(crate) fn depth(&self) -> u32 {
+        let average_us = self.average_us.load(Relaxed);
+        if average_us > SHORT_US || self.permits.available_permits() == 0 {
+            return 0;
+        }
+        u32::try_from(BACKLOG_US / average_us.max(1)).map_or(WAITING_MAX, |depth| depth.min(WAITING_MAX))
+    }
+
+    /// For a request that can be sent again. `None` if another one needs the instance alone.
+    pub(crate) fn share(&self, account: &AccountName) -> Option<Turn> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
+        let is_behind = self.permits.available_permits() < PERMITS as usize - 1;
+        if is_behind {
+            let mut waiters = self.waiters.lock();
+            waiters.truncate(WAITING_MAX as usize - 1);
+            waiters.push_front(account.clone());
+        }
+        Some(Turn { permit, is_behind, report: None })
+    }
+
+    /// The accounts of the requests that wait now, given their number.
+    pub(crate) fn waiters(&self, count: u32) -> Vec<AccountName> {
+        self.waiters.lock().iter().take(count as usize).cloned().collect()
+    }
+
+    /// Waits until the instance has no other request. `None` if that takes too long.
+    pub(crate) async fn alone(&self, until: Instant) -> Option<Turn> {
+        // More of its kind may follow, and they are better off in the queue.
+        self.average_us.fetch_max(UNKNOWN_US, Relaxed);
+        let permit =
+            timeout_at(until, Arc::clone(&self.permits).acquire_many_owned(PERMITS)).await.ok()?.ok()?;
+        Some(Turn { permit, is_behind: false, report: None })
+    }
+
+    /// Returns the time to bill for a request that was sent at `began`, or `None` if it was returned.
+    ///
+    /// The adapter runs with the function's rights, so its report is only believed within what this node has seen: at least the time
+    /// since the previous request ended, and at most the time since this one was sent.
+    pub(crate) fn end(&self, turn: &Turn, began: Instant, now: Instant) -> Option<Duration> {
+        let ran = match turn.report {
+            Some(Report::Ran(ran)) => {
+                // A concurrent update is lost, which an average can bear.
+                let sum = self.average_us.load(Relaxed) * (AVERAGED - 1) + as_us(ran.min(PATIENCE));
+                self.average_us.store(sum / AVERAGED, Relaxed);
+                ran
+            }
+            report => {
+                self.average_us.fetch_max(UNKNOWN_US, Relaxed);
+                report.is_none().then_some(Duration::ZERO)?
+            }
+        };
+        let now_us = as_us(now - self.epoch);
+        let since_previous = now_us.saturating_sub(self.ended_us.fetch_max(now_us, Relaxed));
+        Some(ran.max(Duration::from_micros(since_previous)).min(now - began))
+    }
+}
+
+impl Turn {
+    pub(crate) fn may_wait(&self) -> bool {
+        self.permit.num_permits() == 1
+    }
+
+    /// Whether the request may never have started, although it was sent.
+    pub(crate) fn is_doubtful(&self) -> bool {
+        self.is_behind && self.report.is_none()
+    }
+}
+
+impl Report {
+    pub(crate) fn of(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
+        match headers.get(RAN)?.to_str().ok()? {
+            RETURNED if status == StatusCode::SERVICE_UNAVAILABLE => Some(Report::Returned),
+            us => us.parse().ok().map(|us| Report::Ran(Duration::from_micros(us))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn end(pipeline: &Pipeline, report: Option<Report>, began_ms: u64, now_ms: u64) -> Option<u128> {
+        let at = |ms| pipeline.epoch + Duration::from_millis(ms);
+        let turn = Turn { report, ..pipeline.share(&AccountName::new("a").unwrap()).unwrap() };
+        pipeline.end(&turn, at(began_ms), at(now_ms)).map(|billed| billed.as_millis())
+    }
+
+    #[test]
+    fn the_depth_follows_the_reported_durations() {
+        for (us, requests, depth) in [(50, 20, 0), (50, 200, 31), (500, 200, 10), (1_100, 200, 0)] {
+            let pipeline = Pipeline::of(Protocol::Lines, 1).unwrap();
+            for _ in 0..requests {
+                end(&pipeline, Some(Report::Ran(Duration::from_micros(us))), 0, 0);
+            }
+            assert_eq!(pipeline.depth(), depth, "{requests} of {us} µs");
+            end(&pipeline, Some(Report::Returned), 0, 0);
+            assert_eq!(pipeline.depth(), 0);
+        }
+    }
+
+    #[test]
+    fn waiting_is_not_billed_and_a_false_report_gains_nothing() {
+        let pipeline = Pipeline::of(Protocol::Lines, 1).unwrap();
+        let ran = |ms| Some(Report::Ran(Duration::from_millis(ms)));
+        for (report, began, now, billed) in [
+            (ran(9), 0, 10, Some(10)),
+            (ran(1), 0, 11, Some(1)),
+            // Its response was overtaken by the previous one.
+            (ran(3), 0, 11, Some(3)),
+            (Some(Report::Returned), 100, 120, None),
+            (ran(0), 100, 600, Some(500)),
+            (ran(9_000), 700, 705, Some(5)),
+            // The instance hangs with two requests.
+            (None, 1_000, 3_000, Some(2_000)),
+            (None, 1_000, 3_000, Some(0)),
+        ] {
+            assert_eq!(end(&pipeline, report, began, now), billed, "{report:?} from {began} to {now}");
+        }
+    }
+}
