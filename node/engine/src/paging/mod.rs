@@ -5,7 +5,8 @@
 //! `usage` measures the memory and CPU time of an instance.
 //!
 //! A prefetched page is mapped only when the process touches it. So the pages that are mapped when an instance falls asleep again
-//! are those that it has used since it woke. They are its *working set*.
+//! are those that it has used since it woke. They are its *working set*. The part of it that cannot be prefetched from a disk
+//! stays in RAM, if it is small.
 
 mod process;
 pub mod swap;
@@ -21,13 +22,15 @@ use std::time::{Duration, Instant};
 use muster_sandbox::Advice;
 use parking_lot::Mutex;
 
-use self::process::{Process, Range};
+use self::process::{AnonymousPages, Process, Range};
 use self::swap::Storage;
 pub use self::usage::Usage;
 
 const MIB: u64 = 1 << 20;
 /// A larger set says more about a long time awake than about the next request.
-const WORKING_SET_MAX_BYTES: usize = 64 << 20;
+const WORKING_SET_MAX_BYTES: u64 = 64 << 20;
+/// At most one in this many of an instance's pages stays in RAM because it cannot be prefetched.
+const KEPT_SHARE: u64 = 10;
 /// For the kernel's other objects, and the first process of a sandbox.
 const OVERHEAD_BYTES: u64 = MIB;
 /// In cgroups of version 2 this is zero, except while memory is paged out.
@@ -164,17 +167,19 @@ impl Pages {
         let is_asleep = || !self.is_awake.load(SeqCst);
         let (mut used, mut is_complete) = (Vec::new(), true);
         let prefetched = Arc::clone(&self.record.lock().working_set);
+        let mut room = self.room_to_keep(processes, storage);
         for pid in processes.pids.iter().take_while(|_| is_asleep()) {
             let moved = Process::open(*pid).and_then(|process| {
-                let ranges = process.anonymous_pages()?;
+                let pages = without_kept(process.anonymous_pages()?, &mut room);
                 // What was prefetched and not used is still in the cache.
                 if let Some((_, earlier)) = prefetched.iter().find(|(of, _)| of == pid) {
                     let _dropped_later = process.uncache(earlier, is_asleep);
                 }
-                process.advise(&ranges, Advice::PageOut, is_asleep).map(|()| ranges)
+                process.advise(&pages.plain, Advice::PageOut, is_asleep)?;
+                process.advise(&pages.copied, Advice::PageOut, is_asleep).map(|()| pages)
             });
             match moved {
-                Ok(ranges) => used.push((*pid, ranges)),
+                Ok(pages) => used.push((*pid, pages)),
                 Err(error) => {
                     is_complete = false;
                     tracing::debug!(pid, %error, "the memory of a process cannot be paged out");
@@ -186,18 +191,40 @@ impl Pages {
             while processes.is_writing() && is_asleep() && Instant::now() < deadline {
                 std::thread::sleep(WRITE_POLL);
             }
-            for (pid, ranges) in &used {
+            for (pid, AnonymousPages { plain, copied }) in &used {
+                let ranges = [plain.as_slice(), copied].concat();
                 let _dropped_later =
-                    Process::open(*pid).and_then(|process| process.uncache(ranges, is_asleep));
+                    Process::open(*pid).and_then(|process| process.uncache(&ranges, is_asleep));
             }
         }
-        let bytes: usize = used.iter().flat_map(|(_, ranges)| ranges).map(|[_, length]| length).sum();
+        let bytes: u64 = used.iter().map(|(_, pages)| bytes_of(&pages.plain)).sum();
         let mut record = self.record.lock();
         if record.was_paged_out && is_asleep() && bytes <= WORKING_SET_MAX_BYTES {
-            record.working_set = used.into();
+            record.working_set = used.into_iter().map(|(pid, pages)| (pid, pages.plain)).collect();
         }
         record.was_paged_out = is_complete && is_asleep();
     }
+
+    /// The bytes that may stay in RAM. Before the first sleep, a mapped page need not be in use. With zram, no fault waits for a disk.
+    fn room_to_keep(&self, processes: &Processes, storage: Storage) -> u64 {
+        if storage == Storage::Zram || !self.record.lock().was_paged_out {
+            return 0;
+        }
+        processes.measure().map_or(0, |(resident, swapped)| (resident + swapped) / KEPT_SHARE)
+    }
+}
+
+/// Leaves out the copied pages if all fit into `room`. Otherwise none stays, so that the next wake shows which are still in use.
+fn without_kept(mut pages: AnonymousPages, room: &mut u64) -> AnonymousPages {
+    if let Some(rest) = room.checked_sub(bytes_of(&pages.copied)) {
+        *room = rest;
+        pages.copied.clear();
+    }
+    pages
+}
+
+fn bytes_of(ranges: &[Range]) -> u64 {
+    ranges.iter().map(|&[_, length]| length as u64).sum()
 }
 
 /// The number after a name, in a file with one name on each line.
@@ -219,6 +246,28 @@ mod tests {
         assert_eq!(fs::read_to_string(&limit).unwrap(), "4096");
         crate::waking::Waking::prepare(Some(processes)).await;
         assert_eq!(fs::read_to_string(&limit).unwrap(), "0");
+    }
+
+    #[test]
+    fn the_processes_of_an_instance_share_the_room_for_copied_pages() {
+        let mut room = 100;
+        for (bytes, moved, left) in [(60, 0, 40), (50, 50, 40), (40, 0, 0)] {
+            let found = AnonymousPages { plain: vec![[0, 7]], copied: vec![[1000, bytes]] };
+            let AnonymousPages { plain, copied } = without_kept(found, &mut room);
+            assert_eq!((bytes_of(&plain), bytes_of(&copied), room), (7, moved, left));
+        }
+    }
+
+    #[test]
+    fn pages_are_kept_only_from_a_disk_and_after_the_first_sleep() {
+        let own = Processes { pids: vec![std::process::id().cast_signed()], cgroup: None };
+        for (has_slept, storage, keeps) in
+            [(false, Storage::Plain, false), (true, Storage::Zram, false), (true, Storage::Plain, true)]
+        {
+            let pages = Pages::default();
+            pages.record.lock().was_paged_out = has_slept;
+            assert_eq!(pages.room_to_keep(&own, storage) > 0, keeps, "{has_slept} {storage}");
+        }
     }
 
     #[test]

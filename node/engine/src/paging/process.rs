@@ -23,6 +23,15 @@ const SEARCHED_MAX_BYTES: u64 = 256 << 30;
 const RANGE_MAX_BYTES: usize = 128 << 10;
 const RANGES_PER_CALL: usize = 32;
 
+/// The private pages of a process that are mapped and belong to no file.
+#[derive(Debug, Default)]
+pub(super) struct AnonymousPages {
+    pub(super) plain: Vec<Range>,
+    /// Changed copies of pages of a file, such as the variables of a library. They cannot be prefetched: for their addresses, the
+    /// kernel reads the file.
+    pub(super) copied: Vec<Range>,
+}
+
 pub(super) struct Process {
     pid: i32,
     handle: OwnedFd,
@@ -34,14 +43,14 @@ impl Process {
         Ok(Process { pid, handle })
     }
 
-    /// The private pages that are mapped and belong to no file.
-    pub(super) fn anonymous_pages(&self) -> io::Result<Vec<Range>> {
+    pub(super) fn anonymous_pages(&self) -> io::Result<AnonymousPages> {
         let page = page_bytes()?;
         let areas = areas(&String::from_utf8_lossy(&fs::read(format!("/proc/{}/smaps", self.pid))?));
         let map = File::open(format!("/proc/{}/pagemap", self.pid))?;
-        let (mut ranges, mut buffer) = (Vec::new(), vec![0; ENTRIES_PER_READ * ENTRY_BYTES]);
+        let (mut found, mut buffer) = (AnonymousPages::default(), vec![0; ENTRIES_PER_READ * ENTRY_BYTES]);
         let mut left = SEARCHED_MAX_BYTES;
-        for [start, length] in areas {
+        for ([start, length], maps_file) in areas {
+            let ranges = if maps_file { &mut found.copied } else { &mut found.plain };
             let Some(rest) = left.checked_sub(length as u64) else { continue };
             left = rest;
             for first in (start..start + length).step_by(ENTRIES_PER_READ * page) {
@@ -50,12 +59,12 @@ impl Process {
                 map.read_exact_at(entries, (first / page * ENTRY_BYTES) as u64)?;
                 for (index, entry) in entries.as_chunks::<ENTRY_BYTES>().0.iter().enumerate() {
                     if u64::from_ne_bytes(*entry) & (PRESENT | FILE_OR_SHARED) == PRESENT {
-                        add_page(&mut ranges, first + index * page, page);
+                        add_page(ranges, first + index * page, page);
                     }
                 }
             }
         }
-        Ok(ranges)
+        Ok(found)
     }
 
     /// Stops early when `goes_on` returns false.
@@ -88,8 +97,8 @@ fn page_bytes() -> io::Result<usize> {
     Ok(bytes.ok_or(io::ErrorKind::Unsupported)?)
 }
 
-/// The areas in `/proc/PID/smaps` that have anonymous pages which are not locked.
-fn areas(smaps: &str) -> Vec<Range> {
+/// The areas in `/proc/PID/smaps` that have anonymous pages which are not locked, and whether each maps a file.
+fn areas(smaps: &str) -> Vec<(Range, bool)> {
     let (mut areas, mut area, mut has_pages) = (Vec::new(), None, false);
     for line in smaps.lines() {
         let mut words = line.split_whitespace();
@@ -100,7 +109,7 @@ fn areas(smaps: &str) -> Vec<Range> {
                 let is_movable = has_pages && !words.any(|flag| ["lo", "pf", "ht"].contains(&flag));
                 areas.extend(area.take().filter(|_| is_movable));
             }
-            first => area = addresses(first).or(area),
+            first => area = addresses(first).zip(words.nth(3).map(|inode| inode != "0")).or(area),
         }
     }
     areas
@@ -129,7 +138,7 @@ mod tests {
                      3000-4000 rw-p 00002000 fe:00 1 /bin/a-b\nAnonymous: 4 kB\nVmFlags: rd wr\n\
                      5000-6000 rw-p 00000000 00:00 0\nAnonymous: 4 kB\nVmFlags: rd wr lo\n\
                      a000-f000 rw-p 00000000 00:00 0 [heap]\nSize: 20 kB\nAnonymous: 8 kB\nVmFlags: rd wr\n";
-        assert_eq!(areas(smaps), [[0x3000, 0x1000], [0xa000, 0x5000]]);
+        assert_eq!(areas(smaps), [([0x3000, 0x1000], true), ([0xa000, 0x5000], false)]);
     }
 
     #[test]
@@ -138,7 +147,8 @@ mod tests {
         let mut memory = vec![0_u8; 64 << 20];
         memory[8 << 20] = 1;
         let address = std::hint::black_box(&memory).as_ptr().addr();
-        let ranges = Process::open(std::process::id().cast_signed()).unwrap().anonymous_pages().unwrap();
+        let ranges =
+            Process::open(std::process::id().cast_signed()).unwrap().anonymous_pages().unwrap().plain;
         let has = |at: usize| ranges.iter().any(|[start, length]| (*start..start + length).contains(&at));
         assert_eq!((has(address + (8 << 20)), has(address + (40 << 20))), (true, false));
     }
