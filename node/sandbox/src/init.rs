@@ -66,7 +66,7 @@ impl Init {
         let _none_left = kill(ALL, Signal::SIGKILL);
         while nix::sys::wait::wait() != Err(Errno::ECHILD) {}
         let _disk_is_full = (&self.files.ended).write_all(serde_json::json!(ended).to_string().as_bytes());
-        std::process::exit(0)
+        sys::exit(0)
     }
 
     fn supervise(&mut self) -> anyhow::Result<ExitRecord> {

@@ -29,13 +29,14 @@ mod users;
 
 use std::io::Write;
 use std::os::unix::net::UnixStream;
-use std::process::exit;
 
 use anyhow::Context;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::setsid;
 use seccompiler::BpfProgram;
+
+use crate::sys::exit;
 
 pub use protocol::*;
 pub use spawner::Spawner;

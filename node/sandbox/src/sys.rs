@@ -26,6 +26,12 @@ pub(crate) fn fork() -> Result<Option<Pid>> {
     })
 }
 
+/// Ends a forked process without exit handlers. That of the node's allocator would copy and free much of the inherited heap.
+pub(crate) fn exit(code: i32) -> ! {
+    // SAFETY: it only ends the process.
+    unsafe { libc::_exit(code) }
+}
+
 /// Whether children that end leave no status to wait for.
 pub(crate) fn reap_automatically(is_on: bool) -> Result<()> {
     // SAFETY: neither disposition runs a handler.

@@ -72,7 +72,7 @@ impl Users {
             // The kernel counts watches, signals and the like against the user who creates a namespace.
             let created = become_host_user(root).is_ok() && unshare(CloneFlags::CLONE_NEWUSER).is_ok();
             let _done = created && child.write_all(b"1").and_then(|()| child.read_exact(&mut [0])).is_ok();
-            std::process::exit(0)
+            sys::exit(0)
         };
         drop(child);
         parent.read_exact(&mut [0]).context("cannot create a user namespace")?;

@@ -165,6 +165,7 @@ impl Agent {
                 () = engine_changed.notified() => self.listings.request(),
                 () = sleep_until(list_at) => {
                     list_at = tick_within(list_every);
+                    self.repeat_ready_marks();
                     self.listings.request();
                 }
                 Some(finished) = self.actions.join_next() => {
@@ -173,7 +174,6 @@ impl Agent {
                 }
                 listing = self.listings.next() => {
                     self.take(listing);
-                    self.repeat_ready_marks();
                     abandoned::replace_overrun(&self.context);
                     self.act();
                 }
@@ -265,7 +265,7 @@ impl Agent {
     }
 
     /// Marks instances as ready again if the state still shows them as launching. The first mark may have been lost in
-    /// a change of leader.
+    /// a change of leader. This is not done after each listing, because one follows each launch before its mark is committed.
     fn repeat_ready_marks(&self) {
         self.context.consensus.with_state(|state| {
             for (id, instance) in state.instances.on_node(self.context.node) {
