@@ -17,6 +17,9 @@ use crate::memory::{self, Memory};
 
 /// The unit in which `stat` counts the blocks of a file.
 const BLOCK_BYTES: u64 = 512;
+/// The most puts that are applied singly: a few log entries with the marks of their round. Many more could fill a segment of
+/// sled's file, which sled would take for stable before it is synced.
+const SINGLE_PUTS_MAX: usize = 8;
 
 /// A handle. Clones share the database.
 #[derive(Clone)]
@@ -57,9 +60,12 @@ pub(crate) enum Change {
     },
 }
 
-/// Puts and removals of single keys that take effect together.
+/// Puts and removals of single keys. Unless it is atomic, a crash before the barrier may leave only the first few of them.
 #[derive(Default)]
-pub(crate) struct WriteBatch(Vec<(IVec, Option<IVec>)>);
+pub(crate) struct WriteBatch {
+    pairs: Vec<(IVec, Option<IVec>)>,
+    is_atomic: bool,
+}
 
 /// An operation on the database that failed.
 pub(crate) struct Failure {
@@ -82,11 +88,27 @@ impl Database {
         }
     }
 
-    pub(crate) fn apply(&self, batch: WriteBatch) -> Result<(), Failure> {
+    /// sled writes the header of an atomic batch to the disk separately, so single puts take half as many writes.
+    pub(crate) fn apply(&self, WriteBatch { pairs, is_atomic }: WriteBatch) -> Result<(), Failure> {
+        if is_atomic || pairs.len() > SINGLE_PUTS_MAX {
+            return self.apply_atomically(pairs);
+        }
+        for pair in pairs {
+            match (self, pair) {
+                (Database::Sled { db, .. }, (key, Some(value))) => {
+                    db.insert(key, value).map_err(failed_in_sled("write to"))?;
+                }
+                (_, pair) => self.apply_atomically(vec![pair])?,
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_atomically(&self, pairs: Vec<(IVec, Option<IVec>)>) -> Result<(), Failure> {
         match self {
             Database::Sled { db, .. } => {
                 let mut sled_batch = sled::Batch::default();
-                for (key, value) in batch.0 {
+                for (key, value) in pairs {
                     match value {
                         Some(value) => sled_batch.insert(key, value),
                         None => sled_batch.remove(key),
@@ -95,7 +117,7 @@ impl Database {
                 db.apply_batch(sled_batch).map_err(failed_in_sled("write to"))
             }
             Database::Memory(memory) => {
-                memory.apply(batch.0);
+                memory.apply(pairs);
                 Ok(())
             }
         }
@@ -161,15 +183,20 @@ impl Change {
 
 impl WriteBatch {
     pub(crate) fn put(&mut self, key: Key, value: Vec<u8>) {
-        self.0.push((key.into(), Some(value.into())));
+        self.pairs.push((key.into(), Some(value.into())));
     }
 
     pub(crate) fn remove(&mut self, key: IVec) {
-        self.0.push((key, None));
+        self.pairs.push((key, None));
+        self.make_atomic();
+    }
+
+    pub(crate) fn make_atomic(&mut self) {
+        self.is_atomic = true;
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.pairs.is_empty()
     }
 }
 

@@ -17,11 +17,14 @@ impl<'a> BatchBuilder<'a> {
         &mut self.batch
     }
 
-    /// Adds one write. Its changes stay in one batch, so they take effect together.
+    /// Adds one write. Its changes take effect together, and not before those of earlier writes.
     pub(super) fn add(&mut self, changes: Vec<Change>) -> Result<(), Failure> {
         // A removal looks up its keys in the database, so earlier writes must be applied first.
         if changes.iter().any(|change| matches!(change, Change::Remove { .. })) {
             self.apply()?;
+        }
+        if changes.len() > 1 {
+            self.batch.make_atomic();
         }
         for change in changes {
             match change {

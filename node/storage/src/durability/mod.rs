@@ -1,6 +1,6 @@
 //! The durability thread, which makes every write to the database.
 //!
-//! It works in rounds. A round takes queued writes, applies them as one sled batch, calls `flush` and `fdatasync`, and
+//! It works in rounds. A round takes queued writes, applies them to sled in order, calls `flush` and `fdatasync`, and
 //! then calls back in order. Everything queued during a round shares the next one (group commit).
 //!
 //! There are three lanes, by what the caller needs:

@@ -157,7 +157,7 @@ fn apply(target: &mut Target, round: Round) -> Result<AppliedRound, Failure> {
         || matches!(round.background, Some(BackgroundWork::Write(_)))
         || round.last;
     if let Some(marker) = target.marker.as_mut().filter(|_| needs_barrier) {
-        // In the first batch: if the number is missing after a crash, so is the rest of the round.
+        // Before the writes: if the number is missing after a crash, so is the rest of the round.
         marker.number_round(builder.batch());
         let foreground = round.foreground.iter().flat_map(|write| &write.changes);
         foreground.chain(background).for_each(|change| marker.track(change));

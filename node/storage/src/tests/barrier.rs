@@ -24,6 +24,15 @@ fn an_append_is_synced_before_it_is_acknowledged() {
     check(&trace, &dir).unwrap();
 }
 
+#[test(needs(Need::program("strace")))]
+fn a_small_append_is_one_write_to_the_database_file() {
+    let (trace, dir) = trace("an_append_is_synced_before_it_is_acknowledged");
+    let (_, after_first) = trace.split_once("\"ack 0").unwrap();
+    let (appends, _) = after_first.rsplit_once("\"ack ").unwrap();
+    let is_write = |line: &&str| line.contains("pwrite64(") && line.contains(&format!("<{dir}/db>"));
+    assert_eq!(appends.lines().filter(is_write).count() as u64, APPENDS - 1);
+}
+
 /// Proves that the check above can fail.
 #[test(needs(Need::program("strace")))]
 fn a_missing_sync_is_detected() {

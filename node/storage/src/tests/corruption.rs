@@ -15,7 +15,7 @@ use openraft::{Entry, EntryPayload, LogId, RaftLogReader, Vote};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-use super::{Log, TypeConfig, block_on, data, open};
+use super::{Log, TypeConfig, append, block_on, data, entry, expect_entries, open};
 use crate::durability::FatalHandler;
 use crate::{Identity, Options, Snapshot, Store, StoreError};
 
@@ -266,6 +266,46 @@ fn a_truncated_database_is_detected_or_harmless() {
         OpenOptions::new().write(true).open(dir.join("db")).unwrap().set_len(end / 2).unwrap();
     });
     assert_eq!(outcome, Outcome::Rejected);
+}
+
+/// As after a power cut during each of these appends. They split pages of sled's tree, and the last has several parts.
+#[test]
+fn a_store_goes_on_after_a_torn_append() {
+    const APPENDS: u64 = 30;
+    let dir = TempDir::new().unwrap();
+    let (db, store, mut rng) = (dir.path().join("db"), open(dir.path()), Rng::new(5));
+    let mut log: Log = store.log().unwrap();
+    for index in 0..=APPENDS {
+        let before = TempDir::new().unwrap();
+        copy_dir(dir.path(), before.path());
+        let from = fs::metadata(&db).unwrap().len();
+        let payload = if index == APPENDS { vec![7; 12_000] } else { data(index) };
+        block_on(log.blocking_append([entry(index, payload)])).unwrap();
+        let written = fs::read(&db).unwrap();
+        // Splits write the most, so they are torn most often.
+        let length = written.len() as u64 - from;
+        let cuts = (0..places(1) * length / 2_000).map(|_| rng.below(length));
+        for kept in cuts.chain([length - 1]) {
+            let (torn, end) = (TempDir::new().unwrap(), usize::try_from(from + kept).unwrap());
+            copy_dir(before.path(), torn.path());
+            fs::write(torn.path().join("db"), &written[..end]).unwrap();
+            let found = check_and_append(torn.path());
+            assert!((index..=index + 1).contains(&found), "{found} entries after {index} and {end} bytes");
+            assert_eq!(check_and_append(torn.path()), found + 1);
+        }
+    }
+}
+
+/// Returns how many entries the store had.
+fn check_and_append(dir: &Path) -> u64 {
+    let store = open(dir);
+    let mut log: Log = store.log().unwrap();
+    block_on(async {
+        let count = log.get_log_state().await.unwrap().last_log_id.map_or(0, |id| id.index + 1);
+        append(&mut log, count..count + 1).await;
+        expect_entries(&mut log, 0..count + 1).await;
+        count
+    })
 }
 
 /// The other files of the store: sled's `conf` and `snap.*`, and the store's own.
