@@ -16,10 +16,12 @@ use muster_core::units::Millis;
 use muster_core::{Command, mutant};
 use muster_engine::{Engine, EngineError};
 use muster_net::tasks::Retry;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The pause before a failed step is repeated.
 const RETRY: Retry = Retry::every(Duration::from_millis(100));
+/// The least time between two checks for a removal. Otherwise each log entry would wake the main thread.
+const CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// How long one attempt to ship the usage may take.
 const SETTLE_LIMIT: Duration = Duration::from_secs(2);
 /// How long an instance may take to end after SIGTERM. It has no requests.
@@ -44,6 +46,7 @@ pub(crate) async fn drained(consensus: &Consensus) {
         if drained {
             return;
         }
+        sleep(CHECK_PAUSE).await;
         if changes.changed().await.is_err() {
             return std::future::pending().await;
         }
