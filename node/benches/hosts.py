@@ -17,10 +17,13 @@ from costs import SETTLE_SECONDS, cpu_seconds
 from support import report
 from support.muster import Muster, binary
 from support.scope import Scope, kill, wait_for
+from support.web import Failure
 from writes import ACCOUNTS
 
 VOTERS = 5
 JOINING_MAX = 10
+# How many of the hosts that are not ready get their logs printed.
+EXPLAINED_MAX = 3
 
 
 class Cluster:
@@ -36,9 +39,33 @@ class Cluster:
 
     def grow(self, hosts: int) -> None:
         while len(self.http) < hosts:
-            for _ in range(min(JOINING_MAX, hosts - len(self.http))):
-                self.join()
-            wait_for("all hosts are ready", lambda: len(self.hosts("ready")) == len(self.http), every=0.2)
+            try:
+                for _ in range(min(JOINING_MAX, hosts - len(self.http))):
+                    self.join()
+                wait_for("all hosts are ready", self.is_ready, every=0.2)
+            except (*Failure, RuntimeError) as error:
+                raise RuntimeError(f"stuck at {len(self.http)} hosts: {error}\n{self.explain()}") from error
+
+    def is_ready(self) -> bool:
+        for node, process in self.learners.items():
+            if process.poll() is not None:
+                log = self.scope.log_tail(f"learner{node}", 5)
+                raise RuntimeError(f"host {node} has exited with code {process.returncode}:\n{log}")
+        return len(self.hosts("ready")) == len(self.http)
+
+    def explain(self) -> str:
+        """Which hosts are not ready, and what the cluster and their logs say about them."""
+        lines = [f"the load average is {os.getloadavg()[0]:.0f} on {os.cpu_count()} cores"]
+        try:
+            nodes = self.voters.api(1).json("GET", "/v1/nodes?consistency=local")
+        except (*Failure, RuntimeError) as error:
+            return f"{lines[0]}, and host 1 does not list the hosts: {error}"
+        stuck = dict.fromkeys(self.http.keys() - {node["id"] for node in nodes}, "has not registered")
+        stuck |= {n["id"]: f"is {n['condition']}: {n['reason']}" for n in nodes if n["condition"] != "ready"}
+        lines += [f"host {node} {why}" for node, why in sorted(stuck.items())]
+        for node in [node for node in stuck if node in self.learners][:EXPLAINED_MAX]:
+            lines += [f"the log of host {node} ends with:", self.scope.log_tail(f"learner{node}", 5)]
+        return "\n".join(lines)
 
     def join(self) -> None:
         token = self.voters.api(1).json("POST", "/v1/cluster/tokens", {})

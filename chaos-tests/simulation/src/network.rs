@@ -6,7 +6,7 @@
 mod connection;
 mod obstacles;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,6 +94,8 @@ struct State {
     callers: BTreeMap<u64, oneshot::Sender<Outcome>>,
     /// Calls that a node has received but not answered: the call, its sender, its receiver.
     working: BTreeMap<u64, (u64, u64)>,
+    /// A host and a path, and the hosts whose calls have arrived there.
+    watched: Option<(u64, &'static str, BTreeSet<u64>)>,
     connections: Connections,
     trace: Trace,
 }
@@ -111,6 +113,7 @@ impl Network {
             sent: 0,
             callers: BTreeMap::new(),
             working: BTreeMap::new(),
+            watched: None,
             connections: Connections::default(),
             trace,
         })))
@@ -129,6 +132,15 @@ impl Network {
     /// Limits the bytes per millisecond that a node receives.
     pub fn slow_down(&self, node: u64, bytes_per_ms: u64) {
         self.lock().slow_lines.insert(node, bytes_per_ms);
+    }
+
+    /// Begins to record who calls this path of a host.
+    pub fn watch(&self, host: u64, path: &'static str) {
+        self.lock().watched = Some((host, path, BTreeSet::new()));
+    }
+
+    pub fn watched_callers(&self) -> Vec<u64> {
+        self.lock().watched.iter().flat_map(|(_, _, callers)| callers).copied().collect()
     }
 
     /// Advances the time and returns the calls that arrive. Responses are delivered to their callers. Calls to nodes for which
@@ -169,6 +181,11 @@ impl Network {
                     let from = request.from;
                     state.trace.note(&[3, now_ms, from, to, request.call, request.body.len() as u64]);
                     state.working.insert(request.call, (from, to));
+                    if let Some((host, path, callers)) = &mut state.watched
+                        && (*host, *path) == (to, request.path.as_str())
+                    {
+                        callers.insert(from);
+                    }
                     arrived.push(request);
                 }
                 Packet::Answer { call, outcome, .. } => {

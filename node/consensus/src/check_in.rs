@@ -96,7 +96,7 @@ impl Replica {
                 self.clock.follow(None);
             }
             if self.uses_check_ins() && self.check_in(&reads).await.is_none() {
-                next = Instant::now() + RETRY_PAUSE.min(every);
+                next = Instant::now() + self.spaced(RETRY_PAUSE).min(every);
             }
             let replaced = server.wait_for(|server| server.current_leader != leader);
             if let Ok(Err(_stopped)) = timeout_at(next, replaced).await {

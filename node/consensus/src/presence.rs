@@ -21,7 +21,7 @@ const PROBE_EVERY: Duration = Duration::from_millis(500);
 pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(1_200);
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(2);
 /// Short, so that a restarted member is not silent any more when it is ready.
-const RETRY: Retry = Retry::every(Duration::from_millis(100));
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Consensus {
     /// Keeps `silent` at the members that do not respond to this node. Never returns.
@@ -86,13 +86,14 @@ impl Consensus {
 
     async fn probe(&self, member: NodeId, address: &str, silent: &watch::Sender<BTreeSet<NodeId>>) {
         loop {
-            let mut response = pin!(RETRY.until_ok(|| self.peers.ping(member, address, ATTEMPT_LIMIT), drop));
+            let retry = Retry::every(self.replica.spaced(RETRY_PAUSE));
+            let mut response = pin!(retry.until_ok(|| self.peers.ping(member, address, ATTEMPT_LIMIT), drop));
             if timeout(SILENT_AFTER, &mut response).await.is_err() {
                 mark(silent, member, true);
                 response.await;
             }
             mark(silent, member, false);
-            sleep_until(tick_within(PROBE_EVERY)).await;
+            sleep_until(tick_within(self.replica.spaced(PROBE_EVERY))).await;
         }
     }
 }

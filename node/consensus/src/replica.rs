@@ -125,8 +125,14 @@ impl Replica {
 
     /// How long this node is without a quorum before it turns to other nodes than the leader.
     pub(crate) fn patience(&self) -> Duration {
+        PATIENCE + self.spaced(Duration::ZERO)
+    }
+
+    /// The pause between requests that a node sends only without a quorum. For a learner it grows with the cluster: all of them
+    /// lose the quorum together, and their requests must not keep overloaded voters from regaining it.
+    pub(crate) fn spaced(&self, pause: Duration) -> Duration {
         let members = if self.is_learner() { self.state.load().members.len() } else { 0 };
-        PATIENCE + PATIENCE_PER_MEMBER * u32::try_from(members).unwrap_or(u32::MAX)
+        pause.max(PATIENCE_PER_MEMBER * u32::try_from(members).unwrap_or(u32::MAX))
     }
 
     pub(crate) fn is_learner(&self) -> bool {

@@ -5,7 +5,7 @@ use muster_api::{CallState, ClusterProblem, ClusterStatus};
 use muster_core::health::Cause;
 use muster_core::ids::NodeId;
 use muster_core::nodes::Condition;
-use muster_simulation::scenario::{Cluster, assert_within, job, request, scenario};
+use muster_simulation::scenario::{Cluster, Setup, assert_within, job, request, scenario, scenario_with};
 use serde_json::json;
 
 /// Deploys `f` with one instance. Returns its host, the leader, and the third node.
@@ -62,6 +62,21 @@ fn check_replaced(code: &'static str, readiness: u16, fault: fn(&mut Cluster, [u
         set_disk_fault(cluster, host, None);
         assert_within(cluster.until("it returns", |cluster| takes_work(cluster, host)), 4_000..=8_000);
         assert_eq!(status(cluster, host).problems, []);
+    });
+}
+
+#[test]
+fn only_voters_probe_a_silent_node() {
+    let setup = Setup::founders(3).joiners(2).configure(|_, config| {
+        (config.raft.voters_max, config.controller.down_after_ms) = (3, 10_000);
+    });
+    scenario_with(setup, |cluster| {
+        let leader = cluster.leader();
+        cluster.network.watch(5, "/peer/health/echo");
+        cluster.network.block_calls(5, leader);
+        cluster.pass(4_000);
+        assert_eq!(cluster.network.watched_callers(), [1, 2, 3]);
+        cluster.network.repair();
     });
 }
 

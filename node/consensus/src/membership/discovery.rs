@@ -20,6 +20,9 @@ use crate::transport::CallError;
 
 const SEARCH_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// A learner tries the addresses in its configuration only after this many of its [pauses](Replica::spaced). Each wrong one costs
+/// a member a TLS handshake, and members that do not respond are more often overloaded than moved.
+const HINTS_AFTER_PAUSES: u32 = 10;
 /// The first warning comes after this long without a quorum. Elections and the start of a new cluster take less.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -28,8 +31,9 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// `own` is this node's address.
 pub(crate) async fn run(replica: &Replica, reads: &Reads, own: &str, hints: &Hints) {
     let (mut without_quorum_since, mut warned) = (None, None::<Instant>);
+    let no_hints = Hints::default();
     for round in 0.. {
-        sleep_until(tick_within(SEARCH_EVERY)).await;
+        sleep_until(tick_within(replica.spaced(SEARCH_EVERY))).await;
         if reads.quorum_age().is_some_and(|age| age <= replica.patience()) {
             if warned.take().is_some() {
                 tracing::info!("this node has a quorum again");
@@ -38,6 +42,8 @@ pub(crate) async fn run(replica: &Replica, reads: &Reads, own: &str, hints: &Hin
             continue;
         }
         let since = *without_quorum_since.get_or_insert_with(Instant::now);
+        let is_early = since.elapsed() < replica.spaced(Duration::ZERO) * HINTS_AFTER_PAUSES;
+        let hints = if is_early { &no_hints } else { hints };
         let others = replica.contacts(round);
         let searches = others.iter().map(|(node, member)| replica.find(*node, &member.peer, own, hints));
         let results = join_all(searches).await;

@@ -23,7 +23,8 @@ pub(crate) fn spawn(replica: Replica, reads: Reads, tasks: &Tasks) -> watch::Rec
     tasks.spawn_detached("removal check", async move {
         let mut applied_index = replica.applied_index.clone();
         for round in 0.. {
-            let is_removed = match timeout_at(tick_within(ASK_EVERY), applied_index.changed()).await {
+            let next = tick_within(replica.spaced(ASK_EVERY));
+            let is_removed = match timeout_at(next, applied_index.changed()).await {
                 Ok(Ok(())) => replica.state.load().state.members.is_removed(replica.node()),
                 Ok(Err(_closed)) => return,
                 Err(_elapsed) => {

@@ -400,6 +400,7 @@ impl Transport for NodeTransport {
                 called.filter(|_| self.network.stops(self.node) == self.stops).ok_or_else(refused)?;
             let target_stops = self.network.stops(target);
             if called.node() != target {
+                self.network.requests.lock().entry(self.node).or_default().push("misdirected".to_owned());
                 // The real transport finds out by the certificate.
                 return Err(CallError::Unreachable(format!("node {} is there", called.node()).into()));
             }

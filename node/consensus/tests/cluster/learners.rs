@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use muster_consensus::{Hints, Member};
 use muster_core::Command;
 use muster_core::calls::{self, Worker};
 use muster_core::ids::{FunctionName, Generation, Incarnation, InstanceId, NodeId};
@@ -58,6 +59,33 @@ async fn an_idle_learner_keeps_its_lease_with_two_requests_a_second() {
     }
     let requests = cluster.take_requests(LEARNER);
     assert!(requests.len() <= 24, "{requests:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_of_a_large_cluster_sends_few_requests_without_a_quorum() {
+    let mut cluster = start(Version::FIFTH).await;
+    for id in 6..=100 {
+        let peer = format!("absent-{id}:1");
+        cluster.node(1).add_learner(NodeId(id), Member { http: peer.clone(), peer }).await.unwrap();
+    }
+    let learner = cluster.node(LEARNER).clone();
+    cluster.caught_up(&learner).await;
+    let silent = probe_members(&cluster, LEARNER);
+    let hints = Hints { others: vec!["node-3:1".to_owned()], ..Hints::default() };
+    tokio::spawn(async move { learner.find_members("node-4:1", &hints).await });
+    for id in [1, 2, 5] {
+        cluster.take_down(id).await;
+    }
+    holds(|| silent.borrow().contains(&NodeId(2))).await;
+    cluster.take_requests(LEARNER);
+    sleep(10 * SECOND).await;
+    // Every 2 s, the remaining voter gets a probe, a search, and the question whether the learner was removed.
+    let requests = cluster.take_requests(LEARNER);
+    assert!((12..=18).contains(&requests.len()), "{requests:?}");
+    sleep(20 * SECOND).await;
+    assert!(cluster.take_requests(LEARNER).iter().any(|it| it == "misdirected"), "it tries the hint later");
+    cluster.bring_up(2).await;
+    holds(|| cluster.node(LEARNER).has_quorum()).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! Probes other nodes with what work needs and heartbeats do not: a new connection, and large packets in both directions.
 //!
-//! That costs a TLS handshake, so only voters probe without a suspicion, and only a few nodes at a time.
+//! That costs a TLS handshake, so a learner probes only nodes to which it could not connect. Voters also probe the silent
+//! ones, and a few others at a time.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +38,11 @@ impl Health {
                 }
                 () = sleep_until(round) => {}
             }
-            let mut due = &self.0.peers.take_unconnected() | &*self.0.silent.borrow();
+            let mut due = self.0.peers.take_unconnected();
+            // All learners hear of a silent node from the leader. Their handshakes would bury one that is only slow.
+            if self.voters().contains(&self.0.consensus.node()) {
+                due.extend(self.0.silent.borrow().iter());
+            }
             if round >= turn {
                 turn = round + 2 * self.0.down_after;
                 due.extend(self.next_in_turn(&mut last));
