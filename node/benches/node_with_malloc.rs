@@ -1,4 +1,4 @@
-//! `muster-node` with the C library's allocator, whose calls `allocations.py` can count.
+//! `muster-node` with the C library's allocator, for tools that replace `malloc`.
 
 fn main() -> std::process::ExitCode {
     muster_node::command_line::run()

@@ -3,7 +3,7 @@
 
 It builds the release profile, unless MUSTER_BIN_DIR names a directory with the binaries of
 `cargo build --release -p muster -p faulty -p muster-bench`. The comparisons need Debian's packages nginx-light, haproxy, wrk, curl,
-etcd-server, redis-server, mosquitto, nats-server, rabbitmq-server and iproute2. Docker needs the image from `runtime/images/build.sh --function faulty`. A benchmark that
+openssl, etcd-server, redis-server, mosquitto, nats-server, rabbitmq-server and iproute2. Docker needs the image from `runtime/images/build.sh --function faulty`. A benchmark that
 lacks something is listed as not run. So is one that fails, and then the exit code is 1.
 
 The results are kept in a file, so that `--only` can repeat some benchmarks and write the whole pages again.

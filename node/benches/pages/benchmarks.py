@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from support.routes import LOCAL, REMOTE
+from support.routes import LOCAL, NGINX, REMOTE
 from warm_path import WORKLOADS, Rounds, better_proxy, series
 
 from .markdown import bullet, number, paragraph, table
@@ -32,9 +32,9 @@ def ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
     return f"{statistics.median(a / b for a, b in zip(ours, theirs, strict=True)):.2f}"
 
 
-def beside_proxy(title: str, rounds: Rounds, measure: str, unit: str, route: str = LOCAL) -> Row:
+def beside_proxy(title: str, rounds: Rounds, measure: str, unit: str) -> Row:
     proxy = better_proxy(rounds, measure)
-    ours, theirs = series(rounds, route, measure), series(rounds, proxy, measure)
+    ours, theirs = series(rounds, LOCAL, measure), series(rounds, proxy, measure)
     compared = f"{proxy}: {number(statistics.median(theirs))}{unit} ({ratio(ours, theirs)})"
     return title, number(statistics.median(ours)) + unit, compared
 
@@ -50,9 +50,17 @@ def warm_path(engine: str) -> Callable[[Json], Iterator[Row]]:
             else:
                 yield beside_proxy(f"{WORKLOADS[name].title}, `{engine}`", rounds, "per_second", "/s")
                 yield beside_proxy("… CPU per request", rounds, "cpu_us", " µs")
-                yield beside_proxy("… through another node", rounds, "per_second", "/s", REMOTE)
 
     return rows
+
+
+def forwarding(results: Json) -> Iterator[Row]:
+    for slots in ("free", "full"):
+        title = f"Through another node, {slots} slots"
+        for label, measure, unit in ((title, "per_second", "/s"), ("… CPU per request", "cpu_us", " µs")):
+            ours, theirs = (series(results[slots], route, measure) for route in (REMOTE, NGINX))
+            compared = f"two nginx: {number(statistics.median(theirs))}{unit} ({ratio(ours, theirs)})"
+            yield label, number(statistics.median(ours)) + unit, compared
 
 
 def beside_etcd(title: str) -> Callable[[Json], Iterator[Row]]:
@@ -200,6 +208,14 @@ BENCHMARKS = (
         warm_path("sandbox"),
     ),
     Benchmark(
+        "forwarding.py --rounds 5 --seconds 2",
+        "--rounds 1 --seconds 1",
+        ("nginx", "wrk", "openssl"),
+        forwarding,
+        """32 connections to a stock nginx as the function, which has 512 or 8 slots. The comparison is nginx through a
+        second nginx over mutual TLS, which does not limit concurrency.""",
+    ),
+    Benchmark(
         "writes.py --rounds 3 --seconds 2 --clients 1,256",
         "--rounds 1 --seconds 1",
         ("etcd",),
@@ -310,7 +326,7 @@ def page(records: Mapping[Benchmark, Json], not_run: Mapping[Benchmark, str]) ->
     methods += [bullet(f"Not run: `{benchmark.command}` {reason}.") for benchmark, reason in not_run.items()]
     others = """`run.py --only TEXT` repeats the commands that contain the text, and keeps the other results.
         `compare.py OTHER/muster-node` compares two builds in alternating rounds. `calls.py`, `fairness.py`, `growth.py`,
-        `launches.py`, `memory.py`, `allocations.py` and `cargo bench -p muster-bench --bench billing` or `placements`
+        `launches.py`, `memory.py`, `counts.py` and `cargo bench -p muster-bench --bench billing` or `placements`
         measure more, and are not part of this run. The scripts take built binaries from `MUSTER_BIN_DIR`.
         `replay.py` measures [scaling](scaling-policies.md) with real arrivals."""
     parts = [

@@ -37,7 +37,7 @@ def wrk(url, key, connections, seconds, body_bytes=0):
     if re.search(r"Non-2xx or 3xx responses|Socket errors", text):
         raise RuntimeError(f"requests to {url} failed:\n{text}")
     quantile = {}
-    for percent, value, unit in re.findall(r"^\s+(\d+)%\s+([\d.]+)(us|ms|s|m)$", text, re.M):
+    for percent, value, unit in re.findall(r"^\s+(\d+)%\s+([\d.]+)(us|ms|s|m) *$", text, re.M):
         quantile[int(percent)] = float(value) * UNITS[unit]
     return {
         "per_second": float(re.search(r"Requests/sec:\s+([\d.]+)", text).group(1)),

@@ -6,10 +6,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-from .scope import wait_for
+from .scope import Scope, wait_for
 from .web import answers
 
-PACKAGES = {"nginx": "nginx-light", "haproxy": "haproxy", "wrk": "wrk", "curl": "curl"}
+PACKAGES = {"nginx": "nginx-light", "haproxy": "haproxy", "wrk": "wrk", "curl": "curl", "openssl": "openssl"}
 # While this program forbids it, Debian's packages start no service.
 POLICY = Path("/usr/sbin/policy-rc.d")
 
@@ -73,6 +73,23 @@ add_header muster-cold-start false;
 add_header muster-invocation-id $request_id;
 add_header x-call-id $request_id;
 add_header x-start-time $msec;
+"""
+
+# Between two proxies. Each shows the same certificate, and trusts only that.
+NGINX_TLS_SERVER = """ssl reuseport;
+ssl_protocols TLSv1.3;
+ssl_certificate {pem};
+ssl_certificate_key {key};
+ssl_client_certificate {pem};
+ssl_verify_client on;
+"""
+
+NGINX_TLS_CLIENT = """https://function;
+proxy_ssl_protocols TLSv1.3;
+proxy_ssl_certificate {pem};
+proxy_ssl_certificate_key {key};
+proxy_ssl_trusted_certificate {pem};
+proxy_ssl_verify on;
 """
 
 HAPROXY = """
@@ -177,6 +194,25 @@ def start_nginx(scope, upstream, workers, adds_headers=True, host="127.0.0.1", a
     headers = NGINX_HEADERS + (f"proxy_set_header muster-account {account};" if account else "")
     template = NGINX.replace("{headers}", headers if adds_headers else "")
     return start(scope, "nginx", template, f"{host}:{upstream}", workers, lambda config: ["-c", config, "-p", config.parent])
+
+
+def start_nginx_pair(scope: Scope, upstream: str, workers: int, account: str) -> tuple[str, list[int]]:
+    """One nginx that adds the headers and forwards over mutual TLS to a second, which forwards to the address `upstream`."""
+    port = scope.port()
+    pem, key = scope.dir / f"{port}.pem", scope.dir / f"{port}.key"
+    request = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=function"]
+    subprocess.run([*request, "-out", pem, "-keyout", key], check=True, capture_output=True)
+
+    def run(template: str, headers: str, to: str) -> tuple[str, list[int]]:
+        template = template.replace("{headers}", headers)
+        return start(scope, "nginx", template, to, workers, lambda config: ["-c", config, "-p", config.parent])
+
+    # Its plain port only shows that it is ready.
+    second = NGINX.replace("reuseport;", f"; listen 127.0.0.1:{port} {NGINX_TLS_SERVER.format(pem=pem, key=key)}")
+    _, behind = run(second, "proxy_set_header host $http_host;", upstream)
+    first = NGINX.replace("http://function;", NGINX_TLS_CLIENT.format(pem=pem, key=key))
+    address, pids = run(first, f"{NGINX_HEADERS}proxy_set_header muster-account {account};", f"127.0.0.1:{port}")
+    return address, pids + behind
 
 
 def start_haproxy(scope, upstream, workers, host="127.0.0.1", account="caller"):

@@ -8,7 +8,7 @@ from pathlib import Path
 from .load import cpu_secs, download, upload, wrk
 from .memory import forget_peak, peak, resident
 from .muster import Muster
-from .proxies import start_haproxy, start_nginx
+from .proxies import start_haproxy, start_nginx, start_nginx_pair
 from .scope import Scope, wait_for
 from .web import Http
 
@@ -89,10 +89,13 @@ class WarmFunction:
         for name, start in ((NGINX, start_nginx), (HAPROXY, start_haproxy)):
             address, pids = start(scope, port, WORKERS, host=host, account=self.name if self.key else None)
             routes[name] = Route(address, pids, self.path, self.key)
-        for name, route in routes.items():
-            if differing := route.response_headers() ^ routes[LOCAL].response_headers():
-                raise RuntimeError(f"the responses of Muster and {name} differ in {sorted(differing)}")
-        return routes
+        return comparable(routes)
+
+    def with_two_hops(self, scope: Scope) -> dict[str, Route]:
+        """Starts two nginx, one behind the other."""
+        instance = wait_for("the node has logged the address", self._address)
+        address, pids = start_nginx_pair(scope, instance, WORKERS, self.name)
+        return comparable(self.through_muster() | {NGINX: Route(address, pids, self.path, self.key)})
 
     def _create_caller(self) -> str:
         admin, account = self.muster.api(1), f"/v1/accounts/{self.name}"
@@ -105,3 +108,11 @@ class WarmFunction:
         log = (self.muster.dir / f"node{self.host}.log").read_text()
         found = re.search(rf"serving.*{self.instance}.*addr\W+([\d.]+:\d+)", log)
         return found[1] if found else None
+
+
+def comparable(routes: dict[str, Route]) -> dict[str, Route]:
+    """Checks that all responses have the same headers."""
+    for name, route in routes.items():
+        if differing := route.response_headers() ^ routes[LOCAL].response_headers():
+            raise RuntimeError(f"the responses of Muster and {name} differ in {sorted(differing)}")
+    return routes
