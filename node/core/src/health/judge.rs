@@ -52,7 +52,7 @@ impl Judge {
             now.0 - last.at.0 < RELAPSE_WITHIN * self.down_after.0
                 || nodes.get(*id).is_some_and(|node| node.impairment.is_some())
         });
-        let (diagnosed, mut commands) = (diagnose(evidence), Vec::new());
+        let (diagnosed, mut commands) = (diagnose(&credible(nodes, evidence)), Vec::new());
         for (id, node) in nodes.iter().filter(|(id, _)| evidence.reporting.contains(id)) {
             let (impairment, incarnation) = (diagnosed.get(&id).copied(), node.incarnation);
             let direction = impairment.cmp(&node.impairment);
@@ -97,4 +97,17 @@ impl Judge {
         let relapses = self.recoveries.get(&node).map_or(0, |last| last.count);
         Millis(self.down_after.0 * RECOVERY[relapses.min(RECOVERY.len() - 1)])
     }
+}
+
+/// The probes of a node whose network recovers succeed one by one, and its last complaint would blame a healthy node. So a single
+/// complaint counts only once its source has recovered.
+fn credible(nodes: &Nodes, evidence: &Evidence) -> Evidence {
+    let mut evidence = evidence.clone();
+    for (id, symptoms) in &mut evidence.symptoms {
+        let cause = nodes.get(*id).and_then(|node| node.impairment).map(|it| it.cause);
+        if symptoms.unreached.len() == 1 && matches!(cause, Some(Cause::Unreachable | Cause::CutOff)) {
+            symptoms.unreached.clear();
+        }
+    }
+    evidence
 }

@@ -69,7 +69,9 @@ fn changes(phases: &[(u64, Option<&Evidence>)]) -> Vec<u64> {
         labels: BTreeMap::new(),
         version: String::new(),
     };
-    nodes.register(NodeId(3), Incarnation(1), &profile, Timestamp(0)).unwrap();
+    for id in 1..=3 {
+        nodes.register(NodeId(id), Incarnation(1), &profile, Timestamp(0)).unwrap();
+    }
     let mut times = Vec::new();
     for now in (0..phases.last().unwrap().0).step_by(250) {
         let Some(evidence) = phases.iter().find(|(end, _)| now < *end).unwrap().1 else { continue };
@@ -107,5 +109,16 @@ fn only_what_lasts_is_committed() {
         ),
     ] {
         assert_eq!(changes(phases), expected, "{what}");
+    }
+}
+
+#[test]
+fn the_last_complaint_of_a_recovering_node_counts_only_if_it_outlasts_the_recovery() {
+    let (well, last) = (evidence(3, "", &[]), evidence(3, "3>1", &[]));
+    for broken in ["1>3 2>3 3>1 3>2", "3>1 3>2"] {
+        let ill = evidence(3, broken, &[]);
+        let (well, last, ill) = (Some(&well), Some(&last), Some(&ill));
+        assert_eq!(changes(&[(5_000, ill), (7_500, last), (20_000, well)]), [1_500, 9_000], "{broken}");
+        assert_eq!(changes(&[(5_000, ill), (20_000, last)]), [1_500, 9_000, 10_750], "{broken}");
     }
 }
