@@ -109,6 +109,7 @@ impl Lines {
         let may_wait = head.headers.remove(MAY_WAIT).is_some() && self.settings.concurrency == 1;
         let _permit = if may_wait { None } else { Some(self.settings.slots.acquire().await?) };
         let program = self.running()?;
+        let was_loading = program.pending.lock().is_loading;
         let (reply, ran) = self.exchange(&program, &head, body, may_wait).await;
         let result = match reply {
             Reply::Answered(answer) => message::response(answer),
@@ -116,6 +117,11 @@ impl Lines {
                 let detail = "the function exited before it responded; its log says why";
                 Err(Failure::new(StatusCode::BAD_GATEWAY, detail))
             }
+            // Another process would take just as long to load.
+            Reply::TimedOut if was_loading => Err(Failure::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                "the function took too long to restart and respond",
+            )),
             Reply::TimedOut => {
                 eprintln!("restarting the process: it took longer than {} ms for a request", ran.as_millis());
                 self.replace(&program);
@@ -198,7 +204,7 @@ impl Lines {
 impl Program {
     /// The receiver gets a message when the program says that it has loaded.
     fn start(settings: &Settings) -> io::Result<(Program, oneshot::Receiver<()>)> {
-        let mut pending = Pending::new();
+        let mut pending = Pending::new(handlers::has_builtin_handler(&settings.command));
         let (process, stdin, stdout) = spawn(settings, &mut pending)?;
         let (input, lines) = mpsc::channel(UNREAD_MAX);
         let (loaded, loading) = oneshot::channel();
@@ -304,9 +310,7 @@ async fn read(stdout: Output, loaded: oneshot::Sender<()>, pending: &Mutex<Pendi
         }
         let (id, answer) = match serde_json::from_slice::<ProgramMessage>(&line) {
             Ok(ProgramMessage { ready: true, tickets, .. }) => {
-                if tickets {
-                    pending.lock().accept_tickets();
-                }
+                pending.lock().finish_loading(tickets);
                 let _loading = loaded.take().map(|loaded| loaded.send(()));
                 continue;
             }

@@ -37,13 +37,23 @@ pub(crate) struct Pending {
     /// The last request that was taken back, until the program has passed it. It must find no ticket for that one.
     returned: Option<u64>,
     answered_at: Instant,
+    /// Whether the program has yet to say that it has loaded.
+    pub(crate) is_loading: bool,
     pub(crate) has_exited: bool,
 }
 
 impl Pending {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(is_loading: bool) -> Self {
         let (requests, answered_at) = (BTreeMap::new(), Instant::now());
-        Pending { requests, tickets: None, is_serial: false, returned: None, answered_at, has_exited: false }
+        Pending {
+            requests,
+            tickets: None,
+            is_serial: false,
+            returned: None,
+            answered_at,
+            is_loading,
+            has_exited: false,
+        }
     }
 
     /// Returns the descriptor that the program must inherit. The variable also has the pipe's inode, because a wrapper may close it.
@@ -58,8 +68,9 @@ impl Pending {
         Ok(theirs)
     }
 
-    pub(crate) fn accept_tickets(&mut self) {
-        self.is_serial = self.tickets.is_some();
+    pub(crate) fn finish_loading(&mut self, takes_tickets: bool) {
+        self.is_loading = false;
+        self.is_serial |= takes_tickets && self.tickets.is_some();
     }
 
     pub(crate) fn is_serial(&self) -> bool {

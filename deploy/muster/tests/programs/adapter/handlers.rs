@@ -386,3 +386,22 @@ fn check_large_echoes(file: &str, code: &str) {
     let sent = bodies.each_ref().map(|body| adapter.send("POST /", "Connection: close\r\n", body.as_bytes()));
     assert!(sent.map(|connection| read(connection).2) == bodies.map(String::into_bytes));
 }
+
+#[test(needs(Need::program("python3")))]
+fn a_restarted_handler_may_load_for_longer_than_a_request_may_take() {
+    let python = r#"
+import os, time
+if os.path.exists(__file__ + ".crashed"): time.sleep(2)
+def handle(event, context):
+    if event != "crash": return "served"
+    open(__file__ + ".crashed", "w")
+    os._exit(1)
+"#;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("handler.py");
+    fs::write(&file, python).unwrap();
+    let command = ["python3", "-m", "muster_handler", file.to_str().unwrap()];
+    let adapter = Adapter::start("lines", &command, &[("MUSTER_TIMEOUT_MS", "300")]).ready();
+    holds_blocking(|| adapter.post("crash").0 == 502);
+    holds_blocking(|| adapter.post("a") == (200, "served".to_owned()));
+}
