@@ -8,10 +8,13 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use crate::wait::DEADLINE;
+
 const STEP: Duration = Duration::from_millis(1);
 
 thread_local! {
     static IS_STEPPED: Cell<bool> = const { Cell::new(false) };
+    static STOPPED_AT: Cell<Option<std::time::Instant>> = const { Cell::new(None) };
 }
 
 /// Makes tokio's clock advance in steps of a millisecond: at most one in each turn of the scheduler, and never faster than
@@ -35,9 +38,29 @@ pub fn use_stepped_clock() {
     });
     tokio::spawn(async move {
         while steps.recv().await.is_some() {
-            tokio::time::advance(STEP).await;
+            if !is_stopped() {
+                tokio::time::advance(STEP).await;
+            }
         }
     });
+}
+
+/// Stops the [stepped clock](use_stepped_clock) until [`resume_clock`]. For work that must fit into a few milliseconds: a slow
+/// machine takes more steps for it than a fast one. `tokio::time::advance` still moves the clock.
+///
+/// It resumes by itself after the [`DEADLINE`] in real time, so that a test that hangs still ends.
+pub fn stop_clock() {
+    use_stepped_clock();
+    STOPPED_AT.set(Some(std::time::Instant::now()));
+}
+
+/// Lets the clock step again after [`stop_clock`].
+pub fn resume_clock() {
+    STOPPED_AT.set(None);
+}
+
+pub(crate) fn is_stopped() -> bool {
+    STOPPED_AT.get().is_some_and(|at| at.elapsed() < DEADLINE)
 }
 
 #[cfg(test)]
@@ -45,6 +68,17 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_wait_takes_no_time_while_the_clock_is_stopped() {
+        stop_clock();
+        let (began, real) = (Instant::now(), std::time::Instant::now());
+        crate::wait::holds(|| real.elapsed() > 20 * STEP).await;
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        resume_clock();
+        sleep(STEP).await;
+        assert!(real.elapsed() < DEADLINE);
+    }
 
     #[tokio::test]
     async fn time_neither_passes_during_a_stall_nor_jumps() {

@@ -30,7 +30,7 @@ mod runner;
 mod sources;
 pub mod wait;
 
-pub use clock::use_stepped_clock;
+pub use clock::{resume_clock, stop_clock, use_stepped_clock};
 #[doc(hidden)]
 pub use inventory::submit;
 pub use muster_testing_macros::test;

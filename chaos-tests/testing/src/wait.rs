@@ -86,7 +86,10 @@ pub fn holds(mut condition: impl FnMut() -> bool) -> impl Future<Output = ()> {
             if began.elapsed() >= DEADLINE {
                 missed_deadline(caller);
             }
-            sleep(PAUSE_MIN).await;
+            match crate::clock::is_stopped() {
+                true => tokio::task::yield_now().await,
+                false => sleep(PAUSE_MIN).await,
+            }
         }
     }
 }

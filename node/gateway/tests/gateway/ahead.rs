@@ -6,14 +6,16 @@ use std::sync::atomic::Ordering::SeqCst;
 use muster_api::InvocationState;
 use muster_core::functions::Protocol;
 use muster_core::ids::InstanceId;
+use muster_testing::{resume_clock, stop_clock};
 
 use crate::cluster::*;
 use crate::function::Function;
 
 const WARM_UP: u64 = 80;
 
-/// One instance with one slot on the first node, whose requests have been short.
+/// One instance with one slot on the first node, whose requests have been short. Stops the clock.
 async fn warm(nodes: u64, protocol: Protocol) -> (Cluster, Arc<Function>, InstanceId) {
+    stop_clock();
     let (cluster, alpha) = (Cluster::start(nodes).await, Function::start().await);
     cluster.deploy("alpha", |spec| (spec.protocol, spec.concurrency) = (protocol, 1));
     let instance = cluster.run(0, "alpha", alpha.addr);
@@ -34,7 +36,10 @@ async fn a_bounded_number_is_sent_ahead_and_counts_as_waiting() {
         assert_eq!((cluster.in_flight(), cluster.nodes[0].gateway.queues()[0].accounts[0].1), (1, 33));
         let load = || cluster.nodes[0].gateway.instances().loads().remove(0);
         let before = load().busy_ms;
+        resume_clock();
         holds(|| load().busy_ms > before + 200).await;
+        stop_clock();
+
         alpha.gate.add_permits(held.len());
         for response in held {
             assert_eq!(read(done(response).await.unwrap()).await.0.status, 200);
@@ -54,7 +59,9 @@ async fn returned_requests_go_elsewhere_and_are_billed_once() {
     for entry in [0, 1] {
         let (cluster, alpha, _) = warm(2, Protocol::Lines).await;
         let calls = [(); 4].map(|()| spawn(request(&cluster.url(entry, "alpha/hold?alone"), "body")));
-        holds(|| alpha.seen().len() == 4 && cluster.waiting(entry) == 3).await;
+        holds(|| alpha.seen().len() == 4).await;
+        resume_clock();
+        holds(|| cluster.waiting(entry) == 3).await;
         let other = Function::start().await;
         other.gate.add_permits(3);
         cluster.run(1, "alpha", other.addr);

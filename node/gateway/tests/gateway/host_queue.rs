@@ -12,6 +12,7 @@ use muster_core::accounts::{self, Pattern, parse_key};
 use muster_core::functions::Protocol;
 use muster_core::ids::{AccountName, InstanceId};
 use muster_gateway::Config;
+use muster_testing::{resume_clock, stop_clock};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
@@ -25,7 +26,7 @@ const REPLAYED_BYTES: usize = 16;
 
 type Pending = JoinHandle<Response<Incoming>>;
 
-/// A function with one slot, whose requests have been short.
+/// A function with one slot, whose requests have been short. The clock runs only where a test resumes it.
 struct Short {
     cluster: Cluster,
     alpha: Arc<Function>,
@@ -34,6 +35,7 @@ struct Short {
 
 impl Short {
     async fn start() -> Short {
+        stop_clock();
         let config = Config { replay_max_bytes: REPLAYED_BYTES as u64, ..Config::default() };
         let (cluster, alpha) = (Cluster::with(3, config).await, Function::start().await);
         cluster.account("bob", &["*"]);
@@ -98,6 +100,7 @@ async fn a_short_request_waits_at_the_host_and_is_reported() {
 async fn behind_a_slow_request_it_returns_to_its_entry_node() {
     let short = Short::start().await;
     let requests = [short.occupy().await, short.send("alice", "next", HOST).await];
+    resume_clock();
     holds(|| short.cluster.waiting(ENTRY) == 1 && short.cluster.waiting(HOST) == 0).await;
     short.finish(requests).await;
     assert_eq!(short.bodies(), ["held", "next"]);
@@ -119,9 +122,11 @@ async fn a_streamed_body_is_sent_only_with_a_slot() {
     let (short, long) = (Short::start().await, "x".repeat(REPLAYED_BYTES + 1));
     // The response to the small request offers places, which the streamed one must not take.
     let (held, small) = (short.occupy().await, short.send("alice", "small", HOST).await);
+    resume_clock();
     holds(|| short.polls() > 0).await;
     // Ages on different nodes are compared with the accuracy of a message's delay.
     tokio::time::sleep(Duration::from_millis(100)).await;
+    stop_clock();
     let blocking = spawn(request(&short.cluster.url(HOST, "alpha/hold"), "held"));
     holds(|| short.cluster.waiting(HOST) == 1).await;
     let last = short.send("alice", &long, ENTRY).await;
@@ -146,6 +151,7 @@ async fn a_revocation_stops_a_request_that_waits_at_the_host() {
             None => short.cluster.plane.lease.store(false, SeqCst),
         }
         short.finish([held]).await;
+        resume_clock();
         let (head, problem) = problem(done(waiting).await.unwrap()).await;
         assert_eq!((head.status, problem.invocation_state), (status, Some(InvocationState::NotStarted)));
         assert_eq!(short.bodies(), ["held"]);
@@ -158,6 +164,7 @@ async fn a_drain_sends_a_waiting_request_to_another_host() {
     let requests = [short.occupy().await, short.send("alice", "moved", HOST).await];
     short.cluster.drain(HOST, short.instance);
     short.cluster.run(2, "alpha", other.addr);
+    resume_clock();
     short.finish(requests).await;
     assert_eq!((short.alpha.seen().len(), other.seen().len()), (1, 1));
 }
@@ -176,7 +183,10 @@ async fn long_queues_need_few_polls_and_accounts_take_turns() {
             )));
         }
     }
+    holds(|| (0..3).map(|node| short.cluster.waiting(node)).sum::<u32>() == 180).await;
+    resume_clock();
     holds(|| short.cluster.waiting(1) + short.cluster.waiting(2) == 180).await;
+    stop_clock();
     short.finish(requests).await;
     let bodies = short.bodies();
     let among = |first: usize, sender: &str| bodies[..first].iter().filter(|body| *body == sender).count();
@@ -211,6 +221,7 @@ async fn a_node_of_an_earlier_release_is_neither_queued_nor_offered_places() {
 
 #[tokio::test]
 async fn a_poll_gets_an_instance_with_a_pipeline_to_itself() {
+    stop_clock();
     let (cluster, alpha) = (Cluster::start(1).await, Function::start().await);
     cluster.deploy("alpha", |spec| spec.protocol = Protocol::Lines);
     cluster.run(HOST, "alpha", alpha.addr);
@@ -227,6 +238,8 @@ async fn a_poll_gets_an_instance_with_a_pipeline_to_itself() {
     let granted: Value = serde_json::from_slice(&call_host("/peer/gateway/slots", poll).await).unwrap();
     assert_eq!(granted["tokens"].as_array().unwrap().len(), 1);
     let next = spawn(request(&cluster.url(HOST, "alpha"), ""));
+    holds(|| cluster.waiting(HOST) == 1).await;
+    tokio::time::advance(Duration::from_millis(20)).await;
     holds(|| cluster.nodes[HOST].gateway.queues().iter().any(|queue| queue.oldest_ms >= 20)).await;
     assert!(alpha.seen().is_empty());
     call_host("/peer/gateway/release", granted).await;
