@@ -154,6 +154,8 @@ pub(crate) struct Node {
     pub(crate) meter: Arc<Recorder>,
     /// Requests for slots from other nodes.
     pub(crate) asked: Arc<AtomicU64>,
+    /// Whether it ignores that a forwarded request may wait, as earlier releases do.
+    pub(crate) ignores_wait_key: Arc<AtomicBool>,
 }
 
 /// The connection token of each instance.
@@ -226,6 +228,7 @@ impl Cluster {
             peer: peer.local_addr().unwrap(),
             meter,
             asked: Arc::default(),
+            ignores_wait_key: Arc::default(),
         };
         self.register(id, &node.peer.to_string());
         let grace = Duration::from_secs(1);
@@ -238,11 +241,19 @@ impl Cluster {
         };
         tokio::spawn(serve(public, ListenerTls::None, handler, limits, self.stop.clone()));
         let asked = Arc::clone(&node.asked);
+        let ignores_wait_key = Arc::clone(&node.ignores_wait_key);
         let mut router = Router::default();
         gateway.register(&mut router);
         let server = Server::new(Arc::new(router), LogLimiter::default(), |_| true);
-        let handler = move |request: Request<Incoming>, caller| {
+        let handler = move |mut request: Request<Incoming>, caller| {
             asked.fetch_add(u64::from(request.uri().path() == "/peer/gateway/slots"), SeqCst);
+            if ignores_wait_key.load(SeqCst)
+                && let Some(header) = request.headers_mut().get_mut("muster-peer-invocation")
+            {
+                let mut envelope: serde_json::Value = serde_json::from_slice(header.as_bytes()).unwrap();
+                envelope.as_object_mut().unwrap().remove("wait_key");
+                *header = envelope.to_string().parse().unwrap();
+            }
             server.handle(request, caller)
         };
         tokio::spawn(serve(

@@ -196,6 +196,20 @@ async fn long_queues_need_few_polls_and_accounts_take_turns() {
     assert!(short.polls() < 120, "{} polls", short.polls());
 }
 
+#[tokio::test]
+async fn requests_for_a_host_of_an_earlier_release_wait_at_the_entry_node() {
+    let short = Short::start().await;
+    short.cluster.nodes[HOST].ignores_wait_key.store(true, SeqCst);
+    let billed = short.cluster.usage().1.invocations;
+    let mut requests = vec![short.occupy().await];
+    for body in ["first", "second", "third"] {
+        requests.push(short.send("alice", body, ENTRY).await);
+    }
+    short.finish(requests).await;
+    assert_eq!(short.bodies(), ["held", "first", "second", "third"]);
+    assert_eq!((short.polls(), short.cluster.usage().1.invocations), (3, billed + 4));
+}
+
 /// Such a node would pass an unknown header on to its client.
 #[tokio::test]
 async fn a_node_of_an_earlier_release_is_neither_queued_nor_offered_places() {
