@@ -233,7 +233,7 @@ enum Failure {
     Broken(SendError),
     BrokenH2c {
         was_sent: bool,
-        error: BoxError,
+        detail: &'static str,
     },
     Unrecorded(BoxError),
     /// With the exchange, if there was one.
@@ -372,14 +372,15 @@ impl InstanceRequest<'_> {
                     Err(_interruption) => Err(Failure::Deadline { was_sent: true }),
                 };
             }
-            Ok(Err(error)) => Failure::BrokenH2c { was_sent: error.was_sent, error: error.source },
+            Ok(Err(error)) => {
+                tracing::debug!(error = with_causes(&*error.source), "a request to an instance failed");
+                let detail = "the function's instance: the HTTP/2 request failed";
+                Failure::BrokenH2c { was_sent: error.was_sent, detail }
+            }
             Err(Interruption::Deadline) => Failure::Deadline { was_sent: meter.sent },
             Err(Interruption::Removed) => {
                 meter.may_go_on();
-                Failure::BrokenH2c {
-                    was_sent: meter.sent,
-                    error: "the function's instance was removed".into(),
-                }
+                Failure::BrokenH2c { was_sent: meter.sent, detail: "the function's instance was removed" }
             }
         };
         if let Failure::BrokenH2c { was_sent, .. } = error {
@@ -421,10 +422,9 @@ impl Failure {
                 let detail = "the function did not respond before its deadline";
                 (was_sent, ErrorKind::Deadline, detail.to_owned())
             }
-            Failure::BrokenH2c { was_sent, error } => {
+            Failure::BrokenH2c { was_sent, detail } => {
                 let body = streamed.and_then(StreamedBody::error);
-                let detail = format!("the function's instance: {}", with_causes(&*error));
-                body.map_or((was_sent, ErrorKind::Broken, detail), |error| {
+                body.map_or((was_sent, ErrorKind::Broken, detail.to_owned()), |error| {
                     (was_sent, error.kind(), error.to_string())
                 })
             }
@@ -439,13 +439,14 @@ impl Failure {
                 (was_sent, ErrorKind::Broken, "the function's instance was removed".to_owned())
             }
             Failure::Broken(mut error) => {
+                tracing::debug!(error = with_causes(&error), "a request to an instance failed");
                 let (kind, detail) = match (streamed.and_then(StreamedBody::error), &error.error) {
                     (_, muster_http1::Error::Finish(source)) => {
                         let detail = "the usage of the invocation could not be recorded";
                         (ErrorKind::Unrecorded, format!("{detail}: {}", with_causes(&**source)))
                     }
                     (Some(error), _) => (error.kind(), error.to_string()),
-                    _ => (ErrorKind::Broken, format!("the function's instance: {}", with_causes(&error))),
+                    _ => (ErrorKind::Broken, format!("the function's instance: {error}")),
                 };
                 (end_metering(&mut error, kind), kind, detail)
             }

@@ -311,7 +311,9 @@ impl RemoteGateways {
         if error.is_connection_failure() {
             self.avoid(node);
         }
-        let detail = format!("node {node}: {}", with_causes(error));
+        // The causes are messages of libraries and of the system, which callers must not see.
+        tracing::debug!(%node, error = with_causes(error), "cannot forward a request");
+        let detail = format!("node {node}: {error}");
         match error.is_unsent() {
             true => not_started(detail),
             false if mutant!("lost-counts-as-not-run") => not_started(detail),

@@ -11,7 +11,7 @@ use muster_core::nodes::{self, Condition};
 use muster_core::units::Millis;
 use muster_gateway::Config;
 use muster_net::{Body, Limits, ListenerTls, LogLimiter, serve};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::cluster::*;
 use crate::function::{Function, closed_port, raw_server};
@@ -116,6 +116,31 @@ async fn a_node_is_not_avoided_because_of_an_invalid_response() {
         let (head, problem) = problem(call(request(&cluster.url(0, "alpha"), "")).await).await;
         assert_eq!((head.status, problem.invocation_state), (502, Some(InvocationState::Unknown)));
     }
+}
+
+#[tokio::test]
+async fn the_death_of_a_host_is_reported_without_internal_causes() {
+    let (near, far, alpha) = (Cluster::start(1).await, Cluster::start(2).await, Function::start().await);
+    far.deploy("alpha", |_| ());
+    far.run(1, "alpha", alpha.addr);
+    let (listener, host) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), far.nodes[1].peer);
+    near.register(NodeId(2), &listener.local_addr().unwrap().to_string());
+    near.deploy("alpha", |_| ());
+    near.ready(near.place(NodeId(2), "alpha"), alpha.addr);
+    // Its end closes the connections without a TLS alert, like that of a process.
+    let relay = tokio::spawn(async move {
+        let mut connections = tokio::task::JoinSet::new();
+        while let Ok((mut from, _)) = listener.accept().await {
+            let mut to = TcpStream::connect(host).await.unwrap();
+            connections.spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    });
+    let pending = spawn(request(&near.url(0, "alpha/hold"), ""));
+    holds(|| alpha.seen().len() == 1).await;
+    relay.abort();
+    let (head, problem) = problem(done(pending).await.unwrap()).await;
+    assert_eq!((head.status, problem.invocation_state), (502, Some(InvocationState::Unknown)));
+    assert_eq!(problem.detail, "node 2: the connection broke");
 }
 
 #[tokio::test]
