@@ -116,8 +116,10 @@ fn read_headers(
             }
             names_others = !is_upgrade;
         } else if name == CONTENT_LENGTH {
-            found.length.add(line.value);
-            length = line.value.rsplit(|byte| *byte == b',').next().unwrap_or_default().trim_ascii();
+            for number in line.value.split(|byte| *byte == b',') {
+                length = number.trim_ascii();
+                found.length.add(length);
+            }
             continue;
         } else if name == TRANSFER_ENCODING {
             // With a space, a proxy inside the instance may have taken it for another header.
@@ -203,22 +205,23 @@ enum Length {
 }
 
 impl Length {
-    fn add(&mut self, value: &[u8]) {
-        for number in value.split(|byte| *byte == b',') {
-            let bytes = parse_number(number.trim_ascii());
-            *self = match (&*self, bytes) {
-                (Length::Absent, Some(bytes)) => Length::Bytes(bytes),
-                (Length::Bytes(known), Some(bytes)) if *known == bytes => Length::Bytes(bytes),
-                _ => Length::Invalid,
-            };
-        }
+    fn add(&mut self, number: &[u8]) {
+        *self = match (&*self, parse_number(number)) {
+            (Length::Absent, Some(bytes)) => Length::Bytes(bytes),
+            (Length::Bytes(known), Some(bytes)) if *known == bytes => Length::Bytes(bytes),
+            _ => Length::Invalid,
+        };
     }
 }
 
 /// Digits only: no sign, no other base.
 fn parse_number(text: &[u8]) -> Option<u64> {
-    let digits = str::from_utf8(text).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?;
-    digits.parse().ok()
+    if text.is_empty() {
+        return None;
+    }
+    text.iter().try_fold(0_u64, |number, byte| {
+        number.checked_mul(10)?.checked_add(u64::from(char::from(*byte).to_digit(10)?))
+    })
 }
 
 /// What all `Transfer-Encoding` headers together say.
