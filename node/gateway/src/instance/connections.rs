@@ -66,7 +66,7 @@ impl Connections {
 
     /// An idle connection that may carry a request of this account, or of an anonymous caller. The one that was used
     /// last, so that surplus connections reach their timeout.
-    pub(crate) fn take(&self, account: Option<&AccountName>) -> Option<Connection> {
+    pub(crate) fn take(&self, account: Option<&AccountName>, now: Instant) -> Option<Connection> {
         let fits = |idle: &IdleInstanceConnection| self.is_shared() || idle.account.as_ref() == account;
         loop {
             let mut idle = self.idle.lock();
@@ -81,7 +81,7 @@ impl Connections {
             };
             let IdleInstanceConnection { mut connection, since, home, .. } = idle.remove(found);
             drop(idle);
-            if since.elapsed() < self.idle_timeout
+            if now.saturating_duration_since(since) < self.idle_timeout
                 && connection.is_idle()
                 && match connection.get_mut() {
                     Either::Left(tcp) => home.hand_over(tcp).is_ok(),
@@ -106,10 +106,10 @@ impl Connections {
     }
 
     /// Keeps a connection that has carried requests of `account`.
-    pub(crate) fn put(&self, connection: Connection, account: Option<AccountName>) {
+    pub(crate) fn put(&self, connection: Connection, account: Option<AccountName>, now: Instant) {
         let expired: Vec<_>;
         {
-            let (mut idle, now) = (self.idle.lock(), Instant::now());
+            let mut idle = self.idle.lock();
             let count = idle.iter().take_while(|idle| now - idle.since >= self.idle_timeout).count();
             expired = idle.drain(..count).collect();
             idle.push(IdleInstanceConnection { connection, account, since: now, home: Home::current() });

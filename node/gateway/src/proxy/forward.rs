@@ -112,6 +112,7 @@ pub(crate) async fn forward(
         is_safe,
         may_wait,
         head_max_bytes: instances.config.upstream_head_max_bytes,
+        began: meter.began,
     };
     let pending = instance.health.begin(meter.began);
     let sent = match &instance.h2c {
@@ -223,6 +224,7 @@ struct InstanceRequest<'a> {
     is_safe: bool,
     may_wait: bool,
     head_max_bytes: usize,
+    began: Instant,
 }
 
 type SendError = Box<muster_http1::SendError<RequestBody, InstanceCall>>;
@@ -277,22 +279,25 @@ impl InstanceRequest<'_> {
         // The error of a first try that may have reached the function.
         let mut first: Option<SendError> = None;
         loop {
-            let connection = match first.is_none().then(|| connections.take(self.caller)).flatten() {
-                Some(connection) => connection,
-                None => match (limits.apply(Box::pin(connections.connect())).await, first.take()) {
-                    (Ok(Ok(connection)), error) => {
-                        first = error;
-                        connection
-                    }
-                    (_, Some(mut error)) => {
-                        error.finish = Some(call);
-                        return Err(Failure::Broken(error));
-                    }
-                    (Ok(Err(error)), None) => return Err(Failure::Unreachable(error, Box::new(call))),
-                    (Err(Interruption::Removed), None) => return Err(Failure::Removed(None)),
-                    (Err(Interruption::Deadline), None) => return Err(Failure::Deadline { was_sent: false }),
-                },
-            };
+            let connection =
+                match first.is_none().then(|| connections.take(self.caller, self.began)).flatten() {
+                    Some(connection) => connection,
+                    None => match (limits.apply(Box::pin(connections.connect())).await, first.take()) {
+                        (Ok(Ok(connection)), error) => {
+                            first = error;
+                            connection
+                        }
+                        (_, Some(mut error)) => {
+                            error.finish = Some(call);
+                            return Err(Failure::Broken(error));
+                        }
+                        (Ok(Err(error)), None) => return Err(Failure::Unreachable(error, Box::new(call))),
+                        (Err(Interruption::Removed), None) => return Err(Failure::Removed(None)),
+                        (Err(Interruption::Deadline), None) => {
+                            return Err(Failure::Deadline { was_sent: false });
+                        }
+                    },
+                };
             let mut exchange = connection.send(&request, body, call, self.head_max_bytes);
             // This wait is too short to need the limits.
             let is_held = || hints_to.is_some_and(ClientConnection::holds_write);

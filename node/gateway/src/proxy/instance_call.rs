@@ -129,13 +129,13 @@ impl Finish<InstanceSocket> for InstanceCall {
         meter.response_bytes = outcome.response_bytes;
         match outcome.end {
             End::Complete(connection) => {
-                let connections = &self.instance.connections;
+                let (connections, now) = (&self.instance.connections, Instant::now());
                 if let Some(connection) = connection
                     && (self.is_reusable || connections.is_shared())
                 {
-                    connections.put(connection, self.caller.take());
+                    connections.put(connection, self.caller.take(), now);
                 }
-                self.recording = meter.end(Outcome::Answered);
+                self.recording = meter.end_at(Outcome::Answered, now);
             }
             End::Failed => meter.end_broken_off(),
             End::Dropped(unfinished) => {

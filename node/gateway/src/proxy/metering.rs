@@ -142,7 +142,14 @@ impl AttemptMeter {
     }
 
     /// Frees the slot and records the usage. If a future is returned, the end of the response must wait for it.
-    pub(crate) fn end(&mut self, mut outcome: Outcome) -> Option<UsageWrite> {
+    pub(crate) fn end(&mut self, outcome: Outcome) -> Option<UsageWrite> {
+        // Dropping an ended meter must not read the clock.
+        self.slot.as_ref()?;
+        self.end_at(outcome, Instant::now())
+    }
+
+    /// Like [`end`](Self::end), for a caller that has just read the clock.
+    pub(crate) fn end_at(&mut self, mut outcome: Outcome, now: Instant) -> Option<UsageWrite> {
         let mut slot = self.slot.take()?;
         // Dropped before the slot, whose next request must find the instance free.
         let turn = self.turn.take();
@@ -153,7 +160,6 @@ impl AttemptMeter {
         if !self.sent {
             return None;
         }
-        let now = Instant::now();
         if let Some((turn, pipeline)) = turn.zip(slot.instance.pipeline.as_ref()) {
             slot.ran = Some(pipeline.end(&turn, self.began, now)?);
             if outcome == Outcome::Failed && turn.is_doubtful() {

@@ -198,8 +198,9 @@ impl RemoteGateways {
         let token = token.map(|token| token.to_string());
         let target = target.path_and_query().map_or("/", |target| target.as_str());
         let target = [INVOKE_PATH, token.as_deref().unwrap_or(ANY_SLOT), target].concat();
+        let began = Instant::now();
         let mut envelope = Vec::with_capacity(ENVELOPE_BYTES);
-        serde_json::to_writer(&mut envelope, &self::envelope(&attempt, wait_key))
+        serde_json::to_writer(&mut envelope, &self::envelope(&attempt, wait_key, began))
             .expect("an envelope is plain data");
         let protocol = upgrade.as_ref().map(|upgrade| upgrade.protocol.clone());
         let added = OptionalHeaders::new([
@@ -213,7 +214,6 @@ impl RemoteGateways {
         let request = Request { lines, added: added.present(), ..Request::new(&method, &target, headers) };
         metrics.forwarded.fetch_add(1, Relaxed);
         let mut limits = Limits::new(give_up_at(&attempt), Arc::clone(&link.removal));
-        let began = Instant::now();
         let is_sent = AtomicBool::new(false);
         let failed = |kind, detail| match is_sent.load(Relaxed) {
             true => InvocationError::unknown(kind, detail),
@@ -361,8 +361,8 @@ fn give_up_at(attempt: &Attempt<'_>) -> Instant {
     attempt.deadline + for_job.unwrap_or_default() + EXTRA_TIME
 }
 
-fn envelope<'a>(attempt: &Attempt<'a>, wait_key: Option<KeyId>) -> Envelope<'a> {
-    let left = attempt.deadline.saturating_duration_since(Instant::now());
+fn envelope<'a>(attempt: &Attempt<'a>, wait_key: Option<KeyId>, now: Instant) -> Envelope<'a> {
+    let left = attempt.deadline.saturating_duration_since(now);
     let Billing { account, is_anonymous, function, durability, may_retry, is_result_kept, is_forwarded: _ } =
         attempt.billing.clone();
     Envelope {
@@ -372,7 +372,7 @@ fn envelope<'a>(attempt: &Attempt<'a>, wait_key: Option<KeyId>) -> Envelope<'a> 
         function,
         durability,
         may_retry,
-        waited_us: attempt.queued_at.map(|since| as_us(since.elapsed())),
+        waited_us: attempt.queued_at.map(|since| as_us(now - since)),
         left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
         version: attempt.version,
         is_result_kept,
