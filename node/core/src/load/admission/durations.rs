@@ -49,7 +49,11 @@ impl Durations {
         if count < SAMPLES_MIN || now > self.valid_until {
             return None;
         }
-        let mut sorted = Vec::from(self.samples_ms.clone());
+        // A host asks twice for each request that waits there, so this does not allocate.
+        let mut buffer = [0_u64; SAMPLES_MAX];
+        let (sorted, (newer, older)) = (&mut buffer[..count], self.samples_ms.as_slices());
+        sorted[..newer.len()].copy_from_slice(newer);
+        sorted[newer.len()..].copy_from_slice(older);
         sorted.sort_unstable();
         let mean = sorted.iter().sum::<u64>() / count as u64;
         Some(ServiceTime {

@@ -61,11 +61,12 @@ struct Waiters {
 }
 
 impl Waiters {
-    fn oldest(&self) -> Option<Age> {
+    /// Their next round and the oldest of them.
+    fn turn(&self) -> Option<(u64, Age)> {
         let request = self.requests.first_key_value().map(|(age, _)| *age);
         let poll = self.polls.first_key_value().map(|(age, _)| *age);
         let forwarded = self.forwarded.first_key_value().map(|(age, _)| *age);
-        request.into_iter().chain(forwarded).chain(poll).min()
+        request.into_iter().chain(forwarded).chain(poll).min().map(|oldest| (self.round, oldest))
     }
 
     fn forwarded_count(&self) -> u32 {
@@ -229,18 +230,16 @@ impl Queue {
 
     /// Changes the waiters of an account, and updates everything that depends on them.
     fn change<R>(&mut self, account: &AccountName, change: impl FnOnce(&mut Waiters) -> R) -> R {
-        let mut waiters = self.accounts.remove(account).unwrap_or_else(|| Waiters {
+        let waiters = self.accounts.entry(account.clone()).or_insert_with(|| Waiters {
             round: self.round + u64::from(self.served.remove(account)),
             requests: BTreeMap::new(),
             forwarded: BTreeMap::new(),
             polls: BTreeMap::new(),
         });
         let (requests_before, polls_before) = (waiters.request_count(), waiters.polls.len());
-        if let Some(oldest) = waiters.oldest() {
-            self.turns.remove(&(waiters.round, oldest, account.clone()));
-        }
+        let turn_before = waiters.turn();
         self.forwarded -= waiters.forwarded_count();
-        let changed = change(&mut waiters);
+        let changed = change(waiters);
         self.forwarded += waiters.forwarded_count();
         let requests = waiters.request_count();
         self.requests = self.requests - requests_before + requests;
@@ -251,9 +250,17 @@ impl Queue {
                 self.by_requests.insert((requests, account.clone()));
             }
         }
-        if let Some(oldest) = waiters.oldest() {
-            self.turns.insert((waiters.round, oldest, account.clone()));
-            self.accounts.insert(account.clone(), waiters);
+        let turn = waiters.turn();
+        if turn != turn_before {
+            if let Some((round, oldest)) = turn_before {
+                self.turns.remove(&(round, oldest, account.clone()));
+            }
+            if let Some((round, oldest)) = turn {
+                self.turns.insert((round, oldest, account.clone()));
+            }
+        }
+        if turn.is_none() {
+            self.accounts.remove(account);
         }
         changed
     }
