@@ -97,6 +97,8 @@ async fn requests_behind_another_are_unknown_and_not_counted_if_the_instance_die
 async fn a_body_that_cannot_be_sent_again_has_the_instance_alone() {
     for entry in [0, 1] {
         let (cluster, alpha, _) = warm(2, Protocol::Lines).await;
+        // A host refuses a slot for such a body only at the next tick of its timer.
+        resume_clock();
         let body =
             "x".repeat(usize::try_from(muster_gateway::Config::default().replay_max_bytes).unwrap() + 1);
         let calls = [(); 3].map(|()| spawn(request(&cluster.url(entry, "alpha/hold"), body.clone())));
