@@ -36,6 +36,8 @@ pub struct Metrics {
     pub(crate) cold_starts: AtomicU64,
     pub(crate) forwarded: AtomicU64,
     pub(crate) retries: AtomicU64,
+    pub(crate) sent_ahead: AtomicU64,
+    pub(crate) returned: AtomicU64,
     pub(crate) tokens_expired: AtomicU64,
     pub(crate) answers_cut: AtomicU64,
     refused: [AtomicU64; REFUSALS.len()],
@@ -87,6 +89,16 @@ impl Metrics {
                 &self.forwarded,
             ),
             ("muster_retries_total", "Attempts after a failed one.", &self.retries),
+            (
+                "muster_requests_sent_ahead_total",
+                "Requests sent to a serial handler that still had another one.",
+                &self.sent_ahead,
+            ),
+            (
+                "muster_requests_returned_total",
+                "Requests that waited in an instance and were returned unstarted.",
+                &self.returned,
+            ),
             (
                 "muster_slot_tokens_expired_total",
                 "Slots that were promised to other nodes and not used in time.",

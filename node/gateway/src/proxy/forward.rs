@@ -114,6 +114,9 @@ pub(crate) async fn forward(
         head_max_bytes: instances.config.upstream_head_max_bytes,
         began: meter.began,
     };
+    if is_behind {
+        instances.metrics.sent_ahead.fetch_add(1, Relaxed);
+    }
     let pending = instance.health.begin(meter.began);
     let sent = match &instance.h2c {
         None => {
@@ -134,6 +137,7 @@ pub(crate) async fn forward(
             .is_ok_and(|response| Report::of(response.status(), response.headers()) == Some(Report::Returned))
     {
         pending.end(Ending::Returned);
+        instances.metrics.returned.fetch_add(1, Relaxed);
         return Err(turn::busy());
     }
     pending.end(match &sent {

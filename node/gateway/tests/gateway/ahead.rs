@@ -27,12 +27,21 @@ async fn warm(nodes: u64, protocol: Protocol) -> (Cluster, Arc<Function>, Instan
     (cluster, alpha, instance)
 }
 
+fn assert_counted(cluster: &Cluster, sent_ahead: usize, returned: usize) {
+    let text = metrics(&cluster.nodes[0].gateway);
+    for (name, count) in [("sent_ahead", sent_ahead), ("returned", returned)] {
+        let line = format!("muster_requests_{name}_total {count}\n");
+        assert!(text.contains(&line), "{line} in\n{text}");
+    }
+}
+
 #[tokio::test]
 async fn a_bounded_number_is_sent_ahead_and_counts_as_waiting() {
     for (protocol, sent) in [(Protocol::Lines, 32), (Protocol::Http1, 1)] {
         let (cluster, alpha, _) = warm(1, protocol).await;
         let held = [(); 34].map(|()| spawn(request(&cluster.url(0, "alpha/hold"), "")));
         holds(|| cluster.waiting(0) == 33 && alpha.seen().len() == sent).await;
+        assert_counted(&cluster, sent - 1, 0);
         assert_eq!((cluster.in_flight(), cluster.nodes[0].gateway.queues()[0].accounts[0].1), (1, 33));
         let load = || cluster.nodes[0].gateway.instances().loads().remove(0);
         let before = load().busy_ms;
@@ -67,6 +76,7 @@ async fn returned_requests_go_elsewhere_and_are_billed_once() {
         cluster.run(1, "alpha", other.addr);
         holds(|| calls.iter().filter(|call| call.is_finished()).count() == 3).await;
         assert!(other.seen().iter().all(|request| request.body == "body"));
+        assert_counted(&cluster, 3, 3);
         let outcomes = cluster.nodes[0].gateway.instances().loads().remove(0).signals.outcomes;
         assert_eq!((outcomes.failed, outcomes.abandoned, outcomes.unanswered), (0, 0, 1));
         alpha.gate.add_permits(1);
