@@ -39,6 +39,8 @@ struct Delivery {
     /// `None` after the end of the body or an error, and for a response without a body.
     incoming: Option<CoalescedBody>,
     limits: Option<Limits>,
+    /// Whether a frame has been passed on.
+    has_begun: bool,
     /// On the entry node.
     timer: Option<InvocationTimer>,
     client: Option<Arc<ClientConnection>>,
@@ -110,12 +112,13 @@ impl HttpBody for ResponseBody {
         let (Some(incoming), Some(limits)) = (&mut this.incoming, &mut this.limits) else {
             return Poll::Ready(None);
         };
-        // Also if the function never pauses.
-        if limits.deadline() <= Instant::now() {
+        // Also if the function never pauses. The first frame may have arrived with the head, just after the deadline.
+        if this.has_begun && limits.deadline() <= Instant::now() {
             return this.fail(ResponseError::Deadline, context);
         }
         match incoming.poll_frame(context) {
             Poll::Ready(Some(Ok(mut frame))) => {
+                this.has_begun = true;
                 if let Some(trailers) = frame.trailers_mut() {
                     strip_from_function(trailers);
                 }

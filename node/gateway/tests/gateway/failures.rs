@@ -263,6 +263,24 @@ async fn deadlines() {
 }
 
 #[tokio::test]
+async fn a_response_between_the_deadline_and_its_timer_is_whole() {
+    muster_testing::stop_clock();
+    let (cluster, alpha) = (Cluster::start(2).await, Function::start().await);
+    let timeout = Millis(400);
+    cluster.deploy("alpha", |spec| spec.timeout = timeout);
+    cluster.run(0, "alpha", alpha.addr);
+    for entry in [0, 1] {
+        let pending = spawn(request(&cluster.url(entry, "alpha/hold"), ""));
+        holds(|| alpha.seen().len() == entry + 1).await;
+        // Timers are rounded up to the runtime's next millisecond, so this one does not fire yet.
+        tokio::time::advance(timeout.to_duration()).await;
+        alpha.gate.add_permits(1);
+        let (head, body) = read(done(pending).await.unwrap()).await;
+        assert_eq!((head.status, &body[..]), (200, &b"held"[..]));
+    }
+}
+
+#[tokio::test]
 async fn a_slot_is_free_when_the_function_has_finished() {
     let cluster = Cluster::start(2).await;
     let alpha = Function::start().await;
