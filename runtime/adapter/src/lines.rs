@@ -109,7 +109,7 @@ impl Lines {
         let may_wait = head.headers.remove(MAY_WAIT).is_some() && self.settings.concurrency == 1;
         let _permit = if may_wait { None } else { Some(self.settings.slots.acquire().await?) };
         let program = self.running()?;
-        let was_loading = program.pending.lock().is_loading;
+        let was_loading = program.pending.lock().loaded_at.is_none();
         let (reply, ran) = self.exchange(&program, &head, body, may_wait).await;
         let result = match reply {
             Reply::Answered(answer) => message::response(answer),
@@ -118,10 +118,12 @@ impl Lines {
                 Err(Failure::new(StatusCode::BAD_GATEWAY, detail))
             }
             // Another process would take just as long to load.
-            Reply::TimedOut if was_loading => Err(Failure::new(
-                StatusCode::GATEWAY_TIMEOUT,
-                "the function took too long to restart and respond",
-            )),
+            Reply::TimedOut if was_loading && program.pending.lock().was_held_up_by_loading(ran) => {
+                Err(Failure::new(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    "the function took too long to restart and respond",
+                ))
+            }
             Reply::TimedOut => {
                 eprintln!("restarting the process: it took longer than {} ms for a request", ran.as_millis());
                 self.replace(&program);

@@ -18,6 +18,8 @@ use crate::process::set_nonblocking;
 
 /// A ticket is the id of its request.
 const TICKET_BYTES: usize = size_of::<u64>();
+/// The default of `startup_timeout_ms`.
+const LOADING_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) enum Reply {
     Answered(Result<ProgramMessage, String>),
@@ -37,8 +39,9 @@ pub(crate) struct Pending {
     /// The last request that was taken back, until the program has passed it. It must find no ticket for that one.
     returned: Option<u64>,
     answered_at: Instant,
-    /// Whether the program has yet to say that it has loaded.
-    pub(crate) is_loading: bool,
+    started_at: Instant,
+    /// `None` until a built-in handler says that it has loaded.
+    pub(crate) loaded_at: Option<Instant>,
     pub(crate) has_exited: bool,
 }
 
@@ -51,7 +54,8 @@ impl Pending {
             is_serial: false,
             returned: None,
             answered_at,
-            is_loading,
+            started_at: answered_at,
+            loaded_at: (!is_loading).then_some(answered_at),
             has_exited: false,
         }
     }
@@ -69,8 +73,13 @@ impl Pending {
     }
 
     pub(crate) fn finish_loading(&mut self, takes_tickets: bool) {
-        self.is_loading = false;
+        self.loaded_at = Some(Instant::now());
         self.is_serial |= takes_tickets && self.tickets.is_some();
+    }
+
+    /// Whether loading has taken most of a request's time, and does not seem to hang itself.
+    pub(crate) fn was_held_up_by_loading(&self, timeout: Duration) -> bool {
+        self.loaded_at.map_or(self.started_at.elapsed() < LOADING_MAX, |at| at.elapsed() < timeout / 2)
     }
 
     pub(crate) fn is_serial(&self) -> bool {
