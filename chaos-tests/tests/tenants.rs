@@ -5,7 +5,7 @@ use http::Method;
 use muster_api::{Action, CreateKey, FunctionSpec, Limits, Role};
 use muster_chaos::cluster::send;
 use muster_chaos::{Access, SharedCluster, functions};
-use muster_client::{Client, Error};
+use muster_client::{Client, Consistency, Error};
 use muster_testing::wait::until;
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -49,6 +49,10 @@ async fn packages_are_their_owners(cluster: &Access, alice: &Client, bob: &Clien
         async move { client.put_package(&digest, bytes, content).await }
     };
     put(alice.clone(), content.clone()).await.unwrap();
+    for reader in [alice.clone(), alice.clone().with_consistency(Consistency::Local)] {
+        assert_eq!(reader.package_content(&digest).await.unwrap().bytes().await.unwrap(), content);
+    }
+    assert_eq!(status(bob.package_content(&digest).await), Some(404));
     let packaged = || FunctionSpec { package: Some(digest.clone()), ..functions::command("serve") };
     assert!(bob.packages().await.unwrap().is_empty(), "bob must not see alice's package");
     assert_eq!(status(bob.put_function(cluster.name("b-thief"), &packaged()).await), Some(409));

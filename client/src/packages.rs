@@ -10,9 +10,9 @@ use http::Method;
 use http::header::{CONTENT_LENGTH, HeaderMap, HeaderValue};
 use muster_api::Package;
 
-use crate::client::route;
+use crate::client::{admin, route};
 use crate::transport::{Call, RetryRule};
-use crate::{Body, Client, Error};
+use crate::{Body, Client, Error, ResponseBody};
 
 /// Time for a node to store a package: it may have gigabytes, which are copied to a second node and synced.
 const STORE_LIMIT: Duration = Duration::from_secs(3600);
@@ -29,6 +29,25 @@ impl Client {
             Err(error) if error.status() == Some(404) => Ok(None),
             found => found.map(Some),
         }
+    }
+
+    /// The file of a package, as it was uploaded. Read a large one with [`ResponseBody::chunk`]. Each node is tried at most
+    /// once, and only until one starts to respond.
+    ///
+    /// # Errors
+    /// With status 404, unless the account is an admin, has uploaded the package, or manages a function that needs it.
+    pub async fn package_content(&self, digest: &str) -> Result<ResponseBody, Error> {
+        let path = route(&["v1", "packages", digest, "content"], &[])?;
+        let call = Call {
+            limit: None,
+            // The node may first have to copy the file from another one.
+            head_limit: Some(STORE_LIMIT),
+            deadline: STORE_LIMIT,
+            wait_and_retry: false,
+            streams: true,
+            ..admin(&self.transport, Method::GET, path, Body::empty(), RetryRule::Harmless)
+        };
+        Ok(self.transport.send(&call).await?.body)
     }
 
     /// Uploads a package of `bytes` bytes. Fails over to another node only until the first byte of `content` was

@@ -1,7 +1,8 @@
 //! Versions of functions, rollbacks and aliases.
 
 use muster_api::{
-    Alias, EditFunction, FullFunction, FullVersion, Function, FunctionSettings, PutAlias, Rollback, Version,
+    Alias, EditFunction, FullEdit, FullFunction, FullVersion, Function, FunctionSettings, PutAlias, Rollback,
+    Version,
 };
 
 use crate::{Client, Error};
@@ -46,6 +47,15 @@ impl Client {
         &self,
         function: &str,
         edit: &EditFunction,
+    ) -> Result<FunctionSettings, Error> {
+        self.patch(&["v1", "functions", function, "settings"], edit).await
+    }
+
+    /// As [`Client::edit_function`], with all settings of the spec.
+    pub async fn edit_full_function(
+        &self,
+        function: &str,
+        edit: &FullEdit,
     ) -> Result<FunctionSettings, Error> {
         self.patch(&["v1", "functions", function, "settings"], edit).await
     }

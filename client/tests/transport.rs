@@ -496,6 +496,17 @@ async fn rotating_the_webhook_secret_is_not_retried_after_a_lost_response() {
 }
 
 #[tokio::test]
+async fn a_full_edit_sends_the_settings_that_a_plain_spec_lacks() {
+    let settings = json!({"revision": 4, "version": 2, "settings": {}, "provisioning": {}});
+    let node = FakeNode::new(move |_, _| Reply::json(200, &settings));
+    let edit = json!({"if_revision": 3, "spec": {"command": ["serve"], "release": "migrate"}});
+    let edit = serde_json::from_value(edit).unwrap();
+    assert_eq!(client(&[&node.url]).edit_full_function("alpha", &edit).await.unwrap().revision, 4);
+    assert_eq!(node.lines(), ["PATCH /v1/functions/alpha/settings"]);
+    assert_eq!(node.seen()[0].json()["spec"]["release"], "migrate");
+}
+
+#[tokio::test]
 async fn probes_and_the_openapi_document_have_their_own_paths() {
     let node = FakeNode::new(|request, _| match request.target.as_str() {
         "/readyz/engine" => Reply::problem(503, "Service Unavailable", "the engine is starting"),
