@@ -80,6 +80,7 @@ def test_faas_cli(docker, tmp_path):
         ("secret update t --from-literal new", "Updated"),
         ("deploy -f stack.yaml", "202"),
         ("deploy -f stack.yaml", "200"),
+        ("diff -f stack.yaml", "no differences"),
         ("ready hey", "is ready"),
         ("list -v", image),
         ("describe hey", r"Status:\s+Ready"),

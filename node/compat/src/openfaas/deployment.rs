@@ -39,13 +39,18 @@ pub(super) struct Deployment {
     verbatim: VerbatimFields,
 }
 
-/// Fields that the status repeats as the client wrote them.
-#[derive(Default, Serialize, Deserialize)]
+/// Fields that the status repeats as the client wrote them, because `faas-cli diff` compares strings.
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct VerbatimFields {
     constraints: Option<Vec<String>>,
     limits: Option<StringMap>,
     requests: Option<StringMap>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_only_root_filesystem: Option<bool>,
+    /// Which of `PORT` and `fprocess` were in `envVars`. The spec has their values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    variables: Vec<String>,
 }
 
 impl Deployment {
@@ -67,6 +72,9 @@ impl Deployment {
     pub(super) fn apply(&self, spec: &mut FunctionSpec) -> Result<(), Refusal> {
         let [mut env, labels, mut annotations] =
             [&self.env_vars, &self.labels, &self.annotations].map(|texts| texts.clone().unwrap_or_default());
+        let variables = ["PORT", PROCESS].into_iter().filter(|name| env.contains_key(*name));
+        let verbatim =
+            VerbatimFields { variables: variables.map(String::from).collect(), ..self.verbatim.clone() };
         if spec.image.as_ref() != Some(&self.image) {
             (spec.image, spec.command, spec.package) = (Some(self.image.clone()), None, None);
         }
@@ -79,8 +87,7 @@ impl Deployment {
         spec.port = setting(&env, "PORT", number)?.unwrap_or(PORT);
         env.remove("PORT");
         spec.secrets = self.secrets.clone().unwrap_or_default();
-        spec.memory_mb = self.resource("memory", f64::from(1 << 20))?.unwrap_or(MEMORY_MB);
-        spec.cpu_millis = self.resource("cpu", 0.001)?.unwrap_or(1000);
+        (spec.memory_mb, spec.cpu_millis) = verbatim.resources()?;
         let timeouts = [setting(&env, "exec_timeout", millis)?, setting(&env, "write_timeout", millis)?];
         spec.timeout_ms = timeouts.into_iter().flatten().find(|ms| *ms > 0).unwrap_or(60_000);
 
@@ -100,15 +107,23 @@ impl Deployment {
         let was_labelled = spec.labels.contains_key(PUBLIC) || spec.annotations.contains_key(PUBLIC);
         let public = setting(&labels, PUBLIC, switch)?.or(setting(&annotations, PUBLIC, switch)?);
         spec.public = public.unwrap_or(spec.public && !was_labelled);
-        annotations.insert(VERBATIM.into(), json!(self.verbatim).to_string());
+        annotations.insert(VERBATIM.into(), json!(verbatim).to_string());
         (spec.env, spec.labels, spec.annotations) = (env, labels, annotations);
         Ok(())
+    }
+}
+
+impl VerbatimFields {
+    /// The spec's `memory_mb` and `cpu_millis`.
+    fn resources(&self) -> Result<(u32, u32), Refusal> {
+        let memory_mb = self.resource("memory", f64::from(1 << 20))?.unwrap_or(MEMORY_MB);
+        Ok((memory_mb, self.resource("cpu", 0.001)?.unwrap_or(1000)))
     }
 
     /// The limit, or else the request, in multiples of `unit`.
     #[expect(clippy::cast_possible_truncation, reason = "the cast saturates, and the API checks the range")]
     fn resource(&self, name: &str, unit: f64) -> Result<Option<u32>, Refusal> {
-        let given = [&self.verbatim.limits, &self.verbatim.requests].into_iter().flatten();
+        let given = [&self.limits, &self.requests].into_iter().flatten();
         let first =
             given.filter_map(|texts| setting(texts, name, quantity).transpose()).next().transpose()?;
         Ok(first.map(|amount| (amount / unit).round() as u32))
@@ -210,26 +225,39 @@ fn quantity(text: &str) -> Option<f64> {
 pub(super) fn status(function: &FullFunction, counts: &BTreeMap<String, u64>) -> Value {
     let FullFunction { name, spec, instances, .. } = function;
     let (mut env, mut annotations) = (spec.env.clone(), spec.annotations.clone());
-    let verbatim = annotations.remove(VERBATIM).and_then(|text| serde_json::from_str(&text).ok());
-    let VerbatimFields { constraints, limits, requests } = verbatim.unwrap_or_default();
-    if spec.port != PORT {
+    let verbatim: Option<VerbatimFields> =
+        annotations.remove(VERBATIM).and_then(|text| serde_json::from_str(&text).ok());
+    let enforced = StringMap::from([
+        ("memory".into(), format!("{}Mi", spec.memory_mb)),
+        ("cpu".into(), format!("{}m", spec.cpu_millis)),
+    ]);
+    // Limits that were set through another API are a real difference from the stack.
+    let limits = match &verbatim {
+        Some(given) if given.resources().ok() == Some((spec.memory_mb, spec.cpu_millis)) => {
+            given.limits.clone()
+        }
+        _ => Some(enforced),
+    };
+    let is_read_only = verbatim.as_ref().is_none_or(|given| given.read_only_root_filesystem == Some(true));
+    let VerbatimFields { constraints, requests, variables, .. } = verbatim.unwrap_or_default();
+    let was_variable = |name: &str| variables.iter().any(|variable| variable == name);
+    if spec.port != PORT || was_variable("PORT") {
         env.insert("PORT".into(), spec.port.to_string());
     }
-    let enforced =
-        [("memory".into(), format!("{}Mi", spec.memory_mb)), ("cpu".into(), format!("{}m", spec.cpu_millis))];
+    let process = if was_variable(PROCESS) { env.get(PROCESS).cloned() } else { env.remove(PROCESS) };
     json!({
         "name": name,
         "namespace": NAMESPACE,
         "image": spec.image.as_deref().unwrap_or_default(),
-        "envProcess": env.remove(PROCESS).unwrap_or_default(),
+        "envProcess": process.unwrap_or_default(),
         "envVars": env,
         "secrets": spec.secrets,
         "labels": spec.labels,
         "annotations": annotations,
         "constraints": constraints,
-        "limits": limits.unwrap_or_else(|| enforced.into()),
+        "limits": limits,
         "requests": requests,
-        "readOnlyRootFilesystem": true,
+        "readOnlyRootFilesystem": is_read_only,
         "invocationCount": counts.get(name).unwrap_or(&0),
         "replicas": spec.scaling.min.max(instances.ready + instances.launching),
         "availableReplicas": instances.ready,
@@ -275,6 +303,53 @@ mod tests {
             assert_eq!(spec.pointer(pointer), Some(&expected), "{fields}");
         }
         assert!(deployment(json!({ "limits": { "memory": "lots" } })).new_spec().is_err());
+    }
+
+    fn status_of(spec: &FunctionSpec) -> Value {
+        let function = json!({
+            "name": "f", "owner": "root", "version": 1, "created_at": "", "changed_at": "", "health": "ok",
+            "spec": spec, "instances": muster_api::InstanceCounts::default(),
+        });
+        status(&serde_json::from_value(function).unwrap(), &BTreeMap::new())
+    }
+
+    #[test]
+    fn the_status_repeats_each_field_that_diff_compares() {
+        let defaults = json!({
+            "image": "r/f:1", "envVars": {}, "secrets": [], "labels": {}, "annotations": {}, "constraints": null,
+            "limits": null, "requests": null, "readOnlyRootFilesystem": false,
+        });
+        for fields in [
+            json!({}),
+            json!({ "readOnlyRootFilesystem": true, "constraints": ["a=b"], "secrets": ["s"] }),
+            json!({ "limits": { "memory": "1G" }, "labels": { "a": "b" }, "annotations": { "c": "d" } }),
+            json!({ "requests": { "cpu": "0.5" } }),
+            json!({ "envProcess": "cat", "envVars": { "PORT": "3000" } }),
+            json!({ "envVars": { "PORT": "8080", "fprocess": "cat" } }),
+        ] {
+            let shown = status_of(&deployment(fields.clone()).new_spec().unwrap());
+            let mut expected = defaults.as_object().unwrap().clone();
+            expected.extend(fields.as_object().unwrap().clone());
+            for (name, value) in &expected {
+                assert_eq!(&shown[name], value, "{name} of {fields}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_status_shows_limits_that_no_stack_has_set() {
+        let mut spec = deployment(json!({ "limits": { "memory": "1Gi" } })).new_spec().unwrap();
+        spec.memory_mb = MEMORY_MB;
+        let enforced = json!({ "memory": "256Mi", "cpu": "1000m" });
+        assert_eq!(status_of(&spec)["limits"], enforced);
+        spec.annotations.clear();
+        assert_eq!(status_of(&spec)["limits"], enforced);
+    }
+
+    #[test]
+    fn a_plain_stack_keeps_the_annotation_of_earlier_releases() {
+        let spec = deployment(json!({})).new_spec().unwrap();
+        assert_eq!(spec.annotations[VERBATIM], r#"{"constraints":null,"limits":null,"requests":null}"#);
     }
 
     #[test]
