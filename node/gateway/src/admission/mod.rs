@@ -7,5 +7,6 @@ pub(crate) mod cors;
 pub(crate) mod fresh;
 pub(crate) mod key_uses;
 pub(crate) mod lease;
+mod max_forwards;
 pub(crate) mod routes;
 pub(crate) mod webhook;

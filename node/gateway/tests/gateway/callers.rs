@@ -239,3 +239,35 @@ async fn web_pages_may_call_functions_that_allow_it() {
         function.forget();
     }
 }
+
+#[tokio::test]
+async fn the_cluster_is_one_hop_for_max_forwards_and_leaves_via_alone() {
+    let cluster = Cluster::start(2).await;
+    let function = Function::start().await;
+    cluster.deploy("open", |spec| spec.public = true);
+    cluster.deploy("closed", |_| ());
+    cluster.run(0, "open", function.addr);
+    for entry in [0, 1] {
+        for (method, name, sent, want) in [
+            (Method::OPTIONS, "max-forwards", "1", "0"),
+            (Method::TRACE, "max-forwards", "10", "9"),
+            (Method::OPTIONS, "max-forwards", "99999999999999999999999", "4294967294"),
+            (Method::OPTIONS, "max-forwards", "+0", "+0"),
+            (Method::GET, "max-forwards", "0", "0"),
+            (Method::GET, "via", "1.1 edge", "1.1 edge"),
+        ] {
+            let (_, body) =
+                read(call(plain(method, &cluster.url(entry, "open"), &[(name, sent)])).await).await;
+            let seen: ReceivedRequest = serde_json::from_slice(&body).unwrap();
+            assert_eq!(seen.headers[name], [want], "{seen:?}");
+            assert_eq!(seen.headers.contains_key("via"), name == "via", "{seen:?}");
+        }
+    }
+    function.forget();
+    for name in ["open", "closed", "missing"] {
+        let last = |method| plain(method, &cluster.url(0, name), &[("max-forwards", "0")]);
+        assert_eq!(call(last(Method::OPTIONS)).await.status(), 204, "{name}");
+        assert_eq!(problem(call(last(Method::TRACE)).await).await.0.status, 400, "{name}");
+    }
+    assert!(function.seen().is_empty());
+}
