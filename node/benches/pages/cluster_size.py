@@ -1,6 +1,6 @@
 """The measured costs on the page about cluster size, and what follows from them."""
 
-from .benchmarks import Json
+from .rows import Json
 from .markdown import number, paragraph, size, table
 
 BEGIN = "<!-- begin: written by node/benches/run.py -->"
@@ -46,14 +46,14 @@ def costs(record: Json) -> str:
         table(("One more", "Memory", "Snapshot"), units),
         paragraph(state),
         paragraph(log),
-        table(("Hosts", "Leader's cores, idle", "Cores, all busy", "Traffic, all busy"), [leader(host, n) for n in HOSTS]),
+        table(("Hosts, all busy", "Leader's cores for the log", "Leader's traffic"), [leader(host, n) for n in HOSTS]),
     ]
     return "\n\n".join(parts)
 
 
-def leader(host: Json, hosts: int) -> tuple[str, str, str, str]:
+def leader(host: Json, hosts: int) -> tuple[str, str, str]:
     """What the leader spends on the other hosts."""
     others, entries = hosts - 1, hosts * ENTRIES_PER_HOST_SECOND
-    busy_cores = others * (host["idle_cores"] + entries * host["entry_cpu_seconds"])
+    log_cores = others * entries * host["entry_cpu_seconds"]
     traffic = others * (host["idle_bytes_per_second"] + entries * host["entry_bytes"])
-    return str(hosts), number(others * host["idle_cores"], 2), number(busy_cores, 2), f"{size(traffic)}/s"
+    return str(hosts), number(log_cores, 2), f"{size(traffic)}/s"
