@@ -27,6 +27,25 @@ def test_filters_and_tail_through_another_node(cluster):
     assert shown.endswith(" \033[1mthree\033[0m Begins\033[0m\n") and shown.count("\n") == 1
 
 
+def test_time_and_level_through_every_node(cluster: Cluster) -> None:
+    def read(node: int = 1, **query: object) -> list[str]:
+        response = cluster.http("GET", "/v1/functions/levels/logs", node=node, params=query)
+        return [json.loads(line)["text"] for line in response.iter_lines()]
+
+    errors = ["ERROR:root:failed", "Traceback (most recent call last):", '  File "a.py"', "shop.Empty"]
+    cluster.deploy("levels", "cat >&2")
+    assert cluster.invoke("levels", "\n".join(["level=warn", *errors, "INFO: fine\n"]))[0] == 200
+    until(lambda: read(search="fine"))
+    for node in (1, 2, 3):
+        assert read(node, level="error", tail=4) == errors
+        assert read(node, level="warn", since="1h", until="2200-01-01T00:00:00Z") == ["level=warn", *errors]
+        assert read(node, until="1h") == []
+    assert cluster.cli("logs", "levels", "--level", "error", "-n", "1").endswith(" shop.Empty\n")
+    for query in [{"level": "loud"}, {"until": "10"}, {"until": "1h", "since": "1m"}, {"until": "1m", "follow": "true"}]:
+        refused = cluster.http("GET", "/v1/functions/levels/logs", params=query)
+        assert refused.status_code == 400 and all(f"`{name}`" in refused.text for name in query)
+
+
 def test_each_line_once_while_nodes_stop(tmp_path):
     with Cluster(tmp_path) as cluster, open(tmp_path / "out", "w") as out:
         # Two equal lines, and one of three equal pieces.

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use muster_api::{ErrorCode, LogCursor, LogId, LogLine, LogNumbering, without_escapes};
+use muster_api::{ErrorCode, LogCursor, LogId, LogLevel, LogLevels, LogLine, LogNumbering, without_escapes};
 
-use crate::{Client, Error, LogQuery, Logs, detailed};
+use crate::{Client, DetailedError, Error, LogQuery, Logs, detailed};
 
 /// Nodes of earlier releases can only continue at a time. They are asked for this much before the last line of a host.
 const OVERLAP: SignedDuration = SignedDuration::from_secs(10);
@@ -20,6 +20,10 @@ pub struct LogFilter {
     pub invocation: Option<String>,
     /// `stdout` or `stderr`.
     pub stream: Option<String>,
+    /// Only lines before this time: RFC 3339, or a date. Not with [`LogQuery::follow`].
+    pub until: Option<String>,
+    /// Only lines of this level or a higher one.
+    pub level: Option<LogLevel>,
     /// Only the last of the existing lines, at most [`LOG_TAIL_MAX`](muster_api::LOG_TAIL_MAX). A node of an earlier
     /// release sends all.
     pub tail: Option<usize>,
@@ -33,6 +37,9 @@ pub struct LogReader {
     query: LogQuery,
     filter: LogFilter,
     logs: Logs,
+    /// Whether the node has applied the whole filter. Otherwise the reader does, with `levels`.
+    is_filtered: bool,
+    levels: LogLevels,
     cursor: LogCursor,
     /// For lines without an id, which nodes of earlier releases send.
     numbering: LogNumbering,
@@ -48,8 +55,11 @@ impl Client {
         query: &LogQuery,
         filter: &LogFilter,
     ) -> Result<LogReader, Error> {
+        let (logs, is_filtered) = self.filtered_logs(function, query, filter, "").await?;
         Ok(LogReader {
-            logs: self.filtered_logs(function, query, filter, "").await?,
+            logs,
+            is_filtered,
+            levels: LogLevels::default(),
             client: self.clone(),
             function: function.to_owned(),
             query: query.clone(),
@@ -60,29 +70,43 @@ impl Client {
         })
     }
 
+    /// Also returns whether the node applies the whole filter.
     async fn filtered_logs(
         &self,
         function: &str,
         query: &LogQuery,
         filter: &LogFilter,
         after: &str,
-    ) -> Result<Logs, Error> {
+    ) -> Result<(Logs, bool), Error> {
         let tail = filter.tail.map(|tail| tail.to_string());
         let parameters = [
             ("search", filter.search.as_deref()),
             ("invocation", filter.invocation.as_deref()),
             ("stream", filter.stream.as_deref()),
+            ("until", filter.until.as_deref()),
+            ("level", filter.level.map(LogLevel::as_str)),
             ("tail", tail.as_deref()),
             ("skipped", filter.tail.and(Some("true"))),
             ("after", Some(after).filter(|after| !after.is_empty())),
         ];
         let given: Vec<_> = parameters.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-        let logs = match detailed(self.open_logs(function, query, &given)).await {
-            // A node of an earlier release. The reader filters its lines.
-            Err(error) if error.code() == Some(ErrorCode::InvalidQuery) => self.logs(function, query).await?,
+        // A node of an earlier release refuses the parameters that it does not know.
+        let can_filter = filter.until.as_deref().is_none_or(|until| moment(until).is_some());
+        let is_unknown =
+            |error: &DetailedError<Error>| can_filter && error.code() == Some(ErrorCode::InvalidQuery);
+        let mut opened = detailed(self.open_logs(function, query, &given)).await;
+        let is_filtered = opened.is_ok();
+        // Only a node knows when an invocation ran.
+        if opened.as_ref().is_err_and(is_unknown)
+            && let Some(invocation) = filter.invocation.as_deref()
+        {
+            opened = detailed(self.open_logs(function, query, &[("invocation", invocation)])).await;
+        }
+        let logs = match opened {
+            Err(error) if is_unknown(&error) => self.logs(function, query).await?,
             opened => opened?,
         };
-        Ok(if query.follow { logs.impatient() } else { logs })
+        Ok((if query.follow { logs.impatient() } else { logs }, is_filtered))
     }
 }
 
@@ -113,8 +137,10 @@ impl LogReader {
             }
             Some(_before_since) => {}
         }
-        self.logs = self.client.filtered_logs(&self.function, &query, &self.filter, &after).await?;
+        (self.logs, self.is_filtered) =
+            self.client.filtered_logs(&self.function, &query, &self.filter, &after).await?;
         self.numbering = LogNumbering::default();
+        self.levels = LogLevels::default();
         Ok(())
     }
 
@@ -130,7 +156,8 @@ impl LogReader {
         self.filter.tail = None;
         if let Some(id) = line.id.as_deref().and_then(|id| id.parse::<LogId>().ok()) {
             self.latest.clear();
-            return self.cursor.admit(id) && !line.skipped;
+            let passes = self.is_filtered || self.passes(&id, &line.text);
+            return self.cursor.admit(id) && !line.skipped && passes;
         }
         let Some(time) = moment(&line.time) else { return true };
         let time_ns = u64::try_from(time.as_nanosecond()).unwrap_or_default();
@@ -139,13 +166,25 @@ impl LogReader {
             self.latest.entry(line.node).and_modify(|latest| *latest = time.max(*latest)).or_insert(time);
         }
         let id = self.numbering.id(instance.clone(), line.stream.clone(), time_ns);
-        let LogFilter { search, invocation, stream, .. } = &self.filter;
-        let has =
-            |part: &String| without_escapes(&line.text, false).to_lowercase().contains(&part.to_lowercase());
+        let passes = self.passes(&id, &line.text);
         self.cursor.admit(id)
-            && stream.as_ref().is_none_or(|stream| *stream == line.stream)
-            && search.iter().chain(invocation).all(has)
+            && passes
+            && self.filter.invocation.as_ref().is_none_or(|invocation| contains(&line.text, invocation))
     }
+
+    /// Applies the filters that need only the lines. It must also see those that were returned already.
+    fn passes(&mut self, id: &LogId, text: &str) -> bool {
+        let LogFilter { search, stream, until, level, .. } = &self.filter;
+        let until = until.as_deref().and_then(moment);
+        level.is_none_or(|lowest| self.levels.level(id, text) >= lowest)
+            && until.is_none_or(|until| i128::from(id.time_ns) < until.as_nanosecond())
+            && stream.as_ref().is_none_or(|stream| *stream == id.stream)
+            && search.as_ref().is_none_or(|search| contains(text, search))
+    }
+}
+
+fn contains(text: &str, part: &str) -> bool {
+    without_escapes(text, false).to_lowercase().contains(&part.to_lowercase())
 }
 
 /// Parses RFC 3339, or a date.

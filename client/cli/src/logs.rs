@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use clap::ColorChoice;
-use muster_client::api::{LogLine, without_escapes};
+use muster_client::api::{LogLevel, LogLine, without_escapes};
 use muster_client::{Error, LogFilter, LogQuery, LogReader};
 
 use super::completion;
@@ -35,6 +35,12 @@ pub(super) struct Arguments {
     /// Only lines from this time on: 2026-11-23T10:00:00Z, a date, or a time before now such as 10m
     #[arg(long, value_parser = parse_time, value_name = "TIME")]
     since: Option<String>,
+    /// Only lines before this time, which is written like that of --since
+    #[arg(long, value_parser = parse_time, value_name = "TIME", conflicts_with = "follow")]
+    until: Option<String>,
+    /// Only lines of this level or a higher one: debug, info, warn or error. Stack traces are errors
+    #[arg(long)]
+    level: Option<LogLevel>,
     /// Only lines of this instance
     #[arg(long, value_name = "ID")]
     instance: Option<String>,
@@ -66,12 +72,14 @@ enum Escapes {
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { name, follow, since, instance, invocation, search, stream, tail, color } = arguments;
+    let Arguments { name, follow, since, until, level, instance, invocation, search, stream, tail, color } =
+        arguments;
     let doing = format!("read the logs of function `{name}`");
     let escapes = escapes(color);
     let query = LogQuery { follow: follow && tail.is_none(), since, instance };
     let mut filter = LogFilter::default();
     (filter.search, filter.invocation, filter.stream) = (search, invocation, stream);
+    (filter.until, filter.level) = (until, level);
     filter.tail = tail.filter(|count| *count <= NODE_TAIL_MAX);
     let reader = context.client.read_logs(&name, &query, &filter).await.doing(&doing)?;
     let mut lines = Lines { reader, follow: query.follow, has_advanced: false };

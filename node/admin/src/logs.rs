@@ -13,8 +13,9 @@ use muster_api as api;
 use muster_core::accounts::Action;
 use muster_core::ids::FunctionName;
 use muster_core::rejection::{Rejection, ResourceKind};
+use muster_core::units::Timestamp;
 use muster_problem::{ApiError, limit_error};
-use muster_util::time::parse_time;
+use muster_util::time::parse_time_or_age;
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -38,9 +39,14 @@ struct ReadParams {
     /// Also send new lines, until the client closes the connection or loses its permission.
     #[param(default = false)]
     follow: bool,
-    /// Only lines of this time or later: RFC 3339, or a date.
+    /// Only lines of this time or later: RFC 3339, a date, or a duration before now such as `10m`.
     #[param(format = DateTime)]
     since: Option<String>,
+    /// Only lines before this time, which is written like `since`. Not with `follow`.
+    #[param(format = DateTime)]
+    until: Option<String>,
+    /// Only lines of this level or a higher one: `debug`, `info`, `warn` or `error`. A line that names none is `info`.
+    level: Option<String>,
     /// Only lines of this instance.
     instance: Option<String>,
     /// Only lines of this invocation: those that contain its id, and those that its instance wrote while it ran.
@@ -63,7 +69,15 @@ struct ReadParams {
 }
 
 impl ReadParams {
-    fn filter(&self) -> Result<Filter, String> {
+    fn filter(&self, since: Option<Timestamp>, now: Timestamp) -> Result<Filter, String> {
+        let until = self.until.as_deref().map(|text| parse_time_or_age("until", text, now)).transpose()?;
+        if until.is_some() && self.follow {
+            return Err("`until`: cannot be combined with `follow`".to_owned());
+        }
+        if until.is_some() && until < since {
+            return Err("`until`: must not be earlier than `since`".to_owned());
+        }
+        let level = self.level.as_deref().map(str::parse::<api::LogLevel>).transpose();
         let mut after = api::LogCursor::default();
         for (count, id) in self.after.iter().flat_map(|ids| ids.split(',')).enumerate() {
             if count == api::LOG_AFTER_MAX {
@@ -93,6 +107,8 @@ impl ReadParams {
             stream: stream.transpose()?,
             search: self.search.as_deref().map(str::to_lowercase),
             invocation: invocation.transpose()?,
+            until_ns: until.map(|until| until.0.saturating_mul(1_000_000)),
+            level: level.map_err(|problem| format!("`level`: {problem}"))?,
             tail: self.tail,
             marks_skipped: self.skipped,
         })
@@ -122,10 +138,11 @@ async fn read_logs(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let name = FunctionName::new(&name)?;
-    let since = params.since.as_deref().map(|text| parse_time("since", text));
+    let now = app.consensus.now();
+    let since = params.since.as_deref().map(|text| parse_time_or_age("since", text, now));
     let since = since.transpose().map_err(ApiError::invalid_query)?;
     let instance = params.instance.as_deref().map(str::parse).transpose()?;
-    let filter = params.filter().map_err(ApiError::BadRequest)?;
+    let filter = params.filter(since, now).map_err(ApiError::BadRequest)?;
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let Some(function) = published.state.functions.get(name.as_str()) else {

@@ -1,10 +1,12 @@
 mod cursor;
 mod escapes;
+mod level;
 
 use serde::{Deserialize, Serialize};
 
 pub use cursor::{LOG_AFTER_MAX, LogCursor, LogId, LogNumbering};
 pub use escapes::without_escapes;
+pub use level::{LogLevel, LogLevels};
 
 /// A response header. It says that the lines have ids, and that another node can continue if this one ends the response.
 pub const LOG_RESUMABLE: &str = "muster-resumable";

@@ -29,6 +29,16 @@ pub fn parse_time(field: &str, text: &str) -> Result<Timestamp, String> {
         .map_err(|_| format!("`{field}`: `{text}` is before 1970"))
 }
 
+/// Like [`parse_time`], but also takes a duration before `now`. It needs a unit, because `2026` may be meant as a year.
+pub fn parse_time_or_age(field: &str, text: &str, now: Timestamp) -> Result<Timestamp, String> {
+    match parse_duration(text).filter(|_| text.ends_with(char::is_alphabetic)) {
+        Some(age) => Ok(Timestamp(now.0.saturating_sub(age.0))),
+        None => {
+            parse_time(field, text).map_err(|problem| format!("{problem}; a duration like 10m works too"))
+        }
+    }
+}
+
 /// Parses a duration such as `90s`, `1h 30m` or `7d`. A number without a unit is seconds.
 pub fn parse_duration(text: &str) -> Option<Millis> {
     muster_quantity::duration::parse_ms(text).ok().map(Millis)
@@ -58,6 +68,22 @@ pub fn parse_past_month(field: &str, text: Option<&str>, now: Timestamp) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_age_needs_a_unit() {
+        let parse = |text| parse_time_or_age("until", text, Timestamp(100_000));
+        for (text, want) in [
+            ("1m 30s", 10_000),
+            ("7d", 0),
+            ("1970-01-01T01:00:05+01:00", 5_000),
+            ("1970-01-01T00:00:05Z", 5_000),
+        ] {
+            assert_eq!(parse(text), Ok(Timestamp(want)), "{text}");
+        }
+        for wrong in ["2026", "10:30:00", "-5m", "soon", ""] {
+            assert!(parse(wrong).unwrap_err().contains("`until`"), "{wrong}");
+        }
+    }
 
     #[test]
     fn times_are_rfc_3339() {

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::invocation::Invocation;
 use super::merge::merged;
-use super::place::{Place, resume_times};
+use super::place::Place;
 use super::record::{Record, Request, decode};
 use super::selection::{Entry, Filter, Selection};
 use super::{Logs, OPEN_LIMIT, READ};
@@ -114,7 +114,7 @@ impl Logs {
         selection: &mut Selection,
         to: &mpsc::Sender<LogLine>,
     ) -> Option<BTreeMap<NodeId, Host>> {
-        let request = &query.request(resume_times(selection.cursor()), false);
+        let request = &query.request(selection.resume_times(), false);
         let opened = self
             .hosts()
             .into_iter()

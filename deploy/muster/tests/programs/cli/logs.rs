@@ -116,3 +116,37 @@ fn logs_pass_colours_but_no_other_escape_sequence() {
         assert!(ran.stdout.ends_with(end), "{:?}", ran.stdout);
     }
 }
+
+/// The node gives ids and knows `invocation`, but neither `until` nor `level`.
+#[test]
+fn logs_are_filtered_by_time_and_level_for_a_node_that_cannot() {
+    let texts = ["INFO fine", "ERROR failed", "  frame", "WARN slow", "ERROR late"];
+    let lines = (0_u64..).zip(texts).map(|(second, text)| {
+        let id = format!("i-1.stderr.{:016x}.00000000", second * 1_000_000_000);
+        let time = format!("1970-01-01T00:00:0{second}Z");
+        json!({"time": time, "node": 2, "instance": "i-1", "stream": "stderr", "text": text, "id": id})
+            .to_string()
+            + "\n"
+    });
+    let lines: Vec<String> = lines.collect();
+    let node = FakeNode::new(move |seen, _| match &seen.target {
+        target if target.contains("until=") || target.contains("level=") => {
+            Reply::problem(400, "Bad request", "the query is invalid: unknown field `level`")
+        }
+        target if target.contains("invocation=") => Reply::raw(200, lines[3..].concat()),
+        _ => Reply::raw(200, lines.concat()),
+    });
+    for (arguments, want) in [
+        ("--level warning", &["failed", "frame", "slow", "late"][..]),
+        ("--level error --until 1970-01-01T00:00:04Z -n 2", &["failed", "frame"]),
+        ("--level error --search frame", &["frame"]),
+        ("--level error --invocation 5f3a", &["late"]),
+    ] {
+        let ran = run(&node, &format!("logs alpha {arguments}"));
+        let texts: Vec<_> = ran.stdout.lines().filter_map(|line| line.rsplit(' ').next()).collect();
+        assert_eq!((ran.status, &texts[..]), (0, want), "{arguments}: {}", ran.stderr);
+    }
+    for wrong in ["--level loud", "--until soon", "--until 5m --follow"] {
+        assert_eq!(run(&node, &format!("logs alpha {wrong}")).status, 2, "{wrong}");
+    }
+}
