@@ -2,6 +2,10 @@
 //! function `handle` of the file for each request. The module is part of the adapter, so there is nothing to install.
 //! The module `muster_lambda` does the same for handlers of AWS Lambda.
 
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::process::Command;
+
 const PYTHON: &str = include_str!("handlers/python.py");
 const NODE: &str = include_str!("handlers/node.js");
 const LAMBDA_PYTHON: &str =
@@ -44,4 +48,16 @@ pub(crate) fn has_builtin_handler(command: &[String]) -> bool {
 pub(crate) fn takes_socket(command: &[String]) -> bool {
     matches!(command[0].rsplit('/').next(), Some("node" | "nodejs"))
         && command.iter().any(|word| word == NODE)
+}
+
+/// Gives the built-in Python handler the adapter's stdout for what the function prints. Returns the descriptor that it must
+/// inherit. The variable also has the inode, because a wrapper may close the descriptor.
+pub(crate) fn offer_stdout(command: &mut Command) -> io::Result<Option<OwnedFd>> {
+    if !command.get_args().any(|word| word == PYTHON) {
+        return Ok(None);
+    }
+    let stdout = io::stdout().as_fd().try_clone_to_owned()?;
+    let inode = nix::sys::stat::fstat(&stdout)?.st_ino;
+    command.env("MUSTER_STDOUT", format!("{} {inode}", stdout.as_raw_fd()));
+    Ok(Some(stdout))
 }

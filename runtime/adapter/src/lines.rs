@@ -234,6 +234,7 @@ fn spawn(settings: &Settings, pending: &mut Pending) -> io::Result<(Process, Inp
         inherited.push(pending.offer_tickets(&mut command)?);
     }
     if !handlers::takes_socket(words) {
+        inherited.extend(handlers::offer_stdout(&mut command)?);
         let (process, stdin, stdout) = Process::start(command, Group::Adapter, inherited)?;
         return Ok((process, Box::new(stdin), Box::new(stdout)));
     }
@@ -243,7 +244,7 @@ fn spawn(settings: &Settings, pending: &mut Pending) -> io::Result<(Process, Inp
     command
         .env("MUSTER_PROTOCOL_FD", theirs.as_raw_fd().to_string())
         .stdin(Stdio::null())
-        .stdout(io::stderr());
+        .stdout(io::stdout());
     inherited.push(theirs.into());
     Ok((Process::spawn(command, Group::Adapter, inherited)?, Box::new(input), Box::new(output)))
 }

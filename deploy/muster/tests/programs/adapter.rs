@@ -40,10 +40,13 @@ impl Adapter {
         // Beyond the deadline, so that the timeout ends no process in place of the code under test.
         adapter.env("MUSTER_TIMEOUT_MS", (10 * DEADLINE).as_millis().to_string());
         adapter.arg(protocol).args(command).envs(env.iter().copied()).env("PORT", port.to_string());
-        let mut child = adapter.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        // One pipe for both streams keeps their order.
+        let (output, writer) = std::io::pipe().unwrap();
+        let child =
+            adapter.stdin(Stdio::null()).stdout(writer.try_clone().unwrap()).stderr(writer).spawn().unwrap();
         let (lines, log) = channel();
-        let errors = BufReader::new(child.stderr.take().unwrap());
-        thread::spawn(move || errors.lines().map_while(Result::ok).try_for_each(|line| lines.send(line)));
+        let output = BufReader::new(output);
+        thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| lines.send(line)));
         Adapter { child, port, log, _reservation: reservation }
     }
 

@@ -19,12 +19,19 @@ except Exception:
 
     scan, make_encoder = json.JSONDecoder().raw_decode, None
 
-# What the function prints goes to the log: stdout belongs to the protocol.
+# What the function prints goes to the adapter's stdout, or to stderr if a wrapper has closed that. Ours belongs to the protocol.
 answers = os.fdopen(os.dup(1), "wb")
 requests = os.fdopen(os.dup(0), "rb")
 os.dup2(2, 1)
 os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-sys.stdout = sys.stderr
+try:
+    log, inode = map(int, os.environ.pop("MUSTER_STDOUT", "").split())
+    if os.fstat(log).st_ino == inode:
+        os.dup2(log, 1)
+        os.close(log)
+except (ValueError, OSError):
+    pass
+sys.stdout.reconfigure(line_buffering=True, errors="backslashreplace")
 
 parallel = int(os.environ.get("MUSTER_CONCURRENCY", "1")) > 1
 try:

@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
+use std::process::Command;
 
 use muster_testing::Need;
 use muster_testing::wait::holds_blocking;
@@ -97,6 +98,30 @@ fn check_handler(program: &str, option: &str, file: &str, text: &str) {
     fs::write(&release, "").unwrap();
     assert_eq!(read(last).0, 200, "{program}");
     assert!(adapter.child.wait().unwrap().success(), "{program}");
+}
+
+#[test(needs(Need::program("python3")))]
+fn python_prints_to_stdout() {
+    let code = "import os, sys\nprint('own')\nos.system('echo child')\nprint('complaint', file=sys.stderr)\nos._exit(3)";
+    check_streams(["python3", "-m", "muster_handler", "handler.py"], code);
+}
+
+#[test(needs(Need::program("node")))]
+fn node_prints_to_stdout() {
+    let code = "console.log('own'); require('child_process').execSync('echo child', { stdio: 'inherit' });
+                console.error('complaint'); process.exit(3);";
+    check_streams(["node", "-r", "muster_handler", "handler.js"], code);
+}
+
+/// The handler exits while it loads, and the adapter with it.
+fn check_streams(command: [&str; 4], code: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join(command[3]), code).unwrap();
+    let mut adapter = Command::new(env!("CARGO_BIN_EXE_muster-adapter"));
+    let output =
+        adapter.arg("lines").args(command).env("PORT", "0").current_dir(dir.path()).output().unwrap();
+    assert_eq!(output.stdout, b"own\nchild\n", "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("complaint"), "{output:?}");
 }
 
 /// Starts the built-in handler for a file in Python or JavaScript.
