@@ -1,4 +1,4 @@
-//! Enforces the rules under "Compatibility" in `client/README.md`.
+//! Enforces the rules in `docs/reference/compatibility.md#rust-crates`.
 //!
 //! Each file in `golden/` uses the whole Rust API of a release, and passes by compiling. Nothing calls its functions, so no
 //! code is generated for them.

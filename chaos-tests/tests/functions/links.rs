@@ -1,4 +1,4 @@
-//! Links in Markdown files, and the pages that source files cite, lead somewhere.
+//! Links in Markdown files, and the pages that source files cite, lead somewhere. The manual's indexes are complete.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,6 +38,33 @@ fn the_pages_that_sources_cite_exist() {
         }
     }
     assert!(checked > 0 && broken.is_empty(), "of {checked} cited pages, these are missing: {broken:#?}");
+}
+
+/// mdBook silently leaves out a page that the summary lacks.
+#[test]
+fn the_summary_lists_every_page_of_the_manual() {
+    let docs = programs::repository().join("docs");
+    let summary = docs.join("SUMMARY.md");
+    let listed = links(&fs::read_to_string(&summary).unwrap());
+    for (page, _) in text_files(&docs).iter().filter(|(path, _)| is_markdown(path) && *path != summary) {
+        assert!(listed.iter().any(|link| docs.join(link) == *page), "add {} to SUMMARY.md", page.display());
+    }
+}
+
+#[test]
+fn the_index_of_decisions_has_the_title_of_every_record() {
+    let dir = programs::repository().join("docs/internals/decisions");
+    let index = fs::read_to_string(dir.join("README.md")).unwrap();
+    let mut records = 0;
+    for (page, text) in text_files(&dir).iter().filter(|(path, _)| !path.ends_with("README.md")) {
+        let file = page.file_name().unwrap().display();
+        for heading in text.lines().filter(|line| line.starts_with("## ")) {
+            records += 1;
+            let entry = format!("* [{}]({file}#{})", heading.trim_start_matches("## "), anchors(heading)[0]);
+            assert!(index.contains(&entry), "add this line to the index of decisions:\n{entry}");
+        }
+    }
+    assert_eq!(links(&index).len(), records, "the index has a link too many");
 }
 
 #[test]
