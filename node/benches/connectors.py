@@ -13,12 +13,14 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from support import report
 from support.muster import ROOT, Muster, binary
 from support.scope import Scope, wait_for
+from support.web import Failure
 
 CONNECTORS = ROOT / "runtime/connectors"
 KINDS = ["mqtt", "nats", "redis", "amqp", "kafka"]
@@ -45,6 +47,20 @@ def load_brokers(scope: Scope) -> Any:
 def cli(muster: Muster, *words: str) -> None:
     env = {**os.environ, "MUSTER_URL": f"http://{muster.http[1]}", "MUSTER_KEY": str(muster.key)}
     subprocess.run([binary("muster"), *words], env=env, check=True, stdout=subprocess.DEVNULL)
+
+
+def connect(muster: Muster, url: str) -> None:
+    """The command also succeeds while the earlier instance still drains, or the new one has not reached the broker."""
+    cli(muster, "connect", "feed", "--from", url, "--to", "work")
+    wait_for("one connector is left", lambda: [it["phase"] for it in muster.instances("feed")] == ["ready"], 90, 0.1)
+    wait_for("it is connected", lambda: muster.api(1).json("GET", "/function/feed")["state"] == "connected", 30, 0.1)
+
+
+def explain_failure(muster: Muster) -> None:
+    """The cluster and its logs are removed when the benchmark ends."""
+    for path in ("/v1/instances", "/function/feed", "/v1/functions/feed/logs", "/v1/functions/work/uses"):
+        with suppress(*Failure):
+            report.say(f"{path}: {muster.api(1, 5).call('GET', path)[2].decode(errors='replace')}")
 
 
 def process_of(instance: str) -> int:
@@ -75,7 +91,7 @@ class Target:
         cli(muster, "up", str(project))
 
     def wait_until_finished(self, count: int) -> None:
-        wait_for("all have started", lambda: self.starts.stat().st_size >= count * LINE_BYTES, 300, 0.005)
+        wait_for(f"all {count} have started", lambda: self.starts.stat().st_size >= count * LINE_BYTES, 300, 0.005)
         api = self.muster.api(1)
         wait_for("all have finished", lambda: not api.json("GET", "/v1/functions/work/uses")["unfinished"], 60, 0.005)
         api.close()
@@ -103,16 +119,16 @@ class Target:
 
 
 def measure(target: Target, broker: Any, count: int, samples: int) -> dict[str, float]:
-    cli(target.muster, "connect", "feed", "--from", broker.url(), "--to", "work")
+    connect(target.muster, broker.url())
     # It starts or wakes the function's instances.
     target.finished_per_second(broker, count // 10, KEYS)
     found: dict[str, float] = {"keys": target.finished_per_second(broker, count // 2, KEYS)}
     found["one key"] = target.finished_per_second(broker, count // 10, 1)
     delays = target.delays(broker, samples)
     found |= {"start p50 ms": report.ms(report.median(delays)), "start p99 ms": report.ms(report.percentile(delays, 0.99))}
-    cli(target.muster, "connect", "feed", "--from", broker.url(order="none"), "--to", "work")
+    connect(target.muster, broker.url(order="none"))
     found["unordered"] = target.finished_per_second(broker, count, KEYS)
-    cli(target.muster, "connect", "delete", "feed")
+    cli(target.muster, "connect", "delete", "feed", "--yes")
     return found
 
 
@@ -130,7 +146,11 @@ def main() -> None:
         brokers["nats"].max_payload = "1MB"
         for kind in arguments.only:
             with brokers[kind](scope.dir / kind, scope.port) as broker:
-                results[kind] = measure(target, broker, arguments.messages, arguments.samples)
+                try:
+                    results[kind] = measure(target, broker, arguments.messages, arguments.samples)
+                except (TimeoutError, subprocess.CalledProcessError):
+                    explain_failure(target.muster)
+                    raise
             report.say(f"{kind}: {results[kind]}")
         columns = ["unordered", "keys", "one key", "start p50 ms", "start p99 ms"]
         rows = [[kind, *(found[column] for column in columns)] for kind, found in results.items()]
