@@ -2,11 +2,12 @@
 """Runs the published benchmarks, and writes benchmarks.md and the measured part of cluster-size.md.
 
 It builds the release profile, unless MUSTER_BIN_DIR names a directory with the binaries of
-`cargo build --release -p muster -p faulty -p muster-bench`. The comparisons need Debian's packages nginx-light, haproxy, wrk, curl,
-openssl, etcd-server, redis-server, mosquitto, nats-server, rabbitmq-server and iproute2. Docker needs the image from `runtime/images/build.sh --function faulty`. A benchmark that
-lacks something is listed as not run. So is one that fails, and then the exit code is 1.
+`cargo build --release -p muster -p faulty -p muster-bench -p alpha`. The comparisons need Debian's packages nginx-light,
+haproxy, wrk, curl, openssl, etcd-server, redis-server, mosquitto, nats-server, rabbitmq-server and iproute2. Docker needs the
+image from `runtime/images/build.sh --function faulty`.
 
-The results are kept in a file, so that `--only` can repeat some benchmarks and write the whole pages again.
+The figures are kept beside the page, each with its machine and date, and the pages are written after each command. A benchmark
+that is not selected, lacks something or fails keeps its earlier figures. After a failure, the exit code is 1.
 """
 
 import argparse
@@ -20,12 +21,12 @@ from pathlib import Path
 
 from cold_start import IMAGE
 from pages import benchmarks, cluster_size
-from pages.benchmarks import BENCHMARKS, COSTS, Benchmark, Json
+from pages.questions import BENCHMARKS, COSTS, Benchmark
+from pages.rows import Json
 from support import docker, proxies, report
-from support.muster import PROGRAMS, ROOT, binary, build, target
+from support.muster import PROGRAMS, ROOT, binary, build
 
 DOCS = ROOT / "docs/internals"
-FAILED = "failed"
 ZRAM_CONTROL = Path("/sys/class/zram-control/hot_add")
 
 
@@ -34,6 +35,8 @@ def is_available(need: str) -> bool:
         return subprocess.run([binary("muster-node"), "check-sandbox"], check=False, capture_output=True).returncode == 0
     if need == "docker":
         return bool(docker.available(IMAGE))
+    if need == "alpha":
+        return bool(binary("muster").with_name(need).is_file())
     if need == "zram":
         return ZRAM_CONTROL.exists() and bool(ZRAM_CONTROL.stat().st_mode & stat.S_IRUSR)
     return bool(proxies.find(need))
@@ -52,58 +55,48 @@ def measure(benchmark: Benchmark, smoke: bool) -> Json | None:
         [sys.executable, *words], cwd=Path(__file__).parent, check=False, stdout=subprocess.PIPE, text=True
     )
     print(script.stdout, flush=True)
-    seconds = time.monotonic() - began
-    report.say(f"== exit code {script.returncode} after {seconds:.0f} s")
-    return {**json.loads(script.stdout.splitlines()[-1]), "seconds": seconds} if script.returncode == 0 else None
+    report.say(f"== exit code {script.returncode} after {time.monotonic() - began:.0f} s")
+    return json.loads(script.stdout.splitlines()[-1]) if script.returncode == 0 else None
 
 
-def outcome(benchmark: Benchmark, smoke: bool) -> Json | str:
-    """The record of a benchmark, or the reason why it has none."""
-    if missing := [describe(need) for need in benchmark.needs if not is_available(need)]:
-        report.say(f"\n== not run: {benchmark.command} needs {', '.join(missing)}")
-        return f"needs {', '.join(missing)}"
-    return measure(benchmark, smoke) or FAILED
-
-
-def write_pages(by_command: dict[str, Json | str], output: Path) -> None:
-    outcomes = {benchmark: by_command.get(benchmark.command, "was not selected") for benchmark in BENCHMARKS}
-    records = {benchmark: found for benchmark, found in outcomes.items() if not isinstance(found, str)}
-    not_run = {benchmark: found for benchmark, found in outcomes.items() if isinstance(found, str)}
-    if records:
-        (output / "benchmarks.md").write_text(benchmarks.page(records, not_run))
-    if COSTS in records:
-        page = (DOCS / "cluster-size.md").read_text()
-        (output / "cluster-size.md").write_text(cluster_size.with_costs(page, records[COSTS]))
+def renew(selected: list[Benchmark], output: Path, smoke: bool) -> bool:
+    """Returns whether no benchmark has failed."""
+    figures, failed, skipped = benchmarks.read(output), [], []
+    benchmarks.write(output, figures)
+    for benchmark in selected:
+        if missing := [describe(need) for need in benchmark.needs if not is_available(need)]:
+            skipped.append(f"{benchmark.command} needs {', '.join(missing)}")
+        elif record := measure(benchmark, smoke):
+            figures[benchmark.command] = benchmarks.Figures.of(benchmark, record)
+            benchmarks.write(output, figures)
+            if benchmark == COSTS:
+                page = (DOCS / "cluster-size.md").read_text()
+                (output / "cluster-size.md").write_text(cluster_size.with_costs(page, record))
+        else:
+            failed.append(f"{benchmark.command} failed")
+    for reason in skipped + failed:
+        report.say(f"== not renewed: {reason}")
+    return not failed
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--output", type=Path, help="write the pages to this directory, not to docs/internals")
+    parser.add_argument("--output", type=Path, help="keep the pages and their figures in this directory, not in docs/internals")
     parser.add_argument("--smoke", action="store_true", help="only show that everything runs; needs --output")
-    parser.add_argument("--only", nargs="*", metavar="TEXT", help="run the commands with one of these texts, if any")
-    parser.add_argument("--results", type=Path, help="default: benchmarks.json in --output, or else in target")
+    only = "run the commands that contain these texts, in this order; without a text, only write the page"
+    parser.add_argument("--only", nargs="*", default=[""], metavar="TEXT", help=only)
     arguments = parser.parse_args()
-    texts = [""] if arguments.only is None else arguments.only
-    selected = [benchmark for benchmark in BENCHMARKS if any(text in benchmark.command for text in texts)]
-    if unknown := [text for text in texts if not any(text in benchmark.command for benchmark in selected)]:
+    selected = list(dict.fromkeys(each for text in arguments.only for each in BENCHMARKS if text in each.command))
+    if unknown := [text for text in arguments.only if not any(text in benchmark.command for benchmark in selected)]:
         parser.error(f"no benchmark's command contains {', '.join(unknown)}")
     if arguments.smoke and not arguments.output:
         parser.error("--smoke needs --output, because its figures mean nothing")
-    output = arguments.output or DOCS
-    output.mkdir(parents=True, exist_ok=True)
-    binaries = Path(os.environ.get("MUSTER_BIN_DIR") or build()).resolve()
-    if absent := [name for name in PROGRAMS if not (binaries / name).is_file()]:
-        parser.error(f"{binaries} lacks {', '.join(absent)}")
-    os.environ["MUSTER_BIN_DIR"] = str(binaries)
-
-    file = arguments.results or (arguments.output or target()) / "benchmarks.json"
-    file.parent.mkdir(parents=True, exist_ok=True)
-    outcomes = json.loads(file.read_text()) if arguments.only is not None and file.exists() else {}
-    for benchmark in selected:
-        outcomes[benchmark.command] = outcome(benchmark, arguments.smoke)
-        file.write_text(json.dumps(outcomes))
-    write_pages(outcomes, output)
-    return 1 if any(outcomes[benchmark.command] == FAILED for benchmark in selected) else 0
+    if selected:
+        binaries = Path(os.environ.get("MUSTER_BIN_DIR") or build()).resolve()
+        if absent := [name for name in PROGRAMS if not (binaries / name).is_file()]:
+            parser.error(f"{binaries} lacks {', '.join(absent)}")
+        os.environ["MUSTER_BIN_DIR"] = str(binaries)
+    return 0 if renew(selected, arguments.output or DOCS, arguments.smoke) else 1
 
 
 if __name__ == "__main__":

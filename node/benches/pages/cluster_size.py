@@ -1,6 +1,6 @@
 """The measured costs on the page about cluster size, and what follows from them."""
 
-from .rows import Json
+from .benchmarks import Json
 from .markdown import number, paragraph, size, table
 
 BEGIN = "<!-- begin: written by node/benches/run.py -->"

@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parents[3]
 PEER_PORTS = 1000
 # What the programs are made of.
 SOURCES = ["Cargo.lock", "Cargo.toml", "client", "deploy/local", "deploy/muster", "node", "runtime"]
-PACKAGES = ["muster", "faulty", "muster-bench"]
+PACKAGES = ["muster", "faulty", "muster-bench", "alpha"]
 # The programs that a benchmark's cluster, its functions and its load need.
 PROGRAMS = ["muster", "muster-node", "muster-adapter", "faulty", "fill", "load"]
 

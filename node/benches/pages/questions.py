@@ -1,0 +1,164 @@
+"""The sections of the benchmark page, and the commands that measure them."""
+
+from dataclasses import dataclass
+
+from . import rows
+
+
+@dataclass(frozen=True)
+class Benchmark:
+    command: str
+    # Options that replace those of the command in a run that only shows that everything works.
+    smoke: str
+    # Binaries in `PATH`, or one of the other names that `is_available` in run.py knows.
+    needs: tuple[str, ...]
+    rows: rows.Rows
+    # The chart leaves out comparisons of Muster with itself.
+    is_charted: bool = True
+
+
+@dataclass(frozen=True)
+class Question:
+    title: str
+    method: str
+    benchmarks: list[Benchmark]
+
+
+PROXIES = ("nginx", "haproxy", "wrk", "curl")
+HANDLERS = ("sandbox", "nginx", "wrk", "node")
+SLEEP = ("sandbox", "node", "java", "swapon", "alpha")
+BROKERS = {"mqtt": ("mosquitto",), "nats": ("nats-server",), "redis": ("redis-server",), "amqp": ("rabbitmq-server",), "kafka": ()}
+COSTS = Benchmark("costs.py", "--functions 5000 --accounts 5000 --rows 20000 --seconds 1", ("ss",), rows.idle_memory)
+
+QUESTIONS = (
+    Question(
+        "How fast is a warm request?",
+        """The function is a stock nginx with 32 connections, and the nodes have their default settings. The download comes from a
+        Rust function. The comparison is the better of nginx and HAProxy as a plain proxy that adds the same headers in front of the
+        same instance. Muster also authenticates, authorizes, limits concurrency and records usage.""",
+        [
+            Benchmark(
+                "warm_path.py --rounds 5 --seconds 1 --large-mib 256 --only get post public latency large",
+                "--rounds 1 --large-mib 8",
+                PROXIES,
+                rows.warm_path("process"),
+            )
+        ],
+    ),
+    Question(
+        "How fast is a warm request in a sandbox?",
+        "The method is the same, with the `sandbox` engine.",
+        [
+            Benchmark(
+                "warm_path.py --engine sandbox --rounds 5 --seconds 1 --only get post public",
+                "--rounds 1",
+                ("sandbox", *PROXIES),
+                rows.warm_path("sandbox"),
+            )
+        ],
+    ),
+    Question(
+        "How fast is a request through another node?",
+        """The function is a stock nginx with 32 connections. It has 512 slots, so that some are always free, or 8, so that they are
+        full. The comparison is nginx through a second nginx over mutual TLS, which does not limit concurrency.""",
+        [Benchmark("forwarding.py --rounds 5 --seconds 1", "--rounds 1", ("nginx", "wrk", "openssl"), rows.forwarding)],
+    ),
+    Question(
+        "How fast are Python and Node handlers?",
+        """One instance of a template of `muster new` runs in a sandbox. Rates are measured with 32 connections, first with the
+        template's `concurrency` of 1. The comparison is the same handler file in an ordinary server behind nginx.""",
+        [Benchmark("handlers.py --rounds 3 --trials 0 --only python node", "--only node --rounds 1", HANDLERS, rows.handlers)],
+    ),
+    Question(
+        "How long does a cold start take?",
+        """The function is a small Rust server, and the time runs from the request to the complete response. For the rate of launches,
+        500 functions are invoked once each and scale to zero, which saturates the machine.""",
+        [
+            Benchmark("cold_start.py --engine process --trials 15", "--trials 1", (), rows.cold_start),
+            Benchmark("cold_start.py --engine sandbox --trials 15", "--trials 1", ("sandbox",), rows.cold_start),
+            Benchmark("cold_start.py --engine docker --trials 7", "--trials 1", ("docker",), rows.cold_start),
+            Benchmark("launch_rate.py", "--functions 24 --rounds 1", ("sandbox",), rows.launch_rate),
+        ],
+    ),
+    Question(
+        "How long do Python and Node take to start?",
+        """Two templates and two examples start in sandboxes. The comparison runs the same files by hand with the same interpreter:
+        a template then only loads its file and exits, and an example serves a request.""",
+        [
+            Benchmark("handlers.py --rounds 0 --trials 5 --only python node", "--only node --trials 1", HANDLERS, rows.handlers),
+            Benchmark("handlers.py --rounds 0 --trials 5 --only fastapi pandas", "--only fastapi --trials 1", HANDLERS, rows.handlers),
+        ],
+    ),
+    Question(
+        "What does sleep save?",
+        """The functions run in sandboxes, and the time runs from the request to the complete response. `alpha` is a Rust function
+        that waits 4 s when it starts. Memory is anonymous memory, with its share of the swap cache and of zram. The CPU of the host is
+        measured with 2,000 sleepers, and includes the kernel's threads, such as `kdamond` where DAMON is on.""",
+        [
+            Benchmark(
+                "sleep.py --storage file --sleepers 2000",
+                "--only node --cold-trials 1 --trials 2 --sleepers 5",
+                SLEEP,
+                rows.sleep("a swap file"),
+            ),
+            Benchmark("sleep.py --sleepers 0", "--only node --cold-trials 1 --trials 2", (*SLEEP, "zram"), rows.sleep("zram")),
+        ],
+    ),
+    Question(
+        "How fast do jobs run?",
+        """The jobs have 200 bytes and do nothing. They run with the Python template's settings, a longer timeout and the `process`
+        engine. Running workers drain a backlog of 3,000, or of 1,000 with an ordering key. Dramatiq 1.18 and Celery 5.5 have their
+        default concurrency, acknowledge after the job and keep no results, each on one Redis server with `appendfsync always`. The
+        time to the start is measured at up to 50 jobs a second, where Dramatiq's workers poll. The writes are the mean over the three
+        nodes.""",
+        [
+            Benchmark("jobs.py --only finished start", "--rounds 1 --jobs 100", ("redis-server",), rows.jobs),
+            Benchmark("jobs.py --only ordered backlog --rounds 1 --jobs 1000", "--jobs 100 --backlog 500", (), rows.jobs, is_charted=False),
+        ],
+    ),
+    Question(
+        "How fast are connectors?",
+        """A broker has a backlog of messages of 200 bytes, and the time runs until a function with the Python template's settings has
+        finished them. The time to the start is measured with one message at a time. Kafka is librdkafka's mock cluster.""",
+        [
+            Benchmark(f"connectors.py --only {kind}", "--messages 200 --samples 5", needs, rows.connectors)
+            for kind, needs in BROKERS.items()
+        ],
+    ),
+    Question(
+        "How fast are writes?",
+        "Each client sets an account's limits in a closed loop. Revocations are slower, because they wait for every node.",
+        [Benchmark("writes.py --rounds 3 --seconds 2 --clients 1,256", "--rounds 1 --seconds 1", ("etcd",), rows.writes)],
+    ),
+    Question(
+        "How long does it take to recover from a failure?",
+        """Failover is the longest gap between acknowledged writes when the leader stops. Tuned etcd has timers like Muster's, and does
+        not wait for a leader lease first. A replacement lasts from killing a node until the function has all its instances again.""",
+        [
+            Benchmark(
+                "failover.py --trials 9 --planned-trials 3 --etcd-trials 3",
+                "--trials 1 --planned-trials 1 --etcd-trials 1",
+                ("etcd",),
+                rows.failover,
+            ),
+            Benchmark("replacement.py --trials 1", "", (), rows.replacement),
+        ],
+    ),
+    Question(
+        "What do many hosts cost?",
+        """One cluster grows from five voters, with all hosts on one machine. Each size is measured once, for 5 s.""",
+        [Benchmark("hosts.py --hosts 60,200", "--hosts 7 --seconds 1", (), rows.hosts, is_charted=False)],
+    ),
+    Question(
+        "What do nodes, sandboxes and many functions cost?",
+        """The memory of a sandbox includes the kernel's. The invocations belong to 2,000 accounts, and their memory is the growth of
+        a restarted node's RSS. A follower is asked for the scheduled runs. `costs.py` also measures the costs in
+        [Cluster size](cluster-size.md).""",
+        [
+            COSTS,
+            Benchmark("density.py --instances 500", "--instances 20", ("sandbox",), rows.density),
+            Benchmark("size.py", "--functions 50 --invocations 500 --accounts 20 --schedules 40 --rounds 1", (), rows.size),
+        ],
+    ),
+)
+BENCHMARKS = [benchmark for question in QUESTIONS for benchmark in question.benchmarks]

@@ -1,0 +1,174 @@
+"""Turns the results of each script into the rows of a table."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from statistics import median
+from typing import Any, NamedTuple
+
+from support.routes import LOCAL, NGINX, REMOTE
+from warm_path import WORKLOADS, Rounds, better_proxy, series
+
+from .markdown import number
+
+# The line of JSON that a script prints, or a part of it.
+Json = Mapping[str, Any]
+
+
+class Row(NamedTuple):
+    # It begins with "…" if the row is a detail of the one above.
+    measure: str
+    ours: str
+    # What Muster is compared with, and its figure.
+    other: str = ""
+    theirs: str = ""
+    ratio: str = ""
+
+
+Rows = Callable[[Json], Iterator[Row]]
+
+
+def beside(measure: str, unit: str, ours: Sequence[float], other: str, theirs: Sequence[float]) -> Row:
+    """The medians of the rounds, and the median of the ratios within a round."""
+    ratio = median(a / b for a, b in zip(ours, theirs, strict=True))
+    return Row(measure, number(median(ours)) + unit, other, number(median(theirs)) + unit, f"{ratio:.2f}")
+
+
+def beside_proxy(title: str, rounds: Rounds, measure: str, unit: str) -> Row:
+    proxy = better_proxy(rounds, measure)
+    return beside(title, unit, series(rounds, LOCAL, measure), proxy, series(rounds, proxy, measure))
+
+
+def warm_path(engine: str) -> Rows:
+    def rows(results: Json) -> Iterator[Row]:
+        for name, rounds in results.items():
+            if name == "latency":
+                yield beside_proxy("Warm p50, 1 connection", rounds, "p50_us", " µs")
+                yield beside_proxy("Warm p99, 1 connection", rounds, "p99_us", " µs")
+            elif name == "large":
+                yield beside_proxy("Download", rounds, "download", " MiB/s")
+            else:
+                yield beside_proxy(f"{WORKLOADS[name].title}, `{engine}`", rounds, "per_second", "/s")
+                yield beside_proxy("… CPU per request", rounds, "cpu_us", " µs")
+
+    return rows
+
+
+def forwarding(results: Json) -> Iterator[Row]:
+    for slots in ("free", "full"):
+        title = f"Through another node, {slots} slots"
+        for label, measure, unit in ((title, "per_second", "/s"), ("… CPU per request", "cpu_us", " µs")):
+            ours, theirs = (series(results[slots], route, measure) for route in (REMOTE, NGINX))
+            yield beside(label, unit, ours, "two nginx", theirs)
+
+
+def writes(results: Json) -> Iterator[Row]:
+    for clients, result in results.items():
+        ours, etcd = ([each["per_second"] for each in result["rounds"][name]] for name in ("muster", "etcd"))
+        yield beside("Writes, 1 client" if clients == "1" else f"Writes, {clients} clients", "/s", ours, "etcd", etcd)
+
+
+def jobs(results: Json) -> Iterator[Row]:
+    names = {"dramatiq": "Dramatiq", "celery": "Celery", "writes": "writes of 1 client", "tenth": "a backlog of 10,000"}
+    titles = {
+        "finished": ("Finished jobs, Python template", "/s"),
+        "start": ("From sending a job to its start, p50", " ms"),
+        "ordered": ("Finished jobs with one ordering key", "/s"),
+        "backlog": ("Finished jobs of a backlog of 100,000", "/s"),
+    }
+    for part, rounds in results.items():
+        for name, theirs in rounds.items():
+            if name != "muster":
+                yield beside(*titles[part], rounds["muster"], names[name], theirs)
+
+
+def connectors(results: Json) -> Iterator[Row]:
+    for kind, found in results.items():
+        yield Row(f"Finished messages, `{kind}` with `order=none`", f"{number(found['unordered'])}/s")
+        yield Row("… in order, with 16 keys and with one", f"{number(found['keys'])}/s, {number(found['one key'])}/s")
+        delays = f"{number(found['start p50 ms'])} ms, {number(found['start p99 ms'])} ms"
+        yield Row("… from sending one to its start, p50 and p99", delays)
+
+
+def cold_start(results: Json) -> Iterator[Row]:
+    for engine, result in results.items():
+        p50 = {name: median(times) for name, times in result["times_ms"].items()}
+        other, alone = ("Docker alone", "joined") if engine == "docker" else ("bare process", "bare")
+        yield beside(f"Cold start, `{engine}`", " ms", [p50["muster"]], other, [p50[alone]])
+        yield Row(f"Paused instance, `{engine}`", f"{number(p50['muster, paused'])} ms")
+
+
+def handlers(results: Json) -> Iterator[Row]:
+    for language, server in (("Python", "uvicorn"), ("Node", "`node:http`")):
+        for title, figure, unit in (
+            ("p50, 1 connection", "p50_us", " µs"),
+            ("32 connections", "per_second", "/s"),
+            ("`concurrency = 32`", "concurrent_per_second", "/s"),
+        ):
+            if found := results["requests"].get(f"{language.lower()}_{figure}"):
+                ours, theirs = (number(found[name]) + unit for name in ("muster", "nginx"))
+                yield Row(f"{language} template: {title}", ours, f"{server} and nginx", theirs, f"{found['ratio']:.2f}")
+    for name, start in results["cold_starts"].items():
+        yield beside(f"Cold start of `{name}`", " ms", [start["muster_ms"]], "by hand", [start["by_hand_ms"]])
+
+
+def sleep(storage: str) -> Rows:
+    def rows(results: Json) -> Iterator[Row]:
+        for name, result in results.items():
+            if name == "sleepers":
+                host, empty = (number(result[f"% of a core{which}"]) for which in ("", " without them"))
+                yield Row("CPU of a host with sleeping Python functions", f"{host} % of a core", "without them", f"{empty} %")
+                node, alone = (number(result[f"node's %{which}"]) for which in ("", " without them"))
+                yield Row("… of its node alone", f"{node} %", "without them", f"{alone} %")
+                yield Row("… memory of each sleeper", f"{number(result['MiB for each'])} MiB")
+                continue
+            wake, cold = (f"{number(result[f'{start} p50 ms'])} ms" for start in ("wake", "cold"))
+            yield Row(f"Wake from {storage}, `{name}`", wake, "cold start", cold)
+            yield Row("… memory asleep", f"{number(result['MiB asleep'])} MiB", "awake", f"{number(result['MiB awake'])} MiB")
+
+    return rows
+
+
+def failover(results: Json) -> Iterator[Row]:
+    gap = {name: result["median_ms"] for name, result in results.items()}
+    for other, name in (("etcd", "etcd"), ("tuned etcd", "etcd-50-250")):
+        yield beside("Failover after SIGKILL", " ms", [gap["muster"]], other, [gap[name]])
+    yield Row("Failover after SIGTERM", f"{number(gap['muster-planned'])} ms")
+
+
+def replacement(results: Json) -> Iterator[Row]:
+    for role, seconds in results.items():
+        yield Row(f"Replacing a killed {role}'s instance", f"{seconds:.1f} s")
+
+
+def launch_rate(results: Json) -> Iterator[Row]:
+    yield Row("Sandboxes launched and removed", f"{number(results['per_second'])}/s")
+
+
+def hosts(results: Json) -> Iterator[Row]:
+    voters, *larger, failures = results.values()
+    for count, result in zip(list(results)[1:-1], larger, strict=True):
+        total, leader = (f"{number(100 * result[name], 2)} %" for name in ("cores_per_host", "leader_cores_per_host"))
+        yield Row(f"An idle host of {count}: share of a core", f"{total}, {leader} on the leader")
+        ours, theirs = (f"{number(each['write_p50_ms'])} ms" for each in (result, voters))
+        yield Row("… write p50, 1 client", ours, "5 hosts", theirs, f"{result['write_p50_ratio']:.2f}")
+    down = f"{failures['learner_down_seconds']:.1f} s, {failures['leader_down_seconds']:.1f} s"
+    yield Row("… until a killed learner, or leader, is `down`", down)
+    yield Row("… hosts falsely `down`", str(sum(result["false_downs"] for result in results.values())))
+
+
+def density(results: Json) -> Iterator[Row]:
+    yield Row("Memory of an idle sandbox", f"{number(results['MiB for each'], 2)} MiB")
+
+
+def idle_memory(results: Json) -> Iterator[Row]:
+    yield Row("Memory of an idle node (RSS)", f"{number(results['three nodes']['median_memory_bytes'] / 2**20, 2)} MiB")
+
+
+def size(results: Json) -> Iterator[Row]:
+    functions, invocations, schedules = (results[part] for part in ("functions", "invocations", "schedules"))
+    yield Row(f"Deploying {functions['count']:,} functions, each with a package", f"{number(functions['seconds'], 2)} s")
+    idle = f"{number(functions['leader_mib'], 2)} MiB, {number(functions['leader_idle_cores'], 2)} cores"
+    yield Row("The idle leader with these", idle)
+    ended = f"Memory of each of {invocations['count']:,} ended async invocations"
+    yield Row(ended, f"{number(invocations['bytes_each'], 2)} B")
+    due = f"Accepting the last of {schedules['count']:,} runs that are due together"
+    yield Row(due, f"{number(schedules['median_seconds'], 2)} s")
