@@ -1,7 +1,9 @@
 # Installs the tools of the checks. Their versions are pinned here and in the requirements.txt files. Debian's packages have
 # the versions of the machine's release.
 
-declare -rA pinned=([cargo-deny]=0.19.0 [cargo-nextest]=0.9.132 [shellcheck]=0.11.0)
+declare -rA pinned=(
+    [actionlint]=1.7.12 [cargo-deny]=0.19.0 [cargo-nextest]=0.9.132 [cargo-sbom]=0.10.0 [mdbook]=0.5.2 [shellcheck]=0.11.0
+)
 readonly cache=$HOME/.cache/muster-ci
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export PATH="$cache/bin:$PATH"

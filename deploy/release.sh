@@ -1,37 +1,42 @@
 #!/usr/bin/env bash
-# Builds static release binaries with checksums and a software bill of materials: see deploy/README.md.
+# Builds the archives and Debian packages of a release, with checksums and a software bill of materials: see deploy/README.md.
 set -euo pipefail
-
-root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-readonly root
 
 usage() {
     cat <<'USAGE'
-usage: release.sh [--out DIR]
+usage: release.sh [--out DIR] [--binaries DIR]
 
-  --out DIR   where the archives go (target/dist)
+  --out DIR        where the files go (target/dist); they replace those of an earlier release
+  --binaries DIR   packs these binaries for this machine's architecture, instead of building any
 
-Builds `muster-node`, `muster` and `muster-adapter` for x86-64 and, where its Rust target and linker are installed, for arm64. Writes
+Builds `muster-node`, `muster` and `muster-adapter` for x86-64 and arm64, each if its Rust target and linker are installed. Writes
 muster-VERSION-linux-ARCH.tar.gz, muster_VERSION_ARCH.deb, muster-VERSION-sbom.json (CycloneDX) and SHA256SUMS.
 USAGE
 }
 
 say() { echo "release.sh: $*" >&2; }
 fail() { say "$*"; exit 1; }
+bad_usage() { say "$*"; usage >&2; exit 2; }
 
-out=$root/target/dist
+out='' binaries=''
 while [ $# -gt 0 ]; do
     case "$1" in
-        --out) [ $# -ge 2 ] || { usage >&2; exit 2; }; out=$2 && shift 2 ;;
+        --out) [ -n "${2:-}" ] || bad_usage "$1 needs a directory"; out=$(realpath -m -- "$2") && shift 2 ;;
+        --binaries) [ -d "${2:-}" ] || bad_usage "$1 needs an existing directory"; binaries=$(realpath -- "$2") && shift 2 ;;
         -h | --help) usage && exit 0 ;;
-        *) say "unknown argument $1" && usage >&2 && exit 2 ;;
+        *) bad_usage "unknown argument $1" ;;
     esac
 done
+
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source .ci/tools.bash
+out=${out:-$target/dist}
+declare -rA archive_name=([x86_64]=x86-64 [aarch64]=arm64) debian_name=([x86_64]=amd64 [aarch64]=arm64)
 
 installed() { [ -d "$(rustc --print sysroot)/lib/rustlib/$1/lib" ]; }
 
 # The Rust target for an architecture. musl is preferred: its binaries need nothing of their host.
-target_of() {
+triple_of() {
     local libc
     for libc in musl gnu; do
         installed "$1-unknown-linux-$libc" && { echo "$1-unknown-linux-$libc"; return; }
@@ -44,57 +49,70 @@ linker_of() { # architecture
 }
 
 # Whether this machine can build for an architecture; says what is missing.
-can_build() { # architecture, its name in the archive
-    target_of "$1" >/dev/null || { say "skipped $2: run \`rustup target add $1-unknown-linux-musl\`"; return 1; }
-    command -v "$(linker_of "$1")" >/dev/null || { say "skipped $2: $(linker_of "$1") is not installed"; return 1; }
+can_build() { # architecture
+    triple_of "$1" >/dev/null || { say "skipped $1: run \`rustup target add $1-unknown-linux-musl\`"; return 1; }
+    command -v "$(linker_of "$1")" >/dev/null || { say "skipped $1: $(linker_of "$1") is not installed"; return 1; }
 }
 
-build() { # architecture, its name in the archive
-    local target linker variable folder name
-    target=$(target_of "$1")
+build() { # architecture
+    local triple linker variable
+    triple=$(triple_of "$1")
     linker=$(linker_of "$1")
-    say "building for $2 ($target)"
-    variable=CARGO_TARGET_$(tr 'a-z-' 'A-Z_' <<<"$target")_LINKER
+    say "building for $triple"
+    variable=CARGO_TARGET_$(tr 'a-z-' 'A-Z_' <<<"$triple")_LINKER
     # The C compiler has the headers of glibc, so mimalloc would call `backtrace`, which musl does not have.
-    (cd "$root" && env MIMALLOC_DEFINES=MI_HAS_EXECINFOH=0 "$variable=$linker" "CC_${target//-/_}=$linker" RUSTFLAGS='-C target-feature=+crt-static' \
-        cargo build --profile static --locked --target "$target" -p muster)
-    folder=${CARGO_TARGET_DIR:-$root/target}/$target/static
-    name=muster-$version-linux-$2
-    mkdir -p "$staging/$name"
-    cp "$folder/muster-node" "$folder/muster" "$folder/muster-adapter" "$root/README.md" "$root/LICENSE" "$root/CHANGELOG.md" "$staging/$name/"
-    cp -r "$root/docs" "$root/deploy/systemd" "$staging/$name/"
-    tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$epoch" -cf - "$name" \
-        | gzip -n >"$out/$name.tar.gz"
+    env -u MUSTER_TEST_HOOKS MIMALLOC_DEFINES=MI_HAS_EXECINFOH=0 "$variable=$linker" "CC_${triple//-/_}=$linker" \
+        RUSTFLAGS='-C target-feature=+crt-static' cargo build --profile static --locked --target "$triple" -p muster
+    pack "$1" "$target/$triple/static"
+}
+
+check_version() { # a directory of binaries
+    local binary reported
+    for binary in "$1"/{muster,muster-node}; do
+        reported=$("$binary" --version) || fail "$binary does not run"
+        [[ "$reported " == *" $version "* ]] || fail "$binary is \`$reported\`, but Cargo.toml has version $version"
+    done
+}
+
+pack() { # architecture, a directory of binaries
+    local name=muster-$version-linux-${archive_name[$1]}
+    [ "$1" != "$(uname -m)" ] || check_version "$2"
+    install -D -t "$staging/$name" "$2"/{muster,muster-node,muster-adapter}
+    cp -r README.md LICENSE CHANGELOG.md SECURITY.md docs deploy/{systemd,monitoring} "$staging/$name/"
+    # Sandboxes run the binaries as other users, so the modes must not depend on the umask.
+    tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX --mtime="@$epoch" -cf - "$name" \
+        | gzip -n >"$staging/dist/$name.tar.gz"
     if command -v dpkg-deb >/dev/null; then
-        SOURCE_DATE_EPOCH=$epoch "$root/deploy/debian/build.sh" "$folder" "$out" "${2/x86-64/amd64}" >/dev/null
+        SOURCE_DATE_EPOCH=$epoch deploy/debian/build.sh "$2" "$staging/dist" "${debian_name[$1]}" >/dev/null
     else
         say "skipped the Debian package: dpkg-deb is not installed"
     fi
 }
 
-version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml")
+version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
 [ -n "$version" ] || fail "Cargo.toml names no version"
 # The commit's time, so that the same sources make the same archive.
-epoch=$(git -C "$root" log -1 --format=%ct 2>/dev/null || date +%s)
+epoch=$(git log -1 --format=%ct 2>/dev/null || date +%s)
 staging=$(mktemp -d)
 trap 'rm -rf "$staging"' EXIT
-mkdir -p "$out"
-out=$(cd "$out" && pwd)
-rm -f "$out"/muster-*.tar.gz "$out"/muster_*.deb "$out"/muster-*-sbom.json "$out/SHA256SUMS"
+mkdir -p "$out" "$staging/dist"
 
-built=0
-for pair in x86_64:x86-64 aarch64:arm64; do
-    can_build "${pair%%:*}" "${pair##*:}" || continue
-    build "${pair%%:*}" "${pair##*:}" # not in a condition, where bash ignores failures
-    built=$((built + 1))
-done
-[ "$built" -gt 0 ] || fail "nothing was built"
+# First, so that a missing tool does not waste a long build.
+install_cargo_tool cargo-sbom || fail "cargo-sbom could not be installed"
+cargo sbom --output-format cyclone_dx_json_1_6 >"$staging/dist/muster-$version-sbom.json"
 
-command -v cargo-sbom >/dev/null || {
-    say "installing cargo-sbom"
-    cargo install --quiet --locked cargo-sbom
-}
-(cd "$root" && cargo sbom --output-format cyclone_dx_json_1_6) >"$out/muster-$version-sbom.json"
-(cd "$out" && sha256sum muster[-_]* >SHA256SUMS)
+if [ -n "$binaries" ]; then
+    pack "$(uname -m)" "$binaries"
+else
+    for architecture in x86_64 aarch64; do
+        can_build "$architecture" || continue
+        build "$architecture" # not in a condition, where bash ignores failures
+    done
+fi
+compgen -G "$staging/dist/*.tar.gz" >/dev/null || fail "nothing was built"
+
+(cd "$staging/dist" && sha256sum muster[-_]* >SHA256SUMS)
+rm -f "$out"/muster-*-linux-*.tar.gz "$out"/muster_*.deb "$out"/muster-*-sbom.json
+mv "$staging"/dist/* "$out/"
 say "done: $out"
 cat "$out/SHA256SUMS"

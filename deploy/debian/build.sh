@@ -15,7 +15,7 @@ chmod 755 "$tree"
 install -D -t "$tree/usr/bin" "$1"/{muster,muster-node,muster-adapter}
 install -D -m 644 -t "$tree/lib/systemd/system" "$root"/deploy/systemd/{muster.service,muster-backup.service,muster-backup.timer}
 install -D -m 644 -t "$tree/usr/share/muster/monitoring" "$root"/deploy/monitoring/*
-install -D -m 644 -t "$tree/usr/share/doc/muster" "$root"/{README,CHANGELOG}.md
+install -D -m 644 -t "$tree/usr/share/doc/muster" "$root"/{README,CHANGELOG,SECURITY}.md
 cp -r --no-preserve=mode "$root/docs" "$tree/usr/share/doc/muster/"
 install -m 644 "$root/LICENSE" "$tree/usr/share/doc/muster/copyright"
 install -D -t "$tree/DEBIAN" "$here"/{postinst,prerm,postrm}

@@ -1,0 +1,62 @@
+# Turns a tag such as v1.0.0 into a draft release: see deploy/README.md.
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]*"]
+
+permissions:
+  contents: read
+
+jobs:
+  gate:
+    uses: ./.github/workflows/gate.yml
+
+  full:
+    uses: ./.github/workflows/full.yml
+
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Check that the tag names the workspace's version
+        run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Take the notes from the changelog
+        run: |
+          mkdir dist
+          awk -v title="## ${GITHUB_REF_NAME#v}" '/^## / { inside = ($0 == title); next } inside' CHANGELOG.md >dist/notes.md
+          test -s dist/notes.md
+      - uses: ./.github/actions/setup
+      - name: Install the targets and the linker for arm64
+        run: |
+          rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl
+          sudo apt-get update
+          sudo apt-get install -y gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+      - run: deploy/release.sh --out dist
+        env:
+          DEBFULLNAME: ${{ vars.DEBFULLNAME }}
+          DEBEMAIL: ${{ vars.DEBEMAIL }}
+      - uses: actions/upload-artifact@v6
+        with:
+          name: dist
+          path: dist
+
+  # The only job that may write to the repository. It runs no code of the checkout or its dependencies.
+  draft:
+    needs: [gate, full, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: dist
+      - run: sha256sum --check SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Muster ${GITHUB_REF_NAME#v}" --notes-file notes.md muster[-_]* SHA256SUMS
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
