@@ -1,38 +1,48 @@
 #!/usr/bin/env bash
 # The nightly tests: chaos runs with all faults, alone and combined, with new seeds; then a turnover of all stores,
-# simulated clusters, a rolling upgrade from the last release, the package on hosts in QEMU, and then all mutants (seeded bugs).
+# simulated clusters, rolling upgrades from two releases, the package on hosts in QEMU, and then all mutants (seeded bugs).
 #
-#     chaos-tests/nightly.sh [--hours H] [--seconds S] [--seed N] [--simulate M] [--no-mutants]
+#     chaos-tests/nightly.sh [--hours H] [--rounds R] [--seconds S] [--seed N] [--turnover T] [--simulate M] [--no-mutants]
 #
-# H (default 6): no chaos run is started after this many hours. S (default 120): the seconds of faults in each run. N: the first
-# seed (default: from the date). M (default 10000): the number of simulated clusters. Exit status 1: an invariant was violated, a
-# run failed, or a mutant survived; the evidence is kept in target/chaos/nightly. Inconclusive runs are listed, but are no failures.
+# H (default 6): no chaos run is started after this many hours, or after R rounds through all faults and engines. S (default 120):
+# the seconds of faults in each run. N: the first seed (default: from the date). T (default 1800): the seconds of the turnover.
+# M (default 10000): the number of simulated clusters. Exit status 1: an invariant was violated, a run failed, or a mutant
+# survived; the evidence is kept in target/chaos/nightly. Inconclusive runs are listed, but are no failures.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-hours=6 seconds=120 seed=$(date +%y%m%d00) simulate=10000 mutants=yes
+usage() {
+    echo "usage: $0 [--hours H] [--rounds R] [--seconds S] [--seed N] [--turnover T] [--simulate M] [--no-mutants], with whole numbers" >&2
+    exit 2
+}
+
+hours=6 rounds=1000000 seconds=120 seed=$(date +%y%m%d00) turnover_s=1800 simulate=10000 mutants=yes
 while [ $# -gt 0 ]; do
+    [[ $1 == --no-mutants || ${2:-} =~ ^(0|[1-9][0-9]*)$ ]] || usage
     case "$1" in
         --hours) hours=$2 && shift 2 ;;
+        --rounds) rounds=$2 && shift 2 ;;
         --seconds) seconds=$2 && shift 2 ;;
         --seed) seed=$2 && shift 2 ;;
+        --turnover) turnover_s=$2 && shift 2 ;;
         --simulate) simulate=$2 && shift 2 ;;
         --no-mutants) mutants=no && shift ;;
-        *) echo "usage: $0 [--hours H] [--seconds S] [--seed N] [--simulate M] [--no-mutants]" >&2 && exit 2 ;;
+        *) usage ;;
     esac
 done
 
 deadline=$(($(date +%s) + hours * 3600))
-reports=target/chaos/nightly
+source .ci/tools.bash
+reports=$target/chaos/nightly
 rm -rf "$reports"
 mkdir -p "$reports"
-source .ci/tools.bash
+install_packages ip:iproute2 iptables:iptables nft:nftables strace:strace
 cargo build --workspace
 build_optimized
 chaos=$MUSTER_BIN_DIR/muster-chaos
 
 engines=(process)
-if [ "$(id -u)" -eq 0 ] && target/debug/muster-node check-sandbox; then
+if [ "$(id -u)" -eq 0 ] && "$target/debug/muster-node" check-sandbox; then
     engines+=(sandbox)
 fi
 if docker info >/dev/null 2>&1; then
@@ -69,7 +79,7 @@ some() { # the number, then the faults
     printf '%s\n' "$@" | shuf -n "$count" --random-source=<(yes "$seed") | paste -sd,
 }
 
-while [ "$(date +%s)" -lt "$deadline" ]; do
+for ((round = 0; round < rounds && $(date +%s) < deadline; round++)); do
     for engine in "${engines[@]}"; do
         mapfile -t faults < <("$chaos" --list-faults --engine "$engine")
         for fault in "${faults[@]}"; do
@@ -83,7 +93,7 @@ while [ "$(date +%s)" -lt "$deadline" ]; do
     done
 done
 
-turnover=("$chaos" turnover --seed "$seed" --report "$reports/turnover")
+turnover=("$chaos" turnover --seed "$seed" --seconds "$turnover_s" --report "$reports/turnover")
 if "${turnover[@]}"; then
     passed=$((passed + 1))
 else
@@ -93,13 +103,14 @@ fi
 simulated=yes
 if [ "$simulate" -gt 0 ]; then
     cargo build --quiet --release -p muster-simulation
-    target/release/muster-simulation --seed "$seed" --seeds "$simulate" --seconds 10 \
+    "$target/release/muster-simulation" --seed "$seed" --seeds "$simulate" --seconds 10 \
         | tee "$reports/simulation.txt" || simulated=no
 fi
 
 deployed=yes
+unpack_servers
 chaos-tests/interop/run.sh -m slow | tee "$reports/interop.txt" || deployed=no
-if command -v chromium >/dev/null; then
+if install_browser; then
     node/dashboard/tests/run.sh -m slow | tee "$reports/dashboard.txt" || deployed=no
 else
     echo "Chromium is not available: the slow browser tests are skipped"
@@ -110,7 +121,6 @@ unset MUSTER_BIN_DIR
 
 upgraded=yes
 chaos-tests/releases/rolling_upgrade.py 2>&1 | tee "$reports/upgrade.txt" || upgraded=no
-# From this release, an upgrade also raises the cluster version.
 chaos-tests/releases/rolling_upgrade.py --release d51ae4f 2>&1 | tee -a "$reports/upgrade.txt" || upgraded=no
 
 hosted=yes
@@ -122,7 +132,7 @@ fi
 
 survivors=no
 if [ "$mutants" = yes ]; then
-    target/debug/muster-mutants | tee "$reports/mutants.md" || survivors=yes
+    "$target/debug/muster-mutants" | tee "$reports/mutants.md" || survivors=yes
 fi
 
 echo

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from load import Load
-from nodes import ROOT, TARGET, Failure, Node, build, check, until
+from nodes import ROOT, TARGET, Failure, Node, build, check, run, until
 
 # The newest cluster version of each release.
 RELEASES = {"d51ae4f": 1, "3cc5843": 7}
@@ -29,12 +29,14 @@ SETTINGS = ["raft.snapshot_after_entries = 100", "raft.keep_entries = 20"]
 HOLD = "raft.hold_version = true"
 SPEC = {"command": ["faulty"], "memory_mb": 16, "cpu_millis": 20, "concurrency": 8, "scaling": {"min": 3, "max": 3}}
 NEW_SPEC = SPEC | {"serve_without_quorum": True}
+RELEASE_SPEC = SPEC | {"release": "true"}
 PUBLISH = {"if_revision": 1, "settings": {"1": {"description": "before the upgrade"}}}
 # Requests that the cluster refuses before a cluster version.
 GATED = [
     (2, "PUT", "/v1/functions/resilient", NEW_SPEC),
     (7, "PATCH", "/v1/functions/echo/settings", PUBLISH),
     (8, "POST", "/v1/cluster/rotation/peer-secret", None),
+    (10, "PUT", "/v1/functions/released", RELEASE_SPEC),
 ]
 
 
@@ -80,6 +82,7 @@ class Upgrade:
             self.await_snapshots()
             self.compare_digests()
             self.use_old_cli()
+            self.deploy("released", RELEASE_SPEC)
             if old_version < NEW_VERSION:
                 self.see_old_release_refused(self.nodes[-1])
         self.load.verify(first)
@@ -109,6 +112,7 @@ class Upgrade:
 
     def roll(self, binaries: Path, *settings: str) -> None:
         """Restarts each node. The first one stays down until it needs a snapshot from the other release."""
+        software = run(binaries / "muster", "--version").split()[1]
         for node in self.nodes:
             incarnation = node.host()["incarnation"]
             node.stop()
@@ -118,6 +122,11 @@ class Upgrade:
             node.await_ready(incarnation + 1)
             self.restarts += 1
             self.await_instances("echo")
+            check(node.host()["version"] == software, f"node {node.number} does not report {software}")
+            # These ask the other nodes, which may run the other release.
+            node.call("GET", "/v1/functions/echo/logs")
+            if binaries == self.new:
+                node.call("GET", "/v1/functions/echo/requests")
             # So that each release leads a mixed cluster.
             self.make_leader(node)
             self.compare_digests()
