@@ -36,6 +36,7 @@ mod partition;
 mod paused;
 mod power;
 mod rebuild;
+mod recent_requests;
 mod recovery;
 mod references;
 mod rejoin;

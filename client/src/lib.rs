@@ -46,6 +46,7 @@ mod plans;
 mod probe;
 mod proxy;
 mod references;
+mod requests;
 mod secrets;
 mod series;
 mod services;
@@ -72,6 +73,7 @@ pub use log_reader::{LogFilter, LogReader};
 pub use logs::{LogQuery, Logs};
 pub use muster_api as api;
 pub use muster_archive as archive;
+pub use requests::RequestFilter;
 pub use unknown::Unknown;
 pub use usage::UsageQuery;
 

@@ -139,7 +139,11 @@ async fn each_step_of_the_first_week_has_its_effect() {
     assert_eq!(blocks.len(), STEPS.len());
     for (block, (before, look, wanted)) in blocks.iter().zip(STEPS) {
         run(dir, before);
-        run(dir, block);
+        let printed = run(dir, block);
+        if block.contains("muster statement") {
+            let (_, statement) = printed.split_once("Account dave").unwrap();
+            assert!(statement.contains("invocations"), "nothing was charged: {printed}");
+        }
         let has_effect = || async {
             let printed = run(dir, look);
             ensure!(printed.contains(wanted), "{printed}");

@@ -10,7 +10,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Deploy", &["up", "apply", "deploy", "build", "functions", "versions", "rollback", "alias", "delete"]),
     ("Configure", &["secret", "service", "connect", "retarget", "domains", "packages"]),
     ("Invoke", &["invoke", "exec", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
-    ("Observe", &["status", "top", "logs", "instances", "decisions"]),
+    ("Observe", &["status", "top", "requests", "logs", "instances", "decisions"]),
     ("Manage access", &["accounts", "keys", "sessions", "grant", "revoke", "limit", "owner", "audit"]),
     ("Bill", &["usage", "plans", "statement", "correct", "margin"]),
     ("Operate the cluster", &["cluster", "nodes"]),

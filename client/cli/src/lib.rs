@@ -58,6 +58,7 @@ mod plans;
 mod private;
 mod project;
 mod redact;
+mod requests;
 mod retarget;
 mod rollback;
 #[cfg(target_os = "linux")]
@@ -121,6 +122,7 @@ enum Command {
     Schedule(schedule::Arguments),
     Instances(instances::Arguments),
     Logs(logs::Arguments),
+    Requests(requests::Arguments),
     Domains(domains::Arguments),
     Nodes(nodes::Arguments),
     Packages(packages::Arguments),
@@ -258,6 +260,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Cancel(arguments) => calls::cancel(context, arguments).await,
         Command::Instances(arguments) => instances::run(context, arguments).await,
         Command::Logs(arguments) => logs::run(context, arguments).await,
+        Command::Requests(arguments) => requests::run(context, arguments).await,
         Command::Domains(arguments) => domains::run(context, arguments).await,
         Command::Nodes(arguments) => nodes::run(context, arguments).await,
         Command::Packages(arguments) => packages::run(context, arguments).await,

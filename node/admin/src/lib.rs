@@ -44,6 +44,7 @@ mod problems;
 mod redundancy;
 mod references;
 mod release;
+mod requests;
 mod resume;
 mod rotation;
 mod schedules;
@@ -107,6 +108,7 @@ const ADMIN: &[Resource] = &[
     plan_changes::routes,
     platform::routes,
     references::routes,
+    requests::routes,
     resume::routes,
     rotation::routes,
     schedules::routes,

@@ -285,6 +285,17 @@ pub(crate) enum ResponseError {
     Unrecorded(#[source] MeterError),
 }
 
+impl ResponseError {
+    /// The code that the client would have got if the response had not begun.
+    pub(crate) fn code(&self) -> ErrorCode {
+        match self {
+            ResponseError::Broken(_) | ResponseError::Removed => ErrorCode::FunctionAborted,
+            ResponseError::Deadline => ErrorCode::DeadlineExceeded,
+            ResponseError::Unrecorded(_) => ErrorCode::UsageNotRecorded,
+        }
+    }
+}
+
 /// `Retry-After` of requests that lose their place in the queue.
 pub(crate) const SOON_S: u64 = 1;
 

@@ -6,7 +6,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Method, Response};
+use muster_api::ErrorCode;
 use muster_core::functions::{Callee, InvalidSpec, Spec};
 use muster_core::observation::{QueueLoad, VersionCalls};
 use muster_net::PeerClient;
@@ -15,14 +16,16 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use tokio::sync::Notify;
 
-use crate::admission::admit::called_name;
+use crate::admission::admit::{called_name, called_path};
 use crate::admission::aliases::AliasCalls;
 use crate::admission::anonymous::AnonymousLimits;
 use crate::admission::key_uses::KeyUses;
 use crate::config::Config;
 use crate::deps::{ControlPlane, Meter};
+use crate::headers::INVOCATION_ID;
 use crate::headers::forwarded::client_address;
 use crate::metrics::recent::counted_function;
+use crate::metrics::request_log::summary::Summary;
 use crate::metrics::tally::Ended;
 use crate::metrics::traces::Tracer;
 use crate::metrics::{MetricWriter, Metrics, functions};
@@ -61,7 +64,7 @@ impl Gateway {
         meter: Arc<dyn Meter>,
         peers: PeerClient,
     ) -> Arc<Gateway> {
-        let metrics = Arc::new(Metrics::default());
+        let metrics = Arc::new(Metrics::new(&control));
         Arc::new(Gateway {
             instances: Instances::new(&config, meter, Arc::clone(&metrics), peers.simulated()),
             remote: RemoteGateways::new(&config, Arc::clone(&control), peers),
@@ -146,10 +149,20 @@ impl Gateway {
 
     /// Counts a request to `/function/…` or `/async-function/…` to which the node has responded without
     /// [`handle`](Self::handle) or an [`attempt`](Self::attempt).
-    pub fn count_unattempted(&self, path: &str, status: StatusCode, duration: Duration) {
-        let path = path.replacen("/async-function/", "/function/", 1);
+    pub fn count_unattempted<B>(
+        &self,
+        method: &Method,
+        path: &str,
+        response: &Response<B>,
+        duration: Duration,
+    ) {
+        let path = path.strip_prefix("/async-").map_or_else(|| path.to_owned(), |rest| format!("/{rest}"));
         let function = counted_function(&self.control.state(), called_name(&path));
-        self.metrics.recent.count(function, &Ended { status: status.as_u16(), duration, ..Ended::default() });
+        let invocation = response.headers().get(INVOCATION_ID).and_then(|id| id.to_str().ok());
+        let mut summary = Summary::new(invocation.unwrap_or_default(), method, called_path(&path));
+        summary.error = ErrorCode::from_headers(response.headers());
+        let ended = Ended { status: response.status().as_u16(), duration, ..Ended::default() };
+        self.metrics.ended(function, &summary, &ended);
     }
 
     /// Turns tracing on. Only the first call has an effect.

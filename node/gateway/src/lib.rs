@@ -14,7 +14,7 @@
 //! | `admission` | decides whether a request may run, and which function and version it invokes |
 //! | `queue` | this node's slots, and one queue for each *callee*: a function, or one version of it |
 //! | `instance` | one instance on this node, the connections to it, and the jobs that it runs |
-//! | `metrics` | metrics and traces |
+//! | `metrics` | metrics, traces and the log of recent requests |
 //! | `headers` | what functions and clients learn from the headers |
 //!
 //! `gateway` holds the parts, and `deps` names what they need from the node. `error` has all errors and their HTTP
@@ -62,6 +62,7 @@ pub use instance::runs::Runs;
 pub use invocation::background::{AttemptResult, BackgroundAdmission};
 pub use invocation::background_request::{BackgroundRequest, MaySend, Waiter};
 pub use metrics::recent::{CountedFunction, Recent};
+pub use metrics::request_log::{RequestLog, RequestRecord};
 pub use metrics::tally::{Durations, Ended, Frequencies, Tally};
 pub use metrics::traces::{Trace, Tracer};
 pub use metrics::{MetricWriter, Metrics};

@@ -62,7 +62,7 @@ pub async fn answer_call<B: HttpBody<Data = Bytes> + Unpin>(
 ) -> Response<Body> {
     let id = calls.new_id();
     let (head, body) = request.into_parts();
-    let page = CorsRequest::of(&head);
+    let (page, method) = (CorsRequest::of(&head), head.method.clone());
     let request = Request::from_parts(head, body);
     let (uri, arrived, mut is_accepted) = (request.uri().clone(), tokio::time::Instant::now(), false);
     let mut response = match call(calls, id, request, remote, &mut is_accepted).await {
@@ -75,7 +75,7 @@ pub async fn answer_call<B: HttpBody<Data = Bytes> + Unpin>(
     calls.gateway.allow_reading(&page, response.headers_mut());
     // An accepted invocation is counted when it runs.
     if !is_accepted {
-        calls.gateway.count_unattempted(uri.path(), response.status(), arrived.elapsed());
+        calls.gateway.count_unattempted(&method, uri.path(), &response, arrived.elapsed());
     }
     response
 }

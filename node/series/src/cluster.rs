@@ -21,14 +21,16 @@ use crate::chart::{chart, float, totals};
 use crate::marks::marks;
 use crate::query::{Part, Query};
 use crate::recorder::Recorder;
+use crate::requests;
 use crate::window::Window;
 
 /// A node of an earlier release returns 404.
 const SERIES: Endpoint<Query, Part> = Endpoint::new("/peer/series/1", MESSAGE_MAX_BYTES, codec(), codec());
 /// A node that has just failed must not hold up the charts of its failure.
-const NODE_LIMIT: Duration = Duration::from_secs(2);
+pub(crate) const NODE_LIMIT: Duration = Duration::from_secs(2);
 /// Limits the memory for parts that are not merged yet.
-const NODES_AT_ONCE: usize = 32;
+pub(crate) const NODES_AT_ONCE: usize = 32;
+pub(crate) const SILENT: &str = "does not respond";
 /// Limits what the lengths in a message can make a node allocate.
 const DECODED_MAX_BYTES: usize = 16 * MESSAGE_MAX_BYTES;
 
@@ -51,6 +53,7 @@ struct Gathered {
 impl Recorder {
     pub fn register(self: &Arc<Self>, router: &mut Router) {
         router.add(&SERIES, self, respond);
+        router.add(&requests::REQUESTS, self, requests::respond);
     }
 
     /// The sum of the functions in each step. The nodes in `silent` are not asked.
@@ -96,16 +99,22 @@ impl Recorder {
         }
     }
 
+    /// The nodes to ask, with their addresses.
+    pub(crate) fn nodes(&self, state: &ClusterState) -> BTreeMap<NodeId, String> {
+        // This node serves requests before it has registered.
+        let mut nodes = BTreeMap::from([(self.consensus.node(), String::new())]);
+        nodes.extend(state.nodes.iter().map(|(id, node)| (id, node.profile.peer.clone())));
+        nodes
+    }
+
     async fn gather(
         self: &Arc<Self>,
         state: &ClusterState,
         query: &Query,
         silent: &BTreeSet<NodeId>,
     ) -> Gathered {
-        // This node serves requests before it has registered.
-        let mut nodes = BTreeMap::from([(self.consensus.node(), String::new())]);
-        nodes.extend(state.nodes.iter().map(|(id, node)| (id, node.profile.peer.clone())));
-        let asked: Vec<_> = nodes
+        let asked: Vec<_> = self
+            .nodes(state)
             .into_iter()
             .map(|(node, address)| self.ask(node, address, query, silent.contains(&node)))
             .collect();
@@ -130,7 +139,6 @@ impl Recorder {
         query: &Query,
         is_silent: bool,
     ) -> (NodeId, Result<Part, &'static str>) {
-        const SILENT: &str = "does not respond";
         if node == self.consensus.node() {
             return (node, Ok(Arc::clone(self).read(query.clone()).await));
         }
@@ -138,11 +146,7 @@ impl Recorder {
             return (node, Err(SILENT));
         }
         let peer = self.peers.peer(node, &address);
-        let part = SERIES.call(&peer, query, NODE_LIMIT).await.map_err(|error| match error {
-            CallError::Refused(404) => MissingNode::EARLIER_RELEASE,
-            _ => SILENT,
-        });
-        (node, part)
+        (node, SERIES.call(&peer, query, NODE_LIMIT).await.map_err(why_missing))
     }
 }
 
@@ -169,6 +173,13 @@ impl Scope {
     fn keys(&self) -> Option<BTreeSet<Key>> {
         let Scope::Functions(functions) = self else { return None };
         Some(functions.iter().map(|(name, function)| Key::of(name, function.created_at)).collect())
+    }
+}
+
+pub(crate) fn why_missing(error: CallError) -> &'static str {
+    match error {
+        CallError::Refused(404) => MissingNode::EARLIER_RELEASE,
+        _ => SILENT,
     }
 }
 

@@ -34,7 +34,7 @@ pub struct Recorder {
     pub readers: Shares,
     pub(crate) consensus: Consensus,
     pub(crate) peers: PeerClient,
-    gateway: Arc<Gateway>,
+    pub(crate) gateway: Arc<Gateway>,
     engines: OnceLock<Engines>,
     history: Mutex<History>,
     events: Mutex<NodeEvents>,

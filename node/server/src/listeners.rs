@@ -109,7 +109,7 @@ impl PublicService {
         let mut response = if let Err(error) = identified {
             let response = refuse(error.into());
             if is_call || is_invocation {
-                gateway.count_unattempted(uri.path(), response.status(), Duration::ZERO);
+                gateway.count_unattempted(request.method(), uri.path(), &response, Duration::ZERO);
             }
             response
         } else if routing == Routing::NoMatch {

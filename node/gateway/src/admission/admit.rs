@@ -405,6 +405,11 @@ pub(crate) fn called(path_and_query: &str) -> &str {
     rest.bytes().position(|byte| matches!(byte, b'/' | b'?')).map_or(rest, |end| &rest[..end])
 }
 
+/// What follows the function's name in a path to `/function/`.
+pub(crate) fn called_path(path: &str) -> &str {
+    split(path).1
+}
+
 /// Splits off the version or alias. Some clients encode the colon, and faas-cli appends a namespace.
 fn split_version(called: &str) -> (&str, Option<&str>) {
     let called =

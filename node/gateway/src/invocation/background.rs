@@ -27,6 +27,7 @@ use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
 use crate::headers::forwarded::client_address;
 use crate::metrics::recent::counted_function;
+use crate::metrics::request_log::summary::Summary;
 use crate::proxy::response_body::ResponseBody;
 use crate::proxy::timer::InvocationTimer;
 use crate::queue::pool::{Pool, Slot};
@@ -87,6 +88,9 @@ impl Gateway {
         remote: SocketAddr,
         invocation: &str,
     ) -> Result<BackgroundAdmission, Response<Body>> {
+        if let Some(response) = self.count_hop(&mut head) {
+            return Err(response);
+        }
         let refused = |error| self.refuse(error, invocation);
         let proxies = &self.config.trusted_proxies;
         let address = client_address(&head.headers, remote.ip(), proxies);
@@ -116,7 +120,11 @@ impl Gateway {
                 Some((permit, self.anonymous.reserve_memory(address, &head.headers).map_err(refused)?))
             }
             // Otherwise anonymous callers could fill the disks.
-            (None, None) => return Err(refused(no_key(&head.headers))),
+            (None, None) => {
+                let mut error = no_key(&head.headers);
+                error.detail.push_str(". An async invocation needs a key even if the function is public");
+                return Err(refused(error));
+            }
         };
         let (mut headers, lines, _) = headers_for_function(self, &mut head, remote.ip(), invocation);
         lines.copy_to(&mut headers);
@@ -201,7 +209,11 @@ impl Gateway {
         waiter: Waiter,
     ) -> AttemptResult {
         let pool = self.instances.pool(&request.callee);
-        let mut timer = InvocationTimer::start(&self.metrics);
+        let mut summary = Summary::new(invocation, &request.method, request.target.path());
+        summary.is_async = matches!(waiter, Waiter::Nobody { .. });
+        summary.is_for_other_owner =
+            check_owner(&self.control.state(), &request.callee.function, &request.recipient).is_err();
+        let mut timer = InvocationTimer::start(&self.metrics, summary);
         pool.function_counts().started();
         timer.pool = Some(Arc::clone(&pool));
         timer.wait = slot.as_ref().map(|_| Duration::ZERO);
@@ -215,7 +227,7 @@ impl Gateway {
             }
             Err(error) => {
                 self.metrics.failed(error.kind);
-                timer.failed(error.kind);
+                timer.failed(&error);
                 let failure = Some(error.state);
                 let has_crashed = error.kind == ErrorKind::Broken && error.state == InvocationState::Started;
                 AttemptResult {

@@ -13,11 +13,13 @@ use muster_net::{Body, Caller, ClientConnection, boxed, linger};
 use super::payload::UnreadBody;
 use super::permits::RequestPermits;
 use super::stages;
+use crate::admission::admit::called_path;
 use crate::admission::cors::CorsRequest;
 use crate::deps::BoxFuture;
 use crate::error::InvocationError;
 use crate::gateway::Gateway;
 use crate::headers;
+use crate::metrics::request_log::summary::Summary;
 use crate::proxy::response_body::ResponseBody;
 use crate::proxy::timer::InvocationTimer;
 use crate::proxy::tunnel::Upgrade;
@@ -58,9 +60,13 @@ impl Gateway {
         if let Some(response) = page.preflight(&*self.control) {
             return response;
         }
-        let mut timer = InvocationTimer::start(&self.metrics);
+        if let Some(response) = self.count_hop(&mut head) {
+            return response;
+        }
         let id = self.ids.next();
         let invocation = id.as_str();
+        let summary = Summary::new(invocation, &head.method, called_path(head.uri.path()));
+        let mut timer = InvocationTimer::start(&self.metrics, summary);
         let expects_continue = head.headers.contains_key(EXPECT);
         let is_http1 = head.version < Version::HTTP_2;
         let served = invoke(self, invocation, &mut head, &mut unread, remote, client, &mut timer).await;
@@ -73,7 +79,7 @@ impl Gateway {
             }
             Err(error) => {
                 self.metrics.failed(error.kind);
-                timer.failed(error.kind);
+                timer.failed(&error);
                 tracing::debug!(%invocation, kind = error.kind.label(), detail = error.detail, "failed");
                 // A client that waits for `100 Continue` does not send the body after an error.
                 if !expects_continue && let Some(body) = unread.take() {

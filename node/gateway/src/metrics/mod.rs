@@ -3,10 +3,12 @@
 pub(crate) mod functions;
 mod histogram;
 pub(crate) mod recent;
+pub(crate) mod request_log;
 pub(crate) mod tally;
 pub(crate) mod traces;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -18,7 +20,11 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use self::functions::Counts;
 use self::histogram::Histogram;
-use self::recent::Recent;
+use self::recent::{CountedFunction, Recent};
+use self::request_log::RequestLog;
+use self::request_log::summary::Summary;
+use self::tally::Ended;
+use crate::deps::ControlPlane;
 use crate::error::ErrorKind;
 
 /// Statuses for missing authentication or permissions, and their labels.
@@ -46,9 +52,22 @@ pub struct Metrics {
     /// The functions that have no metrics by name.
     pub(crate) other_functions: Counts,
     pub recent: Recent,
+    pub requests: RequestLog,
 }
 
 impl Metrics {
+    pub(crate) fn new(control: &Arc<dyn ControlPlane>) -> Self {
+        Metrics { requests: RequestLog::new(control), ..Metrics::default() }
+    }
+
+    /// Passes a request to both the series and the request log, so that they agree on what has failed.
+    pub(crate) fn ended(&self, function: Option<CountedFunction>, summary: &Summary, ended: &Ended) {
+        let nth = self.recent.count(&function, ended);
+        if let Some(function) = function {
+            self.requests.offer(function, summary, ended, nth);
+        }
+    }
+
     pub(crate) fn encode(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let failed = ErrorKind::ALL.map(|kind| (kind.label(), &self.failed[kind.index()]));
         let outcomes = [("answered", &self.answered)].into_iter().chain(failed);

@@ -26,8 +26,15 @@ impl Recent {
         all
     }
 
-    pub(crate) fn count(&self, function: Option<CountedFunction>, request: &Ended) {
-        self.0.local().entry(function).or_default().count(request);
+    /// Returns how many of the function's requests with this status the worker has counted now.
+    pub(super) fn count(&self, function: &Option<CountedFunction>, request: &Ended) -> u64 {
+        let mut counts = self.0.local();
+        let tally = match counts.get_mut(function) {
+            Some(tally) => tally,
+            None => counts.entry(function.clone()).or_default(),
+        };
+        tally.count(request);
+        tally.statuses.of(request.status)
     }
 }
 

@@ -37,6 +37,12 @@ pub struct Frequencies(Vec<(u16, u64)>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Durations(Frequencies);
 
+impl Ended {
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_broken_off || self.status == 429 || self.status >= 500
+    }
+}
+
 impl Tally {
     pub fn count(&mut self, request: &Ended) {
         self.statuses.add(request.status, 1);
@@ -45,7 +51,7 @@ impl Tally {
             self.waits.observe(wait);
         }
         self.cold_starts += u64::from(request.is_cold_start);
-        self.failures += u64::from(request.has_broken_off || request.status == 429 || request.status >= 500);
+        self.failures += u64::from(request.has_failed());
     }
 
     pub fn merge(&mut self, other: &Tally) {
@@ -65,6 +71,10 @@ impl Frequencies {
     /// In the order of the numbers.
     pub fn iter(&self) -> impl Iterator<Item = (u16, u64)> {
         self.0.iter().copied()
+    }
+
+    pub(super) fn of(&self, number: u16) -> u64 {
+        self.0.binary_search_by_key(&number, |(known, _)| *known).map_or(0, |at| self.0[at].1)
     }
 
     fn add(&mut self, number: u16, count: u64) {

@@ -89,7 +89,7 @@ impl Delivery {
             incoming.mark_failed();
         }
         if let Some(timer) = &mut self.timer {
-            timer.broke_off();
+            timer.broke_off(&error);
         }
         self.error = Some(error);
         context.waker().wake_by_ref();

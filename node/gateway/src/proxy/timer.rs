@@ -7,10 +7,11 @@ use std::time::Duration;
 use http::Response;
 use tokio::time::Instant;
 
-use crate::error::ErrorKind;
+use crate::error::{ErrorKind, InvocationError, ResponseError};
 use crate::headers::COLD_START;
 use crate::metrics::Metrics;
 use crate::metrics::recent::CountedFunction;
+use crate::metrics::request_log::summary::Summary;
 use crate::metrics::tally::Ended;
 use crate::metrics::traces::TraceRecorder;
 use crate::queue::pool::Pool;
@@ -29,6 +30,7 @@ pub(crate) struct InvocationTimer {
     /// How long it waited for a slot, if it needed one.
     pub(crate) wait: Option<Duration>,
     pub(crate) recording: Option<Arc<TraceRecorder>>,
+    summary: Summary,
     /// Set once it is counted.
     status: Option<u16>,
     has_failed: bool,
@@ -37,7 +39,7 @@ pub(crate) struct InvocationTimer {
 }
 
 impl InvocationTimer {
-    pub(crate) fn start(metrics: &Arc<Metrics>) -> Self {
+    pub(crate) fn start(metrics: &Arc<Metrics>, summary: Summary) -> Self {
         let metrics = Arc::clone(metrics);
         InvocationTimer {
             metrics,
@@ -46,6 +48,7 @@ impl InvocationTimer {
             function: None,
             wait: None,
             recording: None,
+            summary,
             status: None,
             has_failed: false,
             is_cold_start: false,
@@ -58,17 +61,22 @@ impl InvocationTimer {
         if let Some(recording) = &self.recording {
             recording.answered(response.headers());
         }
+        self.summary.responded(response.headers());
         let status = response.status();
         self.count(status.as_u16(), cold_start, status.is_server_error());
     }
 
-    pub(crate) fn failed(&mut self, kind: ErrorKind) {
+    pub(crate) fn failed(&mut self, error: &InvocationError) {
+        self.summary.error = Some(error.code());
+        self.summary.served_by = error.location.map(|location| (location.instance, location.version));
+        let kind = error.kind;
         let by_function = matches!(kind, ErrorKind::Broken | ErrorKind::CrashLoop | ErrorKind::Deadline);
         self.count(kind.status().as_u16(), false, by_function);
     }
 
     /// The answer failed after it had begun.
-    pub(crate) fn broke_off(&mut self) {
+    pub(crate) fn broke_off(&mut self, error: &ResponseError) {
+        self.summary.error = Some(error.code());
         self.has_broken_off = true;
         self.metrics.answers_cut.fetch_add(1, Relaxed);
         if let Some(pool) = self.pool.as_ref().filter(|_| !self.has_failed) {
@@ -102,6 +110,6 @@ impl Drop for InvocationTimer {
         }
         let InvocationTimer { wait, is_cold_start, has_broken_off, .. } = *self;
         let ended = Ended { status, duration: span, wait, is_cold_start, has_broken_off };
-        self.metrics.recent.count(self.function.take(), &ended);
+        self.metrics.ended(self.function.take(), &self.summary, &ended);
     }
 }

@@ -18,6 +18,7 @@ mod pausing;
 mod protocols;
 mod queueing;
 mod refusals;
+mod request_log;
 mod reuse;
 mod scaling;
 mod unread_data;

@@ -60,6 +60,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("PUT", "/v1/functions/f/owner", r#"{"account":"root"}"#, "admin"),
     ("DELETE", "/v1/functions/g", "", "admin"),
     ("GET", "/v1/functions/f/logs", "", "admin"),
+    ("GET", "/v1/functions/f/requests", "", "admin"),
     ("GET", "/v1/instances", "", ALL),
     ("GET", "/v1/instances?function=f", "", "operator auditor admin"),
     ("GET", "/v1/decisions", "", ALL),

@@ -13,6 +13,7 @@ mod logs;
 mod newer_node;
 mod nouns;
 mod plans;
+mod requests;
 mod status;
 mod tables;
 mod versions;

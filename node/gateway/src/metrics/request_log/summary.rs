@@ -1,0 +1,103 @@
+//! What is noted about each running request, because any of them may still fail.
+
+use http::{HeaderMap, HeaderName, Method};
+use muster_api::ErrorCode;
+use muster_core::ids::InstanceId;
+use muster_core::units::Timestamp;
+
+use super::RequestRecord;
+use crate::headers::{INSTANCE, VERSION};
+use crate::metrics::tally::Ended;
+
+const ID_BYTES: usize = 32;
+/// Callers choose the method and the path, so both need a limit.
+const METHOD_MAX_BYTES: usize = 16;
+const PATH_MAX_BYTES: usize = 128;
+
+/// Has copies of the strings, because a shared `Uri` would keep the connection from reusing its read buffer.
+pub(crate) struct Summary {
+    invocation: Prefix<ID_BYTES>,
+    method: Prefix<METHOD_MAX_BYTES>,
+    path: Prefix<PATH_MAX_BYTES>,
+    pub(crate) error: Option<ErrorCode>,
+    /// The instance and its version.
+    pub(crate) served_by: Option<(InstanceId, u64)>,
+    pub(crate) is_async: bool,
+    /// Whether the function's name has got a new owner since the request was accepted.
+    pub(crate) is_for_other_owner: bool,
+}
+
+/// The first bytes of a string.
+struct Prefix<const N: usize> {
+    bytes: [u8; N],
+    /// Of the whole string.
+    length: usize,
+}
+
+impl Summary {
+    /// `path` has no query. `invocation` is empty if the request has no id.
+    pub(crate) fn new(invocation: &str, method: &Method, path: &str) -> Self {
+        Summary {
+            invocation: Prefix::of(invocation),
+            method: Prefix::of(method.as_str()),
+            path: Prefix::of(if path.is_empty() { "/" } else { path }),
+            error: None,
+            served_by: None,
+            is_async: false,
+            is_for_other_owner: false,
+        }
+    }
+
+    /// Notes the instance that the host has named in a response.
+    pub(crate) fn responded(&mut self, headers: &HeaderMap) {
+        let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+        let instance = text(INSTANCE).and_then(|id| id.parse::<InstanceId>().ok());
+        self.served_by = instance.zip(text(VERSION).and_then(|number| number.parse::<u64>().ok()));
+    }
+
+    pub(super) fn to_record(&self, ended: &Ended, now: Timestamp) -> RequestRecord {
+        let duration_ms = u64::try_from(ended.duration.as_millis()).unwrap_or(u64::MAX);
+        let (instance, version) = self.served_by.unzip();
+        RequestRecord {
+            arrived: Timestamp(now.0.saturating_sub(duration_ms)),
+            invocation: (self.invocation.length > 0).then(|| self.invocation.text()),
+            method: self.method.text(),
+            path: self.path.text(),
+            status: ended.status,
+            error: self.error.map(|code| code.as_str().to_owned()),
+            wait: ended.wait,
+            duration: ended.duration,
+            has_failed: ended.has_failed(),
+            is_cold_start: ended.is_cold_start,
+            is_async: self.is_async,
+            version,
+            instance,
+        }
+    }
+}
+
+impl<const N: usize> Prefix<N> {
+    fn of(text: &str) -> Self {
+        let (mut bytes, kept) = ([0; N], text.len().min(N));
+        bytes[..kept].copy_from_slice(&text.as_bytes()[..kept]);
+        Prefix { bytes, length: text.len() }
+    }
+
+    fn text(&self) -> String {
+        // The cut may be inside a character.
+        let whole = self.bytes[..self.length.min(N)].utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        [whole, if self.length > N { "…" } else { "" }].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_strings_are_cut_between_characters() {
+        for (text, kept) in [("", ""), ("/abc", "/abc"), ("/abcd", "/abc…"), ("/abé", "/ab…")] {
+            assert_eq!(Prefix::<4>::of(text).text(), kept);
+        }
+    }
+}

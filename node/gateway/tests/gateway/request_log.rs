@@ -1,0 +1,95 @@
+//! Which requests a node keeps, and what it keeps of them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http::{HeaderMap, Method, Response, Uri};
+use http_body_util::BodyExt;
+use muster_core::ids::AccountName;
+use muster_gateway::{BackgroundRequest, ControlPlane, RequestRecord, Waiter};
+
+use crate::cluster::*;
+use crate::function::raw_server;
+
+fn kept(cluster: &Cluster, node: usize, name: &str) -> Vec<RequestRecord> {
+    let created_at = cluster.plane.state().functions.get(name).unwrap().created_at;
+    cluster.nodes[node].gateway.metrics().requests.of(&(function(name), created_at))
+}
+
+#[tokio::test]
+async fn a_failure_is_kept_only_by_its_entry_node_and_without_its_query() {
+    let cluster = Cluster::start(2).await;
+    for (name, reply, status, error) in [
+        ("throws", "HTTP/1.1 500 Oops\r\nconnection: close\r\ncontent-length: 0\r\n\r\n", 500, None),
+        ("closes", "", 502, Some("function_aborted")),
+        ("cuts", "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nok", 200, Some("function_aborted")),
+    ] {
+        let (addr, _, _server) = raw_server(reply).await;
+        cluster.deploy(name, |_| ());
+        let instance = cluster.run(0, name, addr);
+        for entry in [1, 0] {
+            let response = call(request(&cluster.url(entry, &format!("{name}/cart?token=1")), "")).await;
+            let id = response.headers()["muster-invocation-id"].to_str().unwrap().to_owned();
+            assert_eq!(done(response.into_body().collect()).await.is_err(), name == "cuts");
+            holds(|| !kept(&cluster, entry, name).is_empty()).await;
+            let [record] = <[RequestRecord; 1]>::try_from(kept(&cluster, entry, name)).unwrap();
+            assert_eq!((record.method.as_str(), record.path.as_str()), ("POST", "/cart"));
+            assert_eq!((record.status, record.error.as_deref(), record.has_failed), (status, error, true));
+            assert_eq!(
+                (record.invocation, record.instance, record.version),
+                (Some(id), Some(instance), Some(1))
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn all_failed_and_slow_requests_are_kept_and_the_first_of_each_other_status() {
+    let cluster = Cluster::start(1).await;
+    cluster.deploy("f", |_| ());
+    let gateway = &cluster.nodes[0].gateway;
+    let kept_of_twenty = |status: u16, ms: u64| {
+        let before = kept(&cluster, 0, "f").len();
+        let response = Response::builder().status(status).body(()).unwrap();
+        for _ in 0..20 {
+            gateway.count_unattempted(
+                &Method::GET,
+                "/async-function/f",
+                &response,
+                Duration::from_millis(ms),
+            );
+        }
+        kept(&cluster, 0, "f").len() - before
+    };
+    for (status, ms, count) in
+        [(200, 0, 5), (200, 999, 0), (200, 1_000, 20), (404, 0, 5), (429, 0, 20), (503, 0, 20)]
+    {
+        assert_eq!(kept_of_twenty(status, ms), count, "{status} after {ms} ms");
+    }
+    gateway.metrics().recent.take();
+    assert_eq!(kept_of_twenty(200, 0), 5, "each step of the series has its own sample");
+}
+
+#[tokio::test]
+async fn an_attempt_for_another_owner_is_not_kept() {
+    let cluster = Cluster::start(1).await;
+    cluster.deploy("f", |_| ());
+    let state = cluster.plane.state();
+    let stranger = AccountName::new("stranger").unwrap();
+    for (recipient, count) in [(state.as_owner(&stranger), 0), (state.owner_of(&function("f")).unwrap(), 1)] {
+        let request = BackgroundRequest {
+            account: stranger.clone(),
+            callee: function("f").into(),
+            recipient,
+            method: Method::POST,
+            target: Uri::from_static("/orders/7"),
+            headers: HeaderMap::new(),
+            is_anonymous: false,
+        };
+        let waiter = Waiter::Client(FutureExt::boxed(std::future::ready(true)).shared());
+        let result = done(cluster.nodes[0].gateway.attempt("1", request, Bytes::new(), waiter)).await;
+        assert!(result.failure.is_some(), "the account has no grant");
+        assert_eq!(kept(&cluster, 0, "f").len(), count);
+    }
+}
