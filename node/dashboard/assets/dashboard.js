@@ -13,7 +13,9 @@ function received(text) {
   for (const part of document.querySelectorAll("[data-live]")) {
     const replacement = next.getElementById(part.id);
     const isSelected = !selection.isCollapsed && part.contains(selection.anchorNode);
-    if (replacement && (!isSelected || part.id === "cluster")) patch(part, replacement);
+    // New rows would move the link that somebody is about to follow.
+    const isAimedAt = part.matches("#requests") && part.querySelector("a:hover, a:focus-visible");
+    if (replacement && !isAimedAt && (!isSelected || part.id === "cluster")) patch(part, replacement);
   }
   // A sign-in in another tab changes the token.
   const token = next.querySelector("header [name=token]").value;
@@ -50,9 +52,14 @@ function failed(error) {
   connection.hidden = false;
 }
 
+// A page that is costly to make names a smaller one with its live parts. The cluster's banner has one too.
+function url() {
+  if (!document.querySelector("[data-live]:not(#cluster)")) return "/ui/status";
+  return document.querySelector("[data-poll]")?.dataset.poll ?? location.pathname + location.search;
+}
+
 const refresh = poll({
-  // The cluster's banner alone is no reason to make a whole page again and again.
-  url: () => (document.querySelector("[data-live]:not(#cluster)") ? location.pathname + location.search : "/ui/status"),
+  url,
   everyMs: () => 1000 * (document.querySelector("[data-every]")?.dataset.every ?? 3),
   received,
   failed,

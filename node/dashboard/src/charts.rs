@@ -4,7 +4,8 @@ use maud::{Markup, html};
 use muster_api::{Series, Totals};
 
 use crate::failure::Failure;
-use crate::format::{latency, number, percent};
+use crate::format::{latency, number};
+use crate::functions::requests::failed_share;
 use crate::layout::{card, live};
 use crate::visitor::Visitor;
 
@@ -51,7 +52,8 @@ pub(crate) async fn read(
 }
 
 /// The range picker, the totals and the charts. `is_folded`: only requests and latency are shown at first.
-pub(crate) fn section(traffic: &Traffic, range: Range, is_folded: bool) -> Markup {
+/// `function`: the one whose failed requests the person may open.
+pub(crate) fn section(traffic: &Traffic, range: Range, is_folded: bool, function: Option<&str>) -> Markup {
     let others = html! { div.charts data-charts="wait cold instances utilization memory cpu" {} };
     html! {
         (live("traffic", html! {
@@ -65,7 +67,7 @@ pub(crate) fn section(traffic: &Traffic, range: Range, is_folded: bool) -> Marku
             }
             @match traffic {
                 Ok(series) => {
-                    (cards(&series.totals))
+                    (cards(&series.totals, function))
                     @for missing in &series.missing_nodes {
                         p.warn { "The figures are incomplete: node " (missing.node) " " (missing.reason) "." }
                     }
@@ -80,12 +82,12 @@ pub(crate) fn section(traffic: &Traffic, range: Range, is_folded: bool) -> Marku
     }
 }
 
-fn cards(totals: &Totals) -> Markup {
+fn cards(totals: &Totals, function: Option<&str>) -> Markup {
     html! {
         dl.cards {
             (card("Requests", number(totals.requests)))
             (card("Failed", html! {
-                span.bad[totals.failures > 0] { (percent(totals.failures, totals.requests)) }
+                (failed_share(function, totals.failures, totals.requests))
                 @if totals.failures > 0 { " " small { (number(totals.failures)) } }
             }))
             (card("p50", latency(totals.p50_ms)))

@@ -5,9 +5,10 @@ import os
 import subprocess
 import tarfile
 
+from kit.cluster import Cluster
 from kit.wait import until
 from local_cluster import dashboard, press, sign_in
-from playwright.sync_api import expect
+from playwright.sync_api import Page, expect
 
 
 def spec_of(cluster, name):
@@ -38,6 +39,23 @@ def test_a_developer_creates_edits_invokes_and_deletes_a_function(cluster, stran
     page.get_by_label("to confirm").fill("greeter")
     press(page, "Delete function", "is deleted")
     assert cluster.http("GET", "/v1/functions/greeter").status_code == 404
+
+
+def test_the_editor_shows_a_failed_deployment_and_its_repair(cluster: Cluster, page: Page) -> None:
+    code = "def handle(event, context):\n    return 'fine'\n"
+    command = ["python3", "-m", "muster_handler", "handler.py"]
+    cluster.deploy("mistyped", "", command=command, protocol="lines", package=cluster.upload({"handler.py": code}))
+    assert cluster.invoke("mistyped") == (200, "fine")
+    page.goto(dashboard("/ui/functions/mistyped/code"))
+    editor, rollout = page.get_by_label("handler.py"), page.locator("#rollout")
+    editor.fill("raise ValueError('<b>typo</b>')\n")
+    press(page, "Deploy", "Version 2 is deployed")
+    editor.fill(code + "# repaired\n")
+    expect(rollout).to_contain_text("Version 2 fails to start. Version 1 serves")
+    expect(rollout).to_contain_text("ValueError: <b>typo</b>")
+    expect(editor).to_have_value(code + "# repaired\n")
+    press(page, "Deploy", "Version 3 is deployed")
+    expect(rollout).to_have_text("Version 3 has started.")
 
 
 def test_an_edit_takes_effect_in_a_package_with_bytecode(cluster, page, tmp_path):

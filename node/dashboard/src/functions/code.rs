@@ -1,5 +1,6 @@
 //! The editor for the text files of a small package.
 
+use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use http::Method;
@@ -11,7 +12,7 @@ use tokio::task::spawn_blocking;
 
 use super::archive::{Archive, PACKED_BYTES_MAX, TEXT_BYTES_MAX};
 use super::deployment::{put, revision_field, unchanged, upload};
-use super::{function_page, managed, path_of};
+use super::{api_path, function_page, managed, path_of, rollout};
 use crate::failure::Failure;
 use crate::forms::{done, encoded, form, textarea};
 use crate::visitor::{VerifiedForm, Visitor, name};
@@ -29,13 +30,14 @@ pub(super) async fn show(
     Path(function): Path<String>,
     Query(Params { file }): Query<Params>,
 ) -> Result<Markup, Failure> {
-    let (function, _) = managed(&visitor, &function).await?;
+    let (function, versions) = managed(&visitor, &function).await?;
     let content = match open(&visitor, &function.spec).await {
         Ok(archive) => editor(&visitor, &function, &archive, &file),
         Err(failure) => html! {
             p.empty { "The code cannot be edited here: " (failure.into_reason()?) ". Deploy it with " code { "muster up" } "." }
         },
     };
+    let content = html! { (rollout::section(&function, &versions)) (content) };
     Ok(function_page(&visitor, &function, "/code", true, content).await)
 }
 
@@ -99,7 +101,11 @@ pub(super) async fn deploy(
     let package =
         spawn_blocking(move || archive.with_text(&file, &text)).await.map_err(Failure::unexpected)?;
     spec.package = Some(upload(&visitor, package.map_err(Failure::bad_request)?).await?);
-    put(&visitor, &function, version, &spec, &page).await
+    let response = put(&visitor, &function, version, &spec, &page).await?;
+    // Otherwise only the next request would show whether the code starts. The version is deployed even if this is refused.
+    let start = format!("{}/start", api_path(&function)?);
+    let _started = visitor.send_body(Method::POST, &start, Body::empty()).await;
+    Ok(response)
 }
 
 async fn open(visitor: &Visitor, spec: &FullSpec) -> Result<Archive, Failure> {

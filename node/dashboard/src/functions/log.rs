@@ -15,6 +15,8 @@ use crate::visitor::Visitor;
 /// The lines that a page keeps. So a response needs no more either.
 const LINES_MAX: usize = 2000;
 const STREAMS: [(&str, &str); 3] = [("", "Both streams"), ("stdout", "stdout"), ("stderr", "stderr")];
+const LEVELS: [(&str, &str); 4] =
+    [("", "All levels"), ("info", "Info and above"), ("warn", "Warnings and errors"), ("error", "Errors")];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -23,6 +25,9 @@ pub(super) struct Filter {
     instance: String,
     invocation: String,
     stream: String,
+    level: String,
+    since: String,
+    until: String,
     /// The ids of the last lines that the page has.
     after: String,
 }
@@ -43,6 +48,9 @@ pub(super) fn view(function: &str, filter: &Filter) -> Markup {
             input type="search" name="search" value=(filter.search) aria-label="Search the log" placeholder="Search the log";
             input type="search" name="instance" value=(filter.instance) aria-label="Instance" placeholder="Instance" list="log-instances";
             input type="search" name="invocation" value=(filter.invocation) aria-label="Invocation id" placeholder="Invocation id";
+            input type="search" name="since" value=(filter.since) aria-label="Since" placeholder="Since: 1h or a time";
+            input type="search" name="until" value=(filter.until) aria-label="Until" placeholder="Until: 5m or a time";
+            label { span.unseen { "Level" } (select("level", LEVELS, &filter.level)) }
             label { span.unseen { "Stream" } (select("stream", STREAMS, &filter.stream)) }
             datalist #log-instances {}
         }
@@ -56,7 +64,7 @@ pub(super) fn view(function: &str, filter: &Filter) -> Markup {
 pub(super) async fn lines(
     visitor: Visitor,
     Path(function): Path<String>,
-    Query(Filter { search, instance, invocation, stream, after }): Query<Filter>,
+    Query(Filter { search, instance, invocation, stream, level, since, until, after }): Query<Filter>,
 ) -> Result<Response, Failure> {
     let mut path = format!("{}/logs?consistency=local&tail={LINES_MAX}&skipped=true", api_path(&function)?);
     for (field, value) in [
@@ -64,6 +72,9 @@ pub(super) async fn lines(
         ("instance", instance.trim()),
         ("invocation", invocation.trim()),
         ("stream", stream.as_str()),
+        ("level", level.as_str()),
+        ("since", since.trim()),
+        ("until", until.trim()),
         ("after", after.as_str()),
     ] {
         if !value.is_empty() {

@@ -12,6 +12,8 @@ mod impact;
 mod instances;
 mod invoke;
 mod log;
+pub(crate) mod requests;
+mod rollout;
 mod routing;
 mod settings;
 mod versions;
@@ -35,8 +37,9 @@ use crate::state::Dashboard;
 use crate::visitor::{Visitor, name};
 
 /// The end of each page's path, and its name. All but the first are for those who manage the function.
-const TABS: [(&str, &str); 5] = [
+const TABS: [(&str, &str); 6] = [
     ("", "Monitor"),
+    ("/requests", "Requests"),
     ("/logs", "Logs"),
     ("/code", "Code"),
     ("/settings", "Settings"),
@@ -50,9 +53,11 @@ pub(crate) fn routes() -> Router<Dashboard> {
         .route("/ui/functions/{name}/invoke", post(invoke::invoke))
         .route("/ui/functions/{name}/rollback", post(versions::rollback))
         .route("/ui/functions/{name}/schedules/{schedule}", post(invoke::change_schedule))
+        .route("/ui/functions/{name}/requests", get(requests::show))
         .route("/ui/functions/{name}/logs", get(log::show))
         .route("/ui/functions/{name}/logs/lines", get(log::lines))
         .route("/ui/functions/{name}/code", get(code::show).post(code::deploy))
+        .route("/ui/functions/{name}/rollout", get(rollout::show))
         .route("/ui/functions/{name}/settings", get(settings::show).post(settings::save))
         .route("/ui/functions/{name}/spec", post(settings::replace))
         .route("/ui/functions/{name}/delete", post(settings::delete))
@@ -98,23 +103,29 @@ async fn show(
     let (instances, versions) = (instances.unwrap_or_default(), versions.unwrap_or_default());
     let impacts = impact::of_versions(&versions, traffic.as_ref().ok());
     let shown = position.cut(&instances, |instance| &instance.id);
+    let recent = recent.iter().flat_map(|recent| &recent.functions).find(|totals| totals.function == *name);
     let health = Health::of(&Symptoms {
         health: &function.health,
         version: function.version,
         last_failure: None,
         fallback_version: function.fallback_version,
-        recent: recent.iter().flat_map(|recent| &recent.functions).find(|totals| totals.function == *name),
+        recent,
     });
     let content = html! {
         (live("state", html! {
-            p { (health.badge()) " " (health.reasons.join(" ")) }
+            p {
+                (health.badge()) " " (health.reasons.join(" "))
+                @if may_manage && recent.is_some_and(|recent| recent.totals.failures > 0) {
+                    " " a href=(requests::failed_path(name)) { "Show the failed requests" }
+                }
+            }
             @if let Some(warning) = &function.warning { p.problem { (warning) } }
             @if let Some(reason) = &function.blocked { p.problem { "No more instances can start: " (reason) } }
             @if let Some(failure) = &function.last_failure { pre.problem { (failure) } }
             (versions::suspect(&impacts))
             (address::section(&origin, &function))
         }))
-        (charts::section(&traffic, range, false))
+        (charts::section(&traffic, range, false, may_manage.then_some(name.as_str())))
         h2 #versions { "Versions" }
         (live("version-list", versions::list(&visitor, name, &impacts, range)))
         (live("speed", instances::speed(&function, &usage, &instances)))

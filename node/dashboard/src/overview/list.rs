@@ -8,8 +8,9 @@ use serde::Deserialize;
 
 use super::{Row, Summary};
 use crate::charts::Range;
-use crate::format::{latency, number, percent};
+use crate::format::{latency, number};
 use crate::forms::{encoded, select};
+use crate::functions::requests::failed_share;
 use crate::layout::{DOT, table};
 
 const ROWS: usize = 50;
@@ -94,7 +95,7 @@ fn row(row: &Row<'_>) -> Markup {
         th scope="row" { a href={ "/ui/functions/" (function.name) } { (function.name) } }
         td { (row.health.badge()) }
         td.number { (count(totals.requests)) }
-        td.number.bad[totals.failures > 0] { (percent(totals.failures, totals.requests)) }
+        td.number { (failed_share(Some(function.name.as_str()), totals.failures, totals.requests)) }
         td.number { (latency(totals.p95_ms)) }
         td.number { (count(totals.cold_starts)) }
         td {

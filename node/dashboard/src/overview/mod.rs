@@ -85,7 +85,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
             (live("problems", problems::show(problems)))
             (live("topology", html! { @if let Some(status) = &cluster { (topology(&status.cluster)) } }))
         }
-        (charts::section(&traffic, range, true))
+        (charts::section(&traffic, range, true, None))
         div.heading { h2 #list { "Functions" } (list::search_form(&filter)) }
         (live("functions", list::show(rows, &filter, range)))
     };
