@@ -65,7 +65,7 @@ enum Command {
         #[command(flatten)]
         joining: JoinTokenArguments,
     },
-    /// Start the schedules, async invocations and callbacks that `muster-node restore --paused` holds
+    /// Start the schedules, async invocations and other work that `muster-node restore --paused` holds
     Resume,
     /// Replace the peer secret or the key for secrets while the cluster serves
     ///

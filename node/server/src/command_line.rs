@@ -78,7 +78,7 @@ enum Command {
         /// Take the files that the backup lacks from this data directory of an old node. Can be repeated
         #[arg(long, value_name = "DIR")]
         packages: Vec<PathBuf>,
-        /// Hold schedules, async invocations, callbacks and the export of usage until `muster cluster resume`
+        /// Hold schedules, async invocations, callbacks, workers, connectors and the export of usage until `muster cluster resume`
         #[arg(long)]
         paused: bool,
         #[command(flatten)]
@@ -91,7 +91,7 @@ enum Command {
         /// Recover the node. Without this option, the command only prints what would be lost
         #[arg(long)]
         accept_data_loss: bool,
-        /// Hold schedules, async invocations, callbacks and the export of usage until `muster cluster resume`
+        /// Hold schedules, async invocations, callbacks, workers, connectors and the export of usage until `muster cluster resume`
         #[arg(long)]
         paused: bool,
     },

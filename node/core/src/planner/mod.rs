@@ -93,6 +93,7 @@ pub fn plan(
     commands.extend(memory.canaries.judge(state, observed, now, context.ids));
     let expected = memory.predictions.expected(state, elapsed, now);
     let mut callees = active(state, not_dormant, &queues, &expected, now);
+    callees.retain(|callee| !is_held(state, callee));
     // Callees whose requests have no instance come first, and then those whose requests have waited longest. Among equal
     // ones, begin where the last plan stopped.
     let resume_at = memory.resume_at.take();
@@ -124,6 +125,12 @@ pub fn plan(
         commands.extend(planned);
     }
     commands
+}
+
+/// A paused cluster may be a trial restore, whose workers and connectors would take the real cluster's messages.
+fn is_held(state: &ClusterState, callee: &Callee) -> bool {
+    let is_worker = || state.functions.called(callee).is_some_and(|called| called.version.spec.is_worker());
+    state.paused && (state.is_connector(&callee.function) || is_worker())
 }
 
 /// The callees to plan, in order: those with live instances, waiting requests, a minimum or an expected request, and

@@ -162,6 +162,22 @@ fn a_worker_has_its_minimum_and_at_least_one_instance() {
     }
 }
 
+#[test]
+fn a_paused_cluster_starts_no_worker_and_no_connector() {
+    let mut world = upgraded(2);
+    world.put("web", |spec| spec.scaling.min = 1);
+    world.put("worker", |spec| spec.protocol = Protocol::None);
+    world.put("connector", |spec| {
+        spec.scaling.min = 1;
+        spec.labels.insert(crate::connectors::SOURCE_LABEL.into(), "mqtt://broker/a".into());
+    });
+    for (paused, live) in [(true, [1, 0, 0]), (false, [1, 1, 1])] {
+        world.apply(vec![Command::SetPaused { paused }]);
+        world.ticks(Millis::from_secs(5));
+        assert_eq!(["web", "worker", "connector"].map(|name| world.live(name)), live);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
